@@ -111,10 +111,12 @@ fn reverting_a_fix_makes_a_seed_fail() {
 
 #[cfg(feature = "museum")]
 #[test]
-fn injected_rejoin_bugs_are_caught() {
+fn injected_rejoin_and_availability_bugs_are_caught() {
     for (bug, anomaly) in [
         ("old-id", "Amnesia"),
         ("majority-bootstrap", "Second cluster"),
+        ("duplicated-proposal", "Duplicate write"),
+        ("early-acknowledgment", "Commit without quorum"),
     ] {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate-sim"));
         command.args(["repair", "--seeds", "0..300", "--fail-fast", "--bug", bug]);

@@ -323,6 +323,7 @@ impl Consensus {
     /// Handles a message from a peer. Messages that cannot be handled in the current state are
     /// dropped, which Raft tolerates.
     pub(crate) fn receive(&mut self, message: raftpb::Message) -> Result<(), ConvertError> {
+        failpoint!(let message = hook availability::misread(message));
         let message = match Extension::of(&message).filter(|_| self.is_adaptive) {
             Some(Extension::Proposal) => forwarding::unwrap(message),
             Some(Extension::Receipt) => {

@@ -9,6 +9,8 @@
 //! binary does.
 
 #[cfg(feature = "museum")]
+pub mod availability;
+#[cfg(feature = "museum")]
 mod catalog;
 #[cfg(feature = "museum")]
 pub(crate) mod consensus;

@@ -141,6 +141,10 @@ impl Checkpoints {
         self.in_flight.is_some()
     }
 
+    pub(super) fn in_progress(&self) -> Option<Index> {
+        self.in_flight.as_ref().map(|record| record.index)
+    }
+
     /// Whether the cluster version was lowered after the latest durable checkpoint.
     pub(super) fn is_behind_downgrade(&self) -> bool {
         self.downgrade_index

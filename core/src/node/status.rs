@@ -107,6 +107,11 @@ impl Node {
         self.cx.state.index
     }
 
+    /// The index of the checkpoint that is being written, or that waits for the WAL.
+    pub fn checkpoint_in_progress(&self) -> Option<Index> {
+        self.checkpoints.in_progress()
+    }
+
     /// Whether this member is the leader.
     pub fn is_leader(&self) -> bool {
         self.cx.consensus.is_leader()

@@ -76,7 +76,7 @@ struct Arguments {
     #[cfg(feature = "museum")]
     #[arg(long = "museum", visible_alias = "inject-bug", global = true, value_name = "BUG", value_parser = quorate_sim::museum::parse)]
     injected_bug: Option<quorate_core::museum::Bug>,
-    /// Inject a known backup or rejoin bug.
+    /// Inject a known backup, rejoin or availability bug.
     #[cfg(feature = "museum")]
     #[arg(long = "bug", global = true, value_name = "NAME", value_parser = quorate_sim::world::named_bugs::names())]
     named_bug: Option<String>,

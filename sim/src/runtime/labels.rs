@@ -60,6 +60,10 @@ const LABELS: &[(&str, &str, &str)] = &[
     ("old-version", "version without rejoins", "on"),
     ("retire", "removal and empty restart", "of"),
     ("other-flags", "different flags", "on"),
+    ("not-adaptive", "no adaptive availability", "on"),
+    ("cut-link", "cut link", "of"),
+    ("false-suspicion", "false report of a dead leader", "on"),
+    ("late-proposals", "delayed proposals", "for"),
 ];
 
 /// Returns the display name of a kind of fault, and the preposition that reports put before the

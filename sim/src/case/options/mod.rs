@@ -4,6 +4,7 @@
 //! cannot mask rare interactions among the remaining classes. Every setting is randomized, with a
 //! bias toward small values, because most bugs in distributed systems show up at small sizes.
 
+mod availability;
 mod backup;
 mod repair;
 mod suites;
@@ -49,6 +50,9 @@ const QUOTA_PPM: u32 = 140_000;
 
 /// The fraction of runs with `--auto-rejoin`, in parts per million.
 const REJOIN_PPM: u32 = 120_000;
+
+/// The fraction of runs with only one faulty member or link at a time, in parts per million.
+const SINGLE_FAULTS_PPM: u32 = 200_000;
 
 /// The rate, in operations per second, at which clients send requests in the simulator's benchmark
 /// configuration (`--standard`). Because of faults, only about 20 operations per second complete.
@@ -206,6 +210,11 @@ impl Case {
 
     fn sample_with(seed: u64, has_rejoins: bool) -> Self {
         let mut options = Options::sample(seed);
+        let stream = &mut Stream::new(seed, Purpose::Plan, 33);
+        if !has_rejoins && stream.chance(SINGLE_FAULTS_PPM) {
+            availability::single_faults(&mut options, stream);
+            return Self::new(seed, options);
+        }
         let policies = options.add_policies(seed);
         options.add_engine_themes(seed);
         if has_rejoins {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use quorate_core::policy::Policies;
 
-use super::{MILLISECOND, Options, SECOND};
+use super::{MILLISECOND, Options, SECOND, availability};
 use crate::case::load::{self, Group, SessionWork, WatchWork, Work};
 use crate::case::plan::action::Action;
 use crate::case::plan::extensions::{AfterEvent, FOREVER_NS};
@@ -120,10 +120,14 @@ impl Options {
     /// Adds the themes that the other test tiers do not use.
     pub(super) fn add_engine_themes(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Plan, 32);
-        let themes: [(Theme, u32); 3] = [
+        let themes: [(Theme, u32); 7] = [
             (sick_minority, 60_000),
             (super::repair::damaged_values, 20_000),
             (other_flags, 30_000),
+            (availability::late_proposals, 70_000),
+            (availability::false_suspicions, 120_000),
+            (availability::bypassed_disk, 70_000),
+            (availability::old_peers, 200_000),
         ];
         for (theme, ppm) in themes {
             if stream.chance(ppm) {
@@ -306,18 +310,9 @@ fn lagging_follower(options: &mut Options, stream: &mut Stream) {
 fn sick_minority(options: &mut Options, stream: &mut Stream) {
     options.members = options.members.max(3);
     options.last_at_least(16);
-    let (delay_ns, network) = (options.election_ns() / 250, &mut options.network);
-    (network.loss_ppm, network.bandwidth, network.queue_max) = (0, 0, u32::MAX);
-    (options.disk.stall_ppm, options.pre_vote) = (0, true);
+    options.remove_background_faults(options.election_ns() / 250);
     if stream.chance(500_000) {
         options.plan.clear();
-    }
-    for it in [
-        &mut network.delay_ns,
-        &mut options.disk.sync_ns,
-        &mut options.storage.turn_ns,
-    ] {
-        *it = delay_ns.min(*it);
     }
     let name = *stream.pick(&[
         "partition",

@@ -125,8 +125,18 @@ actions! {
     OldVersion = "old-version", Interval;
     /// Removes the member, and then starts its process on an empty disk.
     Retire = "retire", Instant;
-    /// Restarts the member with the opposite `--pre-vote`, and without membership policies.
+    /// Restarts the member with the opposite `--pre-vote` and adaptive availability, and without
+    /// membership policies.
     OtherFlags = "other-flags", Interval, needs_process;
+    /// Turns adaptive availability off on the first `members` members, as on etcd.
+    NotAdaptive { members: Unit::Count(1, VOTERS_MAX as i64) => Number::Fixed(VOTERS_MAX as i64) }
+        = "not-adaptive", Setting, targets_all;
+    /// Cuts the link between the target and the leader. The leader loses a random link.
+    CutLink = "cut-link", Interval;
+    /// Reports to the member that the leader's process has exited, although it runs.
+    FalseSuspicion = "false-suspicion", Instant, needs_process;
+    /// Delays half of the forwarded proposals by up to several election timeouts.
+    LateProposals = "late-proposals", Interval, targets_all;
 }
 
 impl From<Kind> for Action {

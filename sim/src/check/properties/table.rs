@@ -94,7 +94,7 @@ pub(super) const ALL: &[Property] = &[
     property(
         "raft.purge-order",
         "Unsafe log truncation",
-        "A member purges only log entries that its checkpoint covers, and a checkpoint covers only applied entries.",
+        "A member purges only log entries that its checkpoint covers, and a checkpoint covers only entries that the member has applied and synced.",
     ),
     property(
         "raft.purged",
@@ -385,6 +385,21 @@ pub(super) const ALL: &[Property] = &[
         "majority.progress",
         "Stalled majority",
         "A healthy majority responds to reads, writes and lease renewals, whatever happens to the other members.",
+    ),
+    property(
+        "majority.available",
+        "Outage from a single fault",
+        "With one faulty member or link, requests to the other members wait at most for one failover, and a slow disk delays no member.",
+    ),
+    property(
+        "majority.stable",
+        "Needless leadership transfer",
+        "With at most one faulty member or link, leadership moves automatically only away from that fault.",
+    ),
+    property(
+        "majority.condition",
+        "Wrong health report",
+        "A member of a healthy majority reports that it can serve, and an isolated member soon reports that it cannot.",
     ),
     property(
         "corruption.no-false-alarm",

@@ -76,6 +76,7 @@ const ROWS: &[Row] = &[
     ("raft.conf-state", "", "checkpoint write", &[CHECKPOINT, APPLY, MEMBER]),
     ("raft.members", "", "checkpoint write", &[CHECKPOINT, APPLY]),
     ("raft.purge-order", "has only applied", "checkpoint scheduling", &[NODE_CHECKPOINTS, APPLY]),
+    ("raft.purge-order", "ahead of its WAL", "checkpoint scheduling", &[CONSENSUS, NODE_CHECKPOINTS]),
     ("raft.purge-order", "", "WAL purge", &[NODE_CHECKPOINTS, CONSENSUS, REPLICA]),
     ("raft.purged", "", "WAL purge", &[WAL, REPLICA]),
 
@@ -191,6 +192,10 @@ const ROWS: &[Row] = &[
     ("contract.output", "one of its own files", "WAL write", &[WAL, REPLICA]),
     ("contract.output", "WAL write", "Raft step", &[CONSENSUS]),
     ("contract.output", "stopped unexpectedly", "apply of an entry", &[NODE_APPLYING, APPLY, CONSENSUS]),
+
+    ("majority.available", "", "failover", &[CONSENSUS, NODE, POLICY]),
+    ("majority.stable", "", "health comparison", &[POLICY, NODE, CONSENSUS]),
+    ("majority.condition", "", "health comparison", &[POLICY, NODE, CONSENSUS]),
 
     ("timely.leader", "", "election", &[CONSENSUS, NODE_LEADERSHIP]),
     ("timely.apply", "", "replication", &[CONSENSUS, NODE]),

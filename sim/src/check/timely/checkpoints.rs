@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::{Input, Output, Request};
+use quorate_core::boundary::{Input, Request};
 use quorate_core::types::Time;
 
 use super::NodeStep;
@@ -94,11 +94,7 @@ impl CheckpointSchedule {
         if let Some(index) = step.installed_snapshot() {
             self.restart(index, None);
         }
-        let started = step.outputs.iter().find_map(|output| match output {
-            Output::Checkpoint(job) => Some(job.index().0),
-            _ => None,
-        });
-        if let Some(index) = started {
+        if let Some(index) = step.checkpoint.filter(|_| !self.is_writing) {
             self.on_started(facts, ledger, step, index)?;
             self.store_bytes = store_bytes(index);
         }

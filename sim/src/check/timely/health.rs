@@ -24,7 +24,7 @@ use crate::check::{Facts, Violation, show};
 /// The maximum number of consecutive delays (messages, WAL operations and waits for a node step) in
 /// one operation. The longest operation is the renewal of an expiring lease. It can wait for two
 /// ReadIndex rounds and two commits, each of which takes up to 16 delays.
-const DELAYS_PER_OPERATION: u64 = 64;
+pub(crate) const DELAYS_PER_OPERATION: u64 = 64;
 /// The least delay that is assumed. It covers the microsecond that the simulator takes to wake a
 /// member.
 pub(crate) const DELAY_NS_MIN: u64 = 2_000;
@@ -126,6 +126,12 @@ impl Health {
         self.since_ns.is_some()
             && self.election_ns >= STABLE_TICKS_MIN * self.tick_ns
             && longest_ns() * STABLE_DELAY_DIVISOR <= self.election_ns
+    }
+
+    /// Returns whether the cluster is fast, and every recent delay was shorter than `limit_ns`.
+    pub(crate) fn is_faster_than(&self, now_ns: u64, limit_ns: u64) -> bool {
+        self.is_fast(now_ns)
+            && self.longest_delay_ns(now_ns.saturating_sub(self.recovery_ns())) < limit_ns
     }
 
     /// Checks that a healthy, fast cluster keeps its leader. `change` describes what `member` did to

@@ -39,6 +39,8 @@ pub(crate) struct NodeStep<'a> {
     /// The member's Raft state after the step.
     pub(crate) after: Position,
     pub(crate) outputs: &'a [Output],
+    /// The index of the checkpoint in progress. Its `Output` can come later, once the WAL is synced.
+    pub(crate) checkpoint: Option<u64>,
 }
 
 impl NodeStep<'_> {

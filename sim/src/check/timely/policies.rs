@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_core::availability::Extension;
 use quorate_core::boundary::{Input, Output, Request};
 use quorate_core::policy::{Policies, Step};
 use quorate_core::types::{MemberId, Time};
@@ -115,12 +116,19 @@ impl PolicyTimers {
         self.suspended_until = now.after(REJOIN_TIMEOUT);
     }
 
+    pub(crate) fn on_transfer(&mut self) {
+        self.inbox.push(Observation::TransferRequest);
+    }
+
     pub(crate) fn on_input(&mut self, input: &Input) {
         if !self.is_enabled() {
             return;
         }
         self.inbox.push(match input {
-            Input::Receive { from, message } => {
+            // A health report does not show that its sender takes part in Raft.
+            Input::Receive { from, message }
+                if Extension::of(message) != Some(Extension::Report) =>
+            {
                 let is_ack = message.kind() == Ok(MessageType::MsgAppResp) && !message.reject;
                 Observation::Message(*from, is_ack.then_some((message.term, message.index)))
             }

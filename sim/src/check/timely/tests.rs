@@ -47,6 +47,7 @@ fn step(at_ms: u64, leads: bool, outputs: &[Output]) -> NodeStep<'_> {
         before: position,
         after: position,
         outputs,
+        checkpoint: None,
     }
 }
 

@@ -47,6 +47,8 @@ pub(crate) struct Process<S> {
     pub(super) batcher: ProposalBatcher,
     /// The inputs that wait for the node's next step.
     pub(super) inbox: Vec<Input>,
+    /// The peers whose exit the node learns of in its next step.
+    pub(super) peers_down: Vec<MemberId>,
     /// A reusable buffer for the node's outputs. It is empty between steps.
     pub(super) outputs: Vec<Output>,
     /// The time of the next node step, if one is scheduled.

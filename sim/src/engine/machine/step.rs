@@ -51,6 +51,12 @@ impl<S, E> Machine<S, E> {
         self.schedule_step(now_ns + latency_ns);
     }
 
+    /// Reports to the running node that the process of `peer` seems to have exited.
+    pub(crate) fn report_peer_down(&mut self, now_ns: u64, peer: MemberId) {
+        self.process_mut().peers_down.push(peer);
+        self.wake(now_ns);
+    }
+
     /// Schedules a node step as early as possible, if the member is running.
     pub(crate) fn wake(&mut self, now_ns: u64) {
         self.schedule_step(now_ns + STEP_NS_MIN);
@@ -93,6 +99,9 @@ impl<S, E> Machine<S, E> {
         for input in process.inbox.drain(..) {
             on_input(&mut process.host, &process.node, &input, now);
             process.node.handle(now, input);
+        }
+        for peer in process.peers_down.drain(..) {
+            process.node.on_peer_down(peer);
         }
         let mut outputs = std::mem::take(&mut process.outputs);
         process.node.flush(&mut outputs);

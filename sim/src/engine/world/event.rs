@@ -85,6 +85,8 @@ pub(crate) enum ProcessEvent {
     ReadRange(Box<SlowRead>),
     /// The member checks whether an auto-compaction is due.
     AutoCompact,
+    /// The transport reports that the process of this peer has exited.
+    PeerDown(MemberId),
 }
 
 /// The kind of a simulation step. Each kind corresponds to a different part of the code under test.
@@ -145,6 +147,7 @@ impl Event {
                 ProcessEvent::Task(Task::PreallocateSegment(_) | Task::PurgeSegment)
                 | ProcessEvent::HashQuery(_)
                 | ProcessEvent::ReadRange(_)
+                | ProcessEvent::PeerDown(_)
                 | ProcessEvent::AutoCompact => StepKind::Other,
             },
             _ => StepKind::Other,

@@ -106,7 +106,11 @@ impl World {
             it.start(now_ns, startup, ProcessState::default())
         });
         let policies = self.setup.policies_of(&self.machines[&member]);
+        let is_adaptive = self.setup.is_adaptive(&self.machines[&member]);
         let node = &mut self.machines.process_mut(member).node;
+        if is_adaptive {
+            node.enable_adaptive_availability();
+        }
         node.set_policies(policies);
         if self.setup.auto_rejoin {
             node.stop_if_diverged();
@@ -197,6 +201,11 @@ impl World {
 
     fn end_process(&mut self, member: MemberId, exit: Exit) {
         let process = self.machines[&member].end_process(exit);
+        // A machine without power refuses no connection.
+        if process.is_some() && exit == Exit::Crash {
+            self.report_exit(member);
+        }
+        self.majority.end_episode();
         self.checks.on_exit(member);
         self.recorder.exit(member);
         self.reset_channels(member);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::auth::Identity;
+use quorate_core::availability::Availability;
 use quorate_core::boundary::{Input, MembersChange, Output, Request};
 use quorate_core::error::RequestError;
 use quorate_core::node::Node;
@@ -41,6 +42,8 @@ pub(crate) struct ProcessState {
     pub(super) promotions: Vec<Promotion>,
     pub(super) held_proposals: HeldProposals,
     pub(super) links: PeerLinks,
+    /// The node's condition and adaptive actions as of its latest step.
+    pub(super) availability: Availability,
     /// When the node last handled a Raft message from each peer, in runs with `--auto-rejoin`.
     pub(super) last_heard: MemberMap<Time>,
     /// Whether a query for a damaged value has reached a quorum of other voters.

@@ -14,6 +14,7 @@
 
 pub(crate) mod application;
 mod auto_compaction;
+mod availability;
 mod backup;
 mod batching;
 mod checks;
@@ -356,6 +357,10 @@ impl World {
             ProcessEvent::HashQuery(step) => self.advance_hash_query(*step),
             ProcessEvent::Backup(download) => self.end_backup(member, &download),
             ProcessEvent::ReadRange(read) => self.continue_slow_read(member, read),
+            ProcessEvent::PeerDown(peer) => {
+                self.on_peer_down(member, peer);
+                Ok(())
+            }
             ProcessEvent::AutoCompact => self.auto_compact(member),
         }
     }

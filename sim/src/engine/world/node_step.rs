@@ -1,6 +1,7 @@
 //! Runs the steps of a member's node, checks their results, and carries its messages over the
 //! network.
 
+use quorate_core::availability::Extension;
 use quorate_core::boundary::{Input, Output};
 use quorate_core::policy::Step;
 
@@ -31,6 +32,7 @@ impl World {
             let step_ns = self.setup.options.storage.turn_ns;
             let timeliness = &mut self.checks.timeliness;
             timeliness.on_input(self.now_ns, step_ns, member, &input);
+            self.majority.on_input(&input);
         }
         self.drive(member, |it, now_ns| it.push_input(now_ns, input));
     }
@@ -48,7 +50,9 @@ impl World {
             machine.process_mut().save_size_before_step();
         }
         let stepped = machine.step(now_ns, |it, node, input, now| {
-            if let (true, Input::Receive { from, .. }) = (self.setup.auto_rejoin, input) {
+            if let (true, Input::Receive { from, message }) = (self.setup.auto_rejoin, input)
+                && Extension::of(message) != Some(Extension::Report)
+            {
                 it.last_heard.insert(*from, now);
             }
             it.on_input(member, node, input, now)
@@ -58,10 +62,11 @@ impl World {
         };
         let process = machine.process_mut();
         let promotions = process.take_decided_promotions();
-        let decisions: Vec<_> = process.node.take_decisions().collect();
+        let mut decisions: Vec<_> = process.node.take_decisions().collect();
         if self.setup.has_quota() {
             process.track_shrinking(&outputs);
         }
+        self.observe_adaptive_actions(member, &mut decisions)?;
         for decision in &decisions {
             self.trace_policy_decision(member, decision.step);
         }
@@ -136,7 +141,11 @@ impl World {
         self.recorder
             .node_step(machine, checks, before, has_bit_rot);
         checks.check_peer_list(member, outputs, is_first_step)?;
-        checks.check_leases_after_step(self.now_ns, machines, member)
+        checks.check_leases_after_step(self.now_ns, machines, member)?;
+        if position.leads && !before.leads {
+            self.on_elected(member);
+        }
+        Ok(())
     }
 
     /// Records the damage that the member has found in its files, which must be real.
@@ -228,6 +237,7 @@ impl World {
                 self.count("checkpoint started");
                 let (index, applied) = (job.index().0, self.checks.raft.position(member).applied);
                 CheckpointIndexes::check_requested(&mut self.checks.facts, member, index, applied)?;
+                self.checks.check_checkpoint_follows_wal(member, index)?;
             }
             Output::SendSnapshot { message, .. } => {
                 let checks = &mut self.checks;
@@ -243,9 +253,10 @@ impl World {
         let checks = &mut self.checks;
         checks.raft.on_send(&mut checks.facts, from, message)?;
         checks.coverage.on_message(message);
-        self.majority.on_send(from, message);
+        self.observe_election(from, message);
         let before = self.network.counts();
-        let sent = self.network.send(self.now_ns, from, to, message);
+        let mut sent = self.network.send(self.now_ns, from, to, message);
+        self.delay_proposal(message, &mut sent);
         self.recorder.trace_send(from, to, message, &sent);
         self.recorder
             .sent((from, to), message, &self.network, before);

@@ -13,6 +13,7 @@ impl World {
             | Event::Process(_, _, ProcessEvent::Task(Task::AppendWal | Task::FinishWal)) => {
                 let health = &mut self.checks.timeliness.health;
                 health.on_delay(at_ns, at_ns - self.now_ns);
+                self.majority.on_delay(at_ns, at_ns - self.now_ns);
             }
             Event::Process(_, _, ProcessEvent::ReadWatchStream(watcher)) => {
                 self.checks.on_watch_read_scheduled(*watcher, at_ns);

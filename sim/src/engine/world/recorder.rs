@@ -6,6 +6,7 @@
 //!   recording is enabled.
 
 use prost::Message as _;
+use quorate_core::availability::Extension;
 use quorate_core::boundary::{Response, Write};
 use quorate_core::mvcc::HashKv;
 use quorate_core::types::{MemberId, Ticket};
@@ -163,7 +164,10 @@ impl Recorder {
         let words = [2, from.0, to.0, count];
         let bytes = sent.first.as_ref().map_or(&[][..], |it| &it.bytes);
         self.trace(&words, bytes, || {
-            let kind = message.kind().map(|kind| kind.as_str_name());
+            let kind = match Extension::of(message) {
+                Some(extension) => format!("{extension:?}"),
+                None => message.kind().map_or("?", |it| it.as_str_name()).to_owned(),
+            };
             let rejected = if message.reject { " rejected" } else { "" };
             let suffix = match count {
                 0 => " (dropped)",
@@ -171,8 +175,7 @@ impl Recorder {
                 _ => " (duplicated)",
             };
             let content = format!(
-                "{} term {} index {} commit {} entries {}{rejected}{suffix}",
-                kind.unwrap_or("?"),
+                "{kind} term {} index {} commit {} entries {}{rejected}{suffix}",
                 message.term,
                 message.index,
                 message.commit,

@@ -340,6 +340,7 @@ impl World {
         let pending = self
             .checks
             .match_response(member, ticket, pending, &result)?;
+        self.check_availability(member, &pending)?;
         let is_fault_free = self.healing.is_injecting_faults()
             && self.setup.options.is_fault_free()
             && self.application.is_none();

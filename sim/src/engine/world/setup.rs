@@ -80,6 +80,12 @@ impl Setup {
         }
     }
 
+    pub(super) fn is_adaptive(&self, machine: &Machine) -> bool {
+        let is_off =
+            |it| matches!(it, Action::NotAdaptive { members } if machine.number <= members);
+        self.options.actions().any(is_off) == machine.has_other_flags
+    }
+
     pub(super) fn election_ns(&self) -> u64 {
         self.options.election().as_nanos() as u64
     }

@@ -55,6 +55,7 @@ fn rank(record: &Record, event_index: EventIndex, marked: &[EventIndex]) -> usiz
             }
             let age_weight = match message.kind {
                 MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResp => 8,
+                MessageType::MsgBeat => 16,
                 MessageType::MsgAppResp => 3,
                 MessageType::MsgApp if message.entries.is_empty() => 4,
                 _ => 2,

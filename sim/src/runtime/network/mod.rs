@@ -26,6 +26,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message as _;
+use quorate_core::availability::Extension;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
 
@@ -249,7 +250,6 @@ impl Network {
         let (link, counts) = self.link(from, to);
         counts.sent += 1;
         link.sent += 1;
-        let is_proposal = message.r#type == MessageType::MsgProp as i32;
         let lane = u8::from(message.r#type == MessageType::MsgApp as i32);
         let in_flight = &mut link.in_flight[usize::from(lane)];
         if link.stream.chance(options.loss_ppm) {
@@ -307,7 +307,7 @@ impl Network {
             return Sent::default();
         }
         counts.overtaken += u64::from(overtakes);
-        let repeats = !is_proposal && link.stream.chance(options.repeat_ppm);
+        let repeats = !is_proposal(message) && link.stream.chance(options.repeat_ppm);
         counts.repeated += u64::from(repeats);
         let again = repeats.then(|| Delivery {
             at_ns: at_ns + link.stream.with_tail(options.delay_ns * 4),
@@ -463,6 +463,12 @@ impl Network {
         });
         (link, &mut self.counts)
     }
+}
+
+/// Returns whether `message` is a forwarded proposal, with or without a term fence.
+pub(crate) fn is_proposal(message: &Message) -> bool {
+    message.kind() == Ok(MessageType::MsgProp)
+        || Extension::of(message) == Some(Extension::Proposal)
 }
 
 impl Link {

@@ -12,6 +12,7 @@ use super::summary;
 use super::{
     Entries, Event, EventKind, EventLocation, Message, Operation, Record, WatchDelivery, Write,
 };
+use crate::runtime::network::is_proposal;
 
 impl Operation {
     /// Creates the `Operation` that records a request from `client` to `member`. The client has
@@ -66,7 +67,10 @@ impl Record {
         let recorded = Message {
             from,
             to,
-            kind: message.kind().unwrap_or(MessageType::MsgHup),
+            kind: match is_proposal(message) {
+                true => MessageType::MsgProp,
+                false => message.kind().unwrap_or(MessageType::MsgHup),
+            },
             term: message.term,
             index: message.index,
             log_term: message.log_term,

@@ -213,6 +213,12 @@ impl Record {
             MessageType::MsgHeartbeat => format!("heartbeat, term {term}, commit index {commit}"),
             MessageType::MsgHeartbeatResp => format!("heartbeat response, term {term}"),
             MessageType::MsgSnap => format!("snapshot at index {index}, term {term}"),
+            // These three are the extensions in `quorate_core::availability`.
+            MessageType::MsgBeat if message.log_term == 0 => "health report".to_owned(),
+            MessageType::MsgBeat => format!("receipt for unsynced entries up to index {index}"),
+            MessageType::MsgProp if message.log_term != 0 => {
+                format!("forwarded proposal for term {}", message.log_term)
+            }
             MessageType::MsgProp => "forwarded proposal".to_owned(),
             MessageType::MsgReadIndex => "read index request".to_owned(),
             MessageType::MsgReadIndexResp => format!("read index response, index {index}"),

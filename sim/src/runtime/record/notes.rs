@@ -39,6 +39,8 @@ pub(crate) fn note(kind: &'static str, detail: u64) -> (&'static str, String) {
         "learner promoted by its leader" => member("promotes a learner"),
         "lost member removed by its leader" => member("removes a lost member"),
         "slow disk left by its leader" => member("transfers leadership because its disk is slow"),
+        "loses a peer" => member("is notified that a peer has exited"),
+        "yields leadership" => plain("transfers leadership to a healthier member"),
         "stays outside of the core" => {
             let state = match detail {
                 0 => "down",

@@ -18,6 +18,7 @@ impl World {
     /// Ends the current healthy period. The test must call this before it acts on a machine.
     pub(crate) fn disturb(&mut self) -> &mut Self {
         self.checks.timeliness.health.on_disturbance(self.now_ns);
+        self.majority.end_episode();
         self
     }
 

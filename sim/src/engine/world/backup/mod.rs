@@ -207,7 +207,6 @@ impl World {
             Command::SetPaused(true) => self.pause(member),
             Command::SetPaused(false) => self.resume(member),
             Command::TransferLeadership(to) => {
-                self.majority.on_transfer();
                 let (_, input) =
                     self.machines[&member].request_input(|_| Request::TransferLeader(to));
                 self.push_input(member, input);

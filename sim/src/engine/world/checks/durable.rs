@@ -69,6 +69,23 @@ impl Checkers {
         copies.try_for_each(|it| durability::check_copy(&mut self.facts, member, it, shadow))
     }
 
+    /// Checks that the member has synced the entries of the checkpoint that it starts to write. A
+    /// member may apply entries earlier, but its recovery needs them in the WAL.
+    pub(crate) fn check_checkpoint_follows_wal(
+        &mut self,
+        member: MemberId,
+        index: u64,
+    ) -> Result<(), Violation> {
+        let shadow = self.raft.shadow(member);
+        // An initial member can recreate the bootstrap entries from its flags.
+        let is_synced = index <= self.setup.options.members
+            || shadow.durable.term(index) == shadow.memory.term(index);
+        self.facts.expect("raft.purge-order", is_synced, || {
+            let member = show::member(member);
+            format!("{member} started a checkpoint ahead of its WAL: entry {index} is not synced")
+        })
+    }
+
     /// Records that a member has written a checkpoint. A randomly chosen fraction of checkpoints is
     /// also read back and verified.
     pub(crate) fn on_checkpoint(

@@ -102,6 +102,12 @@ impl Timeliness {
         self.processes[&member].checkpoints.on_damage();
     }
 
+    /// Records that `leader` has started an adaptive transfer, which suspends its policies.
+    pub(crate) fn on_leader_move(&mut self, now_ns: u64, leader: MemberId) {
+        self.health.on_disturbance(now_ns);
+        self.processes[&leader].policies.on_transfer();
+    }
+
     pub(super) fn on_exit(&mut self) {
         self.exits += 1;
     }
@@ -179,6 +185,11 @@ impl Checkers {
             before: std::mem::replace(&mut timers.position, after),
             after,
             outputs,
+            checkpoint: machine
+                .process()
+                .node
+                .checkpoint_in_progress()
+                .map(|it| it.0),
         };
         let is_poll_due = now >= timers.poll_at;
         if is_poll_due {

@@ -69,10 +69,9 @@ impl World {
             let duration_ns = self.faults.activate(number);
             self.schedule_after(duration_ns, Event::FaultEnds(number));
         }
-        self.majority
-            .on_fault(self.machines[&member].number, &action);
+        let steady_leader = self.steady_leader();
         let has_effect = self.inject(number, member, &action)?;
-        self.drop_unhealthy_voters();
+        self.observe_fault((number, &action), member, steady_leader);
         if has_effect {
             self.count(spec.name);
         } else if matches!(action, Action::Basic(Kind::Alter(_))) {
@@ -110,6 +109,10 @@ impl World {
             }
             Action::Backups { .. } | Action::BackupScript { .. } | Action::SmallBatches => {}
             Action::Basic(ref kind) => return self.inject_basic(number, member, kind),
+            Action::CutLink => return Ok(self.cut_link(number, member)),
+            Action::FalseSuspicion => return Ok(self.report_false_exit(member)),
+            // `delay_proposal` acts while the fault is active.
+            Action::LateProposals => {}
             Action::Resize { voters } => self.begin_resize(voters, member),
             Action::OtherFlags if self.setup.auto_rejoin && !self.is_formed() => return Ok(false),
             Action::OtherFlags => self.set_other_flags(member, true),
@@ -122,7 +125,10 @@ impl World {
             | Action::SecondProcess
             | Action::OldVersion
             | Action::Retire => return self.inject_data_loss(number, member, action),
-            Action::AutoRejoin | Action::Offload | Action::Scrub { .. } => {
+            Action::AutoRejoin
+            | Action::Offload
+            | Action::NotAdaptive { .. }
+            | Action::Scrub { .. } => {
                 unreachable!("a setting is never injected")
             }
         }
@@ -250,6 +256,20 @@ impl World {
         true
     }
 
+    /// Cuts the link between `member` and the leader, or else a random peer. Returns `false` if the
+    /// member has no peers.
+    fn cut_link(&mut self, number: usize, member: MemberId) -> bool {
+        let (peers, leader) = (self.machines.peers_of(member), self.leader());
+        let peer = match leader.filter(|it| *it != member) {
+            Some(leader) => leader,
+            None if peers.is_empty() => return false,
+            None => *self.faults.states[number].stream.pick(&peers),
+        };
+        self.network.add_fault(number, member, peer, LinkFault::Cut);
+        self.network.add_fault(number, peer, member, LinkFault::Cut);
+        true
+    }
+
     /// Applies `link_fault` in both directions to all links of the member that fault `number`
     /// targets. Returns `false` if that member has no peers.
     fn degrade(&mut self, number: usize, link_fault: LinkFault) -> bool {
@@ -366,6 +386,7 @@ impl World {
         if !self.faults.leave_stage(number, FaultStage::Active) {
             return;
         }
+        self.observe_fault_end(number);
         let fault = &self.faults.states[number];
         let (member, incarnation) = (fault.member(), fault.incarnation);
         self.recorder
@@ -377,6 +398,7 @@ impl World {
             Action::OldDisk | Action::PartialRestore | Action::Unmount => {
                 return self.restore_disk(number, member);
             }
+            Action::CutLink => return self.heal_links(number),
             Action::OtherFlags => return self.set_other_flags(member, false),
             Action::OldVersion if self.setup.auto_rejoin => {
                 return self.site_mut(member).lacks_protocol = false;
@@ -411,6 +433,7 @@ impl World {
 
     /// Ends all active faults and cancels those that have not started.
     pub(super) fn end_all_faults(&mut self) {
+        self.majority.end_episode();
         for number in 0..self.faults.states.len() {
             self.end_fault(number);
             self.faults.leave_stage(number, FaultStage::Pending);

@@ -91,6 +91,21 @@ impl Faults {
         faults.any(|it| it.stage != FaultStage::Pending && is_failure(&it.plan))
     }
 
+    pub(crate) fn active_count(&self) -> usize {
+        let faults = self.states.iter();
+        faults.filter(|it| it.stage == FaultStage::Active).count()
+    }
+
+    /// Samples the extra delay of a forwarded proposal, if a fault delays it.
+    pub(crate) fn proposal_delay_ns(&mut self, typical_ns: u64) -> Option<u64> {
+        let mut active = self
+            .states
+            .iter_mut()
+            .filter(|it| it.stage == FaultStage::Active);
+        let stream = &mut active.find(|it| it.action == Action::LateProposals)?.stream;
+        (!stream.chance(500_000)).then(|| stream.with_tail(typical_ns))
+    }
+
     /// Marks fault `number` as ended, and stops evaluating its start or end condition. Returns
     /// `false` and changes nothing if the fault is not in `stage`.
     ///

@@ -1,0 +1,241 @@
+//! Checks the availability bounds that hold while only one member or link is faulty.
+//!
+//! An *episode* starts when a fault hits a cluster in which every member is a healthy, adaptive
+//! voter. It lasts until anything else goes wrong. A request must complete within the usual latency
+//! of its arrival, or of the end of the outage that the fault is allowed to cause:
+//!
+//! | Fault | Members that must serve | Longest outage |
+//! |---|---|---|
+//! | Slow or hung disk | All | None |
+//! | Any other fault of a follower | The others | None |
+//! | Leader killed | The others | One election, without a timeout |
+//! | Leader frozen, powered off or isolated | The others | [`FAILOVER_ELECTIONS`] |
+//! | One of the leader's links cut | All | The same, but only for that follower |
+//! | Leader's links slow | The others | Until another member leads |
+
+use quorate_core::types::MemberId;
+
+use crate::case::plan::action::Action;
+use crate::case::plan::{Direction, Kind, Shape};
+use crate::check::timely::health::DELAYS_PER_OPERATION;
+use crate::check::{Violation, show};
+use crate::engine::world::World;
+use crate::engine::world::machine::PendingRequest;
+use crate::runtime::labels::label_and_preposition;
+
+/// The election timeouts in which a silent leader must be replaced. A follower campaigns within
+/// two, but needs a second attempt if a peer with a slower clock still trusts the leader.
+const FAILOVER_ELECTIONS: u64 = 5;
+/// The election timeouts in which an isolated member must report that it cannot serve.
+const ISOLATION_ELECTIONS: u64 = 2;
+/// A member waits 20 ms before it bypasses its disk, and a request can need two entries.
+const BYPASS_NS: u64 = 50_000_000;
+/// A time after the end of every run.
+const NEVER_NS: u64 = u64::MAX / 2;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Failure {
+    Disk,
+    Killed,
+    Frozen,
+    Isolated,
+    SlowLinks,
+    /// The link between the leader and this follower is cut.
+    Link(MemberId),
+}
+
+pub(super) struct Episode {
+    /// The fault's index in the plan, and its kind.
+    fault: (usize, &'static str),
+    failure: Failure,
+    /// The faulty member. A cut link counts as a fault of the leader.
+    member: MemberId,
+    voters: usize,
+    began_ns: u64,
+    is_active: bool,
+    /// Whether the fault calls for another leader, and none has been elected yet.
+    awaits_leader: bool,
+    /// The end of the allowed outage.
+    recovered_ns: u64,
+    /// The end of the latest leadership transfer or split vote, which delay every member.
+    elected_ns: u64,
+    /// The latest term in which votes were requested, and its first candidate.
+    candidate: (u64, MemberId),
+}
+
+impl Episode {
+    pub(super) fn is_faulty(&self, member: MemberId) -> bool {
+        self.member == member
+    }
+
+    /// Returns the time from which `member` must serve at its usual latency.
+    fn serves_from_ns(&self, member: MemberId) -> u64 {
+        match self.failure {
+            Failure::Disk => self.elected_ns,
+            Failure::Link(follower) if follower != member => self.elected_ns,
+            _ if self.is_faulty(member) => NEVER_NS,
+            _ => self.recovered_ns.max(self.elected_ns),
+        }
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let (label, preposition) = label_and_preposition(self.fault.1);
+        let (member, time) = (show::member(self.member), show::time(self.began_ns));
+        format!("the only fault was the {label} {preposition} {member} at {time}")
+    }
+}
+
+impl World {
+    /// Returns the episode that starts with fault `number`, which has just been injected into
+    /// `target` while every member followed `leader`.
+    pub(super) fn new_episode(
+        &self,
+        (number, action): (usize, &Action),
+        target: MemberId,
+        leader: MemberId,
+    ) -> Option<Episode> {
+        let members = self.machines.members();
+        let is_cut = |it: &&MemberId| !self.network.is_linked(leader, **it);
+        let (failure, member) = match action {
+            Action::CutLink => (Failure::Link(*members.iter().find(is_cut)?), leader),
+            Action::Basic(Kind::SlowDisk(_) | Kind::StalledDisk) => (Failure::Disk, target),
+            Action::Basic(Kind::Crash) => (Failure::Killed, target),
+            Action::Basic(Kind::Pause | Kind::PowerLoss) => (Failure::Frozen, target),
+            Action::Basic(Kind::SlowLinks(_)) => (Failure::SlowLinks, target),
+            Action::Basic(Kind::Partition(Shape::Isolate, Direction::Both)) => {
+                (Failure::Isolated, target)
+            }
+            _ => return None,
+        };
+        let awaits_leader = member == leader && failure != Failure::Disk;
+        let outage_ns = match failure {
+            _ if !awaits_leader => 0,
+            Failure::Killed => self.usual_latency_ns(),
+            Failure::SlowLinks => NEVER_NS,
+            _ => FAILOVER_ELECTIONS * self.setup.election_ns(),
+        };
+        Some(Episode {
+            fault: (number, action.spec().name),
+            failure,
+            member,
+            voters: members.len(),
+            began_ns: self.now_ns,
+            is_active: true,
+            awaits_leader,
+            recovered_ns: self.now_ns + outage_ns,
+            elected_ns: 0,
+            candidate: (0, leader),
+        })
+    }
+
+    fn usual_latency_ns(&self) -> u64 {
+        DELAYS_PER_OPERATION * self.majority.delay_ns
+    }
+
+    pub(super) fn end_episode_fault(&mut self, number: usize) {
+        let episode = &mut self.majority.episode;
+        if let Some(episode) = episode.as_mut().filter(|it| it.fault.0 == number) {
+            episode.is_active = false;
+        }
+        // Without a leader change, nothing proves that a lost proposal is lost.
+        episode.take_if(|it| !it.is_active && it.awaits_leader);
+    }
+
+    /// Allows for the leadership transfer that is starting.
+    pub(super) fn on_episode_transfer(&mut self) {
+        let elected_ns = self.now_ns + self.usual_latency_ns();
+        if let Some(episode) = &mut self.majority.episode {
+            episode.elected_ns = elected_ns;
+        }
+    }
+
+    /// Records that `member` requests votes. A split vote costs another timeout.
+    pub(super) fn on_candidate(&mut self, member: MemberId, term: u64) {
+        let Some(episode) = &mut self.majority.episode else {
+            return;
+        };
+        // The two followers of a killed leader must agree on one candidate.
+        let may_split = (episode.failure, episode.voters) != (Failure::Killed, 3);
+        if term > episode.candidate.0 {
+            episode.candidate = (term, member);
+        } else if episode.candidate != (term, member) && episode.awaits_leader && may_split {
+            episode.elected_ns = self.now_ns + FAILOVER_ELECTIONS * self.setup.election_ns();
+            self.checks
+                .coverage
+                .mark("exempt: the failover bound, in an election with two candidates");
+        }
+    }
+
+    pub(in crate::engine::world) fn on_elected(&mut self, leader: MemberId) {
+        if let Some(episode) = &mut self.majority.episode
+            && !episode.is_faulty(leader)
+            && std::mem::take(&mut episode.awaits_leader)
+        {
+            episode.recovered_ns = episode.recovered_ns.min(self.now_ns);
+            episode.elected_ns = episode.elected_ns.min(self.now_ns);
+        }
+    }
+
+    /// Checks the pending requests, and the condition that an isolated member reports.
+    pub(super) fn check_episode(&mut self) -> Result<(), Violation> {
+        let Some(episode) = &self.majority.episode else {
+            return Ok(());
+        };
+        let due_ns = episode.began_ns + ISOLATION_ELECTIONS * self.setup.election_ns();
+        if episode.failure == Failure::Isolated && episode.is_active && self.now_ns > due_ns {
+            let condition = self.machines.process(episode.member).availability.condition;
+            self.checks
+                .expect("majority.condition", !condition.can_serve(), || {
+                    format!(
+                        "{} still accepts clients, but has been isolated since {}",
+                        show::member(episode.member),
+                        show::time(episode.began_ns)
+                    )
+                })?;
+        }
+        for member in self.machines.running() {
+            let pending = self.machines.process(member).pending.values();
+            let deadlines = pending.filter_map(|it| Some((self.deadline_ns(member, it)?, it)));
+            if let Some((_, request)) = deadlines.min_by_key(|it| it.0) {
+                self.check_availability(member, &request.clone())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn deadline_ns(&self, member: MemberId, request: &PendingRequest) -> Option<u64> {
+        let episode = self.majority.episode.as_ref()?;
+        let latency_ns = match episode.failure {
+            Failure::Disk if episode.is_faulty(member) => self.usual_latency_ns() + BYPASS_NS,
+            _ => self.usual_latency_ns(),
+        };
+        let from_ns = episode.serves_from_ns(member).max(request.arrived_ns);
+        // An older request is the victim of an earlier fault.
+        let is_recent = request.arrived_ns + self.usual_latency_ns() >= episode.began_ns;
+        (request.has_timeout() && is_recent && from_ns < NEVER_NS).then_some(from_ns + latency_ns)
+    }
+
+    /// Checks that `request`, which has been pending until now, is not overdue.
+    pub(in crate::engine::world) fn check_availability(
+        &mut self,
+        member: MemberId,
+        request: &PendingRequest,
+    ) -> Result<(), Violation> {
+        let deadline_ns = self.deadline_ns(member, request);
+        let (Some(deadline_ns), Some(episode)) = (deadline_ns, &self.majority.episode) else {
+            return Ok(());
+        };
+        self.checks
+            .expect("majority.available", self.now_ns <= deadline_ns, || {
+                format!(
+                    "{} did not respond in time to a request ({}): it arrived at {} and was due \
+                     by {}, and {}",
+                    show::member(member),
+                    request.call,
+                    show::time(request.arrived_ns),
+                    show::time(deadline_ns),
+                    episode.describe()
+                )
+            })
+    }
+}
