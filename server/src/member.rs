@@ -199,6 +199,7 @@ impl Member {
         node.set_policies(config.policies);
         if config.repair.auto_rejoin {
             node.stop_if_diverged();
+            node.pre_vote_at_bootstrap();
         }
         if let Some(peer) = mismatched_peer {
             node.on_hash_mismatch(peer);

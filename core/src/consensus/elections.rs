@@ -20,6 +20,14 @@ impl Consensus {
         }
     }
 
+    /// Enables pre-vote until the term exceeds that of the bootstrap.
+    pub(crate) fn pre_vote_at_bootstrap(&mut self) {
+        let raft = &mut self.raw.raft;
+        if !raft.pre_vote && raft.term == 1 {
+            (raft.pre_vote, self.is_pre_vote_temporary) = (true, true);
+        }
+    }
+
     /// Starts a pre-vote because the leader's process seems to be dead. Returns whether it started.
     ///
     /// A member that still has its leader ignores pre-votes, so a majority must share the suspicion.
@@ -70,6 +78,9 @@ impl Consensus {
             return;
         }
         self.last_term_and_role = current;
+        if self.is_pre_vote_temporary && raft.term > 1 {
+            raft.pre_vote = false;
+        }
         self.timeout_samples += 1;
         let sample = splitmix64(
             self.seed

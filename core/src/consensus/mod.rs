@@ -120,6 +120,8 @@ pub(crate) struct Consensus {
     is_adaptive: bool,
     /// Until this time, simultaneous pre-votes are ranked.
     tie_break_until: Time,
+    /// Whether pre-vote is enabled only until the first election.
+    is_pre_vote_temporary: bool,
     delivery: Delivery,
     /// The number of random election timeouts generated so far. It is hashed with the seed to
     /// generate the next timeout.
@@ -197,6 +199,7 @@ impl Consensus {
             now: Time(0),
             is_adaptive: false,
             tie_break_until: Time(0),
+            is_pre_vote_temporary: false,
             delivery: Delivery::default(),
             timeout_samples: 0,
             last_term_and_role: (0, StateRole::Follower),

@@ -55,6 +55,12 @@ impl Node {
         self.corruption_checks.enable_self_check();
     }
 
+    /// Uses pre-vote for a new cluster's first election, even with `--pre-vote=false`. If this member
+    /// raised its term alone, a peer that has yet to bootstrap would take it for an old cluster.
+    pub fn pre_vote_at_bootstrap(&mut self) {
+        self.cx.consensus.pre_vote_at_bootstrap();
+    }
+
     /// Reports that `peer` had another KV hash at startup, and that no quorum outvoted this member.
     /// The node raises a CORRUPT alarm, so that the members find out which of them has diverged.
     pub fn on_hash_mismatch(&mut self, peer: MemberId) {

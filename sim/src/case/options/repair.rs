@@ -59,8 +59,6 @@ impl Options {
     /// Enables `--auto-rejoin`, and adds faults that make the members use it.
     pub(super) fn add_rejoins(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Plan, 30);
-        // Without pre-vote, the first member's term rises at once, and its peers do not bootstrap.
-        self.pre_vote = true;
         self.last_at_least(16);
         let interval = *stream.pick(&[500, 2_000, 4_000]) * MILLISECOND;
         self.add_setting(Action::Scrub { interval });

@@ -114,6 +114,7 @@ impl World {
         node.set_policies(policies);
         if self.setup.auto_rejoin {
             node.stop_if_diverged();
+            node.pre_vote_at_bootstrap();
         }
         if let Some(rows) = self.setup.rows_per_flush(member) {
             node.set_rows_per_flush(rows);

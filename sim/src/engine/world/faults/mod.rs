@@ -114,7 +114,6 @@ impl World {
             // `delay_proposal` acts while the fault is active.
             Action::LateProposals => {}
             Action::Resize { voters } => self.begin_resize(voters, member),
-            Action::OtherFlags if self.setup.auto_rejoin && !self.is_formed() => return Ok(false),
             Action::OtherFlags => self.set_other_flags(member, true),
             Action::WipeDisk
             | Action::DeleteFile
