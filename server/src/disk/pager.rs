@@ -1,7 +1,7 @@
 //! The [`Pager`] of a mapped file: `mincore` finds cold pages, and `MADV_POPULATE_READ` loads them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,10 @@ use crate::{host, platform};
 /// keep the loading thread from running. An SSD often completes the read in this time.
 const POLL_PAUSE: Duration = Duration::from_micros(100);
 
+/// Polling for an unreadable page would never end, so a failed load lets this many reads block. One
+/// watch event can need two values.
+const BLOCKING_READS: u8 = 2;
+
 pub(super) struct MappedPager {
     file: Bytes,
     background: Arc<Background>,
@@ -22,8 +26,8 @@ pub(super) struct MappedPager {
 struct Background {
     /// Limits each file to one loading thread.
     is_loading: AtomicBool,
-    /// Whether a load has left its pages cold, so that polling might never end.
-    has_failed: AtomicBool,
+    /// The number of reads that may block, because a load has left its pages cold.
+    blocking_reads: AtomicU8,
 }
 
 impl MappedPager {
@@ -43,16 +47,19 @@ impl Pager for MappedPager {
     }
 
     fn load_in_background(&self, part: &[u8]) -> bool {
-        if self.background.has_failed.load(Ordering::Relaxed) {
+        let reads = &self.background.blocking_reads;
+        if let Some(left) = reads.load(Ordering::Relaxed).checked_sub(1) {
+            reads.store(left, Ordering::Relaxed);
             return false;
         }
         if !self.background.is_loading.swap(true, Ordering::Relaxed) {
             let (part, background) = (self.file.slice_ref(part), Arc::clone(&self.background));
             let started = host::start_background("loading", move || {
-                let is_loaded = platform::load_pages(&part) && platform::is_cached(&part);
-                background
-                    .has_failed
-                    .fetch_or(!is_loaded, Ordering::Relaxed);
+                if !(platform::load_pages(&part) && platform::is_cached(&part)) {
+                    background
+                        .blocking_reads
+                        .store(BLOCKING_READS, Ordering::Relaxed);
+                }
                 background.is_loading.store(false, Ordering::Relaxed);
             });
             if started.is_err() {

@@ -82,6 +82,7 @@ impl Sampler {
         let sample = self
             .limits
             .sample(data_bytes, key_count(state).unwrap_or(0));
+        let sample = Sample::tightest(sample.into_iter().chain(Sample::of_store(data_bytes)));
         let interval = self.policy.observe(sample, data_bytes);
         let is_full = self.policy.is_full();
         let (used, threshold) = sample.map_or((0, 0), |it| (it.used_bytes, it.threshold_bytes()));

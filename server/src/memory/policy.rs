@@ -16,6 +16,9 @@ const TOMBSTONE_BYTES: u64 = 64;
 /// writes would be rejected. It covers the open WAL segment, whose values cannot be evicted.
 const EVICTION_MARGIN_BYTES: u64 = 128 << 20;
 
+/// The data that the store can address if all values have the least favorable size.
+const STORE_BYTES_MAX: u64 = 64 << 30;
+
 /// The highest expected rate of memory growth. Memory usage is sampled often enough that, even at
 /// this rate, usage cannot pass the threshold for rejecting writes before the next sample is due.
 const GROWTH_BYTES_PER_MS: u64 = 1 << 20;
@@ -36,6 +39,16 @@ pub(super) struct Sample {
 }
 
 impl Sample {
+    /// Treats the store's capacity as one more limit, once half of it is used.
+    pub(super) fn of_store(data_bytes: u64) -> Option<Self> {
+        (data_bytes > STORE_BYTES_MAX / 2).then_some(Self {
+            source: "maximum data size",
+            limit_bytes: STORE_BYTES_MAX,
+            overhead_bytes: 0,
+            used_bytes: data_bytes,
+        })
+    }
+
     /// The usage at which writes are rejected. The memory above it is headroom for reads,
     /// checkpoints and requests in flight.
     pub(super) fn threshold_bytes(&self) -> u64 {
@@ -222,6 +235,16 @@ mod tests {
             is_full(800, 310),
             "no data was freed since the ceiling was reached"
         );
+    }
+
+    #[test]
+    fn writes_stop_before_the_store_is_full() {
+        let mut policy = Policy::default();
+        let states = [1, 47, 48, 40].map(|gibibytes| {
+            policy.observe(Sample::of_store(gibibytes << 30), gibibytes << 30);
+            policy.is_full()
+        });
+        assert_eq!(states, [false, false, true, false]);
     }
 
     #[test]
