@@ -62,6 +62,14 @@ impl Options {
         self.last_at_least(16);
         let interval = *stream.pick(&[500, 2_000, 4_000]) * MILLISECOND;
         self.add_setting(Action::Scrub { interval });
+        // Most runs get enough members to outnumber the damaged ones, so that the repair must succeed.
+        if stream.chance(800_000) {
+            self.members = match self.members {
+                2 => 3,
+                3 | 4 if self.alters_data() || stream.chance(300_000) => 5,
+                members => members,
+            };
+        }
         match stream.below(10) {
             _ if self.members == 1 && !self.alters_data() && stream.chance(800_000) => {
                 grown_cluster(self, stream)
