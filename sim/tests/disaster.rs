@@ -109,6 +109,20 @@ fn reverting_a_fix_makes_a_seed_fail() {
     }
 }
 
+#[test]
+fn the_debugger_sees_the_faults_and_uploads_of_a_backup_script() {
+    let (_, record) = quorate_sim::record::record(|| Simulation::Backup.run(1, false));
+    let events: Vec<_> = (0..record.events.len())
+        .map(|it| record.describe(it))
+        .collect();
+    for text in [
+        "backup: script: deposed leader",
+        "fault starts: network partition",
+    ] {
+        assert!(events.iter().any(|it| it.contains(text)), "{text}");
+    }
+}
+
 #[cfg(feature = "museum")]
 #[test]
 fn injected_rejoin_and_availability_bugs_are_caught() {

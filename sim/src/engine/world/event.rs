@@ -124,7 +124,7 @@ impl fmt::Display for StepKind {
             Self::Image => "while writing a checkpoint or backup (checkpoint::Job)",
             Self::Snapshot => "while receiving a snapshot (checkpoint::Arrival)",
             Self::Pull => "while delivering watch events (Hub::next)",
-            Self::Other => "outside any member",
+            Self::Other => "between Raft steps",
         })
     }
 }

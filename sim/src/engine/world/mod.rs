@@ -76,6 +76,7 @@ use workload::Workload;
 pub use crate::compat::world::*;
 pub use event::StepKind;
 
+pub(crate) use backup::script_name;
 pub(crate) use inspection::Reference;
 
 /// The maximum number of events in a run. A run that exceeds it fails as non-terminating.

@@ -1,11 +1,16 @@
 //! Describes a scheduled fault in a failure report.
 
 use super::seconds;
+use crate::case::plan::action::Action;
 use crate::case::plan::{Fault, Target, Trigger};
+use crate::engine::world::script_name;
 use crate::runtime::labels::label_and_preposition;
 
 /// Describes a fault by its kind, target and start, such as "crash of m2 at 0.900 s".
 pub fn describe(fault: &Fault) -> String {
+    if let Action::BackupScript { number } = fault.action() {
+        return format!("backup {}", script_name(number));
+    }
     let target = match &fault.target {
         Target::Any => "a random member".to_owned(),
         Target::Leader => "the leader".to_owned(),

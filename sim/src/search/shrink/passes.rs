@@ -171,17 +171,21 @@ fn fewer_faults(failing: &Failing) -> Vec<Case> {
 /// - The failing case, unchanged.
 /// - The failing case without any faults.
 /// - For each kind of fault in the failing case, a variant that keeps only the faults of that kind.
+///
+/// All of them keep the settings, such as `--auto-rejoin`, without which many faults do nothing.
 pub(super) fn aggressive_candidates(failing: &Failing) -> Vec<Case> {
     let plan = &failing.case.options.plan;
-    let mut kinds: Vec<_> = plan.iter().map(|fault| fault.kind_name()).collect();
+    let faults = plan.iter().filter(|it| !it.is_setting());
+    let mut kinds: Vec<_> = faults.map(Fault::kind_name).collect();
     kinds.sort_unstable();
     kinds.dedup();
     let only = kinds.into_iter().filter_map(|kind| {
         candidate(failing, |options| {
-            options.plan = without_faults(&options.plan, |index| plan[index].kind_name() != kind);
+            let is_other = |it: &Fault| !it.is_setting() && it.kind_name() != kind;
+            options.plan = without_faults(plan, |index| is_other(&plan[index]));
         })
     });
-    let none = candidate(failing, |options| options.plan.clear());
+    let none = candidate(failing, |options| options.plan.retain(Fault::is_setting));
     let all = [failing.case.clone()].into_iter();
     all.chain(none).chain(only).collect()
 }

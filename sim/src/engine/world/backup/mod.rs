@@ -44,11 +44,13 @@ use crate::case::plan::action::Action;
 use crate::check::outcome::Checked;
 use crate::runtime::network::LinkFault;
 use crate::runtime::random::Stream;
+use crate::runtime::record::{EventKind, EventLocation};
 use crate::runtime::trace::line;
+pub(crate) use scripts::script_name;
 
 const CHECK_INTERVAL_MS: u64 = 4_000;
 /// The number under which the network knows a script's partition. No planned fault has it.
-const SCRIPT_PARTITION: usize = usize::MAX / 2;
+const SCRIPT_PARTITION: usize = 1 << 30;
 
 /// The backups of a run.
 pub(super) struct BackupRun {
@@ -167,6 +169,9 @@ impl World {
             let bytes = [event.as_bytes(), &content].concat();
             self.recorder
                 .trace(&[30], &bytes, || line("all", "backup", &event));
+            self.recorder.event(EventLocation::Everywhere, || {
+                EventKind::Remarks(format!("backup: {event}"))
+            });
         }
         journal.counts.into_iter().for_each(|it| self.count(it));
         for property in journal.passed {
@@ -188,6 +193,8 @@ impl World {
         match command {
             Command::Start => self.schedule_boot(0, member),
             Command::SetIsolated(true) => {
+                self.recorder
+                    .member_event("partition", member, SCRIPT_PARTITION as u64);
                 for peer in self.machines.peers_of(member) {
                     self.network
                         .add_fault(SCRIPT_PARTITION, member, peer, LinkFault::Cut);
@@ -196,6 +203,8 @@ impl World {
                 }
             }
             Command::SetIsolated(false) => {
+                self.recorder
+                    .member_event("is rid of", member, SCRIPT_PARTITION as u64);
                 let held = self.network.end_fault(self.now_ns, SCRIPT_PARTITION);
                 self.schedule_deliveries(held);
             }

@@ -47,6 +47,10 @@ const SCRIPTS: [Script; BACKUP_SCRIPTS as usize] = [
     ("script: large backlog", FOREVER, |it| Box::pin(uploads::large_backlog(it))),
 ];
 
+pub(crate) fn script_name(number: u64) -> &'static str {
+    SCRIPTS[number as usize].0
+}
+
 pub(super) fn schedule(number: u64) -> Schedule {
     Schedule::keeping(SCRIPTS[number as usize].1)
 }
