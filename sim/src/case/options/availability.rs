@@ -46,7 +46,7 @@ pub(super) fn single_faults(options: &mut Options, stream: &mut Stream) {
     (options.network.repeat_ppm, options.network.overtake_ppm) = (0, 0);
     let mut elections = CALM_ELECTIONS;
     for _ in 0..stream.between(1, 3) {
-        let slow_ns = *stream.pick(&[30, 150, 400]) * MILLISECOND;
+        let slow_ns = *stream.pick(&[election_ns / 12, 30 * MILLISECOND, 300 * MILLISECOND]);
         let factor = |typical_ns: u64| (slow_ns / typical_ns).clamp(2, 10_000);
         let actions = [
             Kind::Crash.into(),

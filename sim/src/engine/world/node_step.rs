@@ -181,6 +181,7 @@ impl World {
             Step::HandOver(_) => self.majority.on_transfer(),
             Step::Promote(_) => {}
         }
+        self.majority.end_episode();
         self.count(count);
         self.recorder.member_event(count, leader, subject.0);
     }
@@ -239,7 +240,8 @@ impl World {
                 CheckpointIndexes::check_requested(&mut self.checks.facts, member, index, applied)?;
                 self.checks.check_checkpoint_follows_wal(member, index)?;
             }
-            Output::SendSnapshot { message, .. } => {
+            Output::SendSnapshot { to, message } => {
+                self.on_snapshot_needed(*to);
                 let checks = &mut self.checks;
                 checks.raft.on_send(&mut checks.facts, member, message)?;
                 checks.check_snapshot_membership(member, message)?;

@@ -15,6 +15,7 @@
 
 use quorate_core::types::MemberId;
 
+use super::OUTLIER_DELAYS;
 use crate::case::plan::action::Action;
 use crate::case::plan::{Direction, Kind, Shape};
 use crate::check::timely::health::DELAYS_PER_OPERATION;
@@ -28,8 +29,10 @@ use crate::runtime::labels::label_and_preposition;
 const FAILOVER_ELECTIONS: u64 = 5;
 /// The election timeouts in which an isolated member must report that it cannot serve.
 const ISOLATION_ELECTIONS: u64 = 2;
-/// A member waits 20 ms before it bypasses its disk, and a request can need two entries.
-const BYPASS_NS: u64 = 50_000_000;
+/// A member waits 20 ms before it bypasses its disk, and a request can meet several such waits.
+const BYPASS_NS: u64 = 80_000_000;
+/// Covers proposal batching, commit index notifications and requests that are applied in steps.
+const BATCHING_NS: u64 = 5_000_000;
 /// A time after the end of every run.
 const NEVER_NS: u64 = u64::MAX / 2;
 
@@ -95,13 +98,19 @@ impl World {
         leader: MemberId,
     ) -> Option<Episode> {
         let members = self.machines.members();
+        let outlier_ns = OUTLIER_DELAYS * self.setup.options.network.delay_ns;
         let is_cut = |it: &&MemberId| !self.network.is_linked(leader, **it);
         let (failure, member) = match action {
             Action::CutLink => (Failure::Link(*members.iter().find(is_cut)?), leader),
             Action::Basic(Kind::SlowDisk(_) | Kind::StalledDisk) => (Failure::Disk, target),
             Action::Basic(Kind::Crash) => (Failure::Killed, target),
             Action::Basic(Kind::Pause | Kind::PowerLoss) => (Failure::Frozen, target),
-            Action::Basic(Kind::SlowLinks(_)) => (Failure::SlowLinks, target),
+            // With longer outliers, each link acts as a separate partition that comes and goes.
+            Action::Basic(Kind::SlowLinks(factor))
+                if factor * outlier_ns <= self.setup.election_ns() * 2 / 3 =>
+            {
+                (Failure::SlowLinks, target)
+            }
             Action::Basic(Kind::Partition(Shape::Isolate, Direction::Both)) => {
                 (Failure::Isolated, target)
             }
@@ -129,7 +138,7 @@ impl World {
     }
 
     fn usual_latency_ns(&self) -> u64 {
-        DELAYS_PER_OPERATION * self.majority.delay_ns
+        DELAYS_PER_OPERATION * self.majority.delay_ns + BATCHING_NS
     }
 
     pub(super) fn end_episode_fault(&mut self, number: usize) {
@@ -171,8 +180,25 @@ impl World {
             && !episode.is_faulty(leader)
             && std::mem::take(&mut episode.awaits_leader)
         {
-            episode.recovered_ns = episode.recovered_ns.min(self.now_ns);
+            // A follower may receive the entries that it has missed one at a time.
+            let last = |id| self.checks.raft.shadow(id).memory.last();
+            let shortest = self.machines.members().into_iter().map(last).min();
+            let missed = last(leader) - shortest.unwrap_or(0);
+            let catch_up_ns = missed * OUTLIER_DELAYS * self.majority.delay_ns;
+            episode.recovered_ns = episode.recovered_ns.min(self.now_ns) + catch_up_ns;
             episode.elected_ns = episode.elected_ns.min(self.now_ns);
+        }
+    }
+
+    /// Ends the episode if `follower` has missed entries because of the fault. It cannot tell whether
+    /// the snapshot includes its pending writes, so it must let them time out.
+    pub(in crate::engine::world) fn on_snapshot_needed(&mut self, follower: MemberId) {
+        let has_missed = |it: &mut Episode| {
+            it.failure == Failure::Link(follower)
+                || it.failure == Failure::SlowLinks && !it.is_faulty(follower)
+        };
+        if self.majority.episode.take_if(has_missed).is_some() {
+            self.count("exempt: the failover bound, after a follower needed a snapshot");
         }
     }
 
