@@ -9,7 +9,7 @@ use super::context::Context;
 use crate::availability::{Availability, Extension};
 use crate::boundary::Output;
 use crate::policy::health::{HealthMonitor, LocalSample, Report};
-use crate::types::MemberId;
+use crate::types::{MemberId, Term};
 
 const REPORTS_PER_ELECTION_TIMEOUT: u32 = 5;
 
@@ -30,7 +30,7 @@ impl Adaptive {
     pub(super) fn on_message(&mut self, cx: &Context, message: &Message) {
         let from = MemberId(message.from);
         if Extension::of(message) != Some(Extension::Report) {
-            self.monitor.on_raft_message(from);
+            self.monitor.on_raft_message(from, Term(message.term));
         } else if let Ok(report) = Report::decode(&message.context[..]) {
             self.monitor.on_report(cx.now, from, report);
         }
@@ -98,6 +98,7 @@ impl Node {
             now: cx.now,
             members: members.map(|it| (it.id, !it.is_learner)).collect(),
             leader: cx.consensus.leader(),
+            term: cx.consensus.term(),
             last_index: cx.consensus.last_index(),
             disk_latency: cx.consensus.disk_latency(),
             is_disk_stalled: cx.consensus.is_disk_hung()

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::availability::Condition;
 use crate::member::quorum;
-use crate::types::{Index, MemberId, Time};
+use crate::types::{Index, MemberId, Term, Time};
 
 /// A disk or link with a lower latency is never slow.
 const SLOW_MIN: Duration = Duration::from_millis(100);
@@ -59,6 +59,12 @@ pub(crate) struct Report {
     can_lead: bool,
     #[prost(bool, tag = "10")]
     is_held_down: bool,
+    /// Like `reachable`, without the links that are close to timing out.
+    #[prost(uint64, tag = "11")]
+    solid: u64,
+    /// The term that the sender leads.
+    #[prost(uint64, optional, tag = "12")]
+    led_term: Option<u64>,
 }
 
 /// The local member's state at one reporting round.
@@ -68,6 +74,7 @@ pub(crate) struct LocalSample {
     /// Every member, and whether it is a voter.
     pub(crate) members: BTreeMap<MemberId, bool>,
     pub(crate) leader: Option<MemberId>,
+    pub(crate) term: Term,
     pub(crate) last_index: Index,
     pub(crate) disk_latency: Duration,
     pub(crate) is_disk_stalled: bool,
@@ -136,9 +143,13 @@ impl HealthMonitor {
         (peer.report, peer.received_at, peer.unreported) = (report, now, Duration::ZERO);
     }
 
-    /// Forgets a peer that sends Raft messages but no longer reports, as after a downgrade.
-    pub(crate) fn on_raft_message(&mut self, from: MemberId) {
-        let peer = self.peers.get(&from);
+    /// Forgets a peer that sends Raft messages but no longer reports, as after a downgrade. A peer
+    /// that is still in the `term` that it led cannot have been downgraded.
+    pub(crate) fn on_raft_message(&mut self, from: MemberId, term: Term) {
+        let peer = self
+            .peers
+            .get(&from)
+            .filter(|it| it.report.led_term != Some(term.0));
         if peer.is_some_and(|it| it.unreported > it.timeout(self.election)) {
             self.peers.remove(&from);
         }
@@ -191,7 +202,16 @@ impl HealthMonitor {
         // An election waits for the candidate's disk, and then for those of a majority.
         let can_vote = |latency: u64| latency < nanos(self.election / 2);
         let electors = links.iter().filter(|(_, disk)| can_vote(*disk)).count();
+        let is_solid = |id: &MemberId| {
+            *id == self.me
+                || self
+                    .peers
+                    .get(id)
+                    .is_some_and(|it| it.is_solid(self.election))
+        };
         Report {
+            solid: sample.voters().filter(is_solid).count() as u64,
+            led_term: (sample.leader == Some(self.me)).then_some(sample.term.0),
             sent_at: sample.now.0,
             interval: nanos(self.interval),
             voters: voters as u64,
@@ -301,6 +321,12 @@ impl Peer {
         election.max(Duration::from_nanos(self.report.interval) * 3)
     }
 
+    /// The gap between solid and down keeps an erratic link from moving leadership back and forth.
+    fn is_solid(&self, election: Duration) -> bool {
+        let limit = self.timeout(election) * 2 / 3;
+        self.unanswered <= limit && self.round_trip.is_some_and(|it| it < nanos(election / 2))
+    }
+
     fn is_down(&self, election: Duration) -> bool {
         self.unanswered > self.timeout(election)
     }
@@ -313,7 +339,7 @@ impl Report {
         let is_slower = |a: u64, b: u64| a >= nanos(SLOW_MIN) && a / SPEEDUP_MIN >= b;
         if !other.can_lead || other.voters != self.voters || other.reachable < self.reachable {
             None
-        } else if other.reachable > self.reachable {
+        } else if other.solid > self.reachable {
             Some(Condition::PartialPartition)
         } else if is_slower(self.quorum_round_trip, other.quorum_round_trip) {
             Some(Condition::SlowLinks)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::availability::Condition;
+use quorate_core::availability::{Condition, Extension};
 use quorate_core::boundary::{Input, Request};
 use quorate_core::{MemberId, Revision};
 
@@ -317,4 +317,27 @@ fn member_among_older_peers_stops_serving_without_a_leader() {
     cluster.partitioned = vec![2];
     cluster.run_for(6 * SECOND);
     assert_eq!(cluster.condition(2), Condition::NoLeader);
+}
+
+#[test]
+fn link_that_barely_works_does_not_attract_leadership() {
+    let mut cluster = cluster(3);
+    cluster.set_link(1, 2, CUT);
+    cluster.set_link(3, 2, 4 * TICK);
+    cluster.run_for(10 * SECOND);
+    assert_eq!(cluster.leader(), 1);
+}
+
+#[test]
+fn writes_stay_fenced_while_the_leaders_reports_are_late() {
+    let mut cluster = cluster(3);
+    for _ in 0..150 {
+        cluster
+            .network
+            .retain(|(from, _, it)| *from != 1 || Extension::of(it).is_none());
+        cluster.step();
+    }
+    cluster.nodes.remove(&1);
+    cluster.network.clear();
+    cluster.put(2, "key", "value").unwrap();
 }
