@@ -75,8 +75,9 @@ async fn values_that_exceed_the_limit_are_written_and_loaded() {
     let member = Member::single().with_args(&["--unsafe-no-fsync"]);
     let mut member = member.with_shell_setup("ulimit -d 750000").started();
     let value = |number: usize| vec![number as u8; 1000];
-    for batch in 0..3200 {
-        let put = |number| requests::put(&format!("k{batch}/{number}"), value(batch + number));
+    for batch in 0..3200_usize {
+        let put =
+            |number: usize| requests::put(&format!("k{batch}/{number}"), value(batch + number));
         let puts = (0..128).map(put).map(Request::RequestPut);
         member.kv().txn(requests::txn(puts)).await.unwrap();
     }
