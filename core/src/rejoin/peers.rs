@@ -23,6 +23,9 @@ struct Peer {
     /// Whether the peer has responded that it has no history. Its requests prove nothing: they can
     /// be older than this process, or come from a second process with the peer's flags.
     was_pristine: bool,
+    /// Whether the peer has run with a history. If it later reports an empty data directory, its
+    /// volume may only be unmounted.
+    had_data: bool,
     /// Whether the peer has found that none of its own peers has a history, or runs already.
     has_checked_peers: bool,
 }
@@ -48,6 +51,7 @@ impl Peers {
                 state: None,
                 has_responded: false,
                 was_pristine: false,
+                had_data: false,
                 has_checked_peers: false,
             });
         }
@@ -62,7 +66,8 @@ impl Peers {
                 None => (false, false),
             };
             peer.has_responded |= state.is_some();
-            peer.was_pristine |= is_pristine;
+            peer.had_data |= !is_pristine && matches!(state, Some(PeerState::Running(_)));
+            peer.was_pristine |= is_pristine && !peer.had_data;
             peer.has_checked_peers |= has_checked_peers;
             peer.state = state;
         }

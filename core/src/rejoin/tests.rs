@@ -102,6 +102,15 @@ fn bootstrap_waits_for_every_peer_and_for_unlisted_members() {
 }
 
 #[test]
+fn a_member_that_has_seen_the_cluster_run_does_not_bootstrap() {
+    let m1 = &mut empty(1);
+    poll(m1, 0, [running(Verdict::NotLeader), None]);
+    let step = poll(m1, 5, [checked(2), checked(3)]);
+    assert_starts(&step, "wait: no member with data");
+    assert!(!m1.request().has_checked_peers);
+}
+
+#[test]
 fn bootstrap_waits_until_every_peer_has_checked_its_own_peers() {
     let (m1, m3) = (&mut empty(1), &mut empty(3));
     let step = poll(m1, 5, [checked(2), Some(m3.state())]);
