@@ -290,7 +290,7 @@ impl Node {
             }
             cx.proposals.submit(&mut cx.consensus);
             cx.reads
-                .begin_when_due(cx.now, &mut cx.consensus, &mut cx.ids);
+                .begin_when_due(cx.now, &cx.config, &mut cx.consensus, &mut cx.ids);
             cx.consensus.notify_commit(cx.now);
             let Some(outcome) = cx.consensus.step(&mut cx.out) else {
                 if self.report_health_when_due() {
@@ -334,9 +334,12 @@ impl Node {
         // If a compaction is in progress, wake up soon to run its next step. The exception is a
         // compaction that a reader is blocking. That compaction waits for the next Raft tick, to
         // avoid spinning.
-        if cx.state.store.is_compacting() && !cx.state.store.is_compaction_blocked() {
-            return cx.now.after(COMPACT_INTERVAL);
-        }
+        let store = &cx.state.store;
+        let compaction = if store.is_compacting() && !store.is_compaction_blocked() {
+            cx.now.after(COMPACT_INTERVAL)
+        } else {
+            Time::NEVER
+        };
         // Revoking an expired lease takes a Raft proposal. If this member cannot propose right now,
         // ignore the next lease expiration when choosing the wake-up time. A later Raft tick
         // handles the expired leases.
@@ -346,8 +349,9 @@ impl Node {
             Time::NEVER
         };
         self.tick_due
+            .min(compaction)
             .min(leases)
-            .min(cx.reads.deadline(&cx.consensus))
+            .min(cx.reads.deadline(&cx.config, &cx.consensus))
             .min(cx.consensus.notify_deadline())
             .min(cx.consensus.bypass_deadline())
             .min(cx.lifecycle.deadline())

@@ -6,13 +6,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::nanos;
-use crate::boundary::RequestIds;
+use crate::boundary::{Config, RequestIds};
 use crate::consensus::Consensus;
 use crate::museum::failpoint;
 use crate::types::{Index, Term, Ticket, Time};
 
-/// The timeout after which a ReadIndex round is retried, as in etcd.
-const ROUND_RETRY: Duration = Duration::from_millis(500);
+/// Returns the timeout after which a ReadIndex round is retried: etcd's 500 ms, unless one lost
+/// message would then delay reads for longer than a failover.
+fn round_retry(config: &Config) -> Duration {
+    Duration::from_millis(500).min(config.election_timeout())
+}
 
 /// The kind of operation that is waiting for a ReadIndex. The operation resumes once this member
 /// has applied the Raft log up to the read index.
@@ -120,10 +123,11 @@ impl Reads {
     pub(super) fn begin_when_due(
         &mut self,
         now: Time,
+        config: &Config,
         consensus: &mut Consensus,
         ids: &mut RequestIds,
     ) {
-        let retry_cutoff = now.0.checked_sub(nanos(ROUND_RETRY)).map(Time);
+        let retry_cutoff = now.0.checked_sub(nanos(round_retry(config))).map(Time);
         let term = consensus.term();
         if self.may_begin(retry_cutoff, term) && consensus.can_confirm_reads() {
             consensus.read_index(self.begin(now, term, ids).to_vec());
@@ -132,9 +136,11 @@ impl Reads {
 
     /// Returns the time at which the newest unconfirmed ReadIndex request must be retried. Returns
     /// `Time::NEVER` if no request is unconfirmed, or if Raft is currently unable to confirm reads.
-    pub(super) fn deadline(&self, consensus: &Consensus) -> Time {
+    pub(super) fn deadline(&self, config: &Config, consensus: &Consensus) -> Time {
         match self.rounds.back() {
-            Some(newest) if consensus.can_confirm_reads() => newest.started_at.after(ROUND_RETRY),
+            Some(newest) if consensus.can_confirm_reads() => {
+                newest.started_at.after(round_retry(config))
+            }
             _ => Time::NEVER,
         }
     }

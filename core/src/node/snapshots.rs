@@ -141,11 +141,12 @@ impl Snapshots {
         accepted.is_stale
     }
 
-    /// Treats the snapshots in `cx.out` as failed transfers, which Raft retries later.
+    /// Drops the snapshots in `cx.out`, which Raft retries later. The WAL keeps the entries that
+    /// follow an earlier snapshot, because the follower may still be installing it.
     pub(super) fn withhold(&mut self, cx: &mut Context) {
         for output in std::mem::take(&mut cx.out) {
             match output {
-                Output::SendSnapshot { to, .. } => self.on_sent(cx, to, false),
+                Output::SendSnapshot { to, .. } => self.retry_later(cx, to),
                 other => cx.out.push(other),
             }
         }
@@ -171,18 +172,22 @@ impl Snapshots {
     pub(super) fn on_sent(&mut self, cx: &mut Context, to: MemberId, done: bool) {
         if !done {
             self.outgoing.remove(&to);
-            let failures = self.failures.entry(to).or_default();
-            let delay = cx.config.tick * ((1 << failures.count.min(16)) / 2);
-            let delay = delay.min(cx.config.election_timeout() * RETRY_DELAY_TIMEOUTS_MAX);
-            failures.count += 1;
-            failures.report_at = Some(cx.now.after(delay));
-            return self.retry_when_due(cx);
+            return self.retry_later(cx, to);
         }
         if let Some(outgoing) = self.outgoing.get_mut(&to) {
             outgoing.finished_at = Some(cx.now);
         }
         self.failures.remove(&to);
         cx.consensus.report_snapshot(to, true);
+    }
+
+    fn retry_later(&mut self, cx: &mut Context, to: MemberId) {
+        let failures = self.failures.entry(to).or_default();
+        let delay = cx.config.tick * ((1 << failures.count.min(16)) / 2);
+        let delay = delay.min(cx.config.election_timeout() * RETRY_DELAY_TIMEOUTS_MAX);
+        failures.count += 1;
+        failures.report_at = Some(cx.now.after(delay));
+        self.retry_when_due(cx);
     }
 
     /// Lets Raft retry the failed transfers whose delay has passed.

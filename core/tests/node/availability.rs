@@ -341,3 +341,27 @@ fn writes_stay_fenced_while_the_leaders_reports_are_late() {
     cluster.network.clear();
     cluster.put(2, "key", "value").unwrap();
 }
+
+#[test]
+fn lost_read_index_request_is_retried_within_an_election_timeout() {
+    let mut cluster = Cluster::new(3);
+    cluster.tick = Duration::from_millis(20);
+    cluster.restart_all();
+    cluster.run_for(SECOND);
+    let (follower, start) = (cluster.follower(), cluster.now);
+    let read = cluster.request(follower, Request::ReadIndex);
+    cluster.flush(follower);
+    cluster.network.clear();
+    cluster.response(read).unwrap();
+    assert!((200..300).contains(&cluster.now.since(start).as_millis()));
+}
+
+#[test]
+fn compaction_does_not_delay_the_commit_index_notification() {
+    let mut cluster = cluster(3);
+    (0..5000).for_each(|_| _ = cluster.start_put(1, "key", "value"));
+    cluster.run_for(SECOND);
+    cluster.compact(1, 5000, false).unwrap();
+    assert!(cluster.nodes[&1].counts().is_compacting);
+    assert!(cluster.nodes[&1].deadline().since(cluster.now) <= Duration::from_micros(500));
+}

@@ -47,6 +47,7 @@ pub(crate) struct Cluster {
     pub(crate) log_bytes_in_memory_max: usize,
     pub(crate) checkpoint_bytes_min: u64,
     pub(crate) quota_bytes: i64,
+    pub(crate) tick: Duration,
     /// The applied index of every checkpoint that was started, on any member.
     pub(crate) checkpoints: Vec<Index>,
     /// The number of upcoming checkpoints that will fail.
@@ -99,6 +100,7 @@ impl Cluster {
             log_bytes_in_memory_max: 1 << 20,
             checkpoint_bytes_min: u64::MAX,
             quota_bytes: 1 << 30,
+            tick: TICK,
             strict_reconfig_check: true,
             next_ticket: 1 << 32,
             ..Self::default()
@@ -126,7 +128,7 @@ impl Cluster {
             member: MemberId(id),
             cluster: ClusterId(7),
             seed: 42,
-            tick: TICK,
+            tick: self.tick,
             election_ticks: 10,
             pre_vote: true,
             request_bytes_max: 1 << 20,
