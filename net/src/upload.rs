@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 pub struct Upload {
     parts: VecDeque<Bytes>,
     chunk_bytes: usize,
+    processing_time: Duration,
     progress: Progress,
 }
 
@@ -29,8 +30,15 @@ impl Upload {
         Self {
             parts: parts.into_iter().filter(|it| !it.is_empty()).collect(),
             chunk_bytes,
+            processing_time: Duration::ZERO,
             progress: Progress(Arc::new(Mutex::new(Instant::now()))),
         }
+    }
+
+    /// Gives the receiver `time` to process the complete body, before the upload counts as idle.
+    pub(crate) fn with_processing_time(mut self, time: Duration) -> Self {
+        self.processing_time = time;
+        self
     }
 
     /// Returns a handle that follows this body's progress.
@@ -54,8 +62,12 @@ impl Body for Upload {
             let rest = chunk.split_off(self.chunk_bytes);
             self.parts.push_front(rest);
         }
+        let mut idle_from = Instant::now();
+        if self.parts.is_empty() {
+            idle_from += self.processing_time;
+        }
         let last = self.progress.0.lock();
-        *last.unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *last.unwrap_or_else(PoisonError::into_inner) = idle_from;
         Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 
@@ -68,7 +80,7 @@ impl Progress {
     /// Returns the time since the last chunk was consumed, or else since the body was created.
     pub fn idle_time(&self) -> Duration {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        last.elapsed()
+        Instant::now().saturating_duration_since(*last)
     }
 
     /// Waits for the `response` to the upload. Returns `None` once the idle time reaches `limit`.
@@ -106,6 +118,22 @@ mod tests {
         let socket = socket2::SockRef::from(&stream).try_clone().unwrap();
         crate::peer::Connection::new(stream.into(), Duration::MAX).unwrap();
         assert_eq!(socket.tcp_notsent_lowat().unwrap(), 128 << 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn processing_time_applies_only_after_the_last_chunk() {
+        for (chunks, expected_seconds) in [(1, 60), (2, 160)] {
+            let body = Upload::new([Bytes::from("ab")], 1);
+            let mut body = body.with_processing_time(Duration::from_secs(100));
+            for _ in 0..chunks {
+                body.frame().await;
+            }
+            let (start, never) = (Instant::now(), std::future::pending::<()>());
+            body.progress()
+                .unless_stalled(Duration::from_secs(60), never)
+                .await;
+            assert_eq!(start.elapsed().as_secs(), expected_seconds);
+        }
     }
 
     #[tokio::test(start_paused = true)]

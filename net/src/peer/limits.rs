@@ -33,7 +33,7 @@ pub const SNAPSHOT_MESSAGE_BYTES_MAX: usize = 64 << 20;
 pub const SNAPSHOT_SLICE_BYTES: usize = 128 << 10;
 
 /// A snapshot transfer fails if it makes no progress for this long. The receiver also has this long
-/// to finish storing the snapshot.
+/// to finish storing the snapshot, plus a time that grows with its size.
 pub const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum body size of a forwarded lease request. Same as in etcd.

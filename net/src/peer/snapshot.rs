@@ -36,6 +36,9 @@ pub(crate) type SnapshotClient = Client<Connector, Upload>;
 /// Content type of a snapshot request.
 const OCTET_STREAM: &str = "application/octet-stream";
 
+/// The receiver reads and checks a whole snapshot before it responds, at least at this rate.
+const LOAD_BYTES_PER_SECOND_MIN: u64 = 20_000_000;
+
 /// Sends a snapshot and waits until the peer has stored it. Fails if the transfer makes no progress
 /// for [`SNAPSHOT_STALL_TIMEOUT`].
 pub(crate) async fn send(
@@ -61,7 +64,9 @@ pub(crate) async fn upload(
     parts: Vec<Bytes>,
     stall_timeout: Duration,
 ) -> Result<(), CallError> {
-    let body = Upload::new(parts, tunable("snapshot slice", SNAPSHOT_SLICE_BYTES, 1000));
+    let bytes: u64 = parts.iter().map(|it| it.len() as u64).sum();
+    let body = Upload::new(parts, tunable("snapshot slice", SNAPSHOT_SLICE_BYTES, 1000))
+        .with_processing_time(Duration::from_secs(bytes / LOAD_BYTES_PER_SECOND_MIN));
     let progress = body.progress();
     let response = client.request(request(Method::POST, uri, headers, body));
     let response = progress.unless_stalled(stall_timeout, response).await;
