@@ -143,7 +143,7 @@ fn run_all(list: &RunList, limits: &Limits, shrink_time: Option<Duration>, as_js
     let mut absent = list.never_injected(counters.0.entry("faults".to_owned()).or_default());
     absent.retain(|_| totals.runs == list.runs.len() as u64);
     for fault in &absent {
-        eprintln!("fault {fault} was never injected");
+        eprintln!("INCOMPLETE: fault {fault} was never injected; run more seeds");
     }
     totals.runs > 0 && totals.failed == 0 && absent.is_empty()
 }

@@ -176,3 +176,19 @@ impl Deadline {
         world::check("majority.progress", Err(detail));
     }
 }
+
+/// Returns a transaction that runs `request` in its success branch or in its failure branch.
+pub(super) fn transaction(request: pb::request_op::Request, succeeds: bool) -> pb::TxnRequest {
+    let (mut txn, request) = (pb::TxnRequest::default(), Some(request));
+    if succeeds {
+        txn.success.push(pb::RequestOp { request });
+    } else {
+        txn.failure.push(pb::RequestOp { request });
+        txn.compare.push(pb::Compare {
+            key: "absent".into(),
+            target_union: Some(pb::compare::TargetUnion::Version(1)),
+            ..Default::default()
+        });
+    }
+    txn
+}

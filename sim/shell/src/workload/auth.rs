@@ -7,7 +7,7 @@ use quorate_net::client::{Client, ClientError, Config, User};
 use quorate_proto::{authpb, etcdserverpb as pb};
 use tokio::time::timeout;
 
-use super::actor::{Actor, CALL_TIMEOUT, get};
+use super::actor::{Actor, CALL_TIMEOUT, get, transaction};
 use crate::world;
 
 const PASSWORD: &str = "password";
@@ -40,9 +40,9 @@ async fn round(actor: &mut Actor, root: &Client) -> Result<(), ClientError> {
     written?;
     let anonymous = connect(actor, None)?;
     for _ in 0..3 {
-        expect_denied(actor, &user, "a user without the permission").await;
+        expect_denied(actor, &user, &name, "a user without the permission").await;
     }
-    expect_denied(actor, &anonymous, "a client without a token").await;
+    expect_denied(actor, &anonymous, &name, "a client without a token").await;
     let impostor = connect(actor, Some((&name, "wrong")))?;
     forbid(
         impostor.range(get(name.clone())).await.is_ok(),
@@ -122,29 +122,22 @@ fn connect(actor: &mut Actor, credentials: Option<(&str, &str)>) -> Result<Clien
 }
 
 /// Sends a random request that only root may make.
-async fn expect_denied(actor: &mut Actor, client: &Client, who: &str) {
-    let read = pb::RangeRequest {
+async fn expect_denied(actor: &mut Actor, client: &Client, own_key: &str, who: &str) {
+    let mut read = pb::RangeRequest {
         serializable: actor.rng.chance(500_000),
         ..get(FORBIDDEN)
     };
+    // A range that only starts at the permitted key is forbidden too.
+    if actor.rng.chance(500_000) {
+        (read.key, read.range_end) = (own_key.to_owned().into(), format!("{own_key}z").into());
+    }
     let (request, is_served) = match actor.rng.below(7) {
         0 => ("a write", client.put(actor.put(FORBIDDEN)).await.is_ok()),
         1 => ("a read", client.range(read).await.is_ok()),
         2 => ("a streamed read", client.range_stream(read).await.is_ok()),
         3 => {
-            let success = vec![pb::RequestOp {
-                request: Some(pb::request_op::Request::RequestRange(read)),
-            }];
-            (
-                "a transaction",
-                client
-                    .txn(pb::TxnRequest {
-                        success,
-                        ..Default::default()
-                    })
-                    .await
-                    .is_ok(),
-            )
+            let txn = transaction(pb::request_op::Request::RequestRange(read), true);
+            ("a transaction", client.txn(txn).await.is_ok())
         }
         4 => ("a snapshot download", client.snapshot().await.is_ok()),
         5 => (
@@ -156,6 +149,7 @@ async fn expect_denied(actor: &mut Actor, client: &Client, who: &str) {
             watches
                 .add(pb::WatchCreateRequest {
                     key: read.key,
+                    range_end: read.range_end,
                     start_revision: 1,
                     ..Default::default()
                 })

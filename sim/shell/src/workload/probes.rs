@@ -9,7 +9,7 @@ use quorate_sim_clients::history::{CallResponse, Outcome, Request};
 use quorate_sim_clients::kv_clients;
 use tokio::time::timeout;
 
-use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now, route};
+use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now, route, transaction};
 use crate::world;
 
 const INTERVAL: Duration = Duration::from_millis(700);
@@ -25,7 +25,7 @@ pub(super) async fn read_and_write(mut actor: Actor, member: Option<usize>) {
         let fresh = (member.is_none() && actor.rng.chance(400_000)).then(|| actor.connect(None));
         let client = fresh.as_ref().unwrap_or(&client);
         if actor.rng.chance(600_000) {
-            let read = read(client, actor.rng.below(3));
+            let read = read(client, actor.rng.below(4));
             let read = actor
                 .recorder
                 .record(actor.number, Request::Range(get(KEY)), read);
@@ -45,20 +45,15 @@ pub(super) async fn read_and_write(mut actor: Actor, member: Option<usize>) {
     }
 }
 
-/// Makes a linearizable read through one of the three RPCs that offer it.
+/// Makes a linearizable read through one of the three RPCs that offer it. A transaction
+/// reads in either of its branches.
 async fn read(client: &Client, rpc: u64) -> Result<CallResponse, ClientError> {
     Ok(CallResponse::Range(match rpc {
         0 => client.range(get(KEY)).await?,
         1 => client.range_stream(get(KEY)).await?,
         _ => {
-            let request = Some(pb::request_op::Request::RequestRange(get(KEY)));
-            let success = vec![pb::RequestOp { request }];
-            let mut txn = client
-                .txn(pb::TxnRequest {
-                    success,
-                    ..Default::default()
-                })
-                .await?;
+            let request = pb::request_op::Request::RequestRange(get(KEY));
+            let mut txn = client.txn(transaction(request, rpc == 2)).await?;
             match txn.responses.pop().and_then(|it| it.response) {
                 Some(pb::response_op::Response::ResponseRange(range)) => pb::RangeResponse {
                     header: txn.header,
