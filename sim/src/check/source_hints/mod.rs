@@ -113,7 +113,7 @@ const ROWS: &[Row] = &[
     ("state.content", "HashKV", "HashKV", &[MVCC]),
     ("state.content", "learner flag", "status report", &[NODE, MEMBER]),
     // The store was correct when the node returned, and the compressor ran next.
-    ("state.content", "wrong data", "compression", &[MVCC, REPLICA_OFFLOAD]),
+    ("state.content", "wrong data", "value eviction", &[MVCC, REPLICA_OFFLOAD]),
     ("converge.equal", "lists the leases", "lease query", &[LEASE, NODE_QUERIES]),
     ("converge.equal", "hash", "HashKV", &[MVCC]),
     ("converge.equal", "earlier", "HashKV", &[MVCC]),

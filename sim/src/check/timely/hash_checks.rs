@@ -80,6 +80,7 @@ impl HashCheckSchedule {
         };
         if gathered.peers.iter().all(is_comparable) {
             self.compared = self.compared.max(revision);
+            self.uncompared.take_if(|(it, _)| *it <= revision);
         }
     }
 

@@ -16,7 +16,7 @@ use quorate_core::wal::Purge;
 use quorate_core::watch::Hub;
 use quorate_proto::raftpb::Message;
 
-use super::compression::Compression;
+use super::eviction::Eviction;
 use super::repair::DamageSearch;
 use crate::runtime::disk::SimDisk;
 
@@ -27,7 +27,7 @@ pub(crate) struct Process<S> {
     pub(crate) node: Node,
     pub(crate) replica: Replica<SimDisk>,
     pub(crate) hub: Hub,
-    pub(crate) compression: Compression,
+    pub(crate) eviction: Eviction,
     pub(crate) damage_search: DamageSearch,
     /// The ID generator for client requests.
     pub(crate) ids: RequestIds,

@@ -14,7 +14,7 @@ use quorate_core::wal::{Metadata, WalError};
 use quorate_core::watch::{Hub, HubConfig};
 
 use super::Machine;
-use super::compression::Compression;
+use super::eviction::Eviction;
 use super::process::Process;
 use super::repair::DamageSearch;
 use crate::runtime::disk::SimDisk;
@@ -32,6 +32,8 @@ pub(crate) struct StartupState {
     pub(crate) wal_contents: Option<LogContents>,
     /// Whether recovery truncated a torn WAL tail.
     pub(crate) was_torn: bool,
+    /// Whether recovery read a corrupted disk, which may be repaired before the node starts.
+    was_corrupted: bool,
 }
 
 impl StartupState {
@@ -43,6 +45,7 @@ impl StartupState {
             replica,
             wal_contents: None,
             was_torn: false,
+            was_corrupted: false,
         }
     }
 
@@ -120,6 +123,7 @@ impl<S, E> Machine<S, E> {
             replica,
             wal_contents,
             was_torn,
+            was_corrupted: self.disk.is_corrupted(),
         };
         startup.append_durably(writes)?;
         Ok(startup)
@@ -145,6 +149,7 @@ impl<S, E> Machine<S, E> {
             recovered,
             mut replica,
             wal_contents,
+            was_corrupted,
             ..
         } = startup;
         let (seed, member) = (self.settings.seed, config.member);
@@ -173,13 +178,7 @@ impl<S, E> Machine<S, E> {
         self.process = Some(Process {
             member,
             damage_search,
-            compression: Compression::new(
-                seed,
-                &node.view(),
-                &self.disk,
-                wal_options,
-                self.offloads,
-            ),
+            eviction: Eviction::new(seed, &node.view(), &self.disk, wal_options, self.offloads),
             node,
             replica,
             hub,
@@ -209,7 +208,7 @@ impl<S, E> Machine<S, E> {
             checkpoint: None,
             queued_snapshots: Vec::new(),
             has_stopped: false,
-            was_corrupted: false,
+            was_corrupted: was_corrupted && !self.disk.is_corrupted(),
         });
         self.wake(now_ns);
     }

@@ -109,7 +109,7 @@ impl<S, E> Machine<S, E> {
         process.node.take_applied().for_each(drop);
         // This step may have completed enough proposals to release the held ones.
         process.batch_proposals(now);
-        process.compression.step(mix(now_ns ^ process.member.0));
+        process.eviction.step(mix(now_ns ^ process.member.0));
         Some(outputs)
     }
 

@@ -66,6 +66,8 @@ pub(crate) struct ProcessState {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SizeBeforeStep {
     pub(super) bytes: u64,
+    /// The size without the writes of a request that was partly applied by then.
+    pub(super) least_bytes: u64,
     compacted: Revision,
     /// Whether the database may have shrunk since `bytes` was measured, because of a compaction or
     /// an installed snapshot.
@@ -278,10 +280,13 @@ impl Process {
     /// Saves the database size before a node step, for the quota checks.
     pub(super) fn save_size_before_step(&mut self) {
         let view = self.node.view();
+        let unfinished = Some(self.size_before_step).filter(|_| self.node.is_mid_request());
         self.host.size_before_step = SizeBeforeStep {
             bytes: view.size_bytes(),
+            least_bytes: unfinished.map_or(view.size_bytes(), |it| it.least_bytes),
             compacted: view.compact_revision(),
-            may_have_shrunk: self.node.counts().is_compacting,
+            may_have_shrunk: self.node.counts().is_compacting
+                || unfinished.is_some_and(|it| it.may_have_shrunk),
         };
     }
 

@@ -79,6 +79,8 @@ impl SlowRead {
         let (rows, end) = self.rows.as_mut().expect("a message is being sent");
         let limit = self.received.len() + bytes;
         let is_sent = rows.with_rows(|rows| {
+            // The server continues on the blocking pool once it reaches a cold value.
+            rows.try_write_cached(&mut self.received, limit)?;
             rows.try_write(&mut self.received, limit)?;
             Ok(rows.is_empty())
         });
@@ -110,7 +112,7 @@ impl World {
             _ => return Ok(()),
         };
         let machine = &mut self.machines[&member];
-        let ppm = match machine.process().compression.offloads() {
+        let ppm = match machine.process().eviction.offloads() {
             true => SLOW_READ_WITH_FILES_PPM,
             false => SLOW_READ_PPM,
         };
@@ -119,7 +121,7 @@ impl World {
         }
         let (view, polls) = (
             machine.process().node.view(),
-            machine.process().compression.polls,
+            machine.process().eviction.polls,
         );
         let (mut request, choices) = (request.clone(), &mut machine.choices);
         if choices.chance(500_000) {
@@ -186,7 +188,7 @@ impl World {
             .between(1, read.expected.encoded_len() as u64 / 2 + 1);
         match read.read(&machine.process().node.view(), bytes as usize) {
             Ok(false) => {
-                read.polls = machine.process().compression.polls;
+                read.polls = machine.process().eviction.polls;
                 let at_ns = self.now_ns + machine.choices.with_tail(read.pause_ns);
                 self.schedule_in_process(at_ns, member, ProcessEvent::ReadRange(read));
                 Ok(())
@@ -203,7 +205,7 @@ impl World {
     ) -> Result<(), Violation> {
         let process = self.machines.process(member);
         let is_compacted = process.node.view().compact_revision().0 > read.revision;
-        let has_stalled = process.compression.polls - read.polls >= STALLED_POLLS;
+        let has_stalled = process.eviction.polls - read.polls >= STALLED_POLLS;
         let problem = match result {
             Ok(()) => match pb::RangeResponse::decode(&read.received[..]) {
                 Ok(found) if found == read.expected => None,

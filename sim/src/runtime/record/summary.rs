@@ -221,15 +221,16 @@ pub fn txn(txn: &pb::TxnRequest) -> Summary {
         }
     };
     let success = operations(&txn.success);
-    let text = match conditions.is_empty() {
+    let text = match conditions.is_empty() && txn.failure.is_empty() {
         true if txn.success.is_empty() => "empty txn".to_owned(),
         true => format!("txn: {success}"),
         false => {
             let failure = operations(&txn.failure);
-            format!(
-                "if {} then {success} else {failure}",
-                conditions.join(" and ")
-            )
+            let condition = match conditions.is_empty() {
+                true => "true".to_owned(),
+                false => conditions.join(" and "),
+            };
+            format!("if {condition} then {success} else {failure}")
         }
     };
     Summary { text, keys }

@@ -258,7 +258,7 @@ mod tests {
     fn no_phase_of_a_correct_run_is_blamed() {
         catch_panics();
         let mut entries = 0;
-        for case in (0..20).map(Case::sample) {
+        for case in (0..30).map(Case::sample) {
             let is_short = |world: &World| world.events() < 10_000;
             let finished = run_while(&case, |world| is_short(world)).1;
             let (finished, mut steps) = (Rc::new(finished.unwrap()), 0_u64);

@@ -138,7 +138,7 @@ impl Suspects {
             (Part::Watches, _) => Self::new("watch delivery", &[WATCH, MVCC]),
             _ if owner == WATCH => Self::new("watch delivery", &[WATCH]),
             // Outside the node, only the compressor and the offloader change the store.
-            _ if owner == MVCC => Self::new("compression", &[MVCC, REPLICA_OFFLOAD]),
+            _ if owner == MVCC => Self::new("value eviction", &[MVCC, REPLICA_OFFLOAD]),
             _ => return None,
         })
     }

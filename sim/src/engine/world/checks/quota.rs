@@ -30,7 +30,7 @@ impl Checkers {
         let usage = QuotaUsage {
             quota_bytes: self.setup.quota_bytes() as u64,
             came_bytes: pending.size_bytes,
-            applied_bytes: (!before.may_have_shrunk).then_some(before.bytes),
+            applied_bytes: (!before.may_have_shrunk).then_some(before.least_bytes),
         };
         quota::check_success(&mut self.facts, member, request, usage)
     }

@@ -75,7 +75,8 @@ impl Checkers {
         };
         match call {
             Call::Read(request) | Call::SerializableRead(request) => {
-                let result = view.range(request);
+                let cached = view.range_if_cached(request).transpose();
+                let result = cached.unwrap_or_else(|| view.range(request));
                 if result.as_ref().is_err_and(|it| process.is_excused(it)) {
                     return Ok(None);
                 }

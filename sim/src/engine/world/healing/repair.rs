@@ -136,8 +136,14 @@ impl World {
                 && self.checks.ledger.revisions_at(raft.position(id).applied)
                     == self.checks.ledger.revisions_at(self.checks.ledger.last())
         };
+        // An initial member that missed the bootstrap cannot prove that it has lost nothing.
+        let has_started = |id| self.site(id).data == Data::InUse || self.machines[&id].joins;
         if !raft.history.last().have_quorum(has_data) {
             Some("exempt: convergence, after a majority lost its data")
+        } else if self.machines.keys().any(|it| self.checks.is_removed(*it))
+            && !raft.history.last().have_quorum(has_started)
+        {
+            Some("exempt: convergence, after a removal left no quorum of started members")
         } else if is_disputed
             && !raft
                 .history

@@ -113,6 +113,11 @@ impl World {
         attempt.holders = holders;
         if !has_journal || matches!(site.data, Data::InUse | Data::Forked | Data::Restored) {
             attempt.files = files;
+        } else {
+            // A power loss can undo the deletion of a file.
+            attempt
+                .files
+                .extend(files.into_iter().filter(|it| !it.ends_with(OLD_SUFFIX)));
         }
         site.data = match cause {
             Cause::Missing => Data::Missing,

@@ -206,7 +206,11 @@ impl World {
     pub(in crate::engine::world) fn may_return(&self, member: MemberId) -> bool {
         self.setup.auto_rejoin && {
             let site = self.site(member);
-            site.attempt.has_reached_quorum
+            // After the faults, the operator turns off a member that it has removed itself.
+            let is_dismissed = self.rejoins.dismissed.contains(&site.newest_id)
+                && !site.attempt.has_set_aside
+                && !self.healing.is_injecting_faults();
+            site.attempt.has_reached_quorum && !is_dismissed
                 || site.is_retired
                 || !self.checks.is_removed(site.newest_id)
         }

@@ -24,14 +24,14 @@ const POLLS_PER_BUDGET: u64 = 64;
 const COPY_LIMITS: [usize; 2] = [0, 1 << 30];
 
 /// The background jobs of one process, with thresholds that even small values reach.
-pub(crate) struct Compression {
+pub(crate) struct Eviction {
     seed: u64,
     offloader: Option<Offloader<SimDisk>>,
     /// The number of calls to `Offloader::poll`, which is the offloader's only clock.
     pub(crate) polls: u64,
 }
 
-impl Compression {
+impl Eviction {
     pub(super) fn new(
         seed: u64,
         view: &View,
@@ -65,7 +65,7 @@ impl Compression {
         if let Some(offloader) = &mut self.offloader {
             self.polls += 1;
             let choice = mix(!self.seed ^ (self.polls / POLLS_PER_BUDGET)) as usize;
-            offloader.set_budget(CacheBudget::new(BUDGETS[choice % BUDGETS.len()]));
+            offloader.set_budget(CacheBudget::default().at_most(BUDGETS[choice % BUDGETS.len()]));
             offloader.poll();
             // With one step for each poll, a scan of the store would never
             // finish before the next checkpoint.
