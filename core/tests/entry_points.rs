@@ -54,7 +54,18 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ),
     (
         "These read a value for a metric.",
-        &["Replica::log_bytes_written", "RunningPeer::verdict"],
+        &[
+            "Condition::name",
+            "Replica::log_bytes_written",
+            "RunningPeer::verdict",
+            "ValueUsage::cached_bytes",
+            "ValueUsage::file_backed_bytes",
+            "View::value_usage",
+        ],
+    ),
+    (
+        "The simulator reaches these through `TestPager`.",
+        &["Content::with_pager", "Pager::load"],
     ),
 ];
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_core::boundary::{Request, Response};
 use quorate_core::checkpoint::{self, DATABASE, SharedJob};
 use quorate_core::disk::{Disk as _, DiskFile as _};
+use quorate_core::{replica, wal};
 
 use super::cluster::Cluster;
 
@@ -91,23 +92,53 @@ fn physical_compaction_waits_for_a_backup_without_timing_out() {
 
 #[test]
 fn startup_does_not_copy_large_values_from_the_checkpoint_or_wal() {
-    let mut cluster = Cluster::new(1);
-    let value = "v".repeat(100_000);
-    for key in 0..40 {
-        cluster.put(1, &key.to_string(), &value).unwrap();
-        if key == 20 {
-            cluster.checkpoint(1);
+    let restart_from_checkpoint = |cluster: &mut Cluster| {
+        cluster.checkpoint(1);
+        cluster.restart(1);
+    };
+    for restart in [restart_from_checkpoint, restart_from_wal_files] {
+        let mut cluster = Cluster::new(1);
+        let value = "v".repeat(100_000);
+        for key in 0..40 {
+            cluster.put(1, &key.to_string(), &value).unwrap();
         }
+        restart(&mut cluster);
+        for key in ["0", "39"] {
+            assert_eq!(cluster.read(1, key).as_ref(), Some(&value));
+        }
+        let view = cluster.nodes[&1].view();
+        assert!(view.memory_bytes() < value.len());
+        cluster.put(1, "new", &value).unwrap();
+        assert!(
+            view.memory_bytes() > value.len(),
+            "a newly written value is on the heap"
+        );
     }
-    cluster.restart(1);
-    for key in ["0", "39"] {
-        assert_eq!(cluster.read(1, key).as_ref(), Some(&value));
-    }
-    let view = cluster.nodes[&1].view();
-    assert!(view.memory_bytes() < value.len());
-    cluster.put(1, "new", &value).unwrap();
-    assert!(
-        view.memory_bytes() > value.len(),
-        "a newly written value is on the heap"
-    );
+}
+
+/// Restarts member 1 from real segments. `Cluster` keeps its log in memory.
+fn restart_from_wal_files(cluster: &mut Cluster) {
+    let (config, disk) = (cluster.config(1), cluster.disk(1));
+    let metadata = wal::Metadata {
+        member: config.member,
+        cluster: config.cluster,
+    };
+    let options = wal::Options {
+        segment_bytes: 1 << 20,
+        ..Default::default()
+    };
+    replica::prepare(&mut disk.files).unwrap();
+    let mut log = wal::Wal::create(disk.files.clone(), options.clone(), metadata).unwrap();
+    let write = quorate_core::boundary::Write {
+        entries: disk.entries.values().cloned().collect(),
+        hard_state: Some(disk.hard_state),
+        ..Default::default()
+    };
+    log.append(&write).unwrap();
+    log.flush().unwrap();
+    drop(log);
+    let replica::Opened::Ready(found) = replica::open(disk.files.clone(), options).unwrap() else {
+        panic!("the WAL is empty");
+    };
+    cluster.start(1, found.recover(Default::default()).unwrap().0);
 }

@@ -152,6 +152,6 @@ fn dashboard_shows_every_quorate_only_metric() {
         .into_iter()
         .filter(|name| name.starts_with("quorate_"))
         .collect();
-    assert_eq!(quorate_only.len(), 35);
+    assert_eq!(quorate_only.len(), 40);
     assert!(quorate_only.is_subset(&queried), "{quorate_only:?}");
 }
