@@ -15,10 +15,13 @@ use crate::quota::NO_SPACE;
 /// which leaves about 50 MB for data.
 const MEMORY_LIMIT: &str = "ulimit -d 430000";
 
-/// Builds a put with a 900-byte value. Such values exceed [`MEMORY_LIMIT`] before the first WAL
-/// segment is closed, so none can be evicted.
+/// Pads a key to 900 bytes. Unlike values, keys cannot be evicted.
+fn long(key: &str) -> String {
+    format!("{key:<900}")
+}
+
 fn put(key: &str) -> pb::PutRequest {
-    requests::put(key, [b'v'; 900])
+    requests::put(&long(key), "value")
 }
 
 /// Writes until a write is rejected.
@@ -51,7 +54,7 @@ async fn a_full_member_serves_reads_and_deletes_and_then_accepts_writes_again() 
     member.grant_lease(7).await;
     fill(&member).await;
     member.wait_for_log("memory is near its limit");
-    assert!(member.has_key("k0/0").await);
+    assert!(member.has_key(&long("k0/0")).await);
     let revoke = pb::LeaseRevokeRequest { id: 7 };
     member.lease().lease_revoke(revoke).await.unwrap();
     free_and_write(&member).await;
@@ -66,7 +69,7 @@ async fn a_limited_member_stops_writes_through_others_and_clears_its_alarm_after
     fill(&members[0]).await;
     members[1].kill();
     members[1].start();
-    assert!(members[1].has_key("k0/0").await);
+    assert!(members[1].has_key(&long("k0/0")).await);
     free_and_write(&members[0]).await;
 }
 
