@@ -39,7 +39,6 @@ const MUTATING_CORE_CALLS: &[&str] = &[
     ".add(",
     ".advance",
     ".allocate",
-    ".compress",
     ".confirm",
     ".decode",
     ".make",
