@@ -72,7 +72,7 @@ build_rust() {
     cargo fmt --check
     cargo build --quiet --locked --target-dir "$out/rust"
     install "$out/rust/debug/rust-workload" "$out/bin"
-    cargo clippy --quiet --locked --target-dir "$out/rust" -- -D warnings
+    cargo clippy --quiet --locked --all-targets --target-dir "$out/rust" -- -D warnings
 }
 
 [ $# -gt 0 ] || usage
