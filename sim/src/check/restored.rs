@@ -179,7 +179,7 @@ impl History {
             let applied = replay.apply(entry).and_then(|()| replay.apply(entry));
             let state = self.state(entry.index);
             let leases: Vec<_> = state.lease_ttls.keys().collect();
-            let visible = (state.revision, state.compacted, leases);
+            let visible = (state.revision, state.compacted.max(0), leases);
             let first = fingerprints.entry(replay.fingerprint());
             let first = first.or_insert_with(|| visible.clone());
             let checked = applied.map_err(|it| it.to_string());

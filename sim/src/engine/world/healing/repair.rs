@@ -31,6 +31,9 @@ impl World {
     }
 
     pub(super) fn poll_self_repair(&mut self, possible_ns: u64) -> Result<(), Violation> {
+        if self.now_ns > self.healing.deadline_ns {
+            self.switch_off_dismissed_joiners();
+        }
         let Some(missing) = self.unrepaired() else {
             self.finish_self_repair();
             return Ok(());

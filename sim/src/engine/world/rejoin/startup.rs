@@ -206,13 +206,22 @@ impl World {
     pub(in crate::engine::world) fn may_return(&self, member: MemberId) -> bool {
         self.setup.auto_rejoin && {
             let site = self.site(member);
-            // After the faults, the operator turns off a member that it has removed itself.
-            let is_dismissed = self.rejoins.dismissed.contains(&site.newest_id)
-                && !site.attempt.has_set_aside
-                && !self.healing.is_injecting_faults();
-            site.attempt.has_reached_quorum && !is_dismissed
+            site.attempt.has_reached_quorum
                 || site.is_retired
                 || !self.checks.is_removed(site.newest_id)
+        }
+    }
+
+    /// Turns off the members that the operator has removed, and that still wait for a verdict. A
+    /// joiner gives up only if it keeps reaching the leader.
+    pub(in crate::engine::world) fn switch_off_dismissed_joiners(&mut self) {
+        for member in self.machines.members_where(|_, it| it.joiner.is_some()) {
+            let id = self.site(member).newest_id;
+            if self.rejoins.dismissed.contains(&id) && self.checks.is_removed(id) {
+                self.count("exempt: rejoin, for a member that the operator has removed");
+                self.abort_startup(member);
+                self.switch_off(member);
+            }
         }
     }
 
