@@ -38,10 +38,11 @@ impl World {
             self.setup.wal_options(),
             self.setup.lease_config(),
         );
+        let was_added = self.setup.initial_members.iter().all(|it| it.id != member);
         let survivor = match read_directory(disk.clone(), &log, lease) {
             Ok(survivor) if survivor.own().id == member => survivor,
             Ok(_) | Err(OfflineError::NoMember) => return Ok(None),
-            Err(OfflineError::NotAMember(_)) if machine.joins || self.checks.is_removed(member) => {
+            Err(OfflineError::NotAMember(_)) if was_added || self.checks.is_removed(member) => {
                 return Ok(None);
             }
             Err(error) => {
