@@ -127,7 +127,7 @@ const fn obsolete(name: &'static str) -> Flag {
 const LOG_ROTATION_DEFAULT: &str =
     r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
 
-const NO_BOLT: &str = "data is in memory, not in bbolt";
+const NO_BOLT: &str = "Quorate does not run bbolt";
 /// The reason why `--downgrade-check-time` has no effect.
 const NO_DOWNGRADE_POLLING: &str = "a downgrade ends as soon as all members run the target version";
 const SIZE_BASED_CHECKPOINTS: &str = "checkpoints depend on WAL size, not entry count";
