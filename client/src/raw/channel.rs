@@ -53,14 +53,17 @@ impl MemberChannel {
         })
     }
 
-    pub(super) async fn unary(
+    /// Boxed, because the retry loop would otherwise hold and move several copies of a large future.
+    pub(super) fn unary(
         self,
         path: &'static str,
         request: tonic::Request<Bytes>,
-    ) -> Result<Bytes, Status> {
+    ) -> BoxFuture<'static, Result<Bytes, Status>> {
         let path = PathAndQuery::from_static(path);
-        let response = self.grpc().unary(request, path, BytesCodec).await?;
-        Ok(response.into_inner())
+        Box::pin(async move {
+            let response = self.grpc().unary(request, path, BytesCodec).await?;
+            Ok(response.into_inner())
+        })
     }
 
     pub(super) fn streaming(
