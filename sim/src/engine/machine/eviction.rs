@@ -65,7 +65,8 @@ impl Eviction {
         if let Some(offloader) = &mut self.offloader {
             self.polls += 1;
             let choice = mix(!self.seed ^ (self.polls / POLLS_PER_BUDGET)) as usize;
-            offloader.set_budget(CacheBudget::default().at_most(BUDGETS[choice % BUDGETS.len()]));
+            offloader
+                .set_budget(CacheBudget::new(usize::MAX).at_most(BUDGETS[choice % BUDGETS.len()]));
             offloader.poll();
             // With one step for each poll, a scan of the store would never
             // finish before the next checkpoint.

@@ -1,7 +1,7 @@
 //! Checks the data that a recovery reads from a member's disk, and the cluster that it creates.
 
 use quorate_core::boundary::Config;
-use quorate_core::checkpoint::{MemberRecord, SharedJob};
+use quorate_core::checkpoint::{self, DATABASE, MemberRecord, SharedJob};
 use quorate_core::error::RequestError;
 use quorate_core::member::{cluster_id, member_id};
 use quorate_core::offline::{OfflineError, RestorePlan, Survivor};
@@ -51,6 +51,10 @@ impl World {
                 return violation("recover.works", evidence);
             }
         };
+        let loaded = disk
+            .read_file(DATABASE)
+            .and_then(|it| checkpoint::load(it).ok());
+        let installed = loaded.map_or(0, |it| it.contents.consistent_index.0);
         let Ok(Opened::Ready(found)) = replica::open(disk, log) else {
             unreachable!("recovery has opened the directory");
         };
@@ -62,10 +66,14 @@ impl World {
             return Ok(None);
         }
         let mut history = History::new(lease.ttl_min);
-        history.follow(ledger, log.snapshot_index.0);
-        log.entries.iter().for_each(|it| history.append(it.clone()));
+        // A crash during a snapshot install leaves the checkpoint ahead of the WAL.
+        let base = log.snapshot_index.0.max(installed);
+        let entries = &log.entries[log.entries.partition_point(|it| it.index <= base)..];
+        history.follow(ledger, base);
+        entries.iter().for_each(|it| history.append(it.clone()));
         let last = history.last_index();
-        let last_term = log.entries.last().map_or(log.snapshot_term.0, |it| it.term);
+        let base_term = ledger.get(base).map_or(0, |it| it.entry.term);
+        let last_term = entries.last().map_or(base_term, |it| it.term);
         // A member must be listed until its removal is known to be committed.
         let known = self.checks.raft.history.at(summary.committed.0);
         let is_listed = |id: &&MemberId| {
