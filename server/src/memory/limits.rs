@@ -33,7 +33,7 @@ impl Limits {
     /// Returns the memory limit that has the least free space left, together with the member's
     /// usage under that limit. Returns `None` if there is no memory limit. `database_bytes` is the
     /// database size that counts toward the storage quota.
-    pub(super) fn sample(&self, database_bytes: u64, keys: u64) -> Option<Sample> {
+    pub(super) fn sample(&self, database_bytes: u64, keys: u64, key_bytes: u64) -> Option<Sample> {
         let status = read("/proc/self/status");
         let bytes = |name| field(&status, name).map(|kibibytes| kibibytes << 10);
         let resident = bytes("RssAnon:")?;
@@ -60,7 +60,11 @@ impl Limits {
                 });
             }
         }
-        Sample::tightest(samples.into_iter().map(|it| it.reserving_tombstones(keys)))
+        Sample::tightest(
+            samples
+                .into_iter()
+                .map(|it| it.reserving_tombstones(keys, key_bytes)),
+        )
     }
 }
 

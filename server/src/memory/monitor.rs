@@ -79,15 +79,19 @@ impl Sampler {
             allocator::release_free_memory();
         }
         let data_bytes = state.size_bytes();
-        let sample = self
-            .limits
-            .sample(data_bytes, key_count(state).unwrap_or(0));
+        let values = state.view.value_usage();
+        let value_bytes = (values.cached_bytes() + values.file_backed_bytes()) as u64;
+        let rows = state.view.row_count().max(1) as u64;
+        let (keys, key_bytes) = (
+            key_count(state).unwrap_or(0),
+            data_bytes.saturating_sub(value_bytes) / rows,
+        );
+        let sample = self.limits.sample(data_bytes, keys, key_bytes);
         let sample = Sample::tightest(sample.into_iter().chain(Sample::of_store(data_bytes)));
         let interval = self.policy.observe(sample, data_bytes);
         let is_full = self.policy.is_full();
         let (used, threshold) = sample.map_or((0, 0), |it| (it.used_bytes, it.threshold_bytes()));
-        let cache_space =
-            |it: Sample| it.cache_space_bytes(state.view.value_usage().cached_bytes() as u64);
+        let cache_space = |it: Sample| it.cache_space_bytes(values.cached_bytes() as u64);
         state
             .metrics
             .vitals

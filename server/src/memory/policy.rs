@@ -7,9 +7,8 @@ use std::time::Duration;
 /// requests in flight, the Raft log cache and the buffers for writing a checkpoint.
 const HEADROOM_BYTES_MIN: u64 = 48 << 20;
 
-/// The memory to reserve for each key, because deleting the key adds a tombstone. A short key's
-/// tombstone was measured at about 40 bytes. The larger tombstone of a long key also uses some of
-/// the general memory headroom.
+/// The least memory to reserve for each key, because deleting the key adds a tombstone. A short
+/// key's tombstone was measured at about 40 bytes.
 const TOMBSTONE_BYTES: u64 = 64;
 
 /// The gap that the value cache leaves below the threshold, so that eviction starts well before
@@ -73,8 +72,12 @@ impl Sample {
 
     /// Sets aside enough memory to delete `keys` keys. Deleting needs memory, because it adds a
     /// tombstone for each key, and no memory is freed until a later compaction.
-    pub(super) fn reserving_tombstones(mut self, keys: u64) -> Self {
-        self.overhead_bytes += keys * TOMBSTONE_BYTES;
+    ///
+    /// A tombstone holds a copy of its key. `key_bytes` may overestimate their average length, but
+    /// the copies cannot need more than is in use already.
+    pub(super) fn reserving_tombstones(mut self, keys: u64, key_bytes: u64) -> Self {
+        let copies = (keys * key_bytes).min(self.used_bytes);
+        self.overhead_bytes += copies.max(keys * TOMBSTONE_BYTES);
         self
     }
 
@@ -251,11 +254,22 @@ mod tests {
     fn many_small_keys_lower_the_threshold() {
         let threshold = |keys| {
             sample(1000, 0, 0)
-                .reserving_tombstones(keys)
+                .reserving_tombstones(keys, 0)
                 .threshold_bytes()
                 / MIB
         };
         assert_eq!([0, 5 << 20].map(threshold), [750, 510]);
+    }
+
+    #[test]
+    fn long_keys_reserve_their_own_size() {
+        let reserved = |key_bytes| {
+            sample(1000, 0, 300)
+                .reserving_tombstones(MIB, key_bytes)
+                .overhead_bytes
+                / MIB
+        };
+        assert_eq!([10, 200, 900].map(reserved), [64, 200, 300]);
     }
 
     #[test]
