@@ -53,13 +53,14 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "These read a value for a metric.",
+        "These read a value for a metric or for the memory monitor.",
         &[
             "Condition::name",
             "Replica::log_bytes_written",
             "RunningPeer::verdict",
             "ValueUsage::cached_bytes",
             "ValueUsage::file_backed_bytes",
+            "View::row_count",
             "View::value_usage",
         ],
     ),

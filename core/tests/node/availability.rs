@@ -55,7 +55,7 @@ impl Cluster {
 }
 
 #[test]
-fn dead_leader_is_replaced_in_one_round_whoever_notices_first() {
+fn dead_leader_is_replaced_in_one_round_in_any_order_of_detection() {
     for order in [
         &[2, 3][..],
         &[3, 2],
