@@ -360,9 +360,10 @@ impl Joiner {
         // until it starts. Any two quorums then share two voters, which makes up for this one if it
         // has run after all.
         let is_even = voters.len().is_multiple_of(2);
-        // The list of a lagging peer can be too old to show that this member has run.
+        // The list of a lagging or removed peer can be too old to show that this member has run.
         let responded = voters.iter().filter(|it| self.peers.is_running(it)).count();
-        let is_current = responded + usize::from(is_even) >= quorum(voters.len());
+        let is_current = responded + usize::from(is_even) >= quorum(voters.len())
+            && self.peers.is_listed_by_voter();
         (entries.iter().all(is_unused) && is_current && (has_etcd || is_even)).then_some(id)
     }
 

@@ -90,6 +90,19 @@ impl Peers {
         members.find(|member| overlap(&member.peer_urls, &self.own_urls))
     }
 
+    /// Returns whether a running peer lists this member, and lists itself as a voter.
+    pub(super) fn is_listed_by_voter(&self) -> bool {
+        self.peers.iter().any(|peer| {
+            let is_voter = |it: &ListedMember| it.is_voter && overlap(&it.peer_urls, &peer.urls);
+            match &peer.state {
+                Some(PeerState::Running(it)) => {
+                    self.own_entry(it).is_some() && it.members.iter().any(is_voter)
+                }
+                _ => false,
+            }
+        })
+    }
+
     /// Returns whether `member` is this member, or a peer that has no usable data either.
     pub(super) fn is_waiting(&self, member: &ListedMember) -> bool {
         matches!(self.state_of(member), Some(PeerState::Waiting(_)))

@@ -281,3 +281,23 @@ fn a_journal_of_format_1_still_loads() {
     assert_eq!(journal.cause, Cause::Diverged("other hash".to_owned()));
     assert_eq!((journal.new_id, journal.replaces), (Some(9), Some(1)));
 }
+
+#[test]
+fn only_a_voter_can_show_that_an_added_member_has_never_run() {
+    let listed = members(|it| (it.name, it.client_urls) = Default::default());
+    let peer = |positions: [usize; 2]| {
+        let members = positions.map(|it| listed[it].clone());
+        Some(PeerState::running(
+            CLUSTER,
+            false,
+            &members,
+            Verdict::NotLeader,
+        ))
+    };
+    // m2 has been removed, and the list of m3 predates m1.
+    assert_starts(
+        &poll(&mut empty(1), 0, [peer([0, 2]), peer([1, 2])]),
+        "wait",
+    );
+    assert_starts(&poll(&mut empty(1), 0, [None, peer([0, 2])]), "set aside");
+}
