@@ -241,7 +241,7 @@ pub(super) async fn partition(runner: &mut StepRunner) -> Result<(), String> {
                 // Wait until the other members have elected a new leader and serve reads.
                 api::leader_name(&runner.cluster).await?;
                 api::revision(&runner.cluster.client_urls()).await?;
-                wait_until_reads_fail(runner, &leader).await?;
+                wait_until_reads_fail(runner, &leader, None).await?;
                 set_isolated(runner, &leader, direction, false);
                 Ok(())
             })
@@ -253,14 +253,14 @@ pub(super) async fn partition(runner: &mut StepRunner) -> Result<(), String> {
 }
 
 /// Splits the cluster into two groups, with one follower connected to both. The leader's group
-/// stays available.
+/// stays available. Quorate moves the leadership to that follower, and both groups then serve.
 async fn bridged_partition(runner: &mut StepRunner) -> Result<(), String> {
     let leader = api::leader_name(&runner.cluster).await?;
     let mut near = runner.cluster.names_except(&leader);
     let far = near.split_off(near.len() - (near.len() / 2));
     // Remove one follower from `near`, so that it belongs to neither side of the partition. None of
     // its links are blocked, so it can reach both sides.
-    near.pop();
+    let bridge = near.pop();
     near.push(leader);
     let set_partitioned = |runner: &mut StepRunner, is_partitioned| {
         for name in &far {
@@ -270,7 +270,7 @@ async fn bridged_partition(runner: &mut StepRunner) -> Result<(), String> {
     };
     set_partitioned(runner, true);
     for name in &far {
-        wait_until_reads_fail(runner, name).await?;
+        wait_until_reads_fail(runner, name, bridge.as_deref()).await?;
     }
     api::revision(&runner.cluster.client_urls()).await?;
     set_partitioned(runner, false);
@@ -278,11 +278,20 @@ async fn bridged_partition(runner: &mut StepRunner) -> Result<(), String> {
 }
 
 /// Waits until a member stops serving linearizable reads, which confirms that the partition has cut
-/// it off from the quorum.
-async fn wait_until_reads_fail(runner: &StepRunner, name: &str) -> Result<(), String> {
+/// it off from the quorum. The member may serve them once `bridge` has become the leader.
+async fn wait_until_reads_fail(
+    runner: &StepRunner,
+    name: &str,
+    bridge: Option<&str>,
+) -> Result<(), String> {
     let url = &runner.cluster.member(name).client_url;
     let label = format!("waiting for {name} to stop serving linearizable reads");
     until_with_attempt_timeout(&label, 2 * MINORITY_READ_TIMEOUT, async || {
+        if let Some(bridge) = bridge
+            && api::leader_name(&runner.cluster).await? == bridge
+        {
+            return Ok(());
+        }
         let read = tokio::time::timeout(MINORITY_READ_TIMEOUT, api::read(url)).await;
         match read {
             Ok(Ok(revision)) => Err(format!("the member served a read at revision {revision}")),
