@@ -55,9 +55,11 @@ pub(super) struct Checkpoints {
     /// checkpoint that includes this entry. An older binary can then start from that checkpoint
     /// without encountering data from the newer version.
     downgrade_index: Option<Index>,
-    /// The requests that get their response when the next checkpoint has been written or has
-    /// failed.
+    /// The requests that wait for a checkpoint to start. One that is already being written can
+    /// lack the writes that preceded them.
     waiting: Vec<Ticket>,
+    /// The requests that get their response when `in_flight` has been written or has failed.
+    serving: Vec<Ticket>,
     /// The backup requests that wait for a consistent view of the applied state.
     backup_requests: Vec<Ticket>,
     /// The time at which the last checkpoint attempt failed, and the delay before the retry. `None`
@@ -186,7 +188,8 @@ impl Checkpoints {
             return;
         }
         if cx.state.index <= self.durable_index && !self.can_repair(cx) {
-            return self.reply_to_waiting(cx, &Ok(Response::Checkpointed(self.durable_index)));
+            let response = Ok(Response::Checkpointed(self.durable_index));
+            return reply_to_all(cx, &mut self.waiting, &response);
         }
         if self.is_due(cx) {
             self.stale_since = None;
@@ -194,6 +197,7 @@ impl Checkpoints {
             self.data_bytes = cx.state.store.size_bytes();
             self.entries_left = entries_max(cx.state.store.view().row_count());
             self.in_flight = Some(snapshot_record(&cx.state));
+            self.serving = std::mem::take(&mut self.waiting);
             cx.consensus.offer_checkpoint(None);
             let job = Box::new(cx.state.checkpoint());
             cx.consensus
@@ -262,7 +266,7 @@ impl Checkpoints {
         cx.consensus
             .write_snapshot_record(record, purge_before, &mut cx.out);
         cx.consensus.offer_checkpoint(self.record.as_ref());
-        self.reply_to_waiting(cx, &Ok(Response::Checkpointed(index)));
+        reply_to_all(cx, &mut self.serving, &Ok(Response::Checkpointed(index)));
     }
 
     /// Backs off after a failed checkpoint. The previous checkpoint is still intact.
@@ -272,19 +276,13 @@ impl Checkpoints {
         self.backoff = Some((cx.now, delay.min(RETRY_DELAY_MAX)));
         cx.consensus.offer_checkpoint(self.record.as_ref());
         let error = RequestError::Other("the checkpoint could not be written".into());
-        self.reply_to_waiting(cx, &Err(error));
+        reply_to_all(cx, &mut self.serving, &Err(error));
     }
 
     fn take_in_flight(&mut self, index: Index) -> SnapshotRecord {
         let record = self.in_flight.take().expect("a checkpoint is in flight");
         assert_eq!(record.index, index, "another checkpoint is in flight");
         record
-    }
-
-    fn reply_to_waiting(&mut self, cx: &mut Context, result: &Result<Response, RequestError>) {
-        for ticket in std::mem::take(&mut self.waiting) {
-            cx.reply(ticket, result.clone());
-        }
     }
 
     pub(super) fn check(&self, cx: &Context) {
@@ -300,6 +298,16 @@ impl Checkpoints {
         if let Some(record) = &self.in_flight {
             assert!(record.index <= applied, "checkpoint_not_beyond_applied");
         }
+    }
+}
+
+fn reply_to_all(
+    cx: &mut Context,
+    tickets: &mut Vec<Ticket>,
+    result: &Result<Response, RequestError>,
+) {
+    for ticket in tickets.drain(..) {
+        cx.reply(ticket, result.clone());
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_core::availability::{Condition, Extension};
-use quorate_core::boundary::{Input, Request};
+use quorate_core::boundary::{Input, Request, Response};
 use quorate_core::{MemberId, Revision};
 
 use crate::cluster::{Cluster, TICK};
@@ -216,6 +216,21 @@ fn checkpoint_is_never_ahead_of_the_wal() {
     assert_eq!(cluster.checkpoints, []);
     cluster.resume_disks();
     cluster.response(checkpoint).unwrap();
+}
+
+#[test]
+fn requested_checkpoint_has_the_writes_that_an_unfinished_one_lacks() {
+    let mut cluster = cluster(3);
+    cluster.stalled_disks = vec![2];
+    cluster.assert_serves_quickly(2);
+    let first = cluster.request(2, Request::Checkpoint);
+    cluster.assert_serves_quickly(2);
+    let applied = cluster.status(2).applied;
+    let second = cluster.request(2, Request::Checkpoint);
+    cluster.run_for(SECOND);
+    cluster.resume_disks();
+    assert!(matches!(cluster.response(first), Ok(Response::Checkpointed(it)) if it < applied));
+    assert!(matches!(cluster.response(second), Ok(Response::Checkpointed(it)) if it >= applied));
 }
 
 #[test]
