@@ -165,6 +165,14 @@ impl Plan {
         if let RestorePoint::Moment(time) = self.point {
             let count = self.count_until(time, object, &segment, &windows)?;
             segment.entries.truncate(count);
+            // No later entry was acknowledged before this one, even if the head lags behind.
+            if let (Some(last), Some(complete)) = (segment.entries.last(), &mut self.complete) {
+                let earliest = match windows.iter().find(|it| it.contains(last.index)) {
+                    Some(window) => Moment(window.since),
+                    None => segment.time_of(last.index).unwrap_or(object.time),
+                };
+                *complete = earliest.max(*complete);
+            }
         }
         self.index = segment.entries.last().map_or(self.index, |it| it.index);
         Ok(segment)
@@ -246,9 +254,17 @@ impl Plan {
             RestorePoint::Newest => {}
             RestorePoint::Revision(_) => return Err(NoRecipe::TooNew { revision, time }.into()),
             RestorePoint::Moment(wanted) => {
-                let complete = self.complete.unwrap_or(last.time).max(time);
-                if wanted > complete {
+                // `time` proves nothing, because a slow leader can lag behind its followers.
+                let complete = self.complete.unwrap_or(last.time.max(time));
+                let is_beyond_end = wanted > complete.max(time);
+                if is_beyond_end {
                     self.check_beyond_end(wanted, complete, revision)?;
+                }
+                if is_beyond_end || wanted.since(complete) > PRECISION {
+                    self.warnings.push(format!(
+                        "the backup is known to be complete only until {complete}; any write \
+                         between then and {wanted} is missing"
+                    ));
                 }
             }
         }
@@ -256,7 +272,7 @@ impl Plan {
     }
 
     fn check_beyond_end(
-        &mut self,
+        &self,
         wanted: Moment,
         complete: Moment,
         revision: i64,
@@ -282,10 +298,6 @@ impl Plan {
         if !is_plausible {
             return Err(RestoreError::Incomplete { complete, revision });
         }
-        self.warnings.push(format!(
-            "the backup is known to be complete only until {complete}; any write between then and \
-             {wanted} is missing"
-        ));
         Ok(())
     }
 }
@@ -300,4 +312,39 @@ fn is_client_write(entry: &Entry) -> bool {
     !InternalRaftRequest::decode(entry.payload()).is_ok_and(|request| {
         request.cluster_member_attr_set.is_some() || request.cluster_version_set.is_some()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::tests::{TimelineSpec, catalog};
+
+    #[test]
+    fn snapshot_of_a_lagging_leader_does_not_make_the_backup_complete() {
+        let catalog = catalog(&[TimelineSpec("a", &[(1, 9)], &[])]);
+        let image = &catalog.clusters[0].timelines[0].images[0];
+        let complete = Moment(image.time.0 - 3_000);
+        let restore = |after_ms: i64| {
+            let source = Source {
+                name: "a",
+                end: 9,
+                complete: Some(complete),
+                next: None,
+            };
+            let recipe = Recipe {
+                image: image.clone(),
+                segments: Vec::new(),
+                missing: None,
+            };
+            let point = RestorePoint::Moment(Moment(image.time.0 + after_ms));
+            Plan::new(7, &source, recipe, point).finish(9, image.time)
+        };
+        for after_ms in [0, 7_000] {
+            assert!(restore(after_ms).unwrap()[0].contains(&format!("only until {complete}")));
+        }
+        assert!(matches!(
+            restore(7_001),
+            Err(RestoreError::Incomplete { .. })
+        ));
+    }
 }
