@@ -108,6 +108,21 @@ impl WatchChecker {
         Ok(WatchOutcome::Going)
     }
 
+    /// Checks that a client can resume after `header`, the revision of the last response with
+    /// events. etcd does not guarantee this.
+    pub(crate) fn check_header(
+        &self,
+        facts: &mut Facts,
+        ledger: &Ledger,
+        header: i64,
+    ) -> Result<(), Violation> {
+        let skipped = self.first_undelivered(ledger, 1..=header);
+        facts.expect("watch.progress", skipped.is_none(), || {
+            let skipped = skipped.expect("only a skipped change fails the check");
+            format!("{self} received header revision {header} before {skipped}")
+        })
+    }
+
     /// Checks `cursor`, the revision from which a member will continue to deliver events for this
     /// watch. Continuing from that revision must neither skip an event nor repeat one.
     /// `start_revision` is the start revision that the client requested.

@@ -295,6 +295,9 @@ impl Watcher {
         let mut status = WatchOutcome::Going;
         for (_, watch) in &mut named {
             status = watch.on_response(facts, ledger, response)?;
+            if let (Some(header), [_, ..]) = (&response.header, &response.events[..]) {
+                watch.check_header(facts, ledger, header.revision)?;
+            }
             if let WatchOutcome::Compacted(revision) = status {
                 watch.next = revision;
             }
