@@ -172,10 +172,7 @@ impl Cluster {
         });
         world::note(|| format!("m{machine} exits: {error}"));
         let unexplained = || format!("m{machine} exited, although no fault explains that: {error}");
-        world::check(
-            "member.exit",
-            is_explained.then_some(()).ok_or_else(unexplained),
-        );
+        world::expect("member.exit", is_explained, unexplained);
         self.kill_node(machine);
         if is_removed {
             self.members[machine].state = State::Unused;

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_core::checkpoint;
 use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 use quorate_sim::disk::{SimDisk, SimFile};
 
@@ -15,8 +16,10 @@ const STALL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A disk or a file of `machine`.
 #[derive(Clone, Debug)]
 pub(crate) struct Timed<T> {
-    pub(crate) machine: usize,
-    pub(crate) inner: T,
+    machine: usize,
+    inner: T,
+    /// Whether this is an unfinished checkpoint or snapshot, whose errors a member must survive.
+    is_temporary: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,6 +33,14 @@ enum Operation {
 type Result<T> = std::result::Result<T, DiskError>;
 
 impl<T> Timed<T> {
+    pub(crate) fn new(machine: usize, inner: T) -> Self {
+        Self {
+            machine,
+            inner,
+            is_temporary: false,
+        }
+    }
+
     fn execute<R>(&mut self, kind: Operation, run: impl FnOnce(&mut T) -> Result<R>) -> Result<R> {
         let machine = self.machine;
         if !sys::can_suspend() {
@@ -42,6 +53,9 @@ impl<T> Timed<T> {
         if blocks {
             threads::block(latency(machine, kind));
             wait_while_stalled(machine);
+        }
+        if self.is_temporary && kind == Operation::Sync && fail_sync_sometimes(machine) {
+            return run(&mut self.inner);
         }
         let result = run(&mut self.inner);
         match &result {
@@ -57,13 +71,21 @@ impl<T> Timed<T> {
         }
         result
     }
+}
 
-    fn file(&self, inner: SimFile) -> Timed<SimFile> {
-        Timed {
-            machine: self.machine,
-            inner,
+/// Returns whether the next sync was chosen to fail.
+fn fail_sync_sometimes(machine: usize) -> bool {
+    world::with(|world| {
+        let ppm = world.features.checkpoint_failure_ppm;
+        let fails = ppm > 0 && world.members[machine].has_node && world.work.chance(ppm);
+        if fails {
+            world.disks[machine].fail_next_sync();
+            world.count_fault("failed-checkpoint-sync");
+            // The next checkpoints are then verified, in case the member ignores the error.
+            world.occasions.remove("checkpoint");
         }
-    }
+        fails
+    })
 }
 
 fn latency(machine: usize, kind: Operation) -> Duration {
@@ -104,11 +126,16 @@ impl Disk for Timed<SimDisk> {
 
     fn create(&mut self, path: &str, length: u64) -> Result<Self::File> {
         let file = self.execute(Operation::Write, |disk| disk.create(path, length))?;
-        Ok(self.file(file))
+        Ok(Timed {
+            is_temporary: path.starts_with(checkpoint::DIRECTORY) && path.contains("tmp"),
+            ..Timed::new(self.machine, file)
+        })
     }
 
     fn open(&mut self, path: &str) -> Result<Self::File> {
-        self.inner.open(path).map(|file| self.file(file))
+        self.inner
+            .open(path)
+            .map(|file| Timed::new(self.machine, file))
     }
 
     fn read_uncached(&mut self, path: &str, offset: u64, length: usize) -> Result<Bytes> {

@@ -122,6 +122,7 @@ impl Faults {
         world::with(|world| {
             world.count_fault(fault.kind_name());
             world.injected.push((number, description));
+            world.disturbances.notify_waiters();
         });
         let repair = scheduled::inject(&fault, number, target, &mut self.active, cluster);
         self.active
@@ -142,6 +143,7 @@ impl Faults {
             world.doomed_transfers.clear();
             let features = &mut world.features;
             (features.transfer_failure_ppm, features.sync_stall_ppm) = (0, 0);
+            features.checkpoint_failure_ppm = 0;
             features.link = LinkQuality::default();
             features.backup_failure_ppm = features.backup_failure_ppm.and(Some(0));
         });
@@ -149,6 +151,7 @@ impl Faults {
     }
 
     fn supervise(&mut self, cluster: &mut Cluster) {
+        scheduled::close_old_urls();
         for machine in 0..cluster.members() {
             if cluster.needs_start(machine) {
                 self.active.repair_within(1_500, Repair::Restart(machine));
@@ -164,7 +167,10 @@ impl Faults {
             Due::EndOf(number) => !active.contains(number),
         });
         for (_, repair) in due {
-            world::with(|world| world.degrade(Duration::ZERO));
+            world::with(|world| {
+                world.degrade(Duration::ZERO);
+                world.disturbances.notify_waiters();
+            });
             match repair {
                 Repair::Stop(machine) if !all && cluster.is_up(machine) => cluster.stop(machine),
                 Repair::Restart(machine) if cluster.is_down(machine) => cluster.restart(machine),

@@ -37,6 +37,10 @@ pub(crate) struct Features {
     /// The probability that a thread is preempted before it processes a batch.
     pub(crate) preemption_ppm: u32,
     pub(crate) transfer_failure_ppm: u32,
+    /// The probability that a sync of an unfinished checkpoint or snapshot fails.
+    pub(crate) checkpoint_failure_ppm: u32,
+    /// Whether a member's old peer URL stops working once all members know the new one.
+    pub(crate) closes_old_urls: bool,
     /// The positions of the planned faults that are left out.
     pub(crate) omitted_faults: Vec<usize>,
 }
@@ -81,7 +85,7 @@ impl Features {
     }
 }
 
-/// Generates a random run. Half of the seeds keep the fault plan of `quorate-sim`.
+/// Generates a random run. Some seeds keep the fault plan of `quorate-sim`.
 pub(crate) fn sample(seed: u64) -> (Options, Features) {
     let (mut options, mut features) = (Options::sample(seed), Features::background(seed));
     let rng = &mut Stream::new(seed, Purpose::Options, u64::MAX - 2);
@@ -113,21 +117,72 @@ pub(crate) fn sample(seed: u64) -> (Options, Features) {
     options.crowd.holders = vec![session; *rng.pick(&[0, 0, 2, 3])];
     options.crowd.watchers.fill(None);
     if rng.chance(600_000) {
-        // A short WAL makes lagging followers need snapshots.
-        options.tuning.segment_bytes = *rng.pick(&[4 << 10, 16 << 10]);
-        options.tuning.checkpoint_bytes_min = 2 << 10;
-        options.tuning.log_bytes_in_memory_max = *rng.pick(&[1, 1 << 10]);
-        options.crowd.value_bytes_max = options.crowd.value_bytes_max.min(4096);
+        shorten_wal(rng, &mut options);
     }
     // A longer run of short faults would mostly add heartbeats.
     options.safety = options
         .safety
         .min(300 * options.heartbeat)
         .min(Duration::from_secs(12));
-    if rng.chance(500_000) {
-        plan_outages(rng, &mut options, &mut features);
+    // Every short range of seeds has each kind of plan.
+    match seed % 3 {
+        1 => plan_outages(rng, &mut options, &mut features),
+        2 => plan_churn(rng, &mut options, &mut features),
+        _ => {}
     }
     (options, features)
+}
+
+/// Makes lagging followers need snapshots.
+fn shorten_wal(rng: &mut Stream, options: &mut Options) {
+    options.tuning.segment_bytes = *rng.pick(&[4 << 10, 16 << 10]);
+    options.tuning.checkpoint_bytes_min = 2 << 10;
+    options.tuning.log_bytes_in_memory_max = *rng.pick(&[1, 1 << 10]);
+    options.crowd.value_bytes_max = options.crowd.value_bytes_max.min(4096);
+}
+
+fn add_fault(options: &mut Options, kind: Kind, target: Target, at_ms: u64, length_ms: u64) {
+    options.plan.push(Fault {
+        name: format!("{}-{}", kind.name(), options.plan.len()),
+        kind,
+        target,
+        from: Trigger::At(at_ms * MILLISECOND),
+        until: Trigger::At(length_ms * MILLISECOND),
+    });
+}
+
+/// Plans faults that processes survive. A restart would hide a leaked permit, a lost completion or
+/// an outdated address.
+fn plan_churn(rng: &mut Stream, options: &mut Options, features: &mut Features) {
+    options.members = 3;
+    options.heartbeat = Duration::from_millis(100);
+    options.election_ticks = 5;
+    options.final_blackout = false;
+    options.crowd.value_bytes_max = 4096;
+    let think = 50 * options.crowd.callers.len() as u64;
+    for caller in &mut options.crowd.callers {
+        caller.think = Duration::from_millis(think);
+    }
+    shorten_wal(rng, options);
+    features.transfer_failure_ppm = 600_000;
+    features.checkpoint_failure_ppm = *rng.pick(&[0, 30_000]);
+    features.closes_old_urls = true;
+    options.plan.clear();
+    // This member needs a snapshot while the other faults occur.
+    add_fault(options, Kind::Crash, Target::Any, 1_500, 3_000);
+    let mut at_ms = 4_500;
+    while at_ms < 9_000 {
+        let (kind, target) = match rng.below(8) {
+            0 => (Kind::Reset, Target::Any),
+            1 => (Kind::Pause, Target::Leader),
+            2 => (Kind::StalledDisk, Target::Any),
+            3 | 4 => (Kind::UpdateUrls, Target::Any),
+            _ => (Kind::Transfer, Target::Any),
+        };
+        at_ms += rng.between(100, 1_000);
+        add_fault(options, kind, target, at_ms, rng.between(200, 1_500));
+    }
+    options.safety = Duration::from_millis(at_ms + 500);
 }
 
 /// Plans long faults on one member at a time. The majority must serve throughout, and the faults
@@ -170,21 +225,13 @@ fn plan_outages(rng: &mut Stream, options: &mut Options, features: &mut Features
         at_ms += rng.between(2_500, 4_000);
         let (kind, length_ms) = (rng.pick(&kinds).clone(), rng.between(4_000, 9_000));
         let number = options.plan.len();
-        let mut add = |kind: Kind, target, at_ms: u64, length_ms: u64| {
-            options.plan.push(Fault {
-                name: format!("{}-{}", kind.name(), options.plan.len()),
-                kind,
-                target,
-                from: Trigger::At(at_ms * MILLISECOND),
-                until: Trigger::At(length_ms * MILLISECOND),
-            });
-        };
         let recovers_ms = if kind.is_momentary() {
             rng.below(2_000)
         } else {
             length_ms + 50
         };
-        add(
+        add_fault(
+            options,
             kind,
             rng.pick(&[Target::Leader, Target::Any]).clone(),
             at_ms,
@@ -192,7 +239,8 @@ fn plan_outages(rng: &mut Stream, options: &mut Options, features: &mut Features
         );
         if rng.chance(400_000) {
             // Interrupt the member's recovery.
-            add(
+            add_fault(
+                options,
                 Kind::Fuse(rng.below(40)),
                 Target::SameAs(number),
                 at_ms + recovers_ms,

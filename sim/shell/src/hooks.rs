@@ -24,6 +24,8 @@ const WRITTEN: u64 = 5;
 
 /// A doomed transfer pauses this long, so that the fault injector gets to it in time.
 const INTERRUPTION_DELAY: Duration = Duration::from_millis(30);
+/// Data for a closed port waits this long, so that the fault injector resets its connection first.
+const CLOSED_PORT_DELAY: Duration = Duration::from_millis(200);
 
 impl Events for Hooks {
     fn on(&mut self, event: Observed<'_>) {
@@ -45,6 +47,9 @@ impl Events for Hooks {
             return Duration::ZERO;
         };
         world::with(|world| {
+            if world.is_closed(to) {
+                return CLOSED_PORT_DELAY;
+            }
             let mut delay = Duration::ZERO;
             if let Some(left) = world.doomed_transfers.get_mut(&(from, to)) {
                 *left = left.saturating_sub(bytes);

@@ -34,11 +34,11 @@ pub fn client_url(machine: usize) -> String {
 
 /// Returns the peer URL of a member. It listens on two ports, so that its URL can change.
 pub(crate) fn peer_url(machine: usize, has_moved: bool) -> String {
-    format!(
-        "http://10.0.0.{}:{}",
-        machine + 1,
-        2380 + u16::from(has_moved)
-    )
+    format!("http://{}:{}", member_ip(machine), peer_port(has_moved))
+}
+
+pub(crate) fn peer_port(has_moved: bool) -> u16 {
+    2380 + u16::from(has_moved)
 }
 
 /// Returns the machine index of the member with this address.

@@ -25,6 +25,8 @@ pub(crate) struct Member {
     pub(crate) joins: Option<String>,
     /// Whether the member is to be reached on its second peer port.
     pub(crate) has_moved: bool,
+    /// The peer port that no longer accepts connections.
+    pub(crate) closed_port: Option<u16>,
     /// The latest ID and status of the member on this disk, even if its process has ended.
     pub(crate) status: Option<(MemberId, Status)>,
     /// Whether the current process has started its Raft node.

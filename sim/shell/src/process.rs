@@ -1,5 +1,7 @@
 //! The process of a simulated member: its command line and its main thread.
 
+use std::time::Duration;
+
 use madsim::net::NetSim;
 use quorate_server::config::{self, Config, Outcome};
 use quorate_server::simulated;
@@ -9,6 +11,9 @@ use crate::features::ROOT_PASSWORD;
 use crate::machines::{client_url, peer_url};
 use crate::threads;
 use crate::world::{self, World};
+
+/// The interval between the progress notifications of an idle watch.
+pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs the member that is installed on `machine`, if any, until it exits.
 pub(crate) async fn run(machine: usize) {
@@ -27,7 +32,7 @@ pub(crate) async fn run(machine: usize) {
         )
     });
     threads::run(async move {
-        let result = simulated::run(config, tuning, Timed { machine, inner }).await;
+        let result = simulated::run(config, tuning, Timed::new(machine, inner)).await;
         world::with(|world| world.members[machine].error = result.err().map(|it| it.to_string()));
     })
     .await;
@@ -69,7 +74,7 @@ fn configuration(machine: usize, world: &World) -> Config {
             "--leave-slow-disk-after={:?}",
             policies.leave_slow_disk_after
         ),
-        "--watch-progress-notify-interval=2s".to_owned(),
+        format!("--watch-progress-notify-interval={PROGRESS_INTERVAL:?}"),
         "--bcrypt-cost=4".to_owned(),
     ];
     flags.extend(

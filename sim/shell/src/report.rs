@@ -10,6 +10,7 @@ use crate::child::Case;
 
 /// The anomalies of the properties that only socket-based tiers check.
 const ANOMALIES: &[(&str, &str)] = &[
+    ("election.fenced", "Write by a former election leader"),
     ("majority.election", "No leader despite a healthy majority"),
     ("majority.lease", "Renewed lease expired"),
     ("lease.not-early", "Early lease expiry"),
@@ -83,7 +84,12 @@ pub(crate) fn shrink(case: &Case, result: &Value, time_limit: Duration) -> Repor
     };
     let mut faults = minimized.describe(name);
     // These faults can occur without being planned.
-    for kind in ["failed-transfer", "failed-backup-request", "power-loss-all"] {
+    for kind in [
+        "failed-transfer",
+        "failed-checkpoint-sync",
+        "failed-backup-request",
+        "power-loss-all",
+    ] {
         if !smallest.1["faults"][kind].is_null() && !faults.contains(kind) {
             faults += &format!(". Not tested: {kind}");
         }

@@ -158,6 +158,10 @@ async fn converge(
             .map(member)
             .collect()
     });
+    if world::with(|world| world.features.probes) {
+        convergence::wait_for_convergence(&members, timeouts).await?;
+        workload::acceptance::check(&members, timeouts).await?;
+    }
     loop {
         let applied = convergence::wait_for_convergence(&members, timeouts).await?;
         let result = check_history(options, &members, applied, timeouts, checks).await;

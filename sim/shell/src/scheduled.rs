@@ -19,7 +19,7 @@ use quorate_sim_clients::plan::ClusterView as _;
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, client_url};
-use crate::machines::member_at;
+use crate::machines::{member_at, peer_port};
 use crate::member::Role;
 use crate::operator;
 use crate::partitions::{Links, Partition};
@@ -135,7 +135,10 @@ fn inject_momentary(
             world::note(|| format!("bit rot in {sector:?}"));
         }
         Kind::Transfer => drop(tokio::task::spawn_local(transfer_leadership(machine))),
-        Kind::UpdateUrls => world::with(|world| world.members[machine].has_moved ^= true),
+        Kind::UpdateUrls => world::with(|world| {
+            let member = &mut world.members[machine];
+            (member.has_moved, member.closed_port) = (!member.has_moved, None);
+        }),
         Kind::LostDisk if auto_rejoin => {
             cluster.lose_power(machine);
             world::with(|world| world.replace_disk(machine));
@@ -184,6 +187,20 @@ pub(crate) fn is_affordable(fault: &Fault, target: usize, world: &World) -> bool
         && voters.contains(&target)
         && !may_rejoin
         && operator::is_done(world)
+}
+
+/// Resets the connections to peer URLs that all members know to be outdated.
+pub(crate) fn close_old_urls() {
+    world::with(|world| {
+        if world.features.closes_old_urls && operator::is_done(world) {
+            for member in &mut world.members {
+                member.closed_port = Some(peer_port(!member.has_moved));
+            }
+        }
+        if world.features.closes_old_urls && network::reset(|_, to| world.is_closed(to)) > 0 {
+            world.degrade(Duration::ZERO);
+        }
+    });
 }
 
 /// Fails the snapshot transfers that have reached the point chosen for their failure.

@@ -17,6 +17,7 @@ use quorate_sim::random::{Purpose, Stream};
 use quorate_sim::trace::Trace;
 use quorate_sim_clients::member_log::MemberLog;
 use quorate_sim_clients::recorder::HistoryRecorder;
+use tokio::sync::Notify;
 
 pub use crate::compat::world::*;
 use crate::features::{Features, ROOT_PASSWORD};
@@ -71,6 +72,8 @@ pub struct World {
     pub(crate) doomed_transfers: BTreeMap<(SocketAddr, SocketAddr), usize>,
     /// The number of clients that have not finished their workload.
     pub(crate) busy_clients: usize,
+    /// Notified when a fault starts or ends.
+    pub(crate) disturbances: Arc<Notify>,
     pub(crate) network: Stream,
     pub(crate) work: Stream,
     violation: Option<Violation>,
@@ -124,6 +127,7 @@ impl World {
             occasions: BTreeMap::new(),
             doomed_transfers: BTreeMap::new(),
             busy_clients: 0,
+            disturbances: Arc::default(),
             violation: None,
             start: Instant::now(),
             network: Stream::new(seed, Purpose::Network, 0),
@@ -157,6 +161,11 @@ impl World {
             .map(|it| it.committed.0);
         self.health
             .degrade(self.now() + length, committed.max().unwrap_or(0));
+    }
+
+    pub(crate) fn is_closed(&self, address: SocketAddr) -> bool {
+        let member = machines::member_at(address.ip()).map(|it| &self.members[it]);
+        member.is_some_and(|it| it.closed_port == Some(address.port()))
     }
 
     /// Gives a stopped machine an empty disk.
@@ -202,6 +211,11 @@ pub(crate) fn check(property: &'static str, result: Result<(), String>) {
     if let Err(detail) = result {
         violated(Violation::new(property, detail));
     }
+}
+
+/// Like [`check`], for a condition. `evidence` describes its violation.
+pub(crate) fn expect(property: &'static str, holds: bool, evidence: impl FnOnce() -> String) {
+    check(property, holds.then_some(()).ok_or_else(evidence));
 }
 
 /// Adds a human-readable line to the trace.

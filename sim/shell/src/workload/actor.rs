@@ -32,6 +32,8 @@ pub(super) struct Actor {
     pub(super) recorder: Arc<HistoryRecorder>,
     pub(super) rng: Stream,
     serial: u64,
+    /// The number of requests left in the current burst.
+    burst: u64,
 }
 
 impl Actor {
@@ -41,6 +43,7 @@ impl Actor {
             recorder: Arc::clone(&world.witness),
             rng: Stream::new(world.seed, Purpose::Client, number),
             serial: 0,
+            burst: 0,
         })
     }
 
@@ -62,6 +65,22 @@ impl Actor {
     /// Waits for about `mean`, and returns whether the workload is still running.
     pub(super) async fn pause(&mut self, mean: Duration) -> bool {
         sleep(mean * self.rng.between(50, 150) as u32 / 100).await;
+        self.recorder.is_running()
+    }
+
+    /// Like [`Self::pause`], but skips a few pauses when a fault starts or ends. Otherwise, few
+    /// requests would be in flight at those moments.
+    pub(super) async fn pause_or_burst(&mut self, mean: Duration) -> bool {
+        if self.burst > 0 {
+            self.burst -= 1;
+            return self.pause(Duration::from_millis(2)).await;
+        }
+        let disturbances = world::with(|world| Arc::clone(&world.disturbances));
+        tokio::select! {
+            biased;
+            () = disturbances.notified() => self.burst = self.rng.below(6),
+            _ = self.pause(mean) => {}
+        }
         self.recorder.is_running()
     }
 

@@ -8,6 +8,7 @@ use quorate_proto::{authpb, etcdserverpb as pb};
 use tokio::time::timeout;
 
 use super::actor::{Actor, CALL_TIMEOUT, get, transaction};
+use super::services::{grant, revoke};
 use crate::world;
 
 const PASSWORD: &str = "password";
@@ -33,16 +34,22 @@ async fn round(actor: &mut Actor, root: &Client) -> Result<(), ClientError> {
         .as_ref()
         .is_err_and(|it| it.to_string().ends_with("permission denied"));
     let denied = || format!("user {name} was denied a write that its role permits");
-    world::check(
-        "auth.decision",
-        (!is_denied).then_some(()).ok_or_else(denied),
-    );
+    world::expect("auth.decision", !is_denied, denied);
     written?;
     let anonymous = connect(actor, None)?;
-    for _ in 0..3 {
-        expect_denied(actor, &user, &name, "a user without the permission").await;
+    let (lease, secret) = (grant(root).await?, actor.unique());
+    root.put(pb::PutRequest {
+        lease,
+        ..actor.put(secret)
+    })
+    .await?;
+    for _ in 0..12 {
+        expect_denied(actor, &user, &name, lease, "a user without the permission").await;
     }
-    expect_denied(actor, &anonymous, &name, "a client without a token").await;
+    for _ in 0..3 {
+        expect_denied(actor, &anonymous, &name, lease, "a client without a token").await;
+    }
+    revoke(root, lease).await?;
     let impostor = connect(actor, Some((&name, "wrong")))?;
     forbid(
         impostor.range(get(name.clone())).await.is_ok(),
@@ -121,8 +128,8 @@ fn connect(actor: &mut Actor, credentials: Option<(&str, &str)>) -> Result<Clien
     })
 }
 
-/// Sends a random request that only root may make.
-async fn expect_denied(actor: &mut Actor, client: &Client, own_key: &str, who: &str) {
+/// Sends a random request that only root may make. `lease` has a key of root's.
+async fn expect_denied(actor: &mut Actor, client: &Client, own_key: &str, lease: i64, who: &str) {
     let mut read = pb::RangeRequest {
         serializable: actor.rng.chance(500_000),
         ..get(FORBIDDEN)
@@ -131,12 +138,15 @@ async fn expect_denied(actor: &mut Actor, client: &Client, own_key: &str, who: &
     if actor.rng.chance(500_000) {
         (read.key, read.range_end) = (own_key.to_owned().into(), format!("{own_key}z").into());
     }
-    let (request, is_served) = match actor.rng.below(7) {
+    let (request, is_served) = match actor.rng.below(15) {
         0 => ("a write", client.put(actor.put(FORBIDDEN)).await.is_ok()),
         1 => ("a read", client.range(read).await.is_ok()),
         2 => ("a streamed read", client.range_stream(read).await.is_ok()),
         3 => {
-            let txn = transaction(pb::request_op::Request::RequestRange(read), true);
+            let txn = transaction(
+                pb::request_op::Request::RequestRange(read),
+                actor.rng.chance(500_000),
+            );
             ("a transaction", client.txn(txn).await.is_ok())
         }
         4 => ("a snapshot download", client.snapshot().await.is_ok()),
@@ -144,6 +154,44 @@ async fn expect_denied(actor: &mut Actor, client: &Client, own_key: &str, who: &
             "a listing of users",
             client.user_list(pb::AuthUserListRequest {}).await.is_ok(),
         ),
+        6 => {
+            let compare = vec![pb::Compare {
+                key: read.key,
+                range_end: read.range_end,
+                ..Default::default()
+            }];
+            let txn = pb::TxnRequest {
+                compare,
+                ..Default::default()
+            };
+            ("a comparison", client.txn(txn).await.is_ok())
+        }
+        7 => {
+            let delete = pb::DeleteRangeRequest {
+                key: read.key,
+                range_end: read.range_end,
+                prev_kv: false,
+            };
+            ("a deletion", client.delete_range(delete).await.is_ok())
+        }
+        8 => {
+            let query = pb::LeaseTimeToLiveRequest {
+                id: lease,
+                keys: true,
+            };
+            let found = client.lease_time_to_live(query).await;
+            (
+                "a listing of a lease's keys",
+                found.is_ok_and(|it| !it.keys.is_empty()),
+            )
+        }
+        9 => ("a lease revocation", revoke(client, lease).await.is_ok()),
+        10 => (
+            "a lock request",
+            client.lock(FORBIDDEN.into(), lease).await.is_ok(),
+        ),
+        11 => ("a defragmentation", client.defragment().await.is_ok()),
+        12 => ("a hash request", client.hash_kv(0).await.is_ok()),
         _ => {
             let mut watches = client.watches();
             watches
@@ -166,8 +214,5 @@ async fn expect_denied(actor: &mut Actor, client: &Client, own_key: &str, who: &
 
 fn forbid(is_served: bool, request: &str, who: &str) {
     let served = || format!("a member allowed {request} by {who}");
-    world::check(
-        "auth.decision",
-        (!is_served).then_some(()).ok_or_else(served),
-    );
+    world::expect("auth.decision", !is_served, served);
 }

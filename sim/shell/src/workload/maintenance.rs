@@ -24,31 +24,30 @@ pub(super) async fn request_checkpoints(mut actor: Actor, interval: Duration) {
     }
 }
 
-/// Downloads snapshots. Each one enters the history as a serializable read of all keys.
 pub(super) async fn download_snapshots(mut actor: Actor, interval: Duration) {
     while actor.pause(interval).await {
         let client = actor.connect(None);
-        let Ok(Ok(file)) = timeout(CALL_TIMEOUT, download(&client)).await else {
-            continue;
-        };
-        let keys = read_keys(file).map_err(|it| format!("a downloaded snapshot is unusable: {it}"));
-        world::check("snapshot.content", keys.clone().map(drop));
-        if let Ok(keys) = keys {
-            let response = async { Ok(CallResponse::Range(keys)) };
-            actor
-                .recorder
-                .record(actor.number, Request::Range(all_keys()), response)
-                .await;
-        }
+        let _ = timeout(CALL_TIMEOUT, download(&actor, &client)).await;
     }
 }
 
-async fn download(client: &Client) -> Result<Bytes, ClientError> {
+/// Downloads a snapshot, which enters the history as a serializable read of all keys.
+pub(super) async fn download(actor: &Actor, client: &Client) -> Result<(), ClientError> {
     let (mut chunks, mut file) = (client.snapshot().await?, Vec::new());
     while let Some(chunk) = chunks.message().await? {
         file.extend_from_slice(&chunk.blob);
     }
-    Ok(file.into())
+    let keys =
+        read_keys(file.into()).map_err(|it| format!("a downloaded snapshot is unusable: {it}"));
+    world::check("snapshot.content", keys.clone().map(drop));
+    if let Ok(keys) = keys {
+        let response = async { Ok(CallResponse::Range(keys)) };
+        actor
+            .recorder
+            .record(actor.number, Request::Range(all_keys()), response)
+            .await;
+    }
+    Ok(())
 }
 
 fn read_keys(mut file: Bytes) -> Result<pb::RangeResponse, String> {

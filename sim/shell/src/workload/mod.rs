@@ -1,6 +1,7 @@
 //! Starts the clients of a run. All of them leave endpoint choice, retries and login to the shipped
 //! client library.
 
+pub(crate) mod acceptance;
 mod actor;
 mod auth;
 mod maintenance;

@@ -20,7 +20,7 @@ const KEY: &str = "probe";
 pub(super) async fn read_and_write(mut actor: Actor, member: Option<usize>) {
     let (client, deadline) = (actor.connect(member), Deadline::through(member));
     let mut watches = client.watches();
-    while actor.pause(INTERVAL).await {
+    while actor.pause_or_burst(INTERVAL).await {
         // A command-line client knows nothing yet about the endpoints.
         let fresh = (member.is_none() && actor.rng.chance(400_000)).then(|| actor.connect(None));
         let client = fresh.as_ref().unwrap_or(&client);
@@ -111,7 +111,7 @@ pub(super) async fn keep_lease(mut actor: Actor, member: Option<usize>) {
         else {
             continue;
         };
-        while actor.pause(INTERVAL).await {
+        while actor.pause_or_burst(INTERVAL).await {
             let sent = now();
             let Some(response) = deadline
                 .expect("lease renewal", client.lease_renew(lease.id))
@@ -119,6 +119,18 @@ pub(super) async fn keep_lease(mut actor: Actor, member: Option<usize>) {
             else {
                 continue;
             };
+            let age = now() - renewed;
+            world::expect(
+                "lease.renewal",
+                response.ttl > 0 || age.as_secs() >= LEASE_TTL as u64,
+                || {
+                    format!(
+                        "a renewal {} reported lease {:x} as expired after {age:.2?} of its {LEASE_TTL} s",
+                        route(member),
+                        lease.id
+                    )
+                },
+            );
             if world::with(|it| it.health.available_since(member)).is_some_and(|it| it <= renewed) {
                 let expired = || {
                     format!(
@@ -129,10 +141,7 @@ pub(super) async fn keep_lease(mut actor: Actor, member: Option<usize>) {
                         route(member)
                     )
                 };
-                world::check(
-                    "majority.lease",
-                    (response.ttl > 0).then_some(()).ok_or_else(expired),
-                );
+                world::expect("majority.lease", response.ttl > 0, expired);
             }
             if response.ttl <= 0 {
                 break;

@@ -7,21 +7,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::v3electionpb::ProclaimRequest;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use super::actor::{Actor, CALL_TIMEOUT, Deadline, now};
+use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now};
 use crate::world;
 
 const TTL: Duration = Duration::from_secs(4);
 
 pub(super) async fn run(mut actor: Actor) {
     while actor.pause(Duration::from_secs(1)).await {
-        let clients = [actor.connect(None), actor.connect(None)];
+        let clients = [&actor.connect(None), &actor.connect(None)];
         let script = async {
-            match actor.rng.below(3) {
-                0 => query_lease(&mut actor, &clients).await,
-                kind => compete(&mut actor, &clients, kind == 1).await,
+            match actor.rng.below(4) {
+                0 => query_lease(&mut actor, clients).await,
+                1 => observe(&mut actor, clients).await,
+                kind => compete(&mut actor, clients, kind == 2).await,
             }
         };
         if let Ok(Err(error)) = timeout(CALL_TIMEOUT, script).await {
@@ -30,7 +32,7 @@ pub(super) async fn run(mut actor: Actor) {
     }
 }
 
-async fn grant(client: &Client) -> Result<i64, ClientError> {
+pub(super) async fn grant(client: &Client) -> Result<i64, ClientError> {
     let request = pb::LeaseGrantRequest {
         ttl: TTL.as_secs() as i64,
         id: 0,
@@ -38,7 +40,7 @@ async fn grant(client: &Client) -> Result<i64, ClientError> {
     Ok(client.lease_grant(request).await?.id)
 }
 
-async fn revoke(client: &Client, id: i64) -> Result<(), ClientError> {
+pub(super) async fn revoke(client: &Client, id: i64) -> Result<(), ClientError> {
     client
         .lease_revoke(pb::LeaseRevokeRequest { id })
         .await
@@ -46,7 +48,10 @@ async fn revoke(client: &Client, id: i64) -> Result<(), ClientError> {
 }
 
 /// Checks that another member knows a new lease, and does not renew a revoked one.
-async fn query_lease(actor: &mut Actor, [owner, other]: &[Client; 2]) -> Result<(), ClientError> {
+pub(super) async fn query_lease(
+    actor: &mut Actor,
+    [owner, other]: [&Client; 2],
+) -> Result<(), ClientError> {
     let expiry = now() + TTL;
     let (live, revoked) = (grant(owner).await?, grant(owner).await?);
     let key = Bytes::from(actor.unique());
@@ -72,7 +77,7 @@ async fn query_lease(actor: &mut Actor, [owner, other]: &[Client; 2]) -> Result<
         .await?;
     let is_right = found.keys == [key.clone()] || now() >= expiry;
     let wrong = || format!("a query of lease {live:x} with the key {key:?} returned {found:?}");
-    world::check("lease.known", is_right.then_some(()).ok_or_else(wrong));
+    world::expect("lease.known", is_right, wrong);
     let mut responses = other.lease_keep_alive(receiver).await?;
     for id in ids {
         let response = responses.message().await?.ok_or(ClientError::Deadline)?;
@@ -83,20 +88,15 @@ async fn query_lease(actor: &mut Actor, [owner, other]: &[Client; 2]) -> Result<
         };
         let state = if id == live { "live" } else { "revoked" };
         let wrong = || format!("a renewal of the {state} lease {id} returned {response:?}");
-        world::check(
-            "lease.renewal",
-            (is_right && response.id == id)
-                .then_some(())
-                .ok_or_else(wrong),
-        );
+        world::expect("lease.renewal", is_right && response.id == id, wrong);
     }
     revoke(owner, live).await
 }
 
 /// Checks that a waiter wins after the holder has left, and only if its own lease still exists.
-async fn compete(
+pub(super) async fn compete(
     actor: &mut Actor,
-    [first, second]: &[Client; 2],
+    [first, second]: [&Client; 2],
     is_election: bool,
 ) -> Result<(), ClientError> {
     let (name, expiry) = (Bytes::from(actor.unique()), now() + TTL);
@@ -119,10 +119,7 @@ async fn compete(
     {
         result?;
         let shared = || format!("two clients won the {kind} {name:?} at the same time");
-        world::check(
-            "lock.exclusive",
-            (now() >= expiry).then_some(()).ok_or_else(shared),
-        );
+        world::expect("lock.exclusive", now() >= expiry, shared);
         return Ok(());
     }
     if actor.rng.chance(300_000) {
@@ -131,7 +128,7 @@ async fn compete(
         revoke(first, holder).await?;
         let is_right = waiting.await.is_err() || !was_held;
         let won = || format!("a client won the {kind} {name:?} after its lease was revoked");
-        world::check("lock.own-key", is_right.then_some(()).ok_or_else(won));
+        world::expect("lock.own-key", is_right, won);
         return Ok(());
     }
     revoke(first, holder).await?;
@@ -141,6 +138,96 @@ async fn compete(
         Deadline::through(None)
             .expect(&format!("request for a free {kind}"), waiting)
             .await;
+    } else {
+        waiting.await?;
     }
+    revoke(second, waiter).await
+}
+
+/// Checks that an observer follows an election, and that a former leader cannot interfere with it.
+pub(super) async fn observe(
+    actor: &mut Actor,
+    [candidate, observer]: [&Client; 2],
+) -> Result<(), ClientError> {
+    let (name, expiry) = (Bytes::from(actor.unique()), now() + TTL);
+    let lease = grant(candidate).await?;
+    let mut leaders = observer.observe(name.clone()).await?;
+    let mut expect_leader = async |value: &str| {
+        let seen = leaders.message().await?.ok_or(ClientError::Deadline)?;
+        let seen = seen.kv.unwrap_or_default().value;
+        // After a compaction, an observer reads the current leader again.
+        if seen != value
+            && leaders
+                .message()
+                .await?
+                .and_then(|it| it.kv)
+                .is_none_or(|it| it.value != value)
+        {
+            return Err(ClientError::Deadline);
+        }
+        Ok(())
+    };
+    let former = candidate
+        .campaign(name.clone(), lease, "first".into())
+        .await?;
+    let former = former.leader.unwrap_or_default();
+    expect_leader("first").await?;
+    candidate.resign(former.clone()).await?;
+    candidate
+        .campaign(name.clone(), lease, "second".into())
+        .await?;
+    expect_leader("second").await?;
+    let proclaim = ProclaimRequest {
+        leader: Some(former.clone()),
+        value: "stale".into(),
+    };
+    let _ = candidate.inner().call(proclaim).await;
+    candidate.resign(former.clone()).await?;
+    let found = observer
+        .range(get(former.key))
+        .await?
+        .kvs
+        .pop()
+        .map(|it| it.value);
+    world::expect(
+        "election.fenced",
+        found == Some("second".into()) || now() >= expiry,
+        || {
+            format!(
+                "a former leader of the election {name:?} changed its successor's key to {found:?}"
+            )
+        },
+    );
+    revoke(candidate, lease).await
+}
+
+/// Waits until a canceled request for a lock or an election has left the queue.
+pub(super) async fn cancel_waiter(
+    actor: &mut Actor,
+    clients: [&Client; 2],
+) -> Result<(), ClientError> {
+    let ([first, second], name) = (clients, actor.unique());
+    let (holder, waiter) = (grant(first).await?, grant(second).await?);
+    first.lock(name.clone().into(), holder).await?;
+    let wait_for_length = async |length| {
+        let queue = pb::RangeRequest {
+            range_end: format!("{name}0").into(),
+            ..get(format!("{name}/"))
+        };
+        while first.range(queue.clone()).await?.count != length {
+            sleep(Duration::from_millis(50)).await;
+        }
+        Ok::<_, ClientError>(())
+    };
+    let is_election = actor.rng.chance(500_000);
+    tokio::select! {
+        biased;
+        result = second.campaign(name.clone().into(), waiter, Bytes::new()), if is_election => drop(result?),
+        result = second.lock(name.clone().into(), waiter), if !is_election => drop(result?),
+        result = wait_for_length(2) => result?,
+    }
+    wait_for_length(1).await?;
+    // This fails if the queue became shorter only because a lease expired.
+    revoke(first, holder).await?;
     revoke(second, waiter).await
 }

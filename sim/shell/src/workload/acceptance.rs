@@ -1,0 +1,116 @@
+//! After the faults, every member must provide every service. Clients with several endpoints would
+//! not notice a member that has lost one, and their traffic would hide a missing wakeup.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use quorate_net::client::{Client, ClientError};
+use quorate_proto::etcdserverpb as pb;
+use quorate_sim::check::Violation;
+use quorate_sim_clients::convergence::{ConvergenceTimeouts, MemberClient};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::actor::{Actor, CALL_TIMEOUT};
+use super::{maintenance, services};
+use crate::process::PROGRESS_INTERVAL;
+use crate::world;
+
+/// The workload's clients have lower numbers.
+const FIRST_CLIENT: u64 = 1_000;
+
+#[derive(Clone, Copy, Debug)]
+enum Service {
+    Defragment,
+    Snapshot,
+    Lease,
+    Lock,
+    Election,
+    CancelWaiter,
+    IdleWatch,
+}
+
+pub(crate) async fn check(
+    members: &[MemberClient],
+    timeouts: &ConvergenceTimeouts,
+) -> Result<(), Violation> {
+    let check_member = async |(number, MemberClient { name, client }): (u64, &MemberClient)| {
+        let mut actor = Actor::new(number);
+        let clients = [client, client];
+        for (service, description) in [
+            (Service::Defragment, "write a checkpoint"),
+            (Service::Snapshot, "serve a snapshot download"),
+            (Service::Lease, "grant, query and renew a lease"),
+            (Service::Lock, "pass a lock to a waiter"),
+            (Service::Election, "report an election's leaders"),
+            (
+                Service::CancelWaiter,
+                "remove a canceled waiter from its queue",
+            ),
+            (Service::IdleWatch, "notify and cancel an idle watch"),
+        ] {
+            // A member can still be rejoining, or electing a leader.
+            while let Err(error) = timeout(CALL_TIMEOUT, request(service, &mut actor, clients))
+                .await
+                .unwrap_or(Err(ClientError::Deadline))
+            {
+                timeouts.check(|| {
+                    format!("{name} still cannot {description} after all faults healed: {error}")
+                })?;
+                sleep(Duration::from_secs(1)).await;
+            }
+            world::with(|world| world.count("converge.live"));
+        }
+        Ok(())
+    };
+    try_join_all((FIRST_CLIENT..).zip(members).map(|it| check_member(it)))
+        .await
+        .map(drop)
+}
+
+async fn request(
+    service: Service,
+    actor: &mut Actor,
+    clients: [&Client; 2],
+) -> Result<(), ClientError> {
+    let client = clients[0];
+    match service {
+        Service::Defragment => client.defragment().await.map(drop),
+        Service::Snapshot => {
+            // An abandoned download must not block the next one.
+            client.snapshot().await?.message().await?;
+            maintenance::download(actor, client).await
+        }
+        Service::Lease => services::query_lease(actor, clients).await,
+        Service::Lock => services::compete(actor, clients, false).await,
+        Service::Election => services::observe(actor, clients).await,
+        Service::CancelWaiter => services::cancel_waiter(actor, clients).await,
+        Service::IdleWatch => watch_idle_key(client).await,
+    }
+}
+
+/// Waits for a watch's creation, its periodic progress notification, and its cancellation.
+async fn watch_idle_key(client: &Client) -> Result<(), ClientError> {
+    use pb::watch_request::RequestUnion::{CancelRequest, CreateRequest};
+    let (requests, receiver) = mpsc::channel(2);
+    let send = |request| {
+        // If the stream has ended, the next response reports why.
+        let _ = requests.try_send(pb::WatchRequest {
+            request_union: Some(request),
+        });
+    };
+    send(CreateRequest(pb::WatchCreateRequest {
+        key: "idle".into(),
+        progress_notify: true,
+        ..Default::default()
+    }));
+    let mut responses = client.watch(receiver).await?;
+    let mut next = async || responses.message().await?.ok_or(ClientError::Deadline);
+    let watch_id = next().await?.watch_id;
+    timeout(PROGRESS_INTERVAL * 5 / 4, next())
+        .await
+        .unwrap_or(Err(ClientError::Deadline))?;
+    send(CancelRequest(pb::WatchCancelRequest { watch_id }));
+    while !next().await?.canceled {}
+    Ok(())
+}
