@@ -7,7 +7,7 @@
 //! - A writer reports a lost object only if one was lost.
 
 use quorate_backup::writer::Notice;
-use quorate_backup::{Moment, RestoreError, RestorePoint, Summary};
+use quorate_backup::{Moment, NoRecipe, RestoreError, RestorePoint, Summary};
 
 use super::promises;
 use super::restore::{Listing, RestoreResult, Verified};
@@ -45,9 +45,7 @@ pub(super) fn check(backups: &mut Backups) -> Checked {
 /// Restores a revision and a time from the range that the listing shows for a timeline.
 fn check_listing(backups: &mut Backups, listing: &Listing, summary: &Summary) -> Checked {
     let (name, timeline) = (summary.name(), &summary.timeline);
-    listing
-        .restore(backups, RestorePoint::Newest, Some(name))
-        .map(drop)?;
+    let newest = listing.restore(backups, RestorePoint::Newest, Some(name))?;
     let (Some(earliest), Some(latest), None) =
         (summary.earliest(), summary.latest(), summary.missing())
     else {
@@ -62,6 +60,15 @@ fn check_listing(backups: &mut Backups, listing: &Listing, summary: &Summary) ->
         let point = RestorePoint::Revision(revision);
         match listing.restore(backups, point, Some(name))? {
             Ok(_) | Err(RestoreError::Damaged(_)) => backups.journal.pass("backup.offered"),
+            Err(RestoreError::NoRecipe(NoRecipe::TooNew { revision: end, .. }))
+                if newest
+                    .as_ref()
+                    .is_ok_and(|it| it.revision() == end && ends_at_purge(backups, it)) =>
+            {
+                backups
+                    .journal
+                    .count("exempt: listed end of a timeline that a WAL purge cut short");
+            }
             Err(error) => return false_offer(name, point, &error),
         }
     }
@@ -83,6 +90,14 @@ fn check_listing(backups: &mut Backups, listing: &Listing, summary: &Summary) ->
         Err(error) => return false_offer(name, RestorePoint::Moment(wall_clock(time_ms)), &error),
     }
     Ok(())
+}
+
+/// Returns whether the entry after `restored` was purged before a leader could copy it. Leaders only
+/// sample their revision, so the name of the last segment then has an upper bound.
+fn ends_at_purge(backups: &Backups, restored: &Verified) -> bool {
+    let purged = format!("entry {} was purged", restored.state.replay.index().0 + 1);
+    let mut notices = backups.sites.iter().flat_map(|it| &it.notices);
+    notices.any(|it| matches!(it, Notice::Lost(why) if why.starts_with(&purged)))
 }
 
 fn false_offer(timeline: &str, point: RestorePoint, error: &RestoreError) -> Checked {
