@@ -165,9 +165,9 @@ impl EntryIndex {
     /// log or conflicts with the entry at `index`.
     pub(super) fn is_reset_by(&self, index: Index, term: Term) -> bool {
         match (self.range(), self.base) {
-            (Some((first, last)), _) => {
-                index > last || (index >= first && self.term(index) != Some(term))
-            }
+            // The entry at `index` was purged or skipped, but terms never decrease within a log.
+            (Some((first, _)), _) if index < first => self.term(first) < Some(term),
+            (Some(_), _) => self.term(index) != Some(term),
             (None, Some(base)) => index > base.index,
             (None, None) => true,
         }

@@ -112,3 +112,23 @@ fn last_entry_may_be_damaged_only_if_no_further_entry_can_hide_in_the_damage() {
         assert!(!is_skipped(&disk, FIRST_SEGMENT, at - 32..at, |it| *it = 0xff));
     }
 }
+
+#[test]
+fn skipping_does_not_revive_entries_that_a_snapshot_discarded() {
+    let (disk, mut wal) = new_wal(4096);
+    store(&mut wal, 1, b"committed", Some(1));
+    store(&mut wal, 2, PAYLOAD, None);
+    store(&mut wal, 3, b"discarded", None);
+    let install = Write {
+        hard_state: Some(state(2, 2)),
+        ..snapshot_write(2, 2)
+    };
+    wal.append(&install).unwrap();
+    wal.sync().unwrap();
+    let bytes = disk.bytes(FIRST_SEGMENT);
+    let at = bytes
+        .windows(PAYLOAD.len())
+        .position(|it| it == PAYLOAD)
+        .unwrap();
+    assert!(is_skipped(&disk, FIRST_SEGMENT, at..at + 1, |it| *it ^= 1));
+}

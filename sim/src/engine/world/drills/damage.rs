@@ -69,7 +69,10 @@ impl Drill<'_> {
         let found = startup.wal_contents.unwrap_or_default();
         let is_same = (found.hard_state, found.snapshot_index, &found.entries)
             == (log.hard_state, log.snapshot_index, &log.entries);
-        self.expect_recovered(is_same, "a member accepted a damaged WAL and lost records")?;
+        self.checks.expect("durable.recovered", is_same, || {
+            let [found, intact] = [&found, log].map(describe);
+            format!("a member accepted a damaged WAL and recovered {found} instead of {intact}")
+        })?;
         if let Some((found, expected)) = spare
             .disk
             .read_file(DATABASE)
@@ -100,6 +103,14 @@ impl Drill<'_> {
         let paths = paths.chain([DATABASE.to_owned()]);
         paths.map(|path| disk.read_file(&path)).collect()
     }
+}
+
+fn describe(log: &LogContents) -> String {
+    let (state, entries, snapshot) = (log.hard_state, log.entries.len(), log.snapshot_index.0);
+    format!(
+        "{entries} entries after index {snapshot} (term {}, commit index {})",
+        state.term, state.commit
+    )
 }
 
 /// Recreates a crash of etcd after it has recorded a received snapshot in its WAL, but before it has
