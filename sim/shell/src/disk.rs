@@ -127,7 +127,9 @@ impl Disk for Timed<SimDisk> {
     fn create(&mut self, path: &str, length: u64) -> Result<Self::File> {
         let file = self.execute(Operation::Write, |disk| disk.create(path, length))?;
         Ok(Timed {
-            is_temporary: path.starts_with(checkpoint::DIRECTORY) && path.contains("tmp"),
+            is_temporary: path
+                .strip_prefix(checkpoint::DIRECTORY)
+                .is_some_and(|it| it == "/db.tmp" || it.starts_with("/tmp")),
             ..Timed::new(self.machine, file)
         })
     }

@@ -165,7 +165,7 @@ fn plan_churn(rng: &mut Stream, options: &mut Options, features: &mut Features) 
     }
     shorten_wal(rng, options);
     features.transfer_failure_ppm = 600_000;
-    features.checkpoint_failure_ppm = *rng.pick(&[0, 30_000]);
+    features.checkpoint_failure_ppm = *rng.pick(&[20_000, 120_000]);
     features.closes_old_urls = true;
     options.plan.clear();
     // This member needs a snapshot while the other faults occur.

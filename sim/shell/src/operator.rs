@@ -136,6 +136,24 @@ pub(crate) fn is_done(world: &World) -> bool {
     first.is_some_and(|listed| lists.all(|it| it == first) && next_step(world, listed).is_none())
 }
 
+/// Describes the progress of every wanted member, for a failure report.
+pub(crate) fn describe_members(world: &World) -> String {
+    let wanted = world
+        .members
+        .iter()
+        .enumerate()
+        .filter(|it| it.1.role != Role::Spare);
+    let described = wanted.map(|(machine, member)| match member.running() {
+        Some(it) => format!(
+            "m{machine} has applied index {} and lists {} members",
+            it.applied.0,
+            it.members.len()
+        ),
+        None => format!("m{machine} is not running"),
+    });
+    described.collect::<Vec<_>>().join("; ")
+}
+
 /// Returns whether every voter still needs the vote of a member that has applied its own removal.
 /// As in etcd, only an offline recovery helps if a leader exits before its removal is known.
 pub(crate) fn is_stranded(world: &World) -> bool {

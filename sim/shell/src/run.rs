@@ -136,7 +136,8 @@ async fn converge(
             return Ok(());
         }
         timeouts.check(|| {
-            "a member did not finish joining or leaving after all faults healed".to_owned()
+            let members = world::with(|world| operator::describe_members(world));
+            format!("the members did not agree on the intended membership after all faults healed: {members}")
         })?;
         sleep(POLL_INTERVAL).await;
     }
