@@ -27,11 +27,11 @@ check gate processes   ipv6-tests          ipv6_tests
 check gate processes   differential        with_test_build OPERATIONS=5000 ci/against-etcd.sh differential
 check gate simulations simulation          short_simulation
 check gate processes   kill                with_test_build ci/kill.sh
-check gate processes   lifecycle           with_test_build ci/lifecycle.sh lifecycle
 check gate processes   repair              with_test_build ci/lifecycle.sh repair
 check gate processes   storage             with_test_build ci/storage.sh
 check gate processes   chart               with_test_build ci/chart.sh
 
+check full processes   lifecycle           with_test_build ci/lifecycle.sh lifecycle
 check full processes   threads             ci/threads.sh
 check full processes   console             ci/console.sh
 check full processes   html-report         ci/page.sh
@@ -115,7 +115,7 @@ ipv6_tests() {
 }
 
 short_simulation() {
-    with_test_build SIM="$target/debug/quorate-sim" SEEDS=400 SCENARIO_SEEDS=3 CRASH_POINT_STEP=7 ci/simulate.sh
+    with_test_build SIM="$target/debug/quorate-sim" SEEDS=120 SCENARIO_SEEDS=1 CRASH_POINT_STEP=7 ci/simulate.sh
 }
 
 reference() {

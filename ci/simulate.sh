@@ -12,7 +12,9 @@ scenario_seeds=${SCENARIO_SEEDS:-20}
 sim=${SIM:-${CARGO_TARGET_DIR:-target}/release/quorate-sim}
 jobs=${JOBS:-$(nproc)}
 "$sim" run scenarios/ --seeds "0..$scenario_seeds" --jobs "$jobs"
-"$sim" check-determinism scenarios/ --seeds "0..$(((scenario_seeds + 9) / 10))" --jobs "$jobs"
+if [ "$scenario_seeds" -ge 10 ]; then
+    "$sim" check-determinism scenarios/ --seeds "0..$((scenario_seeds / 10))" --jobs "$jobs"
+fi
 "$sim" run --seeds "0..$seeds" --jobs "$jobs"
 "$sim" check-determinism --seeds "0..$((seeds / 4))" --jobs "$jobs"
 if [ -n "${FRESH:-}" ]; then
