@@ -15,6 +15,7 @@ const ANOMALIES: &[(&str, &str)] = &[
     ("majority.lease", "Renewed lease expired"),
     ("lease.not-early", "Early lease expiry"),
     ("member.exit", "Unexpected exit"),
+    ("members.listed", "Wrong member list"),
     ("panic", "Panic"),
     ("process", "Hang or abort"),
     ("write.not-sent", "Failed write took effect"),

@@ -36,6 +36,10 @@ async fn round(actor: &mut Actor, root: &Client) -> Result<(), ClientError> {
     let denied = || format!("user {name} was denied a write that its role permits");
     world::expect("auth.decision", !is_denied, denied);
     written?;
+    // A second session must not keep the first one's token from being revoked.
+    if actor.rng.chance(700_000) {
+        connect(actor, Some((&name, PASSWORD)))?.log_in().await?;
+    }
     let anonymous = connect(actor, None)?;
     let (lease, secret) = (grant(root).await?, actor.unique());
     root.put(pb::PutRequest {

@@ -24,6 +24,10 @@ pub(super) async fn read_and_write(mut actor: Actor, member: Option<usize>) {
         // A command-line client knows nothing yet about the endpoints.
         let fresh = (member.is_none() && actor.rng.chance(400_000)).then(|| actor.connect(None));
         let client = fresh.as_ref().unwrap_or(&client);
+        if actor.rng.chance(200_000) {
+            list_members(client, deadline).await;
+            continue;
+        }
         if actor.rng.chance(600_000) {
             let read = read(client, actor.rng.below(4));
             let read = actor
@@ -42,6 +46,29 @@ pub(super) async fn read_and_write(mut actor: Actor, member: Option<usize>) {
                 )
                 .await;
         }
+    }
+}
+
+/// Checks that a linearizable member list has every change that some member had already applied.
+async fn list_members(client: &Client, deadline: Deadline) {
+    let newest = || {
+        world::with(|world| {
+            let statuses = world.members.iter().filter_map(|it| it.status.as_ref());
+            Some(statuses.max_by_key(|it| it.1.applied)?.1.members.to_vec())
+        })
+    };
+    let before = newest();
+    let listed = deadline
+        .expect("member list", client.member_list(true))
+        .await;
+    if let Some((listed, expected)) = listed.zip(before.filter(|it| Some(it) == newest().as_ref()))
+    {
+        world::expect("members.listed", listed.members == expected, || {
+            let (route, listed) = (route(deadline.member), &listed.members);
+            format!(
+                "a linearizable member list {route} returned {listed:x?} instead of {expected:x?}"
+            )
+        });
     }
 }
 
