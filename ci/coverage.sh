@@ -13,15 +13,14 @@ if [ -n "${COVERAGE_WRAPPER:-}" ]; then
 fi
 
 cd "$(dirname "$0")/.."
+source ci/tools.sh
 seeds=${SEEDS:-200}
 floor=${FLOOR:-94}
 jobs=${JOBS:-$(nproc)}
 out=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/coverage")
 simulator=$out/debug/quorate-sim
 
-# The profile format must match the compiler's version of LLVM.
-llvm=$(rustc --print target-libdir)/../bin
-[ -x "$llvm/llvm-cov" ] || rustup component add llvm-tools
+llvm=$(llvm_tools)
 
 COVERAGE_WRAPPER=1 RUSTC_WORKSPACE_WRAPPER=$PWD/ci/coverage.sh \
     cargo build --quiet --target-dir "$out" --package quorate-sim --bin quorate-sim

@@ -6,8 +6,14 @@ cd "$(dirname "$0")/.."
 source ci/tools.sh
 
 triple=aarch64-apple-darwin
-[ -d "$(rustc --print target-libdir --target $triple)" ] || rustup target add $triple ||
-    skip "cannot install Rust's standard library for $triple"
+if [ ! -d "$(rustc --print target-libdir --target $triple)" ]; then
+    # Some CI machines reach only package registries, and not rustup's server. The compiler must match the library.
+    if bin=$(conda_package "rust-std-$triple" rust); then
+        export RUSTC=$bin/rustc CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_LINKER=cc
+    else
+        rustup target add $triple || skip "cannot install Rust's standard library for $triple"
+    fi
+fi
 
 # Compiling the C dependencies would need Apple's SDK. A type check never reads their object files,
 # so this compiler writes empty ones.

@@ -11,8 +11,7 @@ source ci/tools.sh
 
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 host=$(host_target)
-profdata=$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata
-[ -x "$profdata" ] || rustup component add llvm-tools
+profdata=$(llvm_tools)/llvm-profdata
 
 echo "== the loads"
 [ -n "${QUORATE_BENCH:-}" ] || cargo build --release --locked --bin quorate-bench

@@ -69,13 +69,13 @@ debian_tool() {
     command -v "$1" >/dev/null || { apt-get update -qq && apt-get install -y -qq "$2" >/dev/null; }
 }
 
-# Installs a package from conda-forge under the target directory, and prints its bin directory.
+# Installs packages from conda-forge under the target directory, and prints their bin directory.
 conda_package() {
     local prefix
     prefix=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/tools/${1/=/-}")
     if [ ! -d "$prefix/bin" ]; then
         command -v micromamba >/dev/null || return 1
-        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$1" >&2 || return 1
+        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$@" >&2 || return 1
     fi
     echo "$prefix/bin"
 }
@@ -84,6 +84,17 @@ conda_package() {
 conda_tool() {
     local directory
     command -v "$1" >/dev/null || { directory=$(conda_package "$2") && PATH=$PATH:$directory; }
+}
+
+# Prints the directory of the LLVM tools that can read the compiler's profiles, and installs them if they are missing.
+llvm_tools() {
+    local directory
+    directory=$(rustc --print target-libdir)/../bin
+    if [ ! -x "$directory/llvm-profdata" ]; then
+        conda_package "llvm-tools=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')" && return
+        rustup component add llvm-tools >&2 || return
+    fi
+    echo "$directory"
 }
 
 # Installs a tool of cargo's if it is missing. It runs for seconds, and optimizing it would take minutes.
