@@ -1,5 +1,6 @@
 //! The member's condition, and the counts of its adaptive actions.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use quorate_core::availability::Availability;
@@ -8,8 +9,9 @@ use tokio::sync::watch;
 /// The node's latest [`Availability`], for all threads.
 #[derive(Debug, Default)]
 pub(crate) struct SharedAvailability {
-    /// Wakes its receivers only when the member starts or stops serving.
-    latest: watch::Sender<Availability>,
+    /// Wakes its receivers only when the member starts or stops serving. The value is replaced as
+    /// a whole, so a panic cannot leave it inconsistent.
+    latest: AssertUnwindSafe<watch::Sender<Availability>>,
     /// Every call reads this copy, which takes no lock.
     cannot_serve: AtomicBool,
     diverted: AtomicU64,

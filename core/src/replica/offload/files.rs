@@ -1,9 +1,9 @@
 //! The memory-mapped files that back values: the newest checkpoint, the closed WAL segments, and any
 //! older file that the store still reads a value from.
 
-use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 use quorate_proto::decode;
@@ -64,17 +64,20 @@ struct IndexedSegment {
 }
 
 /// The addresses that were last loaded for the current chunk. Its values are mostly adjacent in a
-/// file, so they need not cost a system call each.
+/// file, so they need not cost a system call each. One thread uses them, but `Offloader` is `Sync`.
 #[derive(Debug, Default)]
-struct LoadedWindow(Cell<(usize, usize)>);
+struct LoadedWindow {
+    start: AtomicUsize,
+    end: AtomicUsize,
+}
 
 impl LoadedWindow {
     const BYTES: usize = 128 << 10;
 
     /// Returns whether `part`, a slice of `content`, is readable.
     fn load(&self, content: &Content, part: &[u8]) -> bool {
-        let (start, loaded) = (part.as_ptr().addr(), self.0.get());
-        if loaded.0 <= start && start + part.len() <= loaded.1 {
+        let start = part.as_ptr().addr();
+        if self.start.load(Relaxed) <= start && start + part.len() <= self.end.load(Relaxed) {
             return true;
         }
         let rest = &content.bytes()[start - content.bytes().as_ptr().addr()..];
@@ -82,7 +85,8 @@ impl LoadedWindow {
         if !content.is_cached(window) {
             return content.load(part);
         }
-        self.0.set((start, start + window.len()));
+        self.start.store(start, Relaxed);
+        self.end.store(start + window.len(), Relaxed);
         true
     }
 }
