@@ -93,6 +93,18 @@ pub(super) async fn query_lease(
     revoke(owner, live).await
 }
 
+async fn acquire(
+    client: &Client,
+    name: Bytes,
+    lease: i64,
+    is_election: bool,
+) -> Result<(), ClientError> {
+    match is_election {
+        true => client.campaign(name, lease, Bytes::new()).await.map(drop),
+        false => client.lock(name, lease).await.map(drop),
+    }
+}
+
 /// Checks that a waiter wins after the holder has left, and only if its own lease still exists.
 pub(super) async fn compete(
     actor: &mut Actor,
@@ -101,13 +113,7 @@ pub(super) async fn compete(
 ) -> Result<(), ClientError> {
     let (name, expiry) = (Bytes::from(actor.unique()), now() + TTL);
     let kind = if is_election { "election" } else { "lock" };
-    let acquire = async |client: &Client, lease| match is_election {
-        true => client
-            .campaign(name.clone(), lease, Bytes::new())
-            .await
-            .map(drop),
-        false => client.lock(name.clone(), lease).await.map(drop),
-    };
+    let acquire = |client, lease| acquire(client, name.clone(), lease, is_election);
     let (holder, waiter) = (grant(first).await?, grant(second).await?);
     acquire(first, holder).await?;
     let (invoked, mut waiting) = (now(), pin!(acquire(second, waiter)));
@@ -153,19 +159,13 @@ pub(super) async fn observe(
     let lease = grant(candidate).await?;
     let mut leaders = observer.observe(name.clone()).await?;
     let mut expect_leader = async |value: &str| {
-        let seen = leaders.message().await?.ok_or(ClientError::Deadline)?;
-        let seen = seen.kv.unwrap_or_default().value;
-        // After a compaction, an observer reads the current leader again.
-        if seen != value
-            && leaders
-                .message()
-                .await?
-                .and_then(|it| it.kv)
-                .is_none_or(|it| it.value != value)
-        {
-            return Err(ClientError::Deadline);
+        // After a compaction, an observer repeats the current leader.
+        while let Some(response) = leaders.message().await? {
+            if response.kv.is_some_and(|it| it.value == value) {
+                return Ok(());
+            }
         }
-        Ok(())
+        Err(ClientError::Deadline)
     };
     let former = candidate
         .campaign(name.clone(), lease, "first".into())
@@ -219,11 +219,15 @@ pub(super) async fn cancel_waiter(
         }
         Ok::<_, ClientError>(())
     };
-    let is_election = actor.rng.chance(500_000);
+    let waiting = acquire(
+        second,
+        name.clone().into(),
+        waiter,
+        actor.rng.chance(500_000),
+    );
     tokio::select! {
         biased;
-        result = second.campaign(name.clone().into(), waiter, Bytes::new()), if is_election => drop(result?),
-        result = second.lock(name.clone().into(), waiter), if !is_election => drop(result?),
+        result = waiting => result?,
         result = wait_for_length(2) => result?,
     }
     wait_for_length(1).await?;
