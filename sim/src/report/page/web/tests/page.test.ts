@@ -7,7 +7,7 @@ import { join, resolve } from "node:path";
 import { after, before, test } from "node:test";
 import { type Browser, chromium, type Page } from "playwright-core";
 
-const BINARY = join(resolve(process.env.TARGET_DIR ?? "../../../../target/debug"), "quorate-sim");
+const BINARY = join(resolve(process.env.TARGET_DIR ?? "../../../../../target/debug"), "quorate-sim");
 const MARKUP = "<img src=x onerror=alert(1)>";
 const folder = mkdtempSync(join(tmpdir(), "run-page-"));
 const good = join(folder, "good.html");
