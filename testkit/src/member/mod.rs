@@ -42,6 +42,8 @@ pub struct Member {
     pub binary: PathBuf,
     /// An optional command prefix that runs the binary, such as `strace` or `ip netns exec NAME`.
     pub wrapper: Vec<String>,
+    /// The working directory of the process, which is otherwise inherited.
+    pub working_directory: Option<PathBuf>,
     variables: Vec<(String, String)>,
     is_detached: bool,
     is_paused: bool,
@@ -68,6 +70,7 @@ impl Member {
             args: Vec::new(),
             binary: binary.into(),
             wrapper: Vec::new(),
+            working_directory: None,
             variables: Vec::new(),
             is_detached: false,
             is_paused: false,
@@ -192,6 +195,9 @@ impl Member {
         command.args(&command_line[1..]).args(args);
         if self.is_detached {
             command.env_clear().process_group(0);
+        }
+        if let Some(directory) = &self.working_directory {
+            command.current_dir(directory);
         }
         command.envs(self.variables.iter().cloned());
         let process = Process::try_spawn(&mut command, self.log.path())?;

@@ -90,13 +90,7 @@ impl Cluster {
                 // etcd ignores the path of a peer URL, and binds the host in its working directory.
                 .with_flag("--listen-peer-urls", format!("unix://m{}.peer", index + 1))
                 .with_flag("--listen-client-urls", &url);
-            let wrapper = [
-                "/bin/sh",
-                "-c",
-                r#"cd "$0" && exec "$@""#,
-                &directory.to_string_lossy(),
-            ];
-            member.wrapper = wrapper.map(String::from).into();
+            member.working_directory = Some(directory.to_owned());
             member.peer_url = peer_urls[index].clone();
             member.client_url = client_urls[index].clone();
             members.push(member);
