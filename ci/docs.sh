@@ -40,8 +40,8 @@ check_command() {
     [ -n "$command" ] || return 0
     local status=0 output=$work/output.$((++checked)) actual pattern
     eval "$command" >"$output" 2>&1 </dev/null || status=$?
-    # The shell reports a killed background job at an unpredictable moment.
-    actual=$(sed -E '/^ci\/docs.sh: line [0-9]+: +[0-9]+ Killed/d' "$output")
+    # Timing decides when the shell reports a killed background job, and whether the simulator reports progress.
+    actual=$(sed -E '/^ci\/docs.sh: line [0-9]+: +[0-9]+ Killed/d; /^[0-9,]+ of [0-9,]+ seeds done, /d' "$output")
     expected=$(printf '%s' "$expected")
     pattern=$(sed -E 's/[][*?\\()|+@!]/\\&/g; s/\.\.\./*/g' <<<"$expected")
     # A line of only `...` also matches no line at all.

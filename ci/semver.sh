@@ -26,8 +26,10 @@ document() (
     rm -f "$CARGO_TARGET_DIR"/doc/quorate_*.json
     # The items that are no longer hidden have no documentation.
     sed -i '/^missing_docs/d' Cargo.toml
+    # The first release has no injected bugs.
+    features=$(sed -n 's|^museum = .*|quorate-sim/museum|p' sim/Cargo.toml)
     RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS="-Zunstable-options --output-format=json --document-private-items --cap-lints=allow" \
-        cargo doc --quiet --locked --workspace --lib --no-deps --features quorate-sim/museum
+        cargo doc --quiet --locked --workspace --lib --no-deps --features "$features"
     cp "$CARGO_TARGET_DIR"/doc/quorate_*.json .
 )
 

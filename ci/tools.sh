@@ -3,6 +3,7 @@
 
 # The released commits, oldest first. Upgrades and the public API are checked against each.
 RELEASES=(
+    e350bcda07ca4f74ba04436d8ec7877515a821b1
     d44223abc297c97c10330005065ac43456d49e86
     e6b4df523912799e15f83d2b4e05678d71807223
 )
