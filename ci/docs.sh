@@ -41,7 +41,8 @@ check_command() {
     local status=0 output=$work/output.$((++checked)) actual pattern
     eval "$command" >"$output" 2>&1 </dev/null || status=$?
     # Timing decides when the shell reports a killed background job, and whether the simulator reports progress.
-    actual=$(sed -E '/^ci\/docs.sh: line [0-9]+: +[0-9]+ Killed/d; /^[0-9,]+ of [0-9,]+ seeds done, /d' "$output")
+    actual=$(sed -E -e '/^ci\/docs.sh: line [0-9]+: +[0-9]+ Killed/d' \
+        -e '/^([0-9,]+ of [0-9,]+ seeds done,|minimizing: the simplest run so far) /d' "$output")
     expected=$(printf '%s' "$expected")
     pattern=$(sed -E 's/[][*?\\()|+@!]/\\&/g; s/\.\.\./*/g' <<<"$expected")
     # A line of only `...` also matches no line at all.
@@ -93,10 +94,10 @@ if [ "${1:-}" = --inside ]; then
     mkdir -p "$work/checkout/target"
     cd "$work/checkout"
     cp -r "$root/scenarios" .
-    ln -s "$QUORATE_BIN" target/release
+    ln -s "$QUORATE_BIN" target/debug
     [ "$3" != "$online_page" ] || PATH=$QUORATE_BIN:$PATH
     # The README starts its member in another terminal.
-    [ "$3" != README.md ] || cargo run --release 2>"$work/member.log" &
+    [ "$3" != README.md ] || cargo run 2>"$work/member.log" &
     check_page "$3"
     exit
 fi

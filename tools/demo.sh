@@ -4,5 +4,5 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --bin quorate --bin quoratectl --bin quorate-sim-chaos
-exec "${QUORATE_BIN:-${CARGO_TARGET_DIR:-target}/release}/quorate-sim-chaos" serve --console "$@"
+[ -n "${QUORATE_BIN:-}" ] || cargo build --bin quorate --bin quoratectl --bin quorate-sim-chaos
+exec "${QUORATE_BIN:-${CARGO_TARGET_DIR:-target}/debug}/quorate-sim-chaos" serve --console "$@"
