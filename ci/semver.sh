@@ -36,14 +36,27 @@ document() (
 git ls-files -z --cached --others --exclude-standard | tar --create --null --ignore-failed-read --files-from=- |
     document current
 
+# Fails on any finding, except those that ci/semver-exceptions.txt lists for the first release.
+compare() {
+    local findings
+    cargo semver-checks --color never --release-type minor \
+        --baseline-rustdoc "$1" --current-rustdoc "$work/current/${1##*/}" >"$work/report" && return
+    findings=$(sed -En '/^Failed in:/,/^$/{ s/(, previously|,)? in (file )?[^ ]+$//; s/^  //p }' "$work/report")
+    if [[ ${RELEASES[0]} != "$2"* || -z $findings ]]; then
+        cat "$work/report"
+        return 1
+    fi
+    ! grep --invert-match --line-regexp --fixed-strings --file ci/semver-exceptions.txt <<<"$findings" &&
+        echo "every finding is a listed exception"
+}
+
 status=0
 for release; do
     rm -rf "$work/release"
     git archive "$release" | document release
     for baseline in "$work"/release/quorate_*.json; do
         echo "$(basename "$baseline" .json) against $release"
-        cargo semver-checks --release-type minor \
-            --baseline-rustdoc "$baseline" --current-rustdoc "$work/current/${baseline##*/}" || status=1
+        compare "$baseline" "$release" || status=1
     done
 done
 exit "$status"

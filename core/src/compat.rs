@@ -162,6 +162,7 @@ impl crate::mvcc::Compressor {
 
 #[rustfmt::skip]
 impl crate::mvcc::View {
+    #[doc(hidden)] #[deprecated = "use `list_uncounted`"] pub fn range_uncounted(&self, request: &quorate_proto::etcdserverpb::RangeRequest) -> Result<quorate_proto::etcdserverpb::RangeResponse, crate::error::RequestError> { self.range(request) }
     #[doc(hidden)] #[deprecated = "use `has_out_of_line_values`"] pub fn has_packed(&self) -> bool { self.has_out_of_line_values() }
     #[doc(hidden)] #[deprecated = "use `is_hash_comparable_at`"] pub fn is_telling_at(&self, revision: crate::types::Revision) -> bool { self.is_hash_comparable_at(revision) }
     #[doc(hidden)] #[deprecated = "has no effect"] pub fn compressor(&self) -> crate::mvcc::Compressor { crate::mvcc::Compressor {} }
@@ -216,4 +217,15 @@ impl<F> crate::wal::Purge<F> {
 #[rustfmt::skip]
 impl<D: crate::disk::Disk> crate::wal::Wal<D> {
     #[doc(hidden)] #[deprecated = "use `detach_before`"] pub fn leave_before(&mut self, index: crate::types::Index, keep: usize) -> Result<crate::wal::Purge<D::File>, crate::wal::WalError> { self.detach_before(index, keep) }
+}
+
+// These types were released with these auto traits, which their private fields no longer imply.
+impl std::panic::UnwindSafe for crate::mvcc::Store {}
+impl std::panic::RefUnwindSafe for crate::mvcc::Store {}
+impl std::panic::RefUnwindSafe for crate::mvcc::WriteTxn<'_> {}
+impl std::panic::UnwindSafe for crate::node::Node {}
+impl<D: crate::disk::Disk + std::panic::UnwindSafe> std::panic::UnwindSafe for crate::wal::Wal<D> {}
+impl<D: crate::disk::Disk + std::panic::RefUnwindSafe> std::panic::RefUnwindSafe
+    for crate::wal::Wal<D>
+{
 }

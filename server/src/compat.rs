@@ -135,3 +135,9 @@ impl crate::vitals::StartupProgress {
     #[doc(hidden)] #[deprecated = "use `phase_durations`"] pub fn phases_took(&self) -> Vec<(crate::vitals::Phase, std::time::Duration)> { self.phase_durations() }
     #[doc(hidden)] #[deprecated = "use `current_phase`"] pub fn present(&self, now: std::time::Duration) -> Option<(crate::vitals::Phase, std::time::Duration)> { self.current_phase(now) }
 }
+
+// These types were released with these auto traits, which their private fields no longer imply.
+impl std::panic::UnwindSafe for crate::config::Config {}
+impl std::panic::RefUnwindSafe for crate::config::Config {}
+impl std::panic::UnwindSafe for crate::http::HttpEndpoints {}
+impl std::panic::RefUnwindSafe for crate::http::HttpEndpoints {}

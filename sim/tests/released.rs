@@ -310,3 +310,18 @@ fn disk_and_network_work_standalone() {
     assert!(delivery.at_ns > 0 && sent.again.is_none() && !sent.is_refused);
     assert_eq!(network.arrive(delivery), Some(message));
 }
+
+#[test]
+#[expect(deprecated, reason = "tests a released name")]
+fn uncounted_range_returns_the_keys() {
+    let mut store = quorate_core::mvcc::Store::new();
+    let mut txn = store.begin();
+    txn.put(b"key", b"value", quorate_core::types::LeaseId(0));
+    txn.end();
+    let request = RangeRequest {
+        key: "key".into(),
+        ..RangeRequest::default()
+    };
+    let response = store.view().range_uncounted(&request).unwrap();
+    assert_eq!(response.kvs[0].value, "value");
+}

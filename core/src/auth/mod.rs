@@ -24,7 +24,6 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
-use std::cell::Cell;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
@@ -68,8 +67,8 @@ pub struct Auth {
     /// here until the caller collects them with [`Self::take_token_changes`].
     token_changes: Vec<TokenChange>,
     /// Whether [`Self::check`] has verified the invariants of the current users and roles. Any
-    /// change to the users or roles resets this flag.
-    is_checked: Cell<bool>,
+    /// change to the users or roles resets this flag. It is atomic only to keep the type `Sync`.
+    is_checked: AtomicBool,
 }
 
 /// A handle through which other threads can read the users and roles while Raft entries are being
@@ -99,7 +98,7 @@ impl Auth {
             }),
             rules,
             token_changes: Vec::new(),
-            is_checked: Cell::new(false),
+            is_checked: AtomicBool::new(false),
         }
     }
 
@@ -153,7 +152,7 @@ impl Auth {
 
     /// Checks the invariants, and panics with the name of a violated one.
     pub fn check(&self) {
-        if !self.is_checked.replace(true) {
+        if !self.is_checked.swap(true, Ordering::Relaxed) {
             self.rules.check();
         }
         assert!(
@@ -165,7 +164,7 @@ impl Auth {
     /// Runs `change` on the rules and publishes the result. Meanwhile the shared reference is
     /// released, so `Arc::make_mut` copies the rules only if a reader is still using them.
     fn update<T>(&mut self, change: impl FnOnce(&mut Arc<Rules>) -> T) -> T {
-        self.is_checked.set(false);
+        self.is_checked.store(false, Ordering::Relaxed);
         let Shared { enabled, rules } = &*self.shared;
         let mut shared = rules.write().unwrap_or_else(PoisonError::into_inner);
         *shared = None;
