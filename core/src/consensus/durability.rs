@@ -30,6 +30,8 @@ pub(super) struct Writes {
     last: WriteNumber,
     /// The sequence number of the last WAL write that is known to be durable.
     last_durable: WriteNumber,
+    /// The write with the bootstrap entries, which raft-rs considers durable from the start.
+    bootstrap: WriteNumber,
     held: VecDeque<HeldReady>,
     /// A hard state that is not yet in the WAL. If only the commit index changes, no WAL write is
     /// issued. The new hard state waits here and is included in the next write.
@@ -109,6 +111,10 @@ impl Writes {
     /// Returns when the oldest write in flight was issued.
     pub(super) fn waiting_since(&self) -> Option<Time> {
         self.pending.front().map(|write| write.issued_at)
+    }
+
+    pub(super) fn is_bootstrap_pending(&self) -> bool {
+        self.last_durable < self.bootstrap
     }
 
     fn are_durable(&self) -> bool {
@@ -270,6 +276,7 @@ impl Consensus {
         out: &mut Vec<Output>,
     ) {
         let mut write = self.writes.begin(self.now);
+        self.writes.bootstrap = write.number;
         write.entries = entries;
         write.hard_state = Some(hard_state);
         out.push(Output::Write(write));

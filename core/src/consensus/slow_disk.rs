@@ -124,7 +124,8 @@ impl Consensus {
 
     /// Emits `output` once the WAL holds every applied entry.
     pub(crate) fn emit_after_wal(&mut self, output: Output, out: &mut Vec<Output>) {
-        if self.delivery.returned > self.raw.raft.raft_log.persisted {
+        let is_ahead = self.delivery.returned > self.raw.raft.raft_log.persisted;
+        if is_ahead || self.writes.is_bootstrap_pending() {
             self.writes.emit_when_durable(output, out);
         } else {
             out.push(output);

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use quorate_core::availability::{Condition, Extension};
 use quorate_core::boundary::{Input, Request, Response};
+use quorate_core::node::Recovered;
 use quorate_core::{MemberId, Revision};
 
-use crate::cluster::{Cluster, TICK};
+use crate::cluster::{Cluster, TICK, member};
 
 const SECOND: Duration = Duration::from_secs(1);
 const CUT: Duration = Duration::from_secs(3600);
@@ -213,6 +214,21 @@ fn checkpoint_is_never_ahead_of_the_wal() {
     cluster.assert_serves_quickly(2);
     let checkpoint = cluster.request(2, Request::Checkpoint);
     cluster.assert_serves_quickly(2);
+    assert_eq!(cluster.checkpoints, []);
+    cluster.resume_disks();
+    cluster.response(checkpoint).unwrap();
+}
+
+#[test]
+fn checkpoint_waits_for_the_bootstrap_entries() {
+    let mut cluster = cluster(1);
+    cluster.disks.insert(1, Default::default());
+    cluster.stalled_disks = vec![1];
+    cluster.start(1, Recovered::fresh(&[member(1)], Default::default()));
+    cluster.run_for(SECOND);
+    assert_eq!(cluster.status(1).applied.0, 1);
+    let checkpoint = cluster.request(1, Request::Checkpoint);
+    cluster.run_for(SECOND);
     assert_eq!(cluster.checkpoints, []);
     cluster.resume_disks();
     cluster.response(checkpoint).unwrap();
