@@ -9,7 +9,8 @@ use std::ffi::{CStr, c_int, c_void};
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
-use crate::platform;
+use rustix::time::{ClockId, clock_gettime};
+
 use crate::sys::{self, mi_collect};
 
 /// The interval between two checks of whether a thread is idle.
@@ -126,11 +127,9 @@ pub(crate) async fn collect_when_idle() {
     }
 }
 
-/// Returns the calling thread's total CPU time, or zero if the kernel does not report it.
+/// Returns the calling thread's total CPU time.
 fn thread_cpu_time() -> Duration {
-    let times = platform::read_proc("/proc/thread-self/schedstat").unwrap_or_default();
-    let first = times.split(' ').next().and_then(|time| time.parse().ok());
-    Duration::from_nanos(first.unwrap_or_default())
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -142,6 +142,10 @@ fn dashboard_and_alerts_query_only_exported_metrics() {
 }
 
 #[test]
+#[cfg_attr(
+    any(not(target_os = "linux"), feature = "portable"),
+    ignore = "needs /proc"
+)]
 fn dashboard_shows_every_quorate_only_metric() {
     let queried: BTreeSet<String> = dashboard()
         .iter()
