@@ -60,6 +60,14 @@ fn every_scenario_passes_seed_zero() {
     });
 }
 
+#[test]
+fn transfers_at_round_times_move_the_leadership() {
+    let scenario = all().into_iter().find(|it| it.name == "late-proposals");
+    let report = run_scenario(&scenario.unwrap(), 0, false);
+    let changes = report.counts.get("leader changed");
+    assert!(changes > Some(&10), "20 transfers, {changes:?} changes");
+}
+
 fn assert_seed_zero_passes(scenario: &Scenario) {
     let report = run_scenario(scenario, 0, false);
     if let Some(failure) = report.failure {

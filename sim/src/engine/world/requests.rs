@@ -208,7 +208,9 @@ impl World {
             Call::Backup => Request::Image,
             Call::ChangeMembers(change) => Request::ChangeMembers(change.clone()),
             Call::Transfer => {
-                Request::TransferLeader(leader.filter(|_| operation.is_multiple_of(2)))
+                // A leader that named itself as the target would keep its leadership.
+                let other_leader = leader.filter(|it| *it != member);
+                Request::TransferLeader(other_leader.filter(|_| operation.is_multiple_of(2)))
             }
         };
         if let Request::Propose(entry) = &request
