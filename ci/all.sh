@@ -48,7 +48,7 @@ check full simulations long-simulation     with_release_simulator ci/simulate.sh
 check full simulations server-simulation   ci/shell.sh
 check full release     docs                with_release_simulator with_test_build ci/docs.sh
 check full release     reference           reference
-check full release     long-differential   with_test_build ci/against-etcd.sh differential
+check full release     long-differential   ci/against-etcd.sh differential
 check full release     encodings           with_test_build ci/against-etcd.sh encodings
 check full release     benchmarks          ci/against-etcd.sh benchmarks
 check full release     in-place-migration  with_test_build ci/migration.sh

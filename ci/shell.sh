@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-seeds=${SEEDS:-60}
+seeds=${SEEDS:-180}
 jobs=$(nproc)
 began=$SECONDS
 cargo sim-shell run --seeds 0..1

@@ -97,7 +97,7 @@ fn reverting_a_fix_makes_a_seed_fail() {
 
     for (bug, anomaly) in [
         (Bug::DeposedLeader, "Forked backup timeline"),
-        (Bug::ForeignRetention, "Lost backup"),
+        (Bug::ForeignRetention, "Backup of another cluster deleted"),
         (Bug::AssumedSnapshot, "Lost backup"),
         (Bug::SupersededTimeline, "Lost backup"),
     ] {

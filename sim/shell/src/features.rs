@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn the_seeds_that_ci_runs_combine_the_features() {
-        let runs: Vec<_> = (0..60).map(sample).collect();
+        let runs: Vec<_> = (0..180).map(sample).collect();
         let rejoins = runs.iter().filter(|(options, features)| {
             features.auto_rejoin && options.plan.iter().any(|it| it.kind == Kind::LostDisk)
         });

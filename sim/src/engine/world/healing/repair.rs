@@ -36,7 +36,8 @@ impl World {
         }
         let Some(missing) = self.unrepaired() else {
             self.finish_self_repair();
-            return Ok(());
+            // A repair that finished before the first poll also counts as checked.
+            return self.checks.expect("repair.completes", true, String::new);
         };
         self.schedule_poll();
         if let Some(obstacle) = self.permanent_obstacle() {
