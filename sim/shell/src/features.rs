@@ -130,6 +130,8 @@ pub(crate) fn sample(seed: u64) -> (Options, Features) {
         2 => plan_churn(rng, &mut options, &mut features),
         _ => {}
     }
+    // Rejoins are too rare for chance to combine them with authentication.
+    features.auth |= features.auto_rejoin && seed.is_multiple_of(2);
     (options, features)
 }
 
