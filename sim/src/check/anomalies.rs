@@ -68,6 +68,7 @@ const ANOMALIES: &[(&str, &str, &str)] = &[
     ("converge.live", "has not repaired a file", "Unrepaired file damage"),
     ("converge.live", "did not both reject writes", "Wrong behavior under a CORRUPT alarm"),
     ("auth.decision", "holds other users or roles", "Auth state divergence"),
+    ("recover.kept", "salvage", "Data loss in salvage"),
     ("recover.kept", "lost committed writes", "Data loss in --force-new-cluster"),
     ("recover.kept", "from etcd", "Wrong migration from etcd"),
     ("recover.works", "in a drill on a copy", "Failed operation on a copied data directory"),

@@ -40,6 +40,7 @@ const ROWS: &[Row] = &[
     ("recover.works", "migration", "migration", &[OFFLINE, APPLY_RECONCILE, CHECKPOINT]),
     ("recover.works", "the first write", "quorum recovery", &[OFFLINE, MVCC, NODE]),
     ("recover.works", "", "offline tool", &[OFFLINE, CHECKPOINT, WAL]),
+    ("recover.kept", "salvage", "offline tool", &[OFFLINE]),
     ("recover.kept", "changed committed data", "forced new cluster", &[NODE_FORCE_NEW_CLUSTER, MVCC]),
     ("recover.kept", "--force-new-cluster", "forced new cluster", &[NODE_FORCE_NEW_CLUSTER, CONSENSUS]),
     ("recover.kept", "migration from etcd", "migration", &[APPLY_RECONCILE, OFFLINE, MEMBER]),

@@ -125,7 +125,7 @@ fn interrupt_install(disk: &mut SimDisk, log: &LogContents) -> Damage {
 }
 
 /// Damages the checkpoint `file`, or separates it from its WAL. Returns a description.
-fn damage_checkpoint(
+pub(super) fn damage_checkpoint(
     disk: &mut SimDisk,
     file: &[u8],
     segments: &Segments,

@@ -3,7 +3,7 @@
 //!
 //! A drill uses the offline tools on the checkpoint, makes it look like one from an old etcd, and
 //! then starts the member alone with `--force-new-cluster`. Some drills also damage the copy, or go
-//! on to administer the new cluster.
+//! on to administer the new cluster. Finally, a drill salvages damaged copies.
 
 mod administration;
 mod damage;
@@ -11,6 +11,7 @@ mod etcd_entries;
 mod etcd_files;
 mod growth;
 mod peer_urls;
+mod salvage;
 mod tampering;
 mod wal_damage;
 
@@ -18,6 +19,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use quorate_core::checkpoint::{self, Contents, DATABASE, MemberRecord};
+use quorate_core::mvcc::View;
 use quorate_core::offline::{self, Backup, Replay, RestorePlan};
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::Metadata;
@@ -81,7 +83,10 @@ impl World {
             "in a drill on a copy of the disk of {}",
             show::member(member)
         );
-        drill.run().map_err(|it| it.with_context(&context))
+        let peer = members.iter().find(|it| **it != member);
+        let peer = peer.map(|it| &self.machines[it].disk);
+        let result = drill.run().and_then(|()| drill.salvage(peer));
+        result.map_err(|it| it.with_context(&context))
     }
 }
 
@@ -306,10 +311,14 @@ impl Drill<'_> {
             is_alone,
             "--force-new-cluster left other members in the cluster",
         )?;
-        let view = node.view();
+        self.check_committed("--force-new-cluster", &node.view(), revision)
+    }
+
+    /// Checks that the `view` that `tool` recovered has the committed data up to `revision`.
+    fn check_committed(&mut self, tool: &str, view: &View, revision: i64) -> Result<(), Violation> {
         self.expect(
             view.revision().0 >= revision,
-            "--force-new-cluster lost committed writes",
+            &format!("{tool} lost committed writes"),
         )?;
         // An entry that only this member has can compact the revision away.
         if view.compact_revision() > Revision(revision) {
@@ -325,7 +334,7 @@ impl Drill<'_> {
         let is_same = found
             .iter()
             .eq(self.checks.ledger.model().keys_at(revision));
-        self.expect(is_same, "--force-new-cluster changed committed data")
+        self.expect(is_same, &format!("{tool} changed committed data"))
     }
 
     fn administer(&mut self, solo: &mut Solo) -> Result<(), Violation> {

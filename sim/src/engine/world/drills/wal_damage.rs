@@ -30,11 +30,16 @@ struct Segment {
 
 impl Segments {
     pub(super) fn read(disk: &SimDisk, directory: &str) -> Self {
+        let paths = Self::paths(disk, directory).into_iter();
+        Self(paths.map(|path| Segment::read(disk, path)).collect())
+    }
+
+    pub(super) fn paths(disk: &SimDisk, directory: &str) -> Vec<String> {
         let mut names = disk.list(directory).expect(NO_FAULTS);
         names.retain(|name| name.ends_with(".wal"));
         names.sort_unstable();
         let paths = names.iter().map(|name| format!("{directory}/{name}"));
-        Self(paths.map(|path| Segment::read(disk, path)).collect())
+        paths.collect()
     }
 
     pub(super) fn remove_all(&self, disk: &mut SimDisk) {

@@ -1,0 +1,57 @@
+//! Salvages damaged copies of a data directory, alone or with the directory of another member.
+//!
+//! Salvage may fail or report doubts. A result without doubts must hold the committed data.
+
+use quorate_core::checkpoint::{DATABASE, DIRECTORY};
+use quorate_core::offline::{SalvageSource, salvage};
+
+use super::damage::damage_checkpoint;
+use super::wal_damage::Segments;
+use super::{Drill, step};
+use crate::check::Violation;
+use crate::runtime::disk::SimDisk;
+
+/// The number of copies in one drill. The first stays intact.
+const COPIES: u64 = 6;
+
+impl Drill<'_> {
+    pub(super) fn salvage(&mut self, peer: Option<&SimDisk>) -> Result<(), Violation> {
+        let mut spare = self.spare(self.original.disk.durable_copy());
+        let log = self.open(&mut spare)?.wal_contents.unwrap_or_default();
+        let revisions = self.checks.ledger.revisions_at(log.hard_state.commit);
+        let Some((file, (revision, _))) = spare.disk.read_file(DATABASE).zip(revisions) else {
+            return Ok(());
+        };
+        let directory = self.setup.wal_options().directory;
+        let segments = Segments::read(&spare.disk, &directory);
+        for copy in 0..COPIES {
+            let mut disk = spare.disk.durable_copy();
+            let damage = match copy {
+                0 => "no damage".to_owned(),
+                _ => damage_checkpoint(&mut disk, &file, &segments, &mut self.stream),
+            };
+            let mut sources = vec![source(&disk, &directory)];
+            // Without this member's WAL, nothing would show that the peer lags.
+            let with_peer = !sources[0].segments.is_empty() && self.stream.chance(500_000);
+            let peer = peer.filter(|_| with_peer);
+            sources.extend(peer.map(|it| source(&it.durable_copy(), &directory)));
+            let salvaged = match salvage(&sources, &mut disk, DIRECTORY) {
+                Err(_) if copy > 0 => continue,
+                result => step("salvage", result)?,
+            };
+            if copy == 0 || salvaged.doubts.is_empty() {
+                self.check_committed("salvage", &salvaged.state.view(), revision)
+                    .map_err(|it| it.with_context(&format!("after {damage}")))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn source(disk: &SimDisk, directory: &str) -> SalvageSource {
+    let mut source = SalvageSource::default();
+    source.checkpoint = disk.read_file(DATABASE);
+    let paths = Segments::paths(disk, directory);
+    source.segments = paths.iter().filter_map(|it| disk.read_file(it)).collect();
+    source
+}
