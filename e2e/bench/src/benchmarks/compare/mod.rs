@@ -260,8 +260,8 @@ impl<'a> Comparison<'a> {
             eprintln!(
                 "{label}: {} uses {} MB ({} MB without mapped files)",
                 server.name,
-                resident >> 20,
-                usage::anonymous_bytes(server.pid()) >> 20
+                resident / 1_000_000,
+                usage::anonymous_bytes(server.pid()) / 1_000_000
             );
             resident as f64 / 1e6
         });
