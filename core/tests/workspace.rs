@@ -209,19 +209,43 @@ fn source_files_stay_within_the_line_limit() {
     assert!(checked > 50);
 }
 
+fn cargo_tree(edges: &str, arguments: &[&str]) -> String {
+    let cargo = std::process::Command::new(env!("CARGO"))
+        .current_dir(root())
+        .args(["tree", "--prefix", "none", "--color", "never"])
+        .args(["--edges", edges])
+        .args(arguments)
+        .output()
+        .unwrap();
+    assert!(cargo.status.success(), "{cargo:?}");
+    String::from_utf8(cargo.stdout).unwrap()
+}
+
+/// If tests enable another feature of a crate, `cargo test` compiles that crate and all of its
+/// dependents again after `cargo run`.
+#[test]
+fn tests_reuse_the_dependencies_that_cargo_run_builds() {
+    let crates_with_features = |edges: &str| -> BTreeSet<String> {
+        let tree = cargo_tree(edges, &["--format", "{p} {f}"]);
+        let lines = tree.lines().map(|line| line.trim_end_matches(" (*)"));
+        lines.map(str::to_owned).collect()
+    };
+    let for_tests = crates_with_features("normal,dev,no-proc-macro");
+    let for_run = crates_with_features("normal,no-proc-macro");
+    let rebuilt = for_run.difference(&for_tests);
+    let rebuilt: Vec<_> = rebuilt.filter_map(|it| it.split(' ').next()).collect();
+    // The simulator's client, tokio's paused clock and tonic's router stay out of shipped binaries.
+    assert_eq!(
+        rebuilt,
+        ["quorate-sim", "tokio", "tonic"],
+        "enable harmless test features in testkit/Cargo.toml"
+    );
+}
+
 /// madsim must be linked only into builds with `--cfg madsim`.
 #[test]
 fn madsim_is_absent_from_normal_builds() {
-    let tree = |arguments: &[&str]| {
-        let cargo = std::process::Command::new(env!("CARGO"))
-            .current_dir(root())
-            .args(["tree", "--prefix", "none", "--edges", "normal,build"])
-            .args(arguments)
-            .output()
-            .unwrap();
-        assert!(cargo.status.success(), "{cargo:?}");
-        String::from_utf8(cargo.stdout).unwrap()
-    };
+    let tree = |arguments: &[&str]| cargo_tree("normal,build", arguments);
     let ordinary = tree(&["--workspace"]);
     assert!(ordinary.contains("tokio v"), "{ordinary}");
     assert!(!ordinary.contains("madsim"), "{ordinary}");
