@@ -263,6 +263,13 @@ impl Node {
         }
     }
 
+    /// Reports that no client waits for the proposal or membership change `ticket` any longer. The
+    /// node does not submit it from now on, but a copy that Raft already has may still commit. The
+    /// request still gets one reply. The caller must flush the node afterward.
+    pub fn on_canceled(&mut self, ticket: Ticket) {
+        self.cx.proposals.cancel(self.cx.now, ticket);
+    }
+
     /// Runs the pending work and appends the outputs to `out`, in order. Call once per batch of
     /// inputs. If a large request is left unfinished, [`Self::deadline`] is due immediately.
     pub fn flush(&mut self, out: &mut Vec<Output>) {
@@ -281,6 +288,9 @@ impl Node {
             let cx = &mut self.cx;
             cx.proposals
                 .retry_before(cx.state.term.min(cx.consensus.term()));
+            for ticket in cx.proposals.take_withdrawn() {
+                cx.reply(ticket, Err(RequestError::Canceled));
+            }
             if self
                 .adaptive
                 .as_ref()

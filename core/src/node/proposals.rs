@@ -2,8 +2,11 @@
 //!
 //! Every client proposal gets exactly one reply, at the latest when it times out. A client's
 //! request is proposed again if a leader change has provably lost it (`consensus/forwarding.rs`).
+//!
+//! A request is never submitted after its client has canceled it, because it could then overwrite
+//! that client's later writes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::consensus::{Consensus, Proposal};
 use crate::types::{MemberId, Term, Ticket, Time};
@@ -18,8 +21,13 @@ pub(super) struct Proposals {
     /// because Raft accepts only one at a time and requests overtake the others.
     changes: BTreeMap<u64, (Ticket, Proposal)>,
     next_sequence: u64,
-    /// The proposals that a client is waiting for, with a copy of each that may be proposed again.
-    open: BTreeMap<Ticket, Option<Fenced>>,
+    /// The client proposals that have no reply yet.
+    open: BTreeMap<Ticket, Open>,
+    /// The recently canceled tickets that were not open. A cancellation can overtake its request.
+    early_cancellations: BTreeSet<Ticket>,
+    cancellations_by_age: VecDeque<(Time, Ticket)>,
+    /// The canceled proposals that can never commit, and await their replies.
+    withdrawn: Vec<Ticket>,
     /// No open proposal is fenced to an earlier term.
     oldest_fence: Term,
     retried: u64,
@@ -31,21 +39,56 @@ pub(super) struct Proposals {
     steps: std::cell::Cell<usize>,
 }
 
+#[derive(Debug)]
+struct Open {
+    sequence: u64,
+    is_canceled: bool,
+    /// A copy of the request, if it may be proposed again.
+    fenced: Option<Fenced>,
+}
+
 /// A submitted request that can commit only as an entry of `term`.
 #[derive(Debug)]
 struct Fenced {
     term: Term,
-    sequence: u64,
     proposal: Proposal,
 }
 
 impl Proposals {
     /// Queues a client's proposal and tracks it until it is applied or times out.
     pub(super) fn open(&mut self, now: Time, ticket: Ticket, proposal: Proposal) {
-        let previous = self.open.insert(ticket, None);
+        if self.early_cancellations.remove(&ticket) {
+            return self.withdrawn.push(ticket);
+        }
+        let open = Open {
+            sequence: self.next_sequence,
+            is_canceled: false,
+            fenced: None,
+        };
+        let previous = self.open.insert(ticket, open);
         assert!(previous.is_none(), "ticket {} is used twice", ticket.0);
         self.by_age.push_back((now, ticket, self.next_sequence));
         self.queue(ticket, proposal);
+    }
+
+    /// Ensures that a client's proposal is not submitted from now on. A proposal that Raft already
+    /// has stays open, so that it counts toward the limits on pending requests.
+    pub(super) fn cancel(&mut self, now: Time, ticket: Ticket) {
+        let Some(open) = self.open.get_mut(&ticket) else {
+            self.early_cancellations.insert(ticket);
+            return self.cancellations_by_age.push_back((now, ticket));
+        };
+        open.is_canceled = true;
+        let queued = self.requests.remove(&open.sequence);
+        if queued.or(self.changes.remove(&open.sequence)).is_some() {
+            self.open.remove(&ticket);
+            self.withdrawn.push(ticket);
+        }
+    }
+
+    /// Returns the canceled proposals that can never commit. The caller must reply to them.
+    pub(super) fn take_withdrawn(&mut self) -> Vec<Ticket> {
+        std::mem::take(&mut self.withdrawn)
     }
 
     /// Queues a proposal that comes from the node itself, not from a client. No reply is sent for
@@ -84,11 +127,7 @@ impl Proposals {
         for (sequence, (ticket, proposal)) in std::mem::take(&mut self.requests) {
             if let Some(open) = self.open.get_mut(&ticket) {
                 batch.push(proposal.clone());
-                *open = Some(Fenced {
-                    term,
-                    sequence,
-                    proposal,
-                });
+                open.fenced = Some(Fenced { term, proposal });
             } else {
                 self.requests.insert(sequence, (ticket, proposal));
             }
@@ -106,19 +145,25 @@ impl Proposals {
             return;
         }
         self.oldest_fence = term;
-        for (ticket, open) in &mut self.open {
-            if let Some(lost) = open.take_if(|it| it.term < term) {
+        self.open.retain(|ticket, open| {
+            let Some(lost) = open.fenced.take_if(|it| it.term < term) else {
+                return true;
+            };
+            if open.is_canceled {
+                self.withdrawn.push(*ticket);
+            } else {
                 self.requests
-                    .insert(lost.sequence, (*ticket, lost.proposal));
+                    .insert(open.sequence, (*ticket, lost.proposal));
                 self.retried += 1;
             }
-        }
+            !open.is_canceled
+        });
     }
 
     /// Gives up on retrying the requests that a snapshot of `term` may include.
     pub(super) fn on_snapshot(&mut self, term: Term) {
         for open in self.open.values_mut() {
-            open.take_if(|it| it.term <= term);
+            open.fenced.take_if(|it| it.term <= term);
         }
     }
 
@@ -177,6 +222,9 @@ impl Proposals {
     /// Removes the proposals that arrived at or before `cutoff`. Returns the request ID (`Ticket`)
     /// and arrival time of each.
     pub(super) fn expire(&mut self, cutoff: Time) -> Vec<(Ticket, Time)> {
+        while let Some((_, ticket)) = self.cancellations_by_age.pop_front_if(|it| it.0 <= cutoff) {
+            self.early_cancellations.remove(&ticket);
+        }
         let mut expired = Vec::new();
         if self.oldest().is_none_or(|oldest| oldest > cutoff) {
             return expired;
@@ -247,6 +295,22 @@ mod tests {
         assert_eq!(proposals.expire(Time(2)), [(Ticket(2), Time(2))]);
         assert!(!proposals.close(Ticket(2)));
         assert_eq!(proposals.oldest(), None);
+    }
+
+    #[test]
+    fn canceled_proposal_leaves_the_queue_even_if_its_cancellation_comes_first() {
+        let mut proposals = Proposals::default();
+        proposals.cancel(Time(1), Ticket(1));
+        proposals.open(Time(1), Ticket(1), Proposal::Request("a".into()));
+        proposals.open(Time(1), Ticket(2), Proposal::Change("B".into()));
+        proposals.open(Time(1), Ticket(3), Proposal::Request("c".into()));
+        proposals.cancel(Time(1), Ticket(2));
+        assert_eq!(payloads(&proposals, true), ["c"]);
+        assert_eq!(proposals.take_withdrawn(), [Ticket(1), Ticket(2)]);
+
+        proposals.cancel(Time(2), Ticket(1));
+        assert_eq!(proposals.expire(Time(2)), [(Ticket(3), Time(1))]);
+        assert!(proposals.early_cancellations.is_empty());
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_core::availability::{Condition, Extension};
 use quorate_core::boundary::{Input, Request, Response};
 use quorate_core::node::Recovered;
-use quorate_core::{MemberId, Revision};
+use quorate_core::{MemberId, RequestError, Revision, Ticket};
 
 use crate::cluster::{Cluster, TICK, member};
 
@@ -116,6 +116,36 @@ fn late_copy_of_a_retried_write_is_dropped_even_by_a_downgraded_member() {
         }
         cluster.heal_links();
         assert_eq!(cluster.status(2).revision, Revision(2));
+    }
+}
+
+#[test]
+fn canceled_write_is_not_retried() {
+    let mut cluster = cluster(3);
+    cluster.delays.insert((2, 1), CUT);
+    let put = cluster.start_put(2, "key", "old");
+    cluster.step();
+    cluster.node(2).on_canceled(Ticket(put));
+    cluster.assert_transfers(1, 3);
+    assert_eq!(cluster.response(put), Err(RequestError::Canceled));
+    cluster.heal_links();
+    assert_eq!(cluster.read(2, "key"), None);
+}
+
+#[test]
+fn write_that_is_canceled_while_it_waits_for_a_leader_is_never_proposed() {
+    for adaptive in [&[][..], &[1, 2, 3]] {
+        let mut cluster = mixed_cluster(3, adaptive);
+        cluster.partitioned = vec![2];
+        cluster.run_until("the leader is lost", |it| it.status(2).leader.is_none());
+        let put = cluster.start_put(2, "key", "old");
+        cluster.step();
+        cluster.node(2).on_canceled(Ticket(put));
+        cluster.put(1, "key", "new").unwrap();
+        cluster.partitioned.clear();
+        assert_eq!(cluster.response(put), Err(RequestError::Canceled));
+        cluster.run_for(SECOND);
+        assert_eq!(cluster.read(2, "key").as_deref(), Some("new"));
     }
 }
 

@@ -14,6 +14,7 @@ use crate::state::{Command, ServerState};
 pub(super) fn run_commands(node: &mut Node, now: Time, state: &ServerState) {
     for command in state.repair.take_commands() {
         match command {
+            Command::Cancel(tickets) => tickets.into_iter().for_each(|it| node.on_canceled(it)),
             Command::PeerDown(peer) => node.on_peer_down(peer),
             Command::Repair(damage) => node.on_damage(damage),
             Command::ValueCopies(id, copies) => node.on_value_copies(id, &copies),

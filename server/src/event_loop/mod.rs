@@ -50,7 +50,7 @@ use self::watches::Watches;
 use crate::clock::{Clock, stopwatch};
 use crate::mailbox::{Delivery, Mailbox};
 use crate::queue::Queue;
-use crate::state::ServerState;
+use crate::state::{Command, ServerState};
 
 /// How often the watch lag and per-client metrics are refreshed.
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
@@ -166,8 +166,8 @@ impl EventLoop {
         self.local().inbox.len() as u64
     }
 
-    /// Sends a request to the Raft node. Dropping the future discards the response, but does not
-    /// cancel the request.
+    /// Sends a request to the Raft node. Dropping the future discards the response, and cancels a
+    /// write that Raft does not have yet.
     pub(crate) fn request(&self, request: Request) -> ResponseFuture<'_> {
         self.request_with_ticket(self.take_ticket(), request)
     }
@@ -185,6 +185,7 @@ impl EventLoop {
         request: Request,
     ) -> ResponseFuture<'_> {
         let local = self.local();
+        let is_write = matches!(request, Request::Propose(_) | Request::ChangeMembers(_));
         let opened = local.requests.borrow_mut().open(ticket, request);
         if opened.is_ok() {
             local.schedule();
@@ -194,6 +195,7 @@ impl EventLoop {
             ticket,
             rejection: opened.err(),
             open: true,
+            cancels_on_drop: is_write,
         }
     }
 
@@ -281,6 +283,14 @@ pub(crate) struct ResponseFuture<'a> {
     /// `true` until the future completes. If the future is dropped before then, its request is
     /// marked as abandoned, so that the reply is discarded.
     open: bool,
+    cancels_on_drop: bool,
+}
+
+impl ResponseFuture<'_> {
+    /// Discards the response, but lets the request run.
+    pub(crate) fn detach(mut self) {
+        self.cancels_on_drop = false;
+    }
 }
 
 impl Future for ResponseFuture<'_> {
@@ -302,9 +312,15 @@ impl Future for ResponseFuture<'_> {
 
 impl Drop for ResponseFuture<'_> {
     fn drop(&mut self) {
-        if self.open && self.rejection.is_none() {
-            let mut requests = self.event_loop.local().requests.borrow_mut();
-            requests.abandon(self.ticket);
+        if !self.open || self.rejection.is_some() {
+            return;
+        }
+        let local = self.event_loop.local();
+        if self.cancels_on_drop {
+            local.requests.borrow_mut().cancel(self.ticket);
+            local.schedule();
+        } else {
+            local.requests.borrow_mut().abandon(self.ticket);
         }
     }
 }
@@ -362,8 +378,15 @@ impl LoopState {
 
     fn send_requests(&self) {
         self.scheduled.set(false);
-        self.inbox
-            .append_or_run_inline(self.requests.borrow_mut().outbox());
+        let mut requests = self.requests.borrow_mut();
+        // Cancellations go first, so that a write that is still in the outbox is never proposed.
+        let canceled = requests.take_canceled();
+        if !canceled.is_empty() {
+            self.state
+                .repair
+                .send(&self.inbox, Command::Cancel(canceled));
+        }
+        self.inbox.append_or_run_inline(requests.outbox());
     }
 
     fn write_sockets(&self) {

@@ -3,7 +3,7 @@
 //! Each request gets a ticket (a request ID) and is queued. The event loop sends all queued
 //! requests to the consensus thread as one batch, and each reply wakes the future that waits for
 //! it. If that future is dropped first, for example because the client disconnected, the request
-//! still counts as in flight until the node replies.
+//! still counts as in flight until the node replies, and a write is reported as canceled.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -23,6 +23,8 @@ pub(super) struct OpenRequests {
     ids: RequestIds,
     /// The requests that will be sent to the consensus thread in the next batch.
     outbox: Vec<Input>,
+    /// The writes whose cancellation the node has yet to learn of.
+    canceled: Vec<Ticket>,
     open: HashMap<u64, OpenRequest, BuildHasherDefault<TicketHasher>>,
     /// The total size of the proposals that are waiting for a reply.
     open_bytes: usize,
@@ -53,6 +55,7 @@ impl OpenRequests {
         Self {
             ids,
             outbox: Vec::new(),
+            canceled: Vec::new(),
             open: HashMap::default(),
             open_bytes: 0,
             requests_max,
@@ -142,6 +145,18 @@ impl OpenRequests {
         } else {
             open.state = RequestState::Abandoned;
         }
+    }
+
+    /// Like [`Self::abandon`], and also tells the node not to propose the write from now on.
+    pub(super) fn cancel(&mut self, ticket: Ticket) {
+        self.abandon(ticket);
+        if self.open.contains_key(&ticket.0) {
+            self.canceled.push(ticket);
+        }
+    }
+
+    pub(super) fn take_canceled(&mut self) -> Vec<Ticket> {
+        std::mem::take(&mut self.canceled)
     }
 
     /// Drains `replies` and stores each result in the open request that it belongs to. Adds the

@@ -1,9 +1,9 @@
-//! Fixtures for tests that need an event loop or a server state.
+//! Tests of the event loop, and fixtures for tests that need one or a server state.
 
 use std::sync::Arc;
 
 use quorate_core::auth::Auth;
-use quorate_core::boundary::RequestIds;
+use quorate_core::boundary::{Request, RequestIds};
 use quorate_core::mvcc::{Store, View};
 use quorate_core::node::Status;
 use quorate_core::types::{ClusterId, Index, MemberId, Revision, Term};
@@ -15,7 +15,7 @@ use crate::clock::Clock;
 use crate::config::{Outcome, parse};
 use crate::http::HttpEndpoints;
 use crate::metrics::{Identity, Metrics};
-use crate::state::{Limits, ServerState};
+use crate::state::{Command, Limits, ServerState};
 
 pub(crate) const MEMBER: MemberId = MemberId(0x77);
 
@@ -83,4 +83,17 @@ pub(crate) fn event_loop() -> EventLoop {
         seed: 1,
         peers: None,
     })
+}
+
+#[test]
+fn dropped_write_is_canceled_unless_it_was_detached() {
+    let event_loop = event_loop();
+    let write = || Request::Propose("entry".into());
+    let ticket = event_loop.take_ticket();
+    drop(event_loop.request_with_ticket(ticket, write()));
+    event_loop.request(write()).detach();
+    drop(event_loop.request(Request::ReadIndex));
+    event_loop.local().send_requests();
+    let commands = event_loop.state().repair.take_commands();
+    assert!(matches!(&commands[..], [Command::Cancel(it)] if *it == [ticket]));
 }

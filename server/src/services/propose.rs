@@ -108,7 +108,9 @@ pub(super) fn propose_detached(
 ) {
     let ticket = event_loop.take_ticket();
     if let Ok(entry) = encode(event_loop.state(), ticket, identity, fill) {
-        drop(event_loop.request_with_ticket(ticket, Request::Propose(entry)));
+        event_loop
+            .request_with_ticket(ticket, Request::Propose(entry))
+            .detach();
     }
 }
 

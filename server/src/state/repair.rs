@@ -1,4 +1,4 @@
-//! The channels that carry damage reports and rejoin requests between a member's threads.
+//! The channels that carry cancellations, damage reports and rejoin requests between threads.
 //!
 //! They exist next to the consensus thread's inbox because `Input` is a released, exhaustive enum.
 
@@ -9,7 +9,7 @@ use quorate_core::boundary::Input;
 use quorate_core::repair::{
     Cause, FileDamage, PeerState, RejoinRequest, ValueCopy, ValueId, ValueQuery,
 };
-use quorate_core::types::MemberId;
+use quorate_core::types::{MemberId, Ticket};
 use tokio::sync::{Notify, oneshot};
 
 use crate::queue::Queue;
@@ -32,6 +32,7 @@ pub(crate) struct RepairChannels {
 /// A call that the consensus thread must make on the node.
 #[derive(Debug)]
 pub(crate) enum Command {
+    Cancel(Vec<Ticket>),
     PeerDown(MemberId),
     Repair(FileDamage),
     ValueCopies(ValueId, Vec<(MemberId, ValueCopy)>),

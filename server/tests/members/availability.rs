@@ -156,3 +156,28 @@ async fn write_that_was_forwarded_to_a_frozen_leader_is_applied_once() {
     }
     panic!("both writes failed");
 }
+
+#[tokio::test]
+async fn write_is_not_proposed_after_its_client_has_given_up() {
+    let mut members = Cluster::temporary(2).started();
+    members[1].pause(true);
+    wait_until("there is no leader", async || {
+        members[0].status().await.leader == 0
+    })
+    .await;
+    let pending = |it: &Member| Metrics::of(it).value("etcd_server_proposals_pending");
+    let mut kv = members[0].kv();
+    let mut same_connection = kv.clone();
+    tokio::select! {
+        result = kv.put(requests::put("canceled", "")) => drop(result.unwrap_err()),
+        () = wait_until("the put is pending", async || pending(&members[0]) == 1.0) => {}
+    }
+    // This read follows the cancellation on the connection.
+    let mut stale_read = requests::get("canceled");
+    stale_read.serializable = true;
+    same_connection.range(stale_read).await.unwrap();
+    members[1].pause(false);
+    members.wait_until_serving().await.unwrap();
+    members[0].put("later", "").await;
+    assert!(!members[0].has_key("canceled").await);
+}

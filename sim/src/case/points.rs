@@ -45,6 +45,7 @@ pub const POINTS: &[Point] = &[
     point("leader.transferred", "leader transfer", "a leadership transfer was requested"),
     point("adaptive.election", "early election", "a follower campaigned because its leader exited"),
     point("adaptive.retry", "write proposed again", "a write was retried after a leader change"),
+    point("request.canceled", "write canceled", "a client canceled a pending write"),
     point("adaptive.bypass", "entries applied before the local fsync",
         "a member applied committed entries that its own disk lacked"),
     point("adaptive.move", "leadership moved to a healthier member",

@@ -452,6 +452,11 @@ pub(super) const ALL: &[Property] = &[
         "A request is committed to the Raft log at most once.",
     ),
     property(
+        "contract.canceled",
+        "Canceled write applied late",
+        "A member does not propose a write after its client has canceled it.",
+    ),
+    property(
         "contract.id",
         "Request ID reuse",
         "A member never assigns a request ID that is already in its own log, even if its clock moves backward.",

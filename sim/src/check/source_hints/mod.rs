@@ -182,6 +182,7 @@ const ROWS: &[Row] = &[
     ("contract.answer", "", "request handling", &[NODE, APPLY, REQUEST_IDS]),
     ("contract.patience", "", "request timeout", &[NODE]),
     ("contract.once", "", "proposal", &[NODE_PROPOSALS, CONSENSUS, REQUEST_IDS]),
+    ("contract.canceled", "", "proposal", &[NODE_PROPOSALS]),
     ("contract.id", "", "request ID generation", &[REQUEST_IDS, NODE_RECOVER]),
     ("contract.retention", "", "auto-compaction", &[POLICY]),
     ("contract.error", "validation rejected", "request validation", &[REQUEST]),

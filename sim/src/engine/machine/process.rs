@@ -49,6 +49,8 @@ pub(crate) struct Process<S> {
     pub(super) inbox: Vec<Input>,
     /// The peers whose exit the node learns of in its next step.
     pub(super) peers_down: Vec<MemberId>,
+    /// The writes whose cancellation the node learns of in its next step.
+    pub(super) canceled: Vec<Ticket>,
     /// A reusable buffer for the node's outputs. It is empty between steps.
     pub(super) outputs: Vec<Output>,
     /// The time of the next node step, if one is scheduled.

@@ -197,6 +197,7 @@ impl<S, E> Machine<S, E> {
             batcher: self.variation.batcher(),
             inbox: Vec::new(),
             peers_down: Vec::new(),
+            canceled: Vec::new(),
             outputs: Vec::new(),
             next_step_ns: None,
             queued_steps_ns: Vec::new(),

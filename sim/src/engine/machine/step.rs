@@ -57,6 +57,12 @@ impl<S, E> Machine<S, E> {
         self.wake(now_ns);
     }
 
+    /// Reports to the running node that the client of a write has given up.
+    pub(crate) fn report_cancellation(&mut self, now_ns: u64, ticket: Ticket) {
+        self.process_mut().canceled.push(ticket);
+        self.wake(now_ns);
+    }
+
     /// Schedules a node step as early as possible, if the member is running.
     pub(crate) fn wake(&mut self, now_ns: u64) {
         self.schedule_step(now_ns + STEP_NS_MIN);
@@ -102,6 +108,9 @@ impl<S, E> Machine<S, E> {
         }
         for peer in process.peers_down.drain(..) {
             process.node.on_peer_down(peer);
+        }
+        for ticket in process.canceled.drain(..) {
+            process.node.on_canceled(ticket);
         }
         let mut outputs = std::mem::take(&mut process.outputs);
         process.node.flush(&mut outputs);

@@ -109,6 +109,11 @@ pub(crate) struct PendingRequest {
     pub(super) size_bytes: u64,
     /// The error with which the member must reject this membership change, if any.
     pub(super) expected_rejection: Option<RequestError>,
+    /// The member's term when the client canceled this write.
+    pub(super) canceled_in_term: Option<u64>,
+    /// Whether the member may have forwarded this write without a term, so that any later leader
+    /// may append it.
+    pub(super) is_unfenced: bool,
 }
 
 impl PendingRequest {

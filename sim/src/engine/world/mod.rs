@@ -17,6 +17,7 @@ mod auto_compaction;
 mod availability;
 mod backup;
 mod batching;
+mod cancellation;
 mod checks;
 mod drills;
 mod event;

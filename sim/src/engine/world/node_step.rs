@@ -256,6 +256,7 @@ impl World {
         checks.raft.on_send(&mut checks.facts, from, message)?;
         checks.coverage.on_message(message);
         self.observe_election(from, message);
+        self.observe_forwarding(from, message);
         let before = self.network.counts();
         let mut sent = self.network.send(self.now_ns, from, to, message);
         self.delay_proposal(message, &mut sent);

@@ -84,10 +84,11 @@ impl World {
         number: usize,
         operation: u64,
     ) -> Result<(), Violation> {
-        let Some((_, call)) = self.workload.clients[number].awaited(operation).cloned() else {
+        let Some((member, call)) = self.workload.clients[number].awaited(operation).cloned() else {
             return Ok(());
         };
         self.count("operation abandoned");
+        self.cancel_write(member, number, operation);
         self.finish_client_operation(number, &call, &ClientResult::Failed)
     }
 
@@ -231,6 +232,8 @@ impl World {
             handled_at: Time(0),
             size_bytes,
             expected_rejection: None,
+            canceled_in_term: None,
+            is_unfenced: false,
         };
         let process = self.machines.process_mut(member);
         process.pending.insert(ticket, pending);
@@ -343,6 +346,7 @@ impl World {
             .checks
             .match_response(member, ticket, pending, &result)?;
         self.check_availability(member, &pending)?;
+        self.check_canceled_write(member, ticket, &pending, &result)?;
         let is_fault_free = self.healing.is_injecting_faults()
             && self.setup.options.is_fault_free()
             && self.application.is_none();

@@ -108,6 +108,9 @@ impl Checkers {
         if *error == RequestError::Stopped && self.is_removed(member) {
             return Ok(()); // This error is legitimate: a removed member fails all pending requests and exits.
         }
+        if *error == RequestError::Canceled && pending.canceled_in_term.is_some() {
+            return Ok(());
+        }
         // A write whose response needs an unobtainable value is applied, and times out at once.
         let is_lost = process.damage_search.has_bit_rot
             && *error == RequestError::Timeout
