@@ -109,6 +109,9 @@ impl Node {
                 && !cx.state.has_alarm(pb::AlarmType::Corrupt),
         };
         adaptive.status.condition = adaptive.monitor.on_round(&sample);
+        if adaptive.monitor.is_cut_off(&sample) {
+            cx.proposals.forgo_retries();
+        }
         for to in sample.members.into_keys().filter(|id| *id != me) {
             let message = Extension::Report.wrap(Message {
                 from: me.0,

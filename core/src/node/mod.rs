@@ -428,6 +428,9 @@ impl Node {
             let followers = cx.state.membership.members().count() - 1;
             cx.metrics.counts.heartbeats_late += followers as u64;
         }
+        if self.tick_due.after(cx.config.election_timeout() / 2) <= cx.now {
+            cx.proposals.forgo_retries();
+        }
         let mut budget = cx.config.election_ticks;
         while self.tick_due <= self.cx.now && budget > 0 {
             budget -= 1;

@@ -167,6 +167,12 @@ impl Proposals {
         }
     }
 
+    /// Gives up on retrying the submitted requests, because this member was cut off or paused and
+    /// may have missed their cancellation.
+    pub(super) fn forgo_retries(&mut self) {
+        self.on_snapshot(Term(u64::MAX));
+    }
+
     pub(super) fn retried(&self) -> u64 {
         self.retried
     }

@@ -160,6 +160,19 @@ impl HealthMonitor {
         member == self.me || self.peers.contains_key(&member)
     }
 
+    /// Whether a majority of the voters has been silent for so long that the others may soon elect
+    /// a leader without this member.
+    pub(crate) fn is_cut_off(&self, sample: &LocalSample) -> bool {
+        !self.has_majority(sample, |it| it.is_prompt(self.election))
+    }
+
+    /// Whether a majority of the voters passes `test`. This member is presumed to pass, and so is
+    /// a peer that never reports, such as etcd.
+    fn has_majority(&self, sample: &LocalSample, test: impl Fn(&Peer) -> bool) -> bool {
+        let passes = |id: &MemberId| self.peers.get(id).is_none_or(&test);
+        2 * sample.voters().filter(passes).count() > sample.voters().count()
+    }
+
     /// Runs one round, and returns the local member's condition.
     pub(crate) fn on_round(&mut self, sample: &LocalSample) -> Condition {
         self.peers.retain(|id, _| sample.members.contains_key(id));
@@ -235,7 +248,7 @@ impl HealthMonitor {
                 .is_none_or(|it| !it.is_down(self.election))
         };
         let leader = sample.leader.filter(is_up);
-        let is_minority = 2 * sample.voters().filter(is_up).count() <= sample.voters().count();
+        let is_minority = !self.has_majority(sample, |it| !it.is_down(self.election));
         self.leaderless = match leader {
             Some(_) => Duration::ZERO,
             None => self.leaderless + self.interval,
@@ -323,8 +336,11 @@ impl Peer {
 
     /// The gap between solid and down keeps an erratic link from moving leadership back and forth.
     fn is_solid(&self, election: Duration) -> bool {
-        let limit = self.timeout(election) * 2 / 3;
-        self.unanswered <= limit && self.round_trip.is_some_and(|it| it < nanos(election / 2))
+        self.is_prompt(election) && self.round_trip.is_some_and(|it| it < nanos(election / 2))
+    }
+
+    fn is_prompt(&self, election: Duration) -> bool {
+        self.unanswered <= self.timeout(election) * 2 / 3
     }
 
     fn is_down(&self, election: Duration) -> bool {

@@ -133,6 +133,25 @@ fn canceled_write_is_not_retried() {
 }
 
 #[test]
+fn member_that_may_have_missed_a_cancellation_does_not_retry() {
+    for is_paused in [false, true] {
+        let mut cluster = cluster(3);
+        cluster.partitioned = vec![1];
+        let put = cluster.start_put(1, "key", "old");
+        cluster.step();
+        let paused = is_paused.then(|| cluster.nodes.remove(&1).unwrap());
+        cluster.run_until("a new leader", |it| {
+            it.nodes[&2].is_leader() || it.nodes[&3].is_leader()
+        });
+        cluster.put(2, "key", "new").unwrap();
+        cluster.nodes.extend(paused.map(|node| (1, node)));
+        cluster.partitioned.clear();
+        assert!(cluster.response(put).is_err());
+        assert_eq!(cluster.read(1, "key").as_deref(), Some("new"));
+    }
+}
+
+#[test]
 fn write_that_is_canceled_while_it_waits_for_a_leader_is_never_proposed() {
     for adaptive in [&[][..], &[1, 2, 3]] {
         let mut cluster = mixed_cluster(3, adaptive);
