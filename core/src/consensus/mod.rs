@@ -297,6 +297,8 @@ impl Consensus {
             return;
         }
         self.raw.tick();
+        // If the tick has aborted a transfer, newer proposals must not overtake the held ones.
+        self.release_held();
         self.reseed();
     }
 

@@ -169,6 +169,18 @@ fn write_that_is_canceled_while_it_waits_for_a_leader_is_never_proposed() {
 }
 
 #[test]
+fn writes_keep_their_order_when_a_transfer_is_aborted() {
+    let mut cluster = cluster(3);
+    cluster.partitioned = vec![3];
+    cluster.request(1, Request::TransferLeader(Some(MemberId(3))));
+    let old = cluster.start_put(2, "key", "old");
+    cluster.run_for(3 * TICK);
+    cluster.node(2).on_canceled(Ticket(old));
+    cluster.put(1, "key", "new").unwrap();
+    assert_eq!(cluster.read(1, "key").as_deref(), Some("new"));
+}
+
+#[test]
 fn write_that_went_to_an_older_leader_is_not_retried() {
     let mut cluster = mixed_cluster(3, &[2, 3]);
     cluster.delays.insert((2, 1), CUT);
