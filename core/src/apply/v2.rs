@@ -14,7 +14,7 @@ use crate::checkpoint::snap::Attributes;
 use crate::checkpoint::to_go_json;
 use crate::member::Membership;
 use crate::member::version::major_minor;
-use crate::types::MemberId;
+use crate::types::{MemberId, Ticket};
 
 /// The fields of etcd's v2 `etcdserverpb.Request` that Quorate uses.
 #[derive(Clone, PartialEq, Message)]
@@ -45,14 +45,14 @@ struct V3Publication {
 impl State {
     /// Applies a Raft entry that holds an etcd v2 request. Call this when [`super::entry::read`]
     /// returns `None` for the entry. If the request publishes a member's name and client URLs,
-    /// returns that member's ID.
-    pub(crate) fn apply_v2(&mut self, entry: &Bytes) -> Option<MemberId> {
+    /// returns that member's ID and the request's.
+    pub(crate) fn apply_v2(&mut self, entry: &Bytes) -> Option<(MemberId, Ticket)> {
         let request = decode_put(entry)?;
         if request.path == "/0/version" && major_minor(&request.value).is_some() {
             self.cluster_version = Some(request.value);
             return None;
         }
-        set_attributes(&mut self.membership, &request)
+        set_attributes(&mut self.membership, &request).map(|member| (member, Ticket(request.id)))
     }
 }
 

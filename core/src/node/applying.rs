@@ -129,15 +129,15 @@ impl Node {
     }
 
     fn apply_v2(&mut self, data: &Bytes) {
-        if let Some(member) = self.cx.state.apply_v2(data) {
-            self.announcer.on_members_changed(&mut self.cx);
-            // A new entry that sets this member's name and client URLs means that the member has
-            // published them. An entry that is replayed from the WAL does not count: etcd wrote
-            // that v2 entry before this process started, and it might list different client URLs.
-            let is_new = self.cx.state.index > self.cx.recovered_last;
-            if is_new && member == self.cx.config.member {
-                self.upkeep.on_published();
-            }
+        if let Some((member, ticket)) = self.cx.state.apply_v2(data) {
+            self.on_member_published(member, ticket);
+        }
+    }
+
+    fn on_member_published(&mut self, member: MemberId, ticket: Ticket) {
+        self.announcer.on_members_changed(&mut self.cx);
+        if member == self.cx.config.member {
+            self.upkeep.on_published(ticket);
         }
     }
 
@@ -219,7 +219,7 @@ impl Node {
         if applied == Err(RequestError::NoSpace) && !had_no_space {
             self.upkeep.on_quota_exceeded();
         }
-        self.announce_effects(request);
+        self.announce_effects(ticket, request);
         let is_physical = request.compaction.is_some_and(|it| it.physical);
         // The response is incomplete. Clients take a timeout to mean that the outcome is unknown.
         let applied = match (mode, paused.applying.mode) {
@@ -233,7 +233,7 @@ impl Node {
     /// Announces the changes that an applied request made to alarms, auth tokens and member
     /// attributes. The announcements go to the node's other components, and to the driver (the
     /// server or simulator that runs this node).
-    fn announce_effects(&mut self, request: &pb::InternalRaftRequest) {
+    fn announce_effects(&mut self, ticket: Ticket, request: &pb::InternalRaftRequest) {
         let cx = &mut self.cx;
         if request.alarm.is_some() {
             self.announcer.on_alarms_changed(cx);
@@ -249,10 +249,7 @@ impl Node {
             cx.out.extend(changes.into_iter().map(Output::Token));
         }
         if let Some(set) = &request.cluster_member_attr_set {
-            self.announcer.on_members_changed(cx);
-            if MemberId(set.member_id) == cx.config.member {
-                self.upkeep.on_published();
-            }
+            self.on_member_published(MemberId(set.member_id), ticket);
         }
     }
 

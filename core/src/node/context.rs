@@ -97,7 +97,10 @@ impl Context {
 
     /// Queues a proposal that originates from this node rather than from a client. `fill` sets the
     /// operation.
-    pub(super) fn propose_internal(&mut self, fill: impl FnOnce(&mut pb::InternalRaftRequest)) {
+    pub(super) fn propose_internal(
+        &mut self,
+        fill: impl FnOnce(&mut pb::InternalRaftRequest),
+    ) -> Ticket {
         let id = self.ids.take();
         let mut request = pb::InternalRaftRequest::default();
         fill(&mut request);
@@ -105,6 +108,7 @@ impl Context {
         request.header = Some(self.state.auth.internal_request_header(id, ends_lease));
         let proposal = Proposal::Request(Bytes::from(request.encode_to_vec()));
         self.proposals.queue(Ticket(id), proposal);
+        Ticket(id)
     }
 
     /// Proposes raising an alarm for `member`. If `member` is 0, the alarm concerns the whole

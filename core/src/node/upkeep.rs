@@ -19,6 +19,8 @@ use crate::types::{Revision, Ticket, Time};
 /// How long the node waits for one of its own proposals to take effect before it retries the
 /// proposal.
 pub(super) const PROPOSAL_RETRY: Duration = Duration::from_secs(2);
+/// A member that applies a publication later than this many retries waits for a newer one.
+const PUBLICATIONS_MAX: usize = 64;
 /// The number of rows (key revisions) that one compaction step visits. A step of this size takes
 /// about a millisecond.
 const COMPACT_ROWS_PER_FLUSH: Size = Size::new("upkeep compact rows per flush", 2000);
@@ -37,6 +39,8 @@ pub(super) const COMPACT_INTERVAL: Duration = Duration::from_millis(2);
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
     is_published: bool,
+    /// The latest proposals of this process that publish the member.
+    publications: VecDeque<Ticket>,
     publish_due: Time,
     wants_no_space_alarm: bool,
     alarm_due: Time,
@@ -52,8 +56,10 @@ impl Upkeep {
         self.is_published
     }
 
-    pub(super) fn on_published(&mut self) {
-        self.is_published = true;
+    /// Records that the request `ticket` has published this member. A request from an earlier
+    /// process does not count: it may list other URLs, and does not show that a quorum is up.
+    pub(super) fn on_published(&mut self, ticket: Ticket) {
+        self.is_published |= self.publications.contains(&ticket);
     }
 
     /// Proposes an entry that publishes this member's name and client URLs. After each start, the
@@ -71,6 +77,13 @@ impl Upkeep {
             return;
         }
         self.publish_due = cx.now.after(PROPOSAL_RETRY);
+        if self.publications.len() == PUBLICATIONS_MAX {
+            self.publications.pop_front();
+        }
+        self.publications.push_back(Self::propose_publication(cx));
+    }
+
+    fn propose_publication(cx: &mut Context) -> Ticket {
         let (name, client_urls) = (cx.config.name.clone(), cx.config.client_urls.clone());
         // etcd 3.4 panics on `ClusterMemberAttrSetRequest`, so use the older v2 request for cluster
         // versions 3.1 to 3.4. Cluster version 3.0 does not indicate an old member. It is a
@@ -84,13 +97,14 @@ impl Upkeep {
             };
             let id = cx.ids.take();
             let proposal = Proposal::Request(v2::encode_publication(id, &member));
-            return cx.proposals.queue(Ticket(id), proposal);
+            cx.proposals.queue(Ticket(id), proposal);
+            return Ticket(id);
         }
         let set = membershippb::ClusterMemberAttrSetRequest {
             member_id: cx.config.member.0,
             member_attributes: Some(membershippb::Attributes { name, client_urls }),
         };
-        cx.propose_internal(|request| request.cluster_member_attr_set = Some(set));
+        cx.propose_internal(|request| request.cluster_member_attr_set = Some(set))
     }
 
     /// Records that this member must raise the NOSPACE alarm, because it rejected a write for lack

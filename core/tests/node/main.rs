@@ -22,6 +22,7 @@ mod policies;
 mod quota;
 mod reads;
 mod rejoin;
+mod restarts;
 mod snapshots;
 mod v2;
 

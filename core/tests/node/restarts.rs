@@ -1,0 +1,62 @@
+//! Entries from before a restart do not count as events of the new process.
+
+use std::time::Duration;
+
+use quorate_core::node::Node;
+
+use crate::cluster::Cluster;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[test]
+fn restarted_member_needs_a_quorum_and_publishes_its_new_urls() {
+    let mut cluster = Cluster::new(3);
+    for _ in 0..2 {
+        cluster.put(1, "key", "value").unwrap();
+    }
+    let (recovered, mut config) = (cluster.recovered(1), cluster.config(1));
+    let urls = vec!["http://moved:2379".to_owned()];
+    config.client_urls.clone_from(&urls);
+    cluster
+        .nodes
+        .insert(1, Node::new(config, recovered, cluster.now));
+    cluster.partitioned = vec![1];
+    cluster.run_for(3 * SECOND);
+    assert!(!cluster.status(1).is_published);
+    cluster.partitioned.clear();
+    cluster.wait_until_published(1);
+    assert_eq!(cluster.status(1).members[0].client_urls, urls);
+}
+
+#[test]
+fn publication_that_commits_after_its_process_has_crashed_does_not_count() {
+    let mut cluster = Cluster::new(3);
+    let (leader, id) = (cluster.leader(), cluster.follower());
+    cluster.restart(id);
+    let last = cluster.status(leader).last;
+    cluster.run_until("a proposal", |it| it.status(leader).last != last);
+    cluster.network.clear();
+    let (recovered, mut config) = (cluster.recovered(id), cluster.config(id));
+    config.name = "renamed".to_owned();
+    cluster.run_for(SECOND);
+    // The member can follow the log, but cannot propose.
+    cluster
+        .nodes
+        .insert(id, Node::new(config, recovered, cluster.now));
+    let applied = cluster.status(leader).applied;
+    while cluster.status(id).applied < applied {
+        cluster
+            .network
+            .retain(|it| it.0 != id || it.2.entries.is_empty());
+        cluster.step();
+    }
+    assert!(!cluster.status(id).is_published);
+    cluster.wait_until_published(id);
+    assert!(
+        cluster
+            .status(id)
+            .members
+            .iter()
+            .any(|it| it.name == "renamed")
+    );
+}
