@@ -245,7 +245,7 @@ impl Node {
         // An applied entry can issue or invalidate auth tokens. Discard these changes if the entry
         // is being replayed from the WAL at startup, because issuing an old token again would
         // extend its lifetime.
-        if cx.state.index > cx.recovered_last {
+        if !cx.is_replaying() {
             cx.out.extend(changes.into_iter().map(Output::Token));
         }
         if let Some(set) = &request.cluster_member_attr_set {

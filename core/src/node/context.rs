@@ -14,7 +14,7 @@ use crate::apply::State;
 use crate::boundary::{Config, Output, RequestIds, Response};
 use crate::consensus::{Consensus, Proposal};
 use crate::error::RequestError;
-use crate::types::{Index, MemberId, Ticket, Time};
+use crate::types::{Index, MemberId, Term, Ticket, Time};
 
 /// The data that the node passes to each of its components: the Raft instance, the replicated
 /// state, and the input and output queues.
@@ -26,9 +26,10 @@ pub(super) struct Context {
     pub(super) consensus: Consensus,
     /// The replicated state, built by applying the Raft log.
     pub(super) state: State,
-    /// The index of the last entry that was already in the Raft log at startup. When the node
-    /// applies an entry at or below this index, it is replaying the WAL.
+    /// The index of the last entry that was already in the Raft log at startup.
     pub(super) recovered_last: Index,
+    /// The term of that entry.
+    recovered_term: Term,
     pub(super) proposals: Proposals,
     pub(super) reads: Reads,
     /// The ID generator for internal proposals and ReadIndex contexts.
@@ -53,6 +54,7 @@ impl Context {
             .then(|| (log.entries.clone(), log.hard_state));
         let mut consensus = Consensus::new(&config, log, &state.membership.conf_state());
         consensus.set_time(now);
+        let recovered_term = consensus.last_term();
         let mut out = Vec::new();
         if let Some((entries, hard_state)) = bootstrap {
             consensus.write_bootstrap(entries, hard_state, &mut out);
@@ -68,12 +70,19 @@ impl Context {
             consensus,
             state,
             recovered_last,
+            recovered_term,
             proposals: Proposals::default(),
             reads: Reads::default(),
             lifecycle,
             metrics: NodeMetrics::default(),
             out,
         }
+    }
+
+    /// Whether the entry that is being applied dates from before this start. The index alone does
+    /// not tell, because a new leader can overwrite the end of the recovered log.
+    pub(super) fn is_replaying(&self) -> bool {
+        self.state.index <= self.recovered_last && self.state.term <= self.recovered_term
     }
 
     pub(super) fn reply(&mut self, ticket: Ticket, result: Result<Response, RequestError>) {

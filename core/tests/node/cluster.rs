@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use prost::Message as _;
+use quorate_core::auth::TokenChange;
 use quorate_core::boundary::{
     APPEND_BYTES_MAX, Config, GatheredHashes, Input, Output, RequestIds, Response, SnapshotRecord,
     Write,
@@ -79,6 +80,8 @@ pub(crate) struct Cluster {
     pub(crate) delayed_hash_requests: Option<Vec<(u64, Option<Revision>)>>,
     /// The findings of all corruption checks so far.
     pub(crate) findings: Vec<Finding>,
+    /// The token changes that each member has reported.
+    pub(crate) token_changes: Vec<(u64, TokenChange)>,
 }
 
 pub(crate) fn member(id: u64) -> MemberRecord {
@@ -289,7 +292,8 @@ impl Cluster {
                 None => self.collect_hashes(id, number, revision, &peers),
             },
             Output::Compared(findings) => self.findings.extend(findings),
-            Output::StoreAdvanced | Output::Token(_) => {}
+            Output::Token(change) => self.token_changes.push((id, change)),
+            Output::StoreAdvanced => {}
         }
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_core::node::Node;
+use quorate_proto::etcdserverpb as pb;
 
 use crate::cluster::Cluster;
 
@@ -59,4 +60,27 @@ fn publication_that_commits_after_its_process_has_crashed_does_not_count() {
             .iter()
             .any(|it| it.name == "renamed")
     );
+}
+
+#[test]
+fn entry_that_overwrites_the_recovered_log_changes_tokens() {
+    let (mut cluster, old) = Cluster::with_leader(3);
+    let other = cluster.follower();
+    cluster.partitioned = vec![old];
+    (0..20).for_each(|_| _ = cluster.start_put(old, "lost", ""));
+    cluster.run_for(5 * SECOND);
+    cluster.restart(old);
+    cluster.partitioned.clear();
+    let name = || "user".to_owned();
+    let add = pb::AuthUserAddRequest {
+        name: name(),
+        ..Default::default()
+    };
+    let added = cluster.propose(other, |it| it.auth_user_add = Some(add));
+    cluster.response(added).unwrap();
+    let delete = pb::AuthUserDeleteRequest { name: name() };
+    let deleted = cluster.propose(other, |it| it.auth_user_delete = Some(delete));
+    cluster.response(deleted).unwrap();
+    cluster.wait_until_caught_up(old);
+    assert!(cluster.token_changes.iter().any(|(id, _)| *id == old));
 }

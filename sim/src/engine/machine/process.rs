@@ -34,6 +34,8 @@ pub(crate) struct Process<S> {
     pub(crate) host: S,
     /// The index range of the entries that were recovered from the WAL at startup.
     pub(crate) recovered_entries: Range<u64>,
+    /// The term of the last of those entries.
+    pub(crate) recovered_term: u64,
     /// The applied index before the node's latest step.
     pub(crate) applied_before: u64,
     /// Whether the member was the leader before the node's latest step.

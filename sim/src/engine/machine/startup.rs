@@ -179,6 +179,7 @@ impl<S, E> Machine<S, E> {
             member,
             damage_search,
             eviction: Eviction::new(seed, &node.view(), &self.disk, wal_options, self.offloads),
+            recovered_term: node.status().last.1.0,
             node,
             replica,
             hub,

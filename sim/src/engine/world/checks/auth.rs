@@ -80,7 +80,16 @@ impl Checkers {
             _ => None,
         });
         let reported: Vec<_> = reported.collect();
-        let first = process.recovered_entries.end.max(step.before.applied + 1);
+        let is_recovered = |index: &u64| {
+            *index < process.recovered_entries.end
+                && self
+                    .ledger
+                    .get(*index)
+                    .is_none_or(|it| it.entry.term <= process.recovered_term)
+        };
+        let mut indexes = step.before.applied + 1..=step.after.applied;
+        let first = indexes.find(|it| !is_recovered(it));
+        let first = first.unwrap_or(step.after.applied + 1);
         let applied = (
             first..=step.after.applied,
             step.installed_snapshot().is_some(),
