@@ -338,7 +338,7 @@ impl Consensus {
             _ => message,
         };
         let message = convert::message_in(message)?;
-        if self.is_out_of_buffer() || self.wins_tie_break(&message) {
+        if self.drops_for_lack_of_buffer(&message) || self.wins_tie_break(&message) {
             return Ok(());
         }
         let kind = message.get_msg_type();

@@ -147,13 +147,23 @@ impl Consensus {
         self.bypass_from() == Time::NEVER || self.has_withheld_entries()
     }
 
-    /// Whether to drop all Raft messages, because each would add to the memory that waits for a
-    /// hung disk. A leader must keep running, so that it can transfer leadership.
-    pub(super) fn is_out_of_buffer(&self) -> bool {
-        self.is_adaptive
+    /// Returns whether to drop `message`, because it would add to the memory that waits for a hung
+    /// disk. A leader must keep running, so that it can transfer leadership. A follower keeps track
+    /// of its leader, to which it forwards lease renewals.
+    pub(super) fn drops_for_lack_of_buffer(&mut self, message: &Message) -> bool {
+        let is_full = self.is_adaptive
             && self.writes.unsynced_bytes() > UNSYNCED_BYTES_MAX.get()
             && self.is_disk_hung()
-            && !self.is_leader()
+            && !self.is_leader();
+        let raft = &mut self.raw.raft;
+        if !is_full || message.get_msg_type() != MessageType::MsgHeartbeat {
+            return is_full;
+        }
+        if (message.from, message.term) != (raft.leader_id, raft.term) {
+            return message.term < raft.term;
+        }
+        raft.election_elapsed = 0;
+        true
     }
 
     /// Prepares a receipt for the last append response among the `held` messages.
