@@ -48,6 +48,10 @@ pub enum Condition {
     NoLeader,
     /// The member cannot apply entries until its disk responds.
     DiskStalled,
+    /// The member's disk stores nothing. It serves clients, but does not count toward a quorum.
+    DiskHung,
+    /// Hung disks leave the leader without a majority that can store entries.
+    QuorumHung,
 }
 
 impl Condition {
@@ -60,11 +64,19 @@ impl Condition {
         Self::Isolated,
         Self::NoLeader,
         Self::DiskStalled,
+        Self::DiskHung,
+        Self::QuorumHung,
     ];
 
     /// Whether clients should keep sending writes and linearizable reads to this member.
     pub fn can_serve(self) -> bool {
         !matches!(self, Self::Isolated | Self::NoLeader | Self::DiskStalled)
+    }
+
+    /// Whether a hung disk keeps this member from helping to commit a write. Such a member may
+    /// still serve clients, but it is not safe to stop another one.
+    pub fn is_blocked_by_disk(self) -> bool {
+        matches!(self, Self::DiskStalled | Self::DiskHung | Self::QuorumHung)
     }
 
     /// Returns the condition's name in metrics and logs.
@@ -77,6 +89,8 @@ impl Condition {
             Self::Isolated => "isolated",
             Self::NoLeader => "no_leader",
             Self::DiskStalled => "disk_stalled",
+            Self::DiskHung => "disk_hung",
+            Self::QuorumHung => "quorum_hung",
         }
     }
 }
@@ -91,6 +105,8 @@ impl fmt::Display for Condition {
             Self::Isolated => "the member cannot reach a majority of the voters",
             Self::NoLeader => "the member cannot reach a leader",
             Self::DiskStalled => "the member cannot apply entries until its disk responds",
+            Self::DiskHung => "the member's disk hangs, so it does not count toward the quorum",
+            Self::QuorumHung => "no write can commit, because too few voters have a working disk",
         })
     }
 }

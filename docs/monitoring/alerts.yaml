@@ -33,6 +33,23 @@ groups:
           summary: "Quorum lost: only {{ $value }} members are up."
           description: "Writes and linearizable reads fail until a majority is up. Restart members, or see docs/guides/recover.md."
 
+      - alert: QuorateMemberOutOfQuorum
+        expr: |
+          quorate_member_condition{job=~".*(quorate|etcd).*",condition=~"disk_hung|disk_stalled|isolated|no_leader"} > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is up, but does not count toward the quorum ({{ $labels.condition }})."
+          description: "Stop no other member until this one is repaired or replaced. Run quoratectl check health."
+
+      - alert: QuorateQuorumHung
+        expr: |
+          quorate_member_condition{job=~".*(quorate|etcd).*",condition="quorum_hung"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "No write can commit, because too few voters have a working disk."
+          description: "Run quoratectl check health to find the hung disks, and start any voter that is down."
+
       - alert: QuorateNoLeader
         expr: |
           etcd_server_has_leader{job=~".*(quorate|etcd).*"} == 0

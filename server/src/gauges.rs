@@ -77,6 +77,11 @@ impl Member for LocalMember<'_> {
         }
     }
 
+    fn can_write_durably(&self) -> Result<(), String> {
+        let fault = self.0.state().availability().disk_fault();
+        fault.map_or(Ok(()), |it| Err(it.to_string()))
+    }
+
     async fn linearizable_read(&self) -> Result<(), String> {
         let condition = self.0.state().availability().get().condition;
         // The condition lags behind an election, so a member with a leader attempts the read.

@@ -6,9 +6,9 @@ use quorate_proto::raftpb::Message;
 
 use super::Node;
 use super::context::Context;
-use crate::availability::{Availability, Extension};
+use crate::availability::{Availability, Condition, Extension};
 use crate::boundary::Output;
-use crate::policy::health::{HealthMonitor, LocalSample, Report};
+use crate::policy::health::{HealthMonitor, LocalSample, Report, is_hung};
 use crate::types::{MemberId, Term};
 
 const REPORTS_PER_ELECTION_TIMEOUT: u32 = 5;
@@ -70,17 +70,24 @@ impl Node {
         }
     }
 
-    /// Returns the member's condition and its counters. Both stay at their defaults without
-    /// [`Self::enable_adaptive_availability`].
+    /// Returns the member's condition and its counters. Without
+    /// [`Self::enable_adaptive_availability`], the node detects only [`Condition::DiskHung`].
     pub fn availability(&self) -> Availability {
+        let cx = &self.cx;
+        let status = match &self.adaptive {
+            Some(adaptive) => adaptive.status,
+            None if is_hung(cx.consensus.disk_latency(), cx.config.election_timeout()) => {
+                Availability {
+                    condition: Condition::DiskHung,
+                    ..Availability::default()
+                }
+            }
+            None => Availability::default(),
+        };
         Availability {
-            proposals_retried: self.cx.proposals.retried(),
-            entries_applied_early: self.cx.consensus.entries_applied_early(),
-            ..self
-                .adaptive
-                .as_ref()
-                .map(|it| it.status)
-                .unwrap_or_default()
+            proposals_retried: cx.proposals.retried(),
+            entries_applied_early: cx.consensus.entries_applied_early(),
+            ..status
         }
     }
 

@@ -21,6 +21,9 @@ const SLOW_MIN: Duration = Duration::from_millis(100);
 const SPEEDUP_MIN: u64 = 4;
 /// A member without a leader stops serving after this many election timeouts.
 const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
+/// A disk hangs once a write has taken this many election timeouts. With a lower limit, disks that
+/// are all slow would make every member unready while the cluster still works.
+const HUNG_TIMEOUTS: u32 = 3;
 /// The time before a failed transfer is repeated, in election timeouts. A transfer blocks writes.
 const RETRY_TIMEOUTS: u32 = 10;
 /// After a member gives up leadership for being slow, it does not take over from another slow
@@ -65,6 +68,9 @@ pub(crate) struct Report {
     /// The term that the sender leads.
     #[prost(uint64, optional, tag = "12")]
     led_term: Option<u64>,
+    /// Whether the sender is the leader, and has [`Condition::QuorumHung`].
+    #[prost(bool, tag = "13")]
+    is_quorum_hung: bool,
 }
 
 /// The local member's state at one reporting round.
@@ -222,7 +228,12 @@ impl HealthMonitor {
                     .get(id)
                     .is_some_and(|it| it.is_solid(self.election))
         };
+        let is_hung = |latency: u64| is_hung(Duration::from_nanos(latency), self.election);
+        let hung = links.iter().filter(|(_, disk)| is_hung(*disk)).count();
         Report {
+            is_quorum_hung: sample.leader == Some(self.me)
+                && hung > 0
+                && sample.voters().filter(|id| self.is_up(*id)).count() < quorum(voters) + hung,
             solid: sample.voters().filter(is_solid).count() as u64,
             led_term: (sample.leader == Some(self.me)).then_some(sample.term.0),
             sent_at: sample.now.0,
@@ -240,25 +251,30 @@ impl HealthMonitor {
         }
     }
 
+    /// A peer that never reports, such as etcd, is presumed to be reachable.
+    fn is_up(&self, id: MemberId) -> bool {
+        let peer = self.peers.get(&id);
+        peer.is_none_or(|it| !it.is_down(self.election))
+    }
+
     fn diagnose(&mut self, sample: &LocalSample) -> Condition {
-        // A peer that never reports, such as etcd, is presumed to be reachable.
-        let is_up = |id: &MemberId| {
-            self.peers
-                .get(id)
-                .is_none_or(|it| !it.is_down(self.election))
-        };
-        let leader = sample.leader.filter(is_up);
+        let leader = sample.leader.filter(|id| self.is_up(*id));
         let is_minority = !self.has_majority(sample, |it| !it.is_down(self.election));
         self.leaderless = match leader {
             Some(_) => Duration::ZERO,
             None => self.leaderless + self.interval,
         };
+        let leading_peer = leader.and_then(|id| self.peers.get(&id));
         if sample.is_disk_stalled {
             Condition::DiskStalled
         } else if is_minority && !self.peers.is_empty() && leader.is_none_or(|it| it == self.me) {
             Condition::Isolated
         } else if self.leaderless > self.election * LEADERLESS_TIMEOUTS_MAX {
             Condition::NoLeader
+        } else if is_hung(sample.disk_latency, self.election) {
+            Condition::DiskHung
+        } else if leading_peer.map_or(self.own, |it| it.report).is_quorum_hung {
+            Condition::QuorumHung
         } else {
             let handicap = self.better_peers().next();
             handicap.map_or(Condition::Healthy, |(.., it)| it.condition)
@@ -296,7 +312,7 @@ impl HealthMonitor {
         now: Time,
         is_eligible: impl Fn(MemberId, Condition, Index) -> bool,
     ) -> Option<(MemberId, Condition)> {
-        let is_hung = self.own.disk_latency >= nanos(self.election * 3);
+        let is_hung = is_hung(Duration::from_nanos(self.own.disk_latency), self.election);
         let candidates = self.better_peers().filter(|(id, report, handicap)| {
             let is_urgent = is_hung || handicap.condition == Condition::PartialPartition;
             now >= self.retry_at
@@ -365,6 +381,10 @@ impl Report {
             is_slower(self.disk_latency, other.disk_latency).then_some(Condition::SlowDisk)
         }
     }
+}
+
+pub(crate) fn is_hung(disk_latency: Duration, election: Duration) -> bool {
+    disk_latency >= election * HUNG_TIMEOUTS
 }
 
 fn nanos(duration: Duration) -> u64 {

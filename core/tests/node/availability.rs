@@ -229,7 +229,7 @@ fn member_with_a_hung_disk_keeps_serving_and_does_not_lead() {
         for _ in 0..600 {
             cluster.assert_serves_quickly(sick);
         }
-        assert_eq!(cluster.condition(sick), Condition::SlowDisk);
+        assert_eq!(cluster.condition(sick), Condition::DiskHung);
         let leader = cluster.leader();
         assert_ne!(leader, sick);
 
@@ -254,6 +254,35 @@ fn member_with_a_hung_disk_keeps_serving_and_does_not_lead() {
         cluster.run_for(2 * SECOND);
         assert_eq!(cluster.condition(sick), Condition::Healthy);
         assert_eq!(cluster.snapshots, []);
+    }
+}
+
+#[test]
+fn members_that_cannot_help_to_commit_report_it() {
+    use Condition::{DiskHung, Healthy, QuorumHung};
+    let all = [1, 2, 3];
+    for (adaptive, hung, partitioned, expected) in [
+        (
+            &all[..],
+            &[2][..],
+            &[][..],
+            &[Healthy, DiskHung, Healthy][..],
+        ),
+        (&all, &[2, 3], &[], &[QuorumHung, DiskHung, DiskHung]),
+        (&all, &[1, 2], &[], &[DiskHung, DiskHung, QuorumHung]),
+        (&all, &[2], &[3], &[QuorumHung, DiskHung]),
+        (&[], &[2, 3], &[], &[Healthy, DiskHung, DiskHung]),
+    ] {
+        let mut cluster = mixed_cluster(3, adaptive);
+        (cluster.stalled_disks, cluster.partitioned) = (hung.to_vec(), partitioned.to_vec());
+        cluster.start_put(1, "key", "value");
+        cluster.run_for(4 * SECOND);
+        let conditions = all.map(|id| cluster.condition(id));
+        assert_eq!(&conditions[..expected.len()], expected);
+        cluster.resume_disks();
+        cluster.partitioned.clear();
+        cluster.run_for(3 * SECOND);
+        assert_eq!(all.map(|id| cluster.condition(id)), [Healthy; 3]);
     }
 }
 

@@ -15,6 +15,8 @@ enum Check {
     SerializableRead,
     LinearizableRead,
     NonLearner,
+    /// Not in etcd, where a hung disk fails the linearizable read.
+    DurableWrite,
 }
 
 impl Check {
@@ -24,6 +26,7 @@ impl Check {
             Self::SerializableRead => "serializable_read",
             Self::LinearizableRead => "linearizable_read",
             Self::NonLearner => "non_learner",
+            Self::DurableWrite => "durable_write",
         }
     }
 
@@ -39,6 +42,7 @@ impl Check {
             }
             Self::NonLearner if !member.is_voter() => Err("not supported for learner".to_owned()),
             Self::LinearizableRead => read.clone(),
+            Self::DurableWrite => member.can_write_durably(),
             // `DataCorruption` and `NonLearner` reach this arm only if they passed the conditions
             // above. `SerializableRead` always passes, because a serializable read of the in-memory
             // store cannot fail.
@@ -53,6 +57,7 @@ const READYZ: &[Check] = &[
     Check::SerializableRead,
     Check::LinearizableRead,
     Check::NonLearner,
+    Check::DurableWrite,
 ];
 
 /// The health checks to run for one `/livez` or `/readyz` URL path.
@@ -126,6 +131,8 @@ pub(super) async fn check(
         let result = check.run(&gauges, member, &read);
         metrics.record_health_check(checks.kind, name, result.is_ok());
         match result {
+            // The report of a healthy member is the same as etcd's.
+            Ok(()) if *check == Check::DurableWrite && !checks.is_single => {}
             Ok(()) => report.push_str(&format!("[+]{name} ok\n")),
             Err(reason) => {
                 report.push_str(&format!("[-]{name} failed: {reason}\n"));
@@ -205,6 +212,8 @@ async fn evaluate_health(
         warn!("serving /health false; no leader");
         return Err("RAFT NO LEADER".to_owned());
     }
+    let writable = member.can_write_durably();
+    writable.map_err(|reason| format!("DISK ERROR:{reason}"))?;
     member.linearizable_read().await.map_err(|reason| {
         warn!(error = reason, "serving /health false; Range fails");
         format!("RANGE ERROR:{reason}")

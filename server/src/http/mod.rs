@@ -52,6 +52,11 @@ pub trait Member {
         !self.gauges().is_learner
     }
 
+    /// Fails if a hung disk keeps the member from helping to commit a write.
+    fn can_write_durably(&self) -> Result<(), String> {
+        Ok(())
+    }
+
     /// Waits until a local read would see everything committed before this call (ReadIndex). On
     /// failure, returns the error message to show to the client.
     fn linearizable_read(&self) -> impl Future<Output = Result<(), String>>;

@@ -156,6 +156,7 @@ fn status_response(state: &ServerState) -> pb::StatusResponse {
     if member_status.leader.is_none() {
         errors.push(RequestError::NoLeader.message().to_owned());
     }
+    errors.extend(state.availability().disk_fault().map(|it| it.to_string()));
     for alarm in member_status.alarms.iter() {
         let (member, kind) = (alarm.member_id, alarm.alarm().as_str_name());
         errors.push(format!("memberID:{member} alarm:{kind} "));

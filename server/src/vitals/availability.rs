@@ -3,7 +3,7 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use quorate_core::availability::Availability;
+use quorate_core::availability::{Availability, Condition};
 use tokio::sync::watch;
 
 /// The node's latest [`Availability`], for all threads.
@@ -32,6 +32,11 @@ impl SharedAvailability {
 
     pub(crate) fn can_serve(&self) -> bool {
         !self.cannot_serve.load(Relaxed)
+    }
+
+    /// Returns the member's condition, if a hung disk keeps it from helping to commit a write.
+    pub(crate) fn disk_fault(&self) -> Option<Condition> {
+        Some(self.get().condition).filter(|it| it.is_blocked_by_disk())
     }
 
     /// Waits until [`Self::can_serve`] returns `expected`.

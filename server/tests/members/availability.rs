@@ -124,6 +124,31 @@ async fn member_with_a_hung_disk_serves_writes_reads_watches_and_leases() {
 }
 
 #[tokio::test]
+async fn member_with_a_hung_disk_is_not_ready() {
+    let disk = SlowDisk::build();
+    let members = Cluster::temporary(3).map(|it| disk.attach(it)).started();
+    let member = &members[(members.leader().await + 1) % 3];
+    let get = |path| http::get(&member.client_address(), path);
+    let hung = disk.hang(member);
+    member.put("k", "v").await;
+    wait_until("the disk counts as hung", async || {
+        get("/readyz").text.contains("[-]durable_write failed")
+    })
+    .await;
+    assert_eq!(get("/health").status, 503);
+    assert_contains(&member.status().await.errors.concat(), "disk");
+    for path in [
+        "/livez",
+        "/health?serializable=true",
+        "/readyz?exclude=durable_write",
+    ] {
+        assert_eq!(get(path).status, 200, "{path}");
+    }
+    drop(hung);
+    wait_until("the member is ready", async || get("/readyz").status == 200).await;
+}
+
+#[tokio::test]
 async fn leadership_leaves_a_hung_disk() {
     let disk = SlowDisk::build();
     let members = Cluster::temporary(3).map(|it| disk.attach(it)).started();

@@ -165,6 +165,17 @@ fn check_condition(metrics: &Metrics<'_>) -> Option<Finding> {
             "check for disk errors (`dmesg`); replace the member if the disk does not recover",
         )
         .critical(),
+        "disk_hung" => finding(
+            "hung disk: it still serves clients, but does not count toward the quorum",
+            "stop no other member; check for disk errors (`dmesg`), and replace this member if the \
+             disk does not recover",
+        )
+        .critical(),
+        "quorum_hung" => finding(
+            "no quorum of working disks: no write can commit",
+            "repair the hung disks, and start any voter that is down",
+        )
+        .critical(),
         _ => return None,
     })
 }
@@ -353,6 +364,8 @@ mod tests {
                 .collect::<String>()
         };
         assert_eq!(problem("healthy"), "");
+        assert!(problem("disk_hung").starts_with("hung disk"));
+        assert!(problem("quorum_hung").starts_with("no quorum"));
         assert!(problem("isolated").starts_with("isolated"));
         assert!(problem("partial_partition").starts_with("partial partition"));
     }

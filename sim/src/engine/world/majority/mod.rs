@@ -345,6 +345,11 @@ impl World {
                 let member = show::member(member);
                 format!("{member} turns clients away ({condition}) in a healthy majority")
             })?;
+            let is_right = !condition.is_blocked_by_disk() || since_ns > self.now_ns;
+            self.checks.expect("majority.condition", is_right, || {
+                let member = show::member(member);
+                format!("{member} reports a hung disk ({condition}) in a healthy majority")
+            })?;
         }
         Ok(())
     }
