@@ -6,6 +6,7 @@
 //! | A write is proposed again after a leader change | `consensus/forwarding.rs` |
 //! | A member with a slow disk applies entries that a quorum has stored | `consensus/slow_disk.rs` |
 //! | Members compare their health, and leadership moves to a better one | `policy/health.rs` |
+//! | Early elections and transfers share one rate limit | `policy/move_limit.rs` |
 //!
 //! Clocks and failure detectors decide only when these mechanisms act. Each is safe at any time.
 
@@ -27,6 +28,8 @@ pub struct Availability {
     pub entries_applied_early: u64,
     /// Leadership transfers to a healthier member that this member started.
     pub leader_moves: u64,
+    /// Whether the rate limit currently stops early elections and automatic transfers.
+    pub are_moves_paused: bool,
 }
 
 /// A member's view of its own health.

@@ -16,7 +16,7 @@ const REPORTS_PER_ELECTION_TIMEOUT: u32 = 5;
 /// The state of a node that has adaptive availability.
 #[derive(Debug)]
 pub(super) struct Adaptive {
-    monitor: HealthMonitor,
+    pub(super) monitor: HealthMonitor,
     ticks_per_round: u32,
     ticks_until_round: u32,
     status: Availability,
@@ -64,8 +64,11 @@ impl Node {
         if let Some(adaptive) = &mut self.adaptive
             && self.cx.consensus.leader() == Some(peer)
             && !self.cx.lifecycle.is_stopped()
+            && !adaptive.monitor.are_moves_paused(self.cx.now)
             && self.cx.consensus.suspect_leader()
         {
+            let (now, term) = (self.cx.now, self.cx.consensus.term());
+            adaptive.monitor.on_move_started(now, peer, term);
             adaptive.status.early_elections += 1;
         }
     }
@@ -105,6 +108,7 @@ impl Node {
             now: cx.now,
             members: members.map(|it| (it.id, !it.is_learner)).collect(),
             leader: cx.consensus.leader(),
+            is_transferring: cx.consensus.is_transferring(),
             term: cx.consensus.term(),
             last_index: cx.consensus.last_index(),
             disk_latency: cx.consensus.disk_latency(),
@@ -116,6 +120,7 @@ impl Node {
                 && !cx.state.has_alarm(pb::AlarmType::Corrupt),
         };
         adaptive.status.condition = adaptive.monitor.on_round(&sample);
+        adaptive.status.are_moves_paused = adaptive.monitor.are_moves_paused(cx.now);
         if adaptive.monitor.is_cut_off(&sample) {
             cx.proposals.forgo_retries();
         }

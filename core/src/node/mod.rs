@@ -442,8 +442,9 @@ impl Node {
                 adaptive.on_tick();
             }
             let is_replacing = self.replacements.is_active(&self.cx);
+            let health = self.adaptive.as_mut().map(|it| &mut it.monitor);
             self.automation
-                .on_tick(&mut self.cx, &self.reconfiguration, is_replacing);
+                .on_tick(&mut self.cx, &self.reconfiguration, is_replacing, health);
         }
         let cx = &mut self.cx;
         if self.tick_due <= cx.now {

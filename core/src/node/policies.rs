@@ -44,6 +44,7 @@ impl Automation {
         cx: &mut Context,
         reconfiguration: &Reconfiguration,
         is_replacing: bool,
+        health: Option<&mut HealthMonitor>,
     ) {
         let Some(monitor) = &mut self.monitor else {
             return;
@@ -54,11 +55,15 @@ impl Automation {
         monitor.on_tick(cx.consensus.last_index(), &member_samples(cx));
         let can_act =
             !is_replacing && !cx.consensus.has_pending_change() && cx.can_propose_internal();
-        if let Some(decision) = monitor.decide()
+        let may_transfer = health.as_ref().is_none_or(|it| it.may_transfer(cx.now));
+        if let Some(decision) = monitor.decide(may_transfer)
             && can_act
             && execute(cx, reconfiguration, decision.step)
         {
             monitor.on_step();
+            if let (Some(health), Step::HandOver(_)) = (health, decision.step) {
+                health.on_move_started(cx.now, cx.config.member, cx.consensus.term());
+            }
             self.decisions.push(decision);
         }
     }
@@ -81,7 +86,7 @@ impl Automation {
             return false;
         };
         cx.consensus.transfer_leader(successor);
-        health.on_transfer(cx.now, condition);
+        health.on_move_started(cx.now, cx.config.member, cx.consensus.term());
         self.decisions.push(Decision {
             step: Step::HandOver(successor),
             reason: condition.to_string(),

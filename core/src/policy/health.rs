@@ -3,7 +3,8 @@
 //! Each member sends a [`Report`] to every peer, five times per election timeout. A report echoes
 //! the timestamp of the last one that came the other way, which shows whether the link works in
 //! both directions and gives its round-trip time. A member that stays clearly worse than a peer has
-//! a *handicap*. A leader with a handicap transfers leadership to that peer.
+//! a *handicap*. A leader with a handicap transfers leadership to that peer, as often as
+//! the [`MoveLimit`] allows.
 //!
 //! Every comparison is relative, so a fault that all members share moves nothing. Periods are
 //! counted in reporting rounds, so a member that was paused does not blame its peers.
@@ -11,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::move_limit::{Move, MoveLimit};
 use crate::availability::Condition;
 use crate::member::quorum;
 use crate::types::{Index, MemberId, Term, Time};
@@ -26,11 +28,6 @@ const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
 const HUNG_TIMEOUTS: u32 = 3;
 /// The time before a failed transfer is repeated, in election timeouts. A transfer blocks writes.
 const RETRY_TIMEOUTS: u32 = 10;
-/// After a member gives up leadership for being slow, it does not take over from another slow
-/// leader for this many election timeouts: the leader's load itself may be the cause. The period
-/// doubles each time, up to [`HOLD_DOWN_DOUBLINGS_MAX`] times.
-const HOLD_DOWN_TIMEOUTS: u32 = 30;
-const HOLD_DOWN_DOUBLINGS_MAX: u32 = 6;
 
 /// A member's health. Times are in nanoseconds.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -60,6 +57,7 @@ pub(crate) struct Report {
     /// Whether the sender could win an election quickly, and then serve.
     #[prost(bool, tag = "9")]
     can_lead: bool,
+    /// Tells a leader that does not know `latest_move` not to transfer leadership to the sender.
     #[prost(bool, tag = "10")]
     is_held_down: bool,
     /// Like `reachable`, without the links that are close to timing out.
@@ -71,6 +69,11 @@ pub(crate) struct Report {
     /// Whether the sender is the leader, and has [`Condition::QuorumHung`].
     #[prost(bool, tag = "13")]
     is_quorum_hung: bool,
+    /// The latest term that the sender's process has led.
+    #[prost(uint64, optional, tag = "14")]
+    last_led_term: Option<u64>,
+    #[prost(message, optional, tag = "15")]
+    latest_move: Option<Move>,
 }
 
 /// The local member's state at one reporting round.
@@ -80,6 +83,7 @@ pub(crate) struct LocalSample {
     /// Every member, and whether it is a voter.
     pub(crate) members: BTreeMap<MemberId, bool>,
     pub(crate) leader: Option<MemberId>,
+    pub(crate) is_transferring: bool,
     pub(crate) term: Term,
     pub(crate) last_index: Index,
     pub(crate) disk_latency: Duration,
@@ -120,8 +124,7 @@ pub(crate) struct HealthMonitor {
     own: Report,
     leaderless: Duration,
     retry_at: Time,
-    held_down_until: Time,
-    hold_downs: u32,
+    moves: MoveLimit,
 }
 
 impl HealthMonitor {
@@ -135,12 +138,14 @@ impl HealthMonitor {
             own: Report::default(),
             leaderless: Duration::ZERO,
             retry_at: Time(0),
-            held_down_until: Time(0),
-            hold_downs: 0,
+            moves: MoveLimit::new(election),
         }
     }
 
     pub(crate) fn on_report(&mut self, now: Time, from: MemberId, report: Report) {
+        if let Some(latest) = report.latest_move {
+            self.moves.merge(now, latest);
+        }
         let peer = self.peers.entry(from).or_default();
         if let Some(echo) = report.echo.filter(|_| report.echo != peer.report.echo) {
             peer.round_trip = Some(now.0.saturating_sub(echo).saturating_sub(report.echo_age));
@@ -187,8 +192,17 @@ impl HealthMonitor {
             peer.unanswered += self.interval;
         }
         if sample.leader != Some(self.me) {
-            self.retry_at = Time(0);
+            // A new leader first waits for reports of the move that may have elected it.
+            self.retry_at = sample.now.after(self.election);
         }
+        let is_settled = sample.leader.is_some() && !sample.is_transferring;
+        self.moves
+            .settle(sample.now, sample.term, is_settled, |leader, term| {
+                let report = self.peers.get(&leader).map(|it| it.report);
+                let has_stepped_down =
+                    |it: Report| it.last_led_term == Some(term.0) && it.led_term.is_none();
+                leader == self.me || report.is_some_and(has_stepped_down)
+            });
         self.own = self.measure(sample);
         for peer in self.peers.values_mut() {
             let condition = self.own.handicap(&peer.report);
@@ -230,12 +244,15 @@ impl HealthMonitor {
         };
         let is_hung = |latency: u64| is_hung(Duration::from_nanos(latency), self.election);
         let hung = links.iter().filter(|(_, disk)| is_hung(*disk)).count();
+        let led_term = (sample.leader == Some(self.me)).then_some(sample.term.0);
         Report {
-            is_quorum_hung: sample.leader == Some(self.me)
+            is_quorum_hung: led_term.is_some()
                 && hung > 0
                 && sample.voters().filter(|id| self.is_up(*id)).count() < quorum(voters) + hung,
             solid: sample.voters().filter(is_solid).count() as u64,
-            led_term: (sample.leader == Some(self.me)).then_some(sample.term.0),
+            led_term,
+            last_led_term: led_term.or(self.own.last_led_term),
+            latest_move: self.moves.latest(sample.now),
             sent_at: sample.now.0,
             interval: nanos(self.interval),
             voters: voters as u64,
@@ -246,7 +263,7 @@ impl HealthMonitor {
                 && sample.voters().any(|id| id == self.me)
                 && can_vote(disk_latency)
                 && electors >= quorum(voters),
-            is_held_down: sample.now < self.held_down_until,
+            is_held_down: self.moves.is_paused(sample.now),
             ..Report::default()
         }
     }
@@ -312,13 +329,12 @@ impl HealthMonitor {
         now: Time,
         is_eligible: impl Fn(MemberId, Condition, Index) -> bool,
     ) -> Option<(MemberId, Condition)> {
-        let is_hung = is_hung(Duration::from_nanos(self.own.disk_latency), self.election);
-        let candidates = self.better_peers().filter(|(id, report, handicap)| {
-            let is_urgent = is_hung || handicap.condition == Condition::PartialPartition;
-            now >= self.retry_at
-                && (is_urgent || !report.is_held_down)
-                && is_eligible(*id, handicap.condition, handicap.last_index)
-        });
+        if now < self.retry_at || !self.may_transfer(now) {
+            return None;
+        }
+        let candidates = self
+            .better_peers()
+            .filter(|(id, _, it)| is_eligible(*id, it.condition, it.last_index));
         let best = candidates.min_by_key(|(_, it, _)| {
             let latency = it.quorum_round_trip.saturating_add(it.disk_latency);
             (std::cmp::Reverse(it.reachable), latency)
@@ -326,14 +342,24 @@ impl HealthMonitor {
         best.map(|(id, _, handicap)| (id, handicap.condition))
     }
 
-    /// Records that this member has started to transfer leadership because of `condition`.
-    pub(crate) fn on_transfer(&mut self, now: Time, condition: Condition) {
-        self.retry_at = now.after(self.election * RETRY_TIMEOUTS);
-        if condition != Condition::PartialPartition {
-            self.held_down_until =
-                now.after(self.election * (HOLD_DOWN_TIMEOUTS << self.hold_downs));
-            self.hold_downs = (self.hold_downs + 1).min(HOLD_DOWN_DOUBLINGS_MAX);
+    /// Whether the rate limit currently stops automatic leadership moves.
+    pub(crate) fn are_moves_paused(&self, now: Time) -> bool {
+        self.moves.is_paused(now)
+    }
+
+    /// Whether this leader may transfer leadership by itself. The rate limit does not hold back a
+    /// leader whose disk hangs, because etcd replaces such a leader too.
+    pub(crate) fn may_transfer(&self, now: Time) -> bool {
+        !self.moves.is_paused(now)
+            || is_hung(Duration::from_nanos(self.own.disk_latency), self.election)
+    }
+
+    /// Records that this member has started a transfer or an early election to replace `leader`.
+    pub(crate) fn on_move_started(&mut self, now: Time, leader: MemberId, term: Term) {
+        if leader == self.me {
+            self.retry_at = now.after(self.election * RETRY_TIMEOUTS);
         }
+        self.moves.on_attempt(now, leader, term);
     }
 }
 

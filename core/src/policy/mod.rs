@@ -11,6 +11,7 @@
 
 mod compaction;
 pub(crate) mod health;
+mod move_limit;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -219,8 +220,11 @@ impl PolicyMonitor {
     }
 
     /// Returns the action to take now, if any.
-    pub(crate) fn decide(&self) -> Option<Decision> {
-        let step = self.successor().map(Step::HandOver);
+    pub(crate) fn decide(&self, may_transfer: bool) -> Option<Decision> {
+        let step = self
+            .successor()
+            .filter(|_| may_transfer)
+            .map(Step::HandOver);
         let step = step.or_else(|| self.membership_change())?;
         let reason = self.reason(step);
         Some(Decision { step, reason })

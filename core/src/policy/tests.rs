@@ -79,7 +79,7 @@ impl Leader {
                 self.monitor.on_message(MemberId(*id));
             }
             self.monitor.on_tick(Index(self.last), &samples);
-            let Some(Decision { step, reason }) = self.monitor.decide() else {
+            let Some(Decision { step, reason }) = self.monitor.decide(true) else {
                 continue;
             };
             assert!(!reason.is_empty());

@@ -420,6 +420,75 @@ fn slowness_that_follows_the_leader_moves_it_less_and_less() {
     assert!((2..=9).contains(&moves), "{moves}");
 }
 
+/// Cuts the leader's link to `follower` for `seconds`, whichever other member leads. Returns the
+/// number of new terms.
+fn follow_leader_with_a_cut(cluster: &mut Cluster, follower: u64, seconds: u64) -> u64 {
+    let term = cluster.status(follower).term;
+    for _ in 0..seconds {
+        let leader = cluster.wait_for_leader();
+        cluster.delays.clear();
+        cluster.delayed.clear();
+        cluster.set_link(leader, follower, CUT);
+        cluster.run_for(SECOND);
+    }
+    cluster.heal_links();
+    cluster.status(follower).term.0 - term.0
+}
+
+#[test]
+fn moves_back_off_while_a_fault_follows_the_leader_and_recover_afterward() {
+    let mut cluster = cluster(3);
+    assert_eq!(follow_leader_with_a_cut(&mut cluster, 2, 30), 1);
+    // The next moves come after 30, 60 and 120 s.
+    assert_eq!(follow_leader_with_a_cut(&mut cluster, 2, 200), 3);
+    cluster.run_for(480 * SECOND);
+    assert_eq!(follow_leader_with_a_cut(&mut cluster, 2, 40), 2);
+}
+
+/// Makes both followers of `leader` suspect it, and returns whether that replaces it at once.
+fn is_replaced_early(cluster: &mut Cluster, leader: u64) -> bool {
+    let followers = || (1..=3).filter(|id| *id != leader);
+    cluster.partitioned = vec![leader];
+    followers().for_each(|id| cluster.node(id).on_peer_down(MemberId(leader)));
+    cluster.run_for(TICK);
+    cluster.partitioned.clear();
+    followers().any(|id| cluster.nodes[&id].is_leader())
+}
+
+#[test]
+fn wrong_suspicion_pauses_both_early_elections_and_transfers() {
+    let mut cluster = cluster(3);
+    assert!(is_replaced_early(&mut cluster, 1));
+    cluster.run_for(SECOND);
+    let leader = cluster.leader();
+    assert!(!is_replaced_early(&mut cluster, leader));
+    assert_eq!(follow_leader_with_a_cut(&mut cluster, 1, 20), 0);
+    cluster.run_for(10 * SECOND);
+    assert!(is_replaced_early(&mut cluster, leader));
+}
+
+#[test]
+fn replacing_a_dead_leader_pauses_nothing() {
+    let mut cluster = cluster(3);
+    for _ in 0..3 {
+        let leader = cluster.leader();
+        cluster.nodes.remove(&leader);
+        assert!(is_replaced_early(&mut cluster, leader));
+        cluster.restart(leader);
+        cluster.run_for(2 * SECOND);
+    }
+}
+
+#[test]
+fn leadership_leaves_a_hung_disk_even_while_moves_are_paused() {
+    let mut cluster = cluster(3);
+    assert_eq!(follow_leader_with_a_cut(&mut cluster, 2, 5), 1);
+    cluster.stalled_disks = vec![3];
+    cluster.assert_serves_quickly(3);
+    cluster.run_for(5 * SECOND);
+    assert_ne!(cluster.leader(), 3);
+}
+
 #[test]
 fn only_the_isolated_member_stops_serving() {
     for sick in [1, 2] {

@@ -36,6 +36,11 @@ impl AvailabilityReporter {
         if current.early_elections > before.early_elections {
             info!("the leader's connections were closed; starting a pre-vote");
         }
+        match (before.are_moves_paused, current.are_moves_paused) {
+            (false, true) => info!("leadership has moved, so automatic moves are paused"),
+            (true, false) => info!("automatic leadership moves are allowed again"),
+            _ => {}
+        }
         let count = current.proposals_retried - before.proposals_retried;
         if count > 0 {
             info!(count, "proposed writes again that a leader change had lost");

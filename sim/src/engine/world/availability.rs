@@ -39,6 +39,9 @@ impl World {
         self.recorder.member_event("loses a peer", member, peer.0);
         self.checks.timeliness.health.on_disturbance(self.now_ns);
         self.majority.on_peer_down(member, peer);
+        if self.machines.is_running(peer) {
+            self.on_automatic_move();
+        }
         self.drive(member, |it, now_ns| it.report_peer_down(now_ns, peer));
     }
 

@@ -178,7 +178,10 @@ impl World {
         };
         match step {
             Step::Remove(id) => drop(self.rejoins.dismissed.insert(id)),
-            Step::HandOver(_) => self.majority.on_transfer(),
+            Step::HandOver(_) => {
+                self.majority.on_transfer();
+                self.on_automatic_move();
+            }
             Step::Promote(_) => {}
         }
         self.majority.end_episode();

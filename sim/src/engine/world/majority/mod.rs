@@ -26,6 +26,9 @@ const DELAYS_PER_ELECTION_MIN: u64 = 100;
 const SETTLING_ELECTIONS: u64 = 2;
 /// A request may take an election timeout plus this long, which covers one ReadIndex retry.
 const RETRY_NS: u64 = 600_000_000;
+/// The longest pause after a first automatic move, in election timeouts, with a margin for slow
+/// clocks. Each further move may double it.
+const MOVE_PAUSE_ELECTIONS: u64 = 45;
 /// No delay exceeds this many typical delays without a fault.
 const OUTLIER_DELAYS: u64 = 8;
 /// Shorter delays cannot add up to a round trip or a WAL latency that counts as slow (100 ms).
@@ -50,6 +53,9 @@ pub(super) struct Majority {
     has_transfers: bool,
     /// The latest term whose leader has told a successor to campaign, which it may do much later.
     yielded_term: u64,
+    /// The number of attempts to depose a running leader automatically, and when the rate limit
+    /// must have let go of them.
+    moves: (u32, u64),
     episode: Option<Episode>,
 }
 
@@ -104,6 +110,14 @@ impl Majority {
 }
 
 impl World {
+    /// Records an attempt to depose a running leader, after which automatic moves may pause.
+    pub(super) fn on_automatic_move(&mut self) {
+        let (count, until_ns) = &mut self.majority.moves;
+        *until_ns =
+            self.now_ns + self.setup.election_ns() * (MOVE_PAUSE_ELECTIONS << (*count).min(6));
+        *count += 1;
+    }
+
     pub(super) fn observe_election(&mut self, from: MemberId, message: &Message) {
         let majority = &mut self.majority;
         match message.kind() {
@@ -210,6 +224,7 @@ impl World {
         self.majority.has_transfers = true;
         self.majority.voters.clear();
         self.on_episode_transfer();
+        self.on_automatic_move();
         Ok(())
     }
 

@@ -12,6 +12,9 @@
 //! | Leader frozen, powered off or isolated | The others | [`FAILOVER_ELECTIONS`] |
 //! | One of the leader's links cut | All | The same, but only for that follower |
 //! | Leader's links slow | The others | Until another member leads |
+//!
+//! After an automatic leadership move, the rate limit may prevent the next. A killed leader then
+//! has the bound of a frozen one, and a cut link has none.
 
 use quorate_core::types::MemberId;
 
@@ -100,11 +103,12 @@ impl World {
         let members = self.machines.members();
         let outlier_ns = OUTLIER_DELAYS * self.setup.options.network.delay_ns;
         let is_cut = |it: &&MemberId| !self.network.is_linked(leader, **it);
+        let may_be_paused = self.now_ns < self.majority.moves.1;
         let (failure, member) = match action {
             Action::CutLink => (Failure::Link(*members.iter().find(is_cut)?), leader),
             Action::Basic(Kind::SlowDisk(_) | Kind::StalledDisk) => (Failure::Disk, target),
-            Action::Basic(Kind::Crash) => (Failure::Killed, target),
-            Action::Basic(Kind::Pause | Kind::PowerLoss) => (Failure::Frozen, target),
+            Action::Basic(Kind::Crash) if !may_be_paused => (Failure::Killed, target),
+            Action::Basic(Kind::Crash | Kind::Pause | Kind::PowerLoss) => (Failure::Frozen, target),
             // With longer outliers, each link acts as a separate partition that comes and goes.
             Action::Basic(Kind::SlowLinks(factor))
                 if factor * outlier_ns <= self.setup.election_ns() * 2 / 3 =>
@@ -121,6 +125,7 @@ impl World {
             _ if !awaits_leader => 0,
             Failure::Killed => self.usual_latency_ns(),
             Failure::SlowLinks => NEVER_NS,
+            Failure::Link(_) if may_be_paused => NEVER_NS,
             _ => FAILOVER_ELECTIONS * self.setup.election_ns(),
         };
         Some(Episode {
