@@ -77,13 +77,16 @@ impl Link {
         let status = Arc::new(Status::new(member));
         let pipeline = Arc::new(Pipeline::default());
         let mut tasks = start_pipeline(shared, member, &picker, &status, &pipeline);
-        for stream in Stream::ALL {
+        let [msgapp, message] =
+            [Stream::MsgApp, Stream::Message].map(|it| Arc::new(SendQueue::new(it)));
+        for (stream, outbound) in [(Stream::MsgApp, &msgapp), (Stream::Message, &message)] {
             let reader = reader::Reader {
                 shared: Arc::clone(shared),
                 peer: member,
                 stream,
                 picker: Arc::clone(&picker),
                 status: Arc::clone(&status),
+                outbound: Arc::clone(outbound),
             };
             tasks.push(shared.runtime.spawn(reader.run()).abort_handle());
         }
@@ -93,8 +96,8 @@ impl Link {
             urls,
             picker,
             status,
-            msgapp: Arc::new(SendQueue::new(Stream::MsgApp)),
-            message: Arc::new(SendQueue::new(Stream::Message)),
+            msgapp,
+            message,
             pipeline,
             renewal_permits: Arc::new(Semaphore::new(tunable("renewals", RENEWALS_MAX, 1))),
             request_permits: Arc::new(Semaphore::new(FORWARDED_MAX)),

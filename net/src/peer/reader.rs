@@ -22,6 +22,7 @@ use super::limits::{
     FIRST_REDIAL_INTERVAL, IO_TIMEOUT, READ_BATCH_BYTES, REDIAL_INTERVAL, RESPONSE_BYTES_MAX,
 };
 use super::picker::EndpointPicker;
+use super::send_queue::SendQueue;
 use super::status::Status;
 use super::transport::{PeerEvent, Shared};
 use crate::rt::tunable;
@@ -38,6 +39,8 @@ pub(crate) struct Reader {
     pub(crate) stream: Stream,
     pub(crate) picker: Arc<EndpointPicker>,
     pub(crate) status: Arc<Status>,
+    /// The queue of the same stream in the other direction, which the peer dials.
+    pub(crate) outbound: Arc<SendQueue>,
 }
 
 impl Reader {
@@ -74,7 +77,10 @@ impl Reader {
                     reason
                 }
                 Err(error) => {
+                    // A peer whose own connection is still open is alive, whatever has happened
+                    // to its listener or to a proxy in front of it.
                     if down_reports > 0
+                        && !self.outbound.is_attached()
                         && matches!(error, CallError::Unreachable(_))
                         && let Some(on_peer_down) = self.shared.on_peer_down.get()
                     {

@@ -123,9 +123,9 @@ impl Transport {
         }
     }
 
-    /// Sets the callback for a peer whose process seems to be dead: its stream broke, and a new
-    /// connection then failed. The callback runs a few times per failure, and must not block. Only
-    /// the first callback that is set takes effect.
+    /// Sets the callback for a peer whose process seems to be dead: its streams broke in both
+    /// directions, and a new connection then failed. The callback runs a few times per failure, and
+    /// must not block. Only the first callback that is set takes effect.
     pub fn on_peer_down(&self, callback: impl Fn(MemberId) + Send + Sync + 'static) {
         self.shared.on_peer_down.get_or_init(|| Box::new(callback));
     }

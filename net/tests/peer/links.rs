@@ -13,7 +13,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::oneshot;
 
-use super::member::{Member, append, heartbeat, pair};
+use super::member::{Member, TEST_TIMEOUT, append, heartbeat, pair};
 
 #[tokio::test]
 async fn each_stream_preserves_order_in_both_directions() {
@@ -303,4 +303,24 @@ async fn undeliverable_snapshot_reports_failure() {
     assert!(two.node.snapshots.lock().unwrap().is_empty());
     two.stop().await;
     assert!(!send_snapshot(&one, id, message, contents).await);
+}
+
+#[tokio::test]
+async fn peer_is_reported_down_only_once_its_own_connections_have_closed_too() {
+    let (one, two) = pair().await;
+    let (sender, mut reports) = tokio::sync::mpsc::unbounded_channel();
+    one.transport
+        .on_peer_down(move |peer| _ = sender.send(peer));
+    one.wait_for_streams(two.id).await;
+    two.wait_for_streams(one.id).await;
+    let (address, still_dialing) = (two.address, two.transport.clone());
+    two.stop().await;
+    let broken_proxy = TcpListener::bind(address).await.unwrap();
+    for _ in 0..10 {
+        broken_proxy.accept().await.unwrap();
+    }
+    assert!(reports.is_empty());
+    drop((broken_proxy, still_dialing));
+    let report = tokio::time::timeout(TEST_TIMEOUT, reports.recv()).await;
+    assert_eq!(report.unwrap(), Some(MemberId(2)));
 }
