@@ -36,9 +36,7 @@ impl watch_server::Watch for Api {
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let caller = self.caller(&request);
-        // A watch moves late, because it cannot resume from a revision that has been compacted.
-        let divert_after = Some(self.state().limits.leader_loss);
-        let on_outage = OnOutage::new(request.metadata().as_ref(), divert_after);
+        let on_outage = OnOutage::new(request.metadata().as_ref(), None);
         let spans = WatchSpans {
             trace: TraceContext::of(&request),
             pending: VecDeque::new(),

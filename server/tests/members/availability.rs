@@ -4,9 +4,10 @@ use futures_util::stream;
 use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_net::grpc::health::{HealthCheckRequest, HealthClient, HealthStatus};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_testkit::requests::{self, GO_CLIENT_RETRY, as_go_client, with_metadata};
 use quorate_testkit::{Cluster, Member, assert_contains, http, retry, wait_until};
-use tonic::{Code, Request};
+use tonic::{Code, Request, Streaming};
 
 use crate::assert_rejected;
 use crate::metrics::Metrics;
@@ -21,6 +22,28 @@ fn actions(member: &Member, action: &str) -> f64 {
 
 fn from_go<T>(message: T) -> Request<T> {
     as_go_client(Request::new(message))
+}
+
+/// Watches the key `k` as the Go client does.
+async fn go_watch(member: &Member, requires_leader: bool) -> Streaming<pb::WatchResponse> {
+    let create = pb::WatchCreateRequest {
+        key: "k".into(),
+        ..Default::default()
+    };
+    let request_union = Some(RequestUnion::CreateRequest(create));
+    let requests = stream::iter([pb::WatchRequest { request_union }]);
+    let requests = match requires_leader {
+        true => with_metadata("hasleader", "true", requests),
+        false => Request::new(requests),
+    };
+    let mut client = WatchClient::new(member.channel());
+    let mut watch = client
+        .watch(as_go_client(requests))
+        .await
+        .unwrap()
+        .into_inner();
+    assert!(watch.message().await.unwrap().unwrap().created);
+    watch
 }
 
 /// Returns a put that fails at once, instead of waiting, if a leaderless member accepts it.
@@ -62,10 +85,6 @@ async fn isolated_member_diverts_clients_until_it_recovers() {
         .lease_keep_alive(from_go(stream::pending()))
         .await;
     assert_rejected(renewals.unwrap().get_mut().message().await, DIVERTED);
-    let events = WatchClient::new(member.channel())
-        .watch(from_go(stream::pending()))
-        .await;
-    assert_rejected(events.unwrap().get_mut().message().await, DIVERTED);
 
     let mut stale_read = requests::get("k");
     stale_read.serializable = true;
@@ -90,6 +109,19 @@ async fn isolated_member_diverts_clients_until_it_recovers() {
     members.wait_until_serving().await.unwrap();
     members[0].put("later", "").await;
     assert!(!members[0].has_key("diverted").await);
+}
+
+#[tokio::test]
+async fn watch_outlasts_an_outage_unless_it_requires_a_leader() {
+    let mut members = Cluster::temporary(2).started();
+    let mut quiet = go_watch(&members[0], false).await;
+    let mut requiring_leader = go_watch(&members[0], true).await;
+    members[1].pause(true);
+    assert_rejected(requiring_leader.message().await, NO_LEADER);
+    members[1].pause(false);
+    members.wait_until_serving().await.unwrap();
+    members[0].put("k", "").await;
+    assert_eq!(quiet.message().await.unwrap().unwrap().events.len(), 1);
 }
 
 #[tokio::test]

@@ -10,6 +10,10 @@
 //! Clients repeat even writes after these, so **a call must be rejected before any part of it is
 //! executed**. gRPC core (Python, C++) and tonic retry neither, so their calls wait as in etcd.
 //! `GOAWAY` would not help: the client reconnects, and the port must stay open for `Status`.
+//!
+//! A watch is never diverted. This member cannot know whether the others have compacted the
+//! revision at which it would resume, and the Go client closes its watches for good if the login
+//! for a new stream fails.
 
 mod retries;
 
