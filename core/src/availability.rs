@@ -11,6 +11,7 @@
 //! Clocks and failure detectors decide only when these mechanisms act. Each is safe at any time.
 
 use std::fmt;
+use std::time::Duration;
 
 use quorate_proto::raftpb::{Message, MessageType};
 
@@ -30,6 +31,9 @@ pub struct Availability {
     pub leader_moves: u64,
     /// Whether the rate limit currently stops early elections and automatic transfers.
     pub are_moves_paused: bool,
+    /// For how long the member has been without a reachable leader. `None` without adaptive
+    /// availability.
+    pub leaderless_for: Option<Duration>,
 }
 
 /// A member's view of its own health.

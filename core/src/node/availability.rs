@@ -120,6 +120,7 @@ impl Node {
                 && !cx.state.has_alarm(pb::AlarmType::Corrupt),
         };
         adaptive.status.condition = adaptive.monitor.on_round(&sample);
+        adaptive.status.leaderless_for = Some(adaptive.monitor.leaderless());
         adaptive.status.are_moves_paused = adaptive.monitor.are_moves_paused(cx.now);
         if adaptive.monitor.is_cut_off(&sample) {
             cx.proposals.forgo_retries();

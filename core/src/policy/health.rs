@@ -342,6 +342,11 @@ impl HealthMonitor {
         best.map(|(id, _, handicap)| (id, handicap.condition))
     }
 
+    /// Returns for how long this member has been without a reachable leader.
+    pub(crate) fn leaderless(&self) -> Duration {
+        self.leaderless
+    }
+
     /// Whether the rate limit currently stops automatic leadership moves.
     pub(crate) fn are_moves_paused(&self, now: Time) -> bool {
         self.moves.is_paused(now)

@@ -1,12 +1,16 @@
 //! Admission control: the checks that run for every gRPC call before its message is decoded.
 
+use std::time::Duration;
+
 use http::{HeaderMap, HeaderValue, Response};
 use quorate_core::error::RequestError;
 use quorate_net::grpc::metadata;
 use tonic::body::Body;
 
+use super::divert;
 use crate::event_loop::EventLoop;
 use crate::rpc::{Admission, Rpc};
+use crate::state::ServerState;
 
 /// Rejects a call that cannot be served now. The checks run in the same order as in etcd.
 pub(super) fn admit(
@@ -24,13 +28,29 @@ pub(super) fn admit(
     if state.is_learner() && admission == Admission::Voters {
         return Err(RequestError::NotSupportedForLearner);
     }
-    if requires_leader(headers) && state.leader().is_none() {
+    if requires_leader(headers) && state.leader().is_none() && !awaits_leader(state, rpc, headers) {
         return Err(RequestError::NoLeader);
     }
     if event_loop.is_overloaded() && admission != Admission::Always {
         return Err(RequestError::RequestTooManyRequests);
     }
     Ok(())
+}
+
+/// Returns whether a call that requires a leader should wait for one instead of failing, because it
+/// might not have failed on etcd.
+fn awaits_leader(state: &ServerState, rpc: Option<Rpc>, headers: &HeaderMap) -> bool {
+    let availability = state.availability().get();
+    let grace = if rpc == Some(Rpc::LeaseKeepAlive) && divert::reopens_streams(headers) {
+        // The stream may replace a diverted one, which etcd would have kept open for this long.
+        state.limits.leader_loss
+    } else if availability.condition.can_serve() {
+        // The member may have dropped its leader for an early election or an automatic transfer.
+        state.limits.election_timeout()
+    } else {
+        Duration::ZERO
+    };
+    availability.leaderless_for.is_some_and(|it| it < grace)
 }
 
 /// Returns whether the client set the `hasleader` metadata. Such a client wants an error, rather
@@ -87,6 +107,31 @@ mod tests {
     use tonic::{Code, Status};
 
     use super::*;
+
+    #[cfg(not(madsim))]
+    #[test]
+    fn call_that_requires_a_leader_waits_only_as_long_as_etcd_might_have_had_one() {
+        use quorate_core::availability::Availability;
+        use quorate_core::availability::Condition::{Healthy, Isolated};
+
+        let state = crate::event_loop::tests::state(Default::default());
+        let go = quorate_testkit::requests::as_go_client(tonic::Request::new(()));
+        for (rpc, condition, leaderless_ms, expected) in [
+            (Rpc::Watch, Healthy, None, false),
+            (Rpc::Watch, Healthy, Some(200), true),
+            (Rpc::Watch, Healthy, Some(1000), false),
+            (Rpc::Watch, Isolated, Some(200), false),
+            (Rpc::LeaseKeepAlive, Isolated, Some(2800), true),
+            (Rpc::LeaseKeepAlive, Isolated, Some(3000), false),
+        ] {
+            let mut availability = Availability::default();
+            availability.condition = condition;
+            availability.leaderless_for = leaderless_ms.map(Duration::from_millis);
+            state.availability().publish(availability);
+            let waits = awaits_leader(&state, Some(rpc), go.metadata().as_ref());
+            assert_eq!(waits, expected, "{rpc:?} {availability:?}");
+        }
+    }
 
     fn rewritten(code: Code, message: &str) -> (Code, String) {
         let mut response = Status::new(code, message).into_http::<Body>();

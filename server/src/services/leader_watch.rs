@@ -1,8 +1,7 @@
-//! Ends streaming RPCs when the member has been leaderless or unable to serve for too long.
+//! Ends the streaming RPCs that require a leader when the member has been without one for too long.
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
 use http::HeaderMap;
@@ -10,7 +9,7 @@ use quorate_core::error::RequestError;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{admission, divert, status};
+use super::{admission, status};
 use crate::state::ServerState;
 
 /// The number of times that a stream checks for a leader during one `leader_loss` timeout. If the
@@ -26,18 +25,13 @@ pub(super) enum OnOutage {
     Wait,
     /// Fails with "no leader" after `limits.leader_loss` (three election timeouts), as in etcd.
     RequireLeader,
-    /// Makes the client reopen the stream, once the member has been unable to serve for this long.
-    Divert(Duration),
 }
 
 impl OnOutage {
-    /// `divert_after` is `None` for an RPC that no client reopens by itself.
-    pub(super) fn new(headers: &HeaderMap, divert_after: Option<Duration>) -> Self {
-        match divert_after {
-            // Reopening such a stream on this member would report "no leader" sooner than etcd.
-            _ if admission::requires_leader(headers) => Self::RequireLeader,
-            Some(delay) if divert::reopens_streams(headers) => Self::Divert(delay),
-            _ => Self::Wait,
+    pub(super) fn new(headers: &HeaderMap) -> Self {
+        match admission::requires_leader(headers) {
+            true => Self::RequireLeader,
+            false => Self::Wait,
         }
     }
 
@@ -52,9 +46,6 @@ impl OnOutage {
             Self::RequireLeader => until(responses, async move {
                 leader_lost(&state).await;
                 status(&RequestError::NoLeader)
-            }),
-            Self::Divert(delay) => until(responses, async move {
-                divert::stream_error(&state, delay).await
             }),
         }
     }

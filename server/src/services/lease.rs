@@ -2,7 +2,6 @@
 //! and TTL queries.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
 use quorate_core::auth::{Identity, Rules};
@@ -17,7 +16,7 @@ use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 use super::caller::Caller;
 use super::leader_watch::{OnOutage, ResponseStream};
 use super::propose::{propose, propose_with_ticket};
-use super::{Api, OrStatus as _, forward, mismatch, quota};
+use super::{Api, OrStatus as _, divert, forward, mismatch, quota};
 use crate::rpc::Rpc;
 use crate::spans::TraceContext;
 
@@ -26,10 +25,6 @@ use crate::spans::TraceContext;
 /// renewals, which helps a client that renews thousands of leases at once. Responses stay in
 /// request order.
 const PIPELINED_RENEWALS_MAX: usize = 64;
-
-/// How long a keep-alive stream stays on a member that cannot serve. It is not zero, because the Go
-/// client's `KeepAliveOnce` retries without backoff.
-const DIVERT_AFTER: Duration = Duration::from_millis(100);
 
 #[async_trait]
 impl lease_server::Lease for Api {
@@ -63,7 +58,8 @@ impl lease_server::Lease for Api {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let on_outage = OnOutage::new(request.metadata().as_ref(), Some(DIVERT_AFTER));
+        let on_outage = OnOutage::new(request.metadata().as_ref());
+        let can_move = divert::reopens_streams(request.metadata().as_ref());
         let caller = self.caller(&request);
         let trace = TraceContext::of(&request);
         let state = Arc::clone(self.state());
@@ -82,9 +78,15 @@ impl lease_server::Lease for Api {
             let (caller, trace) = (caller.clone(), trace.clone());
             async move {
                 let _span = trace.begin(&request);
-                renew_as(&caller, request.id, header).await
+                tokio::select! {
+                    biased;
+                    renewed = renew_as(&caller, request.id, header) => renewed.map(Some),
+                    () = divert::renewal_stuck(caller.state()), if can_move => Ok(None),
+                }
             }
         });
+        let state = Arc::clone(self.state());
+        let renewals = renewals.map(move |it| it?.ok_or_else(|| divert::end_stream(&state)));
         let responses = on_outage.wrap(self.state(), renewals);
         Ok(Response::new(responses))
     }

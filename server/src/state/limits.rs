@@ -63,6 +63,11 @@ impl Limits {
         }
     }
 
+    /// Returns Raft's election timeout, from which `leader_loss` is derived.
+    pub(crate) fn election_timeout(&self) -> Duration {
+        self.leader_loss / 3
+    }
+
     /// Returns the write timeout. A client is disconnected if data is waiting to be sent to it and
     /// it reads nothing for this long. `None` means no limit.
     pub(crate) fn write_timeout(&self) -> Option<Duration> {

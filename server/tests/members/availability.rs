@@ -1,5 +1,7 @@
 //! Tests of `--adaptive-availability`. `quorate-bench availability` measures how fast it reacts.
 
+use std::time::Duration;
+
 use futures_util::stream;
 use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_net::grpc::health::{HealthCheckRequest, HealthClient, HealthStatus};
@@ -46,6 +48,22 @@ async fn go_watch(member: &Member, requires_leader: bool) -> Streaming<pb::Watch
     watch
 }
 
+/// Renews lease 1 again and again. The Go client requires a leader for every such stream.
+async fn go_keep_alive(member: &Member) -> Streaming<pb::LeaseKeepAliveResponse> {
+    let ticks = tokio::time::interval(Duration::from_millis(50));
+    let renewals = stream::unfold(ticks, async |mut ticks| {
+        ticks.tick().await;
+        Some((pb::LeaseKeepAliveRequest { id: 1 }, ticks))
+    });
+    let request = as_go_client(with_metadata("hasleader", "true", renewals));
+    member
+        .lease()
+        .lease_keep_alive(request)
+        .await
+        .unwrap()
+        .into_inner()
+}
+
 /// Returns a put that fails at once, instead of waiting, if a leaderless member accepts it.
 fn put_requiring_leader() -> Request<pb::PutRequest> {
     with_metadata("hasleader", "true", requests::put("diverted", ""))
@@ -80,10 +98,8 @@ async fn isolated_member_diverts_clients_until_it_recovers() {
     assert_contains(&format!("{refused:?}"), "REFUSED_STREAM");
     assert_eq!(actions(member, "call_diverted"), 3.0);
 
-    let renewals = member
-        .lease()
-        .lease_keep_alive(from_go(stream::pending()))
-        .await;
+    let renewal = stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]);
+    let renewals = member.lease().lease_keep_alive(from_go(renewal)).await;
     assert_rejected(renewals.unwrap().get_mut().message().await, DIVERTED);
 
     let mut stale_read = requests::get("k");
@@ -109,6 +125,20 @@ async fn isolated_member_diverts_clients_until_it_recovers() {
     members.wait_until_serving().await.unwrap();
     members[0].put("later", "").await;
     assert!(!members[0].has_key("diverted").await);
+}
+
+#[tokio::test]
+async fn go_keep_alive_stream_moves_before_it_is_told_that_there_is_no_leader() {
+    let mut members = Cluster::temporary(2).started();
+    members[0].grant_lease(1).await;
+    let mut renewals = go_keep_alive(&members[0]).await;
+    members[1].pause(true);
+    let error = loop {
+        if let Err(error) = renewals.message().await {
+            break error;
+        }
+    };
+    assert_rejected(Err::<(), _>(error), DIVERTED);
 }
 
 #[tokio::test]

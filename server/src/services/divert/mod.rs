@@ -89,23 +89,33 @@ impl Diverter {
     }
 }
 
-/// Returns whether the client reopens a failed watch or keep-alive stream without reporting an
-/// error to the application.
+/// Returns whether the client reopens a failed keep-alive stream without reporting an error to the
+/// application.
 pub(super) fn reopens_streams(headers: &HeaderMap) -> bool {
     library(headers) == Some(Library::EtcdGo)
 }
 
-/// Returns the error that moves a stream, once this member has been unable to serve for `delay`.
-pub(super) async fn stream_error(state: &ServerState, delay: Duration) -> Status {
+/// Completes once a pending lease renewal should move to another member. A renewal needs only a
+/// path to the leader, so it can succeed on a member that cannot serve other calls.
+pub(super) async fn renewal_stuck(state: &ServerState) {
     let availability = state.availability();
     loop {
         availability.wait_for_serving(false).await;
+        // A quarter of an election timeout covers two round trips to a leader. Without a leader,
+        // the wait only paces the Go client's `KeepAliveOnce`, which retries without backoff.
+        let fraction = if state.leader().is_some() { 4 } else { 20 };
+        let delay = state.limits.election_timeout() / fraction;
         let recovered = tokio::time::timeout(delay, availability.wait_for_serving(true));
         if recovered.await.is_err() {
-            availability.count_diverted();
-            return Status::unavailable(GO_CLIENT_RETRY);
+            return;
         }
     }
+}
+
+/// Returns the error that makes the Go client reopen a stream.
+pub(super) fn end_stream(state: &ServerState) -> Status {
+    state.availability().count_diverted();
+    Status::unavailable(GO_CLIENT_RETRY)
 }
 
 fn library(headers: &HeaderMap) -> Option<Library> {
