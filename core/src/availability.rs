@@ -34,6 +34,9 @@ pub struct Availability {
     /// For how long the member has been without a reachable leader. `None` without adaptive
     /// availability.
     pub leaderless_for: Option<Duration>,
+    /// Whether a stalled disk keeps this member from applying entries while another voter's disk
+    /// works.
+    pub is_left_behind: bool,
 }
 
 /// A member's view of its own health.

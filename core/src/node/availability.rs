@@ -121,6 +121,7 @@ impl Node {
         };
         adaptive.status.condition = adaptive.monitor.on_round(&sample);
         adaptive.status.leaderless_for = Some(adaptive.monitor.leaderless());
+        adaptive.status.is_left_behind = adaptive.monitor.is_left_behind(&sample);
         adaptive.status.are_moves_paused = adaptive.monitor.are_moves_paused(cx.now);
         if adaptive.monitor.is_cut_off(&sample) {
             cx.proposals.forgo_retries();

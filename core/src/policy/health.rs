@@ -342,6 +342,15 @@ impl HealthMonitor {
         best.map(|(id, _, handicap)| (id, handicap.condition))
     }
 
+    /// Whether this member's disk is stalled, and another voter seems able to serve in its place.
+    pub(crate) fn is_left_behind(&self, sample: &LocalSample) -> bool {
+        let has_working_disk = |it: &Peer| it.report.disk_latency < nanos(self.election);
+        let mut others = sample
+            .voters()
+            .filter(|id| *id != self.me && self.is_up(*id));
+        sample.is_disk_stalled && others.any(|id| self.peers.get(&id).is_none_or(has_working_disk))
+    }
+
     /// Returns for how long this member has been without a reachable leader.
     pub(crate) fn leaderless(&self) -> Duration {
         self.leaderless

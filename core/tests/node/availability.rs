@@ -350,6 +350,7 @@ fn hung_disk_buffers_a_bounded_amount() {
     cluster.run_for(SECOND);
     assert!((64..72).contains(&(cluster.status(2).last.0.0 - first.0)));
     assert_eq!(cluster.condition(2), Condition::DiskStalled);
+    assert!(cluster.nodes[&2].availability().is_left_behind);
     // Lease renewals go to the leader, so the member must know it.
     for (from, to) in [(1, 3), (3, 1)] {
         cluster.run_for(5 * SECOND);

@@ -20,17 +20,20 @@ const CHECKS_PER_TIMEOUT: u32 = 6;
 pub(super) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The reaction of a stream to an outage of this member.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OnOutage {
     Wait,
     /// Fails with "no leader" after `limits.leader_loss` (three election timeouts), as in etcd.
     RequireLeader,
+    /// Also fails if the member has a leader, but has been unable to follow it for that long.
+    RequireProgress,
 }
 
 impl OnOutage {
-    pub(super) fn new(headers: &HeaderMap) -> Self {
+    /// Returns `self` if the client requires a leader, and [`Self::Wait`] otherwise.
+    pub(super) fn if_requested(self, headers: &HeaderMap) -> Self {
         match admission::requires_leader(headers) {
-            true => Self::RequireLeader,
+            true => self,
             false => Self::Wait,
         }
     }
@@ -43,8 +46,8 @@ impl OnOutage {
         let state = Arc::clone(state);
         match self {
             Self::Wait => Box::pin(responses),
-            Self::RequireLeader => until(responses, async move {
-                leader_lost(&state).await;
+            Self::RequireLeader | Self::RequireProgress => until(responses, async move {
+                leader_lost(&state, self == Self::RequireProgress).await;
                 status(&RequestError::NoLeader)
             }),
         }
@@ -76,13 +79,15 @@ fn until<T: Send + 'static>(
 }
 
 /// Completes once this member has had no leader for `limits.leader_loss` (three election timeouts).
-async fn leader_lost(state: &ServerState) {
+/// If the stream `needs_entries`, a leader counts only while the member can apply them.
+async fn leader_lost(state: &ServerState, needs_entries: bool) {
     let timeout = state.limits.leader_loss;
     let mut last_seen = Instant::now();
     let mut ticker = tokio::time::interval(timeout / CHECKS_PER_TIMEOUT);
     loop {
         ticker.tick().await;
-        if state.leader().is_some() {
+        let is_stalled = needs_entries && state.availability().get().is_left_behind;
+        if state.leader().is_some() && !is_stalled {
             last_seen = Instant::now();
         } else if last_seen.elapsed() >= timeout {
             return;

@@ -58,7 +58,7 @@ impl lease_server::Lease for Api {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let on_outage = OnOutage::new(request.metadata().as_ref());
+        let on_outage = OnOutage::RequireLeader.if_requested(request.metadata().as_ref());
         let can_move = divert::reopens_streams(request.metadata().as_ref());
         let caller = self.caller(&request);
         let trace = TraceContext::of(&request);

@@ -36,7 +36,7 @@ impl watch_server::Watch for Api {
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let caller = self.caller(&request);
-        let on_outage = OnOutage::new(request.metadata().as_ref());
+        let on_outage = OnOutage::RequireProgress.if_requested(request.metadata().as_ref());
         let spans = WatchSpans {
             trace: TraceContext::of(&request),
             pending: VecDeque::new(),

@@ -186,6 +186,24 @@ async fn member_with_a_hung_disk_serves_writes_reads_watches_and_leases() {
 }
 
 #[tokio::test]
+async fn stalled_member_ends_a_watch_that_requires_a_leader_but_renews_leases() {
+    let disk = SlowDisk::build();
+    let members = Cluster::temporary(3).map(|it| disk.attach(it)).started();
+    let leader = members.leader().await;
+    let (leader, member) = (&members[leader], &members[(leader + 1) % 3]);
+    member.grant_lease(1).await;
+    let mut watch = go_watch(member, true).await;
+    let _hung = disk.hang(member);
+    // A member does not apply a membership change before its own disk has it.
+    leader.add_member(&Member::temporary(3), true).await;
+    assert_rejected(watch.message().await, NO_LEADER);
+    retry::wait_for("a renewal succeeds", async || {
+        go_keep_alive(member).await.message().await.ok()
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn member_with_a_hung_disk_is_not_ready() {
     let disk = SlowDisk::build();
     let members = Cluster::temporary(3).map(|it| disk.attach(it)).started();

@@ -65,7 +65,7 @@ impl election_server::Election for Api {
         request: Request<epb::LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let caller = self.caller(&request);
-        let on_outage = OnOutage::new(request.metadata().as_ref());
+        let on_outage = OnOutage::RequireProgress.if_requested(request.metadata().as_ref());
         let observer = Observer {
             caller,
             prefix: prefix_of(&request.into_inner().name),
