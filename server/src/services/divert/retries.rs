@@ -1,23 +1,25 @@
 //! Detects a client that has no healthy endpoint to go to, by recognizing its retries.
 //!
 //! gRPC does not mark a retry, so a call counts as one if it has the same content and deadline as
-//! a recently rejected call. A wrong guess only decides whether a call waits on this member.
+//! a recently rejected call. A wrong guess only decides whether that call waits on this member: a
+//! poller without a deadline looks like a retry loop, and must not affect the client's other calls.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a rejected call is remembered.
 const MEMORY: Duration = Duration::from_secs(1);
-/// Bounds the memory of a connection, and the time that a lookup takes.
-const REMEMBERED_MAX: usize = 1024;
+/// How long a call that keeps returning is remembered. It may time out on each other member before
+/// it returns, and must not spend its remaining attempts on being recognized again.
+const RETURNING_MEMORY: Duration = Duration::from_secs(60);
+/// Bounds the memory of a connection. Further calls are accepted.
+const REMEMBERED_MAX: usize = 4096;
 /// gRPC sends a deadline as a timeout, so it varies with the latency of each attempt.
 const DEADLINE_JITTER: Duration = Duration::from_millis(100);
 /// A call that has returned this often, for this long, has nowhere else to go. The Go client gives
 /// up after 100 attempts, which take 2.5 s with one endpoint and 0.6 s with seven.
 const STUCK_RETURNS: u32 = 5;
 const STUCK_AFTER: Duration = Duration::from_millis(300);
-/// How long all calls of such a client are accepted, before it is sent elsewhere again.
-const ACCEPT_FOR: Duration = Duration::from_secs(3);
 
 /// A client library that can safely repeat a write on another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +31,7 @@ pub(crate) enum Library {
 }
 
 /// The properties that all attempts of a call share.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Fingerprint {
     pub(super) hash: u64,
     /// Zero for a call without a deadline.
@@ -39,51 +41,51 @@ pub(super) struct Fingerprint {
 /// The recently rejected calls of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Retries {
-    rejected: VecDeque<Rejected>,
-    accept_until: Duration,
+    rejected: BTreeMap<Fingerprint, Rejected>,
+    sweep_at: Duration,
 }
 
 #[derive(Debug)]
 struct Rejected {
-    call: Fingerprint,
     first_at: Duration,
+    expires_at: Duration,
     returns: u32,
 }
 
 impl Retries {
     /// Records a call, and returns whether to reject it.
     pub(super) fn rejects(&mut self, now: Duration, library: Library, call: Fingerprint) -> bool {
-        if now < self.accept_until {
-            return false;
+        if now >= self.sweep_at {
+            self.sweep_at = now + MEMORY / 10;
+            self.rejected.retain(|_, it| now < it.expires_at);
         }
-        let expired = self
-            .rejected
-            .partition_point(|it| it.first_at + MEMORY <= now);
-        self.rejected.drain(..expired);
-        let earlier = self.rejected.iter_mut().find(|it| {
-            it.call.hash == call.hash && it.call.deadline.abs_diff(call.deadline) <= DEADLINE_JITTER
-        });
-        let Some(earlier) = earlier else {
-            if self.rejected.len() == REMEMBERED_MAX {
-                // The remembered calls are enough to detect a stuck Go client.
-                return library == Library::EtcdGo;
+        let with = |deadline: Duration| Fingerprint { deadline, ..call };
+        let similar = with(call.deadline.saturating_sub(DEADLINE_JITTER))
+            ..=with(call.deadline.saturating_add(DEADLINE_JITTER));
+        let Some((_, earlier)) = self.rejected.range_mut(similar).next() else {
+            // A call that is not remembered would be rejected until it has no attempts left.
+            let has_capacity = self.rejected.len() < REMEMBERED_MAX;
+            if has_capacity {
+                let rejected = Rejected {
+                    first_at: now,
+                    expires_at: now + MEMORY,
+                    returns: 0,
+                };
+                self.rejected.insert(call, rejected);
             }
-            self.rejected.push_back(Rejected {
-                call,
-                first_at: now,
-                returns: 0,
-            });
-            return true;
+            return has_capacity;
         };
         if library == Library::GrpcJava {
             return false;
         }
-        earlier.returns += 1;
-        let is_stuck = earlier.returns >= STUCK_RETURNS && now >= earlier.first_at + STUCK_AFTER;
-        if is_stuck {
-            self.accept_until = now + ACCEPT_FOR;
+        earlier.returns = earlier.returns.saturating_add(1);
+        let age = now.saturating_sub(earlier.first_at);
+        let is_returning = earlier.returns >= STUCK_RETURNS;
+        // Distinct calls with the same content are alike only for the span of the jitter.
+        if is_returning && age > 2 * DEADLINE_JITTER {
+            earlier.expires_at = now + RETURNING_MEMORY;
         }
-        !is_stuck
+        !(is_returning && age >= STUCK_AFTER)
     }
 }
 
@@ -111,17 +113,34 @@ mod tests {
     }
 
     #[test]
-    fn go_client_without_an_alternative_is_accepted_for_a_while() {
+    fn go_call_without_an_alternative_is_accepted_also_after_a_timeout() {
         let mut retries = Retries::default();
-        let calls = REMEMBERED_MAX as u64 + 10;
-        for now in (0..=300).step_by(25) {
-            for hash in 0..calls {
-                let is_rejected = retries.rejects(ms(now), EtcdGo, call(hash, 5000 + now % 7));
-                assert_eq!(is_rejected, now < 300);
+        for now in (0..=300).step_by(25).chain([7300, 28_300]) {
+            let is_rejected = retries.rejects(ms(now), EtcdGo, call(1, 60_000 + now % 7));
+            assert_eq!(is_rejected, now < 300);
+        }
+    }
+
+    #[test]
+    fn poller_does_not_suspend_the_diversion_of_other_calls() {
+        for deadline in [0, 3_600_000] {
+            let mut retries = Retries::default();
+            for now in (0..2000).step_by(20) {
+                retries.rejects(ms(now), EtcdGo, call(1, deadline));
+                assert!(retries.rejects(ms(now), EtcdGo, call(2 + now, 0)));
             }
         }
-        assert_eq!(retries.rejected.len(), REMEMBERED_MAX);
-        assert!(retries.rejects(ms(300) + ACCEPT_FOR, EtcdGo, call(0, 9000)));
+    }
+
+    #[test]
+    fn calls_that_cannot_be_remembered_are_accepted_until_others_expire() {
+        let mut retries = Retries::default();
+        for hash in 0..REMEMBERED_MAX + 10 {
+            let is_rejected = retries.rejects(ms(0), EtcdGo, call(hash as u64, 0));
+            assert_eq!(is_rejected, hash < REMEMBERED_MAX);
+        }
+        assert!(retries.rejects(MEMORY, EtcdGo, call(u64::MAX, 0)));
+        assert_eq!(retries.rejected.len(), 1);
     }
 
     #[test]
