@@ -123,6 +123,7 @@ pub(crate) struct HealthMonitor {
     peers: BTreeMap<MemberId, Peer>,
     own: Report,
     leaderless: Duration,
+    is_disk_stalled: bool,
     retry_at: Time,
     moves: MoveLimit,
 }
@@ -137,6 +138,7 @@ impl HealthMonitor {
             peers: BTreeMap::new(),
             own: Report::default(),
             leaderless: Duration::ZERO,
+            is_disk_stalled: false,
             retry_at: Time(0),
             moves: MoveLimit::new(election),
         }
@@ -204,6 +206,7 @@ impl HealthMonitor {
                 leader == self.me || report.is_some_and(has_stepped_down)
             });
         self.own = self.measure(sample);
+        self.is_disk_stalled = sample.is_disk_stalled;
         for peer in self.peers.values_mut() {
             let condition = self.own.handicap(&peer.report);
             let condition = condition.filter(|_| !peer.is_down(self.election));
@@ -306,6 +309,7 @@ impl HealthMonitor {
             let wait = match handicap.condition {
                 Condition::PartialPartition => self.election,
                 Condition::SlowLinks => self.election * 3 / 2,
+                _ if self.is_disk_stalled => self.election,
                 _ => self.election * 3,
             };
             (handicap.duration >= wait).then_some((*id, &peer.report, handicap))
@@ -365,6 +369,7 @@ impl HealthMonitor {
     /// leader whose disk hangs, because etcd replaces such a leader too.
     pub(crate) fn may_transfer(&self, now: Time) -> bool {
         !self.moves.is_paused(now)
+            || self.is_disk_stalled
             || is_hung(Duration::from_nanos(self.own.disk_latency), self.election)
     }
 

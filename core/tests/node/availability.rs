@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use quorate_core::availability::{Condition, Extension};
-use quorate_core::boundary::{Input, Request, Response};
+use quorate_core::boundary::{Input, MembersChange, Request, Response};
+use quorate_core::checkpoint::MemberRecord;
 use quorate_core::node::Recovered;
 use quorate_core::{MemberId, RequestError, Revision, Ticket};
 
@@ -37,6 +38,17 @@ impl Cluster {
         self.delays.clear();
         self.delayed.iter_mut().for_each(|(at, _)| *at = self.now);
         self.run_for(SECOND);
+    }
+
+    /// Hangs the disk of leader 1, and commits a membership change, which must wait for that disk.
+    fn stall_leader(&mut self) {
+        self.connect_all();
+        self.stalled_disks = vec![1];
+        let learner = MemberRecord {
+            is_learner: true,
+            ..member(4)
+        };
+        self.request(2, Request::ChangeMembers(MembersChange::Add(learner)));
     }
 
     fn condition(&self, id: u64) -> Condition {
@@ -488,6 +500,14 @@ fn leadership_leaves_a_hung_disk_even_while_moves_are_paused() {
     cluster.assert_serves_quickly(3);
     cluster.run_for(5 * SECOND);
     assert_ne!(cluster.leader(), 3);
+}
+
+#[test]
+fn leader_that_cannot_apply_entries_is_replaced_no_later_than_on_etcd() {
+    let mut cluster = cluster(3);
+    cluster.stall_leader();
+    cluster.run_for(2 * SECOND);
+    assert_ne!(cluster.leader(), 1);
 }
 
 #[test]
