@@ -132,7 +132,8 @@ impl Consensus {
         }
     }
 
-    fn has_withheld_entries(&self) -> bool {
+    /// Whether committed entries have yet to reach the state machine.
+    pub(crate) fn has_withheld_entries(&self) -> bool {
         self.committed().0 > self.delivery.returned
     }
 

@@ -87,6 +87,14 @@ impl Leases {
         }
     }
 
+    /// Stops the leases' clocks while a hung disk keeps this leader from applying entries. Renewals
+    /// wait for those entries, but the followers' disks would still commit a revocation.
+    pub(super) fn on_tick(cx: &mut Context) {
+        if cx.consensus.is_disk_hung() && cx.consensus.has_withheld_entries() {
+            cx.state.lessor.prolong(cx.config.tick);
+        }
+    }
+
     /// Proposes the revocation of each expired lease. Also proposes the lease checkpoints that are
     /// due, which record remaining TTLs in the Raft log. Leases change only when these proposals
     /// are applied.

@@ -437,6 +437,7 @@ impl Node {
             self.tick_due = self.tick_due.after(self.cx.config.tick);
             self.enter(Phase::Raft);
             self.cx.consensus.tick();
+            Leases::on_tick(&mut self.cx);
             self.enter(Phase::Policy);
             if let Some(adaptive) = &mut self.adaptive {
                 adaptive.on_tick();

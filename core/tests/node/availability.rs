@@ -511,6 +511,23 @@ fn leader_that_cannot_apply_entries_is_replaced_no_later_than_on_etcd() {
 }
 
 #[test]
+fn leader_that_cannot_serve_renewals_expires_no_lease() {
+    for adaptive in [&[][..], &[1]] {
+        let mut cluster = mixed_cluster(3, adaptive);
+        cluster.grant(1, 7, 9);
+        cluster.stall_leader();
+        cluster.run_for(20 * SECOND);
+        assert_eq!(
+            (cluster.leader(), cluster.nodes[&2].leases().count()),
+            (1, 1)
+        );
+        cluster.resume_disks();
+        cluster.run_for(10 * SECOND);
+        assert_eq!(cluster.nodes[&2].leases().count(), 0);
+    }
+}
+
+#[test]
 fn only_the_isolated_member_stops_serving() {
     for sick in [1, 2] {
         let mut cluster = cluster(3);
