@@ -1,8 +1,10 @@
 //! The proxy's Lease service, with keep-alive coalescing.
 //!
 //! All clients with the same credentials share one upstream stream, which has at most one renewal
-//! in flight per lease. Every client that is waiting to renew that lease receives the member's
-//! response.
+//! in flight per lease. Requests that arrive in the meantime share the next renewal.
+//!
+//! A client counts the TTL from its own request, so it must never receive the response to a renewal
+//! that was sent before that request arrived.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -56,6 +58,58 @@ struct PendingRenewal {
     reply: oneshot::Sender<KeepAliveResult>,
 }
 
+/// The clients that wait on one upstream stream, for each lease that has a renewal in flight.
+#[derive(Debug, Default)]
+struct Waiting(HashMap<i64, Batches>);
+
+#[derive(Debug, Default)]
+struct Batches {
+    /// The requests that the renewal in flight serves.
+    in_flight: Vec<oneshot::Sender<KeepAliveResult>>,
+    /// The requests that arrived after that renewal was sent.
+    next: Vec<oneshot::Sender<KeepAliveResult>>,
+}
+
+impl Waiting {
+    /// Adds a request. Returns the renewal to send, unless one is in flight.
+    fn add(&mut self, renewal: PendingRenewal) -> Option<pb::LeaseKeepAliveRequest> {
+        let batches = self.0.entry(renewal.id).or_default();
+        if batches.in_flight.is_empty() {
+            batches.in_flight.push(renewal.reply);
+            return Some(pb::LeaseKeepAliveRequest { id: renewal.id });
+        }
+        // Clients give up and retry for as long as the member is silent.
+        batches.next.retain(|reply| !reply.is_closed());
+        batches.next.push(renewal.reply);
+        None
+    }
+
+    /// Delivers a response. Returns the renewal to send for the requests that arrived later.
+    fn complete(
+        &mut self,
+        response: pb::LeaseKeepAliveResponse,
+    ) -> Option<pb::LeaseKeepAliveRequest> {
+        let id = response.id;
+        let Batches { in_flight, next } = self.0.remove(&id)?;
+        for reply in in_flight {
+            let _ = reply.send(Ok(response));
+        }
+        if next.is_empty() {
+            return None;
+        }
+        self.0.entry(id).or_default().in_flight = next;
+        Some(pb::LeaseKeepAliveRequest { id })
+    }
+
+    fn fail(self, error: &Status) {
+        for Batches { in_flight, next } in self.0.into_values() {
+            for reply in in_flight.into_iter().chain(next) {
+                let _ = reply.send(Err(error.clone()));
+            }
+        }
+    }
+}
+
 impl KeepAliveCoalescer {
     pub(super) fn new(upstream: Upstream) -> Self {
         Self {
@@ -97,15 +151,14 @@ impl KeepAliveCoalescer {
 /// Forwards the lease renewals from `queue` over one upstream stream, using the credentials of
 /// `caller`. If the stream fails or becomes idle, all pending renewals get an error.
 async fn run_stream(upstream: Upstream, caller: Caller, mut queue: mpsc::Receiver<PendingRenewal>) {
-    let mut waiting: HashMap<i64, Vec<oneshot::Sender<KeepAliveResult>>> = HashMap::new();
-    let Some(first) = queue.recv().await else {
+    let mut waiting = Waiting::default();
+    let Some(first) = queue.recv().await.and_then(|first| waiting.add(first)) else {
         return;
     };
     let (requests, body) = mpsc::channel(QUEUE_MAX);
     // Queue a renewal before opening the stream. A member sends its response headers only after the
     // first request, so opening an empty stream would hang.
-    let _ = requests.try_send(pb::LeaseKeepAliveRequest { id: first.id });
-    waiting.entry(first.id).or_default().push(first.reply);
+    let _ = requests.try_send(first);
     let upstream = upstream.reserve_stream();
     let body = Mutex::new(Some(body));
     let opened = upstream.call(false, |channel| {
@@ -123,11 +176,9 @@ async fn run_stream(upstream: Upstream, caller: Caller, mut queue: mpsc::Receive
     };
     queue.close();
     while let Ok(late) = queue.try_recv() {
-        waiting.entry(late.id).or_default().push(late.reply);
+        waiting.add(late);
     }
-    for reply in waiting.into_values().flatten() {
-        let _ = reply.send(Err(error.clone()));
-    }
+    waiting.fail(&error);
 }
 
 /// Sends queued renewals upstream and delivers each response to its waiters. Returns the reason why
@@ -136,32 +187,27 @@ async fn exchange(
     mut responses: Streaming<pb::LeaseKeepAliveResponse>,
     requests: &mpsc::Sender<pb::LeaseKeepAliveRequest>,
     queue: &mut mpsc::Receiver<PendingRenewal>,
-    waiting: &mut HashMap<i64, Vec<oneshot::Sender<KeepAliveResult>>>,
+    waiting: &mut Waiting,
 ) -> Status {
     loop {
-        tokio::select! {
-            reply = responses.message() => match reply {
-                Ok(Some(reply)) => {
-                    for waiter in waiting.remove(&reply.id).unwrap_or_default() {
-                        let _ = waiter.send(Ok(reply));
-                    }
-                }
+        let request = tokio::select! {
+            response = responses.message() => match response {
+                Ok(Some(response)) => waiting.complete(response),
                 Ok(None) => return Status::unavailable(STREAM_CLOSED),
                 Err(status) => return status,
             },
-            next = queue.recv() => {
-                let Some(PendingRenewal { id, reply }) = next else {
-                    return Status::unavailable("the proxy is shutting down");
-                };
-                let waiters = waiting.entry(id).or_default();
-                waiters.push(reply);
-                if waiters.len() == 1 && requests.send(pb::LeaseKeepAliveRequest { id }).await.is_err() {
-                    return Status::unavailable(STREAM_CLOSED);
-                }
-            }
+            renewal = queue.recv() => match renewal {
+                Some(renewal) => waiting.add(renewal),
+                None => return Status::unavailable("the proxy is shutting down"),
+            },
             () = tokio::time::sleep(IDLE_TIMEOUT) => {
                 return Status::unavailable("closed the idle upstream lease keep-alive stream");
             }
+        };
+        if let Some(request) = request
+            && requests.send(request).await.is_err()
+        {
+            return Status::unavailable(STREAM_CLOSED);
         }
     }
 }
@@ -238,5 +284,30 @@ impl Lease for LeaseProxy {
             async move { leases.lease_leases(request).await }
         });
         pending.await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_is_served_only_by_a_renewal_that_was_sent_after_it() {
+        let mut waiting = Waiting::default();
+        let [(first, mut early), (second, mut late), (third, mut later)] = [(); 3].map(|()| {
+            let (reply, response) = oneshot::channel();
+            (waiting.add(PendingRenewal { id: 7, reply }), response)
+        });
+        let renewal = Some(pb::LeaseKeepAliveRequest { id: 7 });
+        assert_eq!([first, second, third], [renewal, None, None]);
+        let (header, id) = (None, 7);
+        let response = |ttl| pb::LeaseKeepAliveResponse { header, id, ttl };
+        assert_eq!(waiting.complete(response(9)), renewal);
+        assert_eq!(early.try_recv().unwrap().unwrap().ttl, 9);
+        assert!(late.is_empty() && later.is_empty());
+        assert_eq!(waiting.complete(response(0)), None);
+        for reply in [&mut late, &mut later] {
+            assert_eq!(reply.try_recv().unwrap().unwrap().ttl, 0);
+        }
     }
 }
