@@ -100,7 +100,7 @@ pub enum Loss {
     /// The cluster no longer has the lease.
     #[error("its lease expired or was revoked")]
     LeaseGone,
-    /// No renewal succeeded for a whole TTL, so the lease may have expired.
+    /// No renewal succeeded in time, so the lease is about to expire or has expired.
     #[error("its lease could not be renewed in time ({0})")]
     NotRenewed(Box<Error>),
     /// The key that represents the lock or the candidate no longer exists.

@@ -222,14 +222,14 @@ async fn list_reads_one_revision_and_starts_over_after_a_compaction() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn session_is_lost_one_ttl_after_its_last_renewal_was_sent() {
+async fn session_is_lost_a_tenth_of_its_ttl_before_it_can_expire() {
     let (client, mut member) = connect(None);
     let start = Instant::now();
     let grant = member.grant(Duration::from_secs(2));
     let session = join!(Session::new(&client, 9), grant).0.unwrap();
     assert!(!session.is_lost());
     assert!(matches!(session.lost().await, Loss::NotRenewed(_)));
-    assert_eq!(start.elapsed(), Duration::from_secs(9));
+    assert_eq!(start.elapsed(), Duration::from_millis(8100));
     assert!(matches!(
         session.lock("l").await,
         Err(Error::SessionLost(_))

@@ -19,6 +19,8 @@ const RENEWALS_PER_TTL: u32 = 3;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to wait for a member to end a stream. A member counts a reset stream as a failed call.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
+/// A session's margin is at least this long, unless that exceeds a quarter of its TTL.
+const MARGIN_MIN: Duration = Duration::from_millis(500);
 
 /// Keeps one lease alive for as long as [`LeaseKeeper::renew`] is called in a loop.
 #[derive(Debug)]
@@ -26,8 +28,9 @@ pub struct LeaseKeeper {
     client: Client,
     id: i64,
     renew_at: Instant,
-    /// The earliest time at which the lease can expire.
+    /// The earliest time at which the lease can expire, less the margin if there is one.
     expires_at: Instant,
+    has_margin: bool,
 }
 
 impl Client {
@@ -39,6 +42,7 @@ impl Client {
             id,
             renew_at: now,
             expires_at: now + first_timeout,
+            has_margin: false,
         }
     }
 
@@ -72,6 +76,13 @@ impl Client {
 }
 
 impl LeaseKeeper {
+    /// Gives up before the lease can expire. The margin covers timer latency and clock drift, and
+    /// lets the holder stop its work before the next holder starts.
+    pub(crate) fn with_margin(mut self) -> Self {
+        self.has_margin = true;
+        self
+    }
+
     pub(crate) fn expires_at(&self) -> Instant {
         self.expires_at
     }
@@ -97,6 +108,9 @@ impl LeaseKeeper {
                     let ttl = Duration::from_secs(ttl_secs.into());
                     // The leader restarted the TTL at some point after the request was sent.
                     self.expires_at = sent_at + ttl;
+                    if self.has_margin {
+                        self.expires_at -= (ttl / 10).max(MARGIN_MIN).min(ttl / 4);
+                    }
                     self.renew_at = sent_at + ttl / RENEWALS_PER_TTL;
                     return Ok(Some(response));
                 }

@@ -12,7 +12,7 @@ use crate::api::Client;
 use crate::error::{Error, Loss, Result};
 use crate::raw::{LeaseKeeper, with_deadline};
 
-/// A lease that is renewed in the background, and that reports when it may have expired.
+/// A lease that is renewed in the background, and that reports its loss before it can expire.
 ///
 /// A lost session stays lost, so create a new one. Dropping a session revokes its lease in the
 /// background. Use [`Session::close`] before the program exits.
@@ -29,7 +29,7 @@ pub(super) struct Lease {
     pub(super) client: Client,
     id: i64,
     pub(super) ttl: Duration,
-    /// The earliest time at which the lease can expire, or the reason why it was lost.
+    /// The time at which the session is lost unless it is renewed, or the reason why it was lost.
     expiry: Mutex<Result<Instant, Loss>>,
     on_loss: Notify,
 }
@@ -66,8 +66,11 @@ impl Session {
         self.lease.loss().is_some()
     }
 
-    /// Completes when the lease is gone, or has not been renewed for a whole TTL. A revocation is
-    /// noticed at the next renewal, within a third of the TTL. Cancel safe.
+    /// Completes when the lease is gone or is about to expire. Cancel safe.
+    ///
+    /// If renewals fail, this completes a tenth of the TTL before the lease can expire. That margin
+    /// is at least 500 ms for a TTL of 2 seconds or more. A revocation has no margin: it is noticed
+    /// at the next renewal, within a third of the TTL.
     pub async fn lost(&self) -> Loss {
         loop {
             let notified = self.lease.on_loss.notified();
@@ -89,7 +92,7 @@ impl Lease {
     async fn grant(client: &Client, ttl: i64) -> Result<(Arc<Self>, LeaseKeeper)> {
         let granted = client.lease_grant(ttl, None).await?;
         let ttl = Duration::from_secs(granted.ttl().unsigned_abs());
-        let mut keeper = client.raw.lease_keeper(granted.id(), ttl);
+        let mut keeper = client.raw.lease_keeper(granted.id(), ttl).with_margin();
         // The grant's response may have been delayed, so only a renewal dates the expiry.
         keeper.renew().await?.ok_or(Loss::LeaseGone)?;
         let lease = Self {
