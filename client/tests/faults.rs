@@ -1,6 +1,9 @@
 //! Tests failure handling against a scripted member, in virtual time. `e2e/client` runs
 //! the API against real servers.
 
+#[path = "faults/watches.rs"]
+mod watches;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,15 +47,8 @@ impl Member {
 
     async fn accept_watch(&mut self, start_revision: i64, watch_id: i64) -> OpenCall {
         let mut call = self.accept("Watch").await;
-        let request = call.request::<pb::WatchRequest>().await.request_union;
-        let Some(RequestUnion::CreateRequest(request)) = request else {
-            panic!("{request:?}")
-        };
-        assert_eq!(request.start_revision, start_revision);
-        call.reply(pb::WatchResponse {
-            created: true,
-            ..events(watch_id, &[])
-        });
+        assert_eq!(call.create_request().await.start_revision, start_revision);
+        call.reply(created(watch_id));
         call
     }
 
@@ -74,6 +70,18 @@ impl Member {
 impl OpenCall {
     async fn request<T: Message + Default>(&mut self) -> T {
         T::decode(self.0.requests.next().await.unwrap()).unwrap()
+    }
+
+    async fn watch_request(&mut self) -> RequestUnion {
+        let request = timeout(Duration::from_secs(60), self.request::<pb::WatchRequest>());
+        request.await.unwrap().request_union.unwrap()
+    }
+
+    async fn create_request(&mut self) -> pb::WatchCreateRequest {
+        match self.watch_request().await {
+            RequestUnion::CreateRequest(request) => request,
+            other => panic!("{other:?}"),
+        }
     }
 
     fn reply(&self, response: impl Message) {
@@ -110,6 +118,13 @@ fn events(watch_id: i64, revisions: &[i64]) -> pb::WatchResponse {
         watch_id,
         events: revisions.iter().map(event).collect(),
         ..Default::default()
+    }
+}
+
+fn created(watch_id: i64) -> pb::WatchResponse {
+    pb::WatchResponse {
+        created: true,
+        ..events(watch_id, &[])
     }
 }
 

@@ -8,15 +8,19 @@
 //! the caller if no endpoint can serve the watch. So is the cancellation of a watch.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::future::pending;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::poll_fn;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::Event;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tonic::{Code, Status, Streaming};
 
 use super::fault::normalize_status;
@@ -41,6 +45,7 @@ pub struct Watches {
     watchers: BTreeMap<usize, Watcher>,
     next_index: usize,
     stream: Option<Stream>,
+    opening: Option<Opening>,
     waits_for_leader: bool,
     merges_fragments: bool,
     /// The earliest time for the next attempt to open a stream.
@@ -58,6 +63,21 @@ struct Watcher {
     id: Option<i64>,
     /// Whether the caller has received a `created` response.
     is_confirmed: bool,
+}
+
+/// An attempt to open a stream. It outlives a canceled call of [`Watches::next`], because a caller
+/// that cancels more than once per round trip would otherwise never get a stream.
+struct Opening {
+    /// The mutex is never locked, and only keeps [`Watches`] `Sync`.
+    attempt: Mutex<BoxFuture<'static, Result<Stream>>>,
+    /// The first index of the watchers that were added after the attempt began.
+    next_index: usize,
+}
+
+impl fmt::Debug for Opening {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Opening").finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug)]
@@ -84,6 +104,7 @@ impl Client {
             watchers: BTreeMap::new(),
             next_index: 0,
             stream: None,
+            opening: None,
             waits_for_leader: false,
             merges_fragments: false,
             reopen_at: None,
@@ -111,11 +132,7 @@ impl Watches {
         let index = self.next_index;
         self.next_index += 1;
         if let Some(stream) = &mut self.stream {
-            stream.creating.push_back(index);
-            send(
-                &stream.requests,
-                RequestUnion::CreateRequest(request.clone()),
-            );
+            stream.create(index, request.clone());
         }
         let watcher = Watcher {
             request,
@@ -189,38 +206,48 @@ impl Watches {
         }
     }
 
-    /// Opens a stream and sends a create request for each active watcher. This method is cancel
-    /// safe, because it does not modify any watcher.
+    /// Opens a stream and creates each active watcher on it. Cancel safe.
     async fn open(&mut self) -> Result<Stream> {
-        if let Some(reopen_at) = self.reopen_at {
-            tokio::time::sleep_until(reopen_at).await;
+        if self.opening.is_none() {
+            // etcd would never confirm a stream that has no watcher.
+            if !self.has_watchers() {
+                return pending().await;
+            }
+            self.opening = Some(self.start_opening());
         }
-        self.reopen_at = Some(Instant::now() + RECONNECT_DELAY);
-        self.client.log_in_if_needed(self.client.deadline()).await?;
-        let open = |channel| self.open_on(channel);
-        self.client.forward_idempotent(open).await
+        let opening = self.opening.as_mut().expect("an attempt is in progress");
+        let next_index = opening.next_index;
+        let attempt = opening.attempt.get_mut();
+        let result = attempt.unwrap_or_else(PoisonError::into_inner).await;
+        self.opening = None;
+        let mut stream = result?;
+        for (index, watcher) in self.watchers.range(next_index..) {
+            stream.create(*index, watcher.request.clone());
+        }
+        Ok(stream)
     }
 
-    async fn open_on(&self, channel: MemberChannel) -> Result<Stream, Status> {
-        let token_generation = self.client.pool.token_generation();
-        let (requests, mut receiver) = mpsc::unbounded_channel();
-        for watcher in self.watchers.values() {
-            send(
-                &requests,
-                RequestUnion::CreateRequest(watcher.request.clone()),
-            );
+    fn start_opening(&mut self) -> Opening {
+        let now = Instant::now();
+        let start_at = self.reopen_at.map_or(now, |at| at.max(now));
+        self.reopen_at = Some(start_at + RECONNECT_DELAY);
+        let client = self.client.clone();
+        let watchers = self.watchers.iter();
+        let creates: Vec<_> = watchers
+            .map(|(index, it)| (*index, it.request.clone()))
+            .collect();
+        let attempt = async move {
+            if start_at > now {
+                sleep_until(start_at).await;
+            }
+            client.log_in_if_needed(client.deadline()).await?;
+            let open = |channel| Stream::open(&client, channel, &creates);
+            client.forward_idempotent(open).await
+        };
+        Opening {
+            attempt: Mutex::new(Box::pin(attempt)),
+            next_index: self.next_index,
         }
-        let request = self
-            .client
-            .request(poll_fn(move |context| receiver.poll_recv(context)));
-        Ok(Stream {
-            requests,
-            responses: channel.streaming(PATH, require_leader(request)).await?,
-            token_generation,
-            indexes: BTreeMap::new(),
-            fragments: BTreeMap::new(),
-            creating: self.watchers.keys().copied().collect(),
-        })
     }
 
     fn retries_open_after(&self, error: &Error) -> bool {
@@ -285,6 +312,32 @@ impl Watches {
 }
 
 impl Stream {
+    async fn open(
+        client: &Client,
+        channel: MemberChannel,
+        creates: &[(usize, pb::WatchCreateRequest)],
+    ) -> Result<Self, Status> {
+        let token_generation = client.pool.token_generation();
+        let (requests, mut receiver) = mpsc::unbounded_channel();
+        for (_, request) in creates {
+            send(&requests, RequestUnion::CreateRequest(request.clone()));
+        }
+        let request = client.request(poll_fn(move |context| receiver.poll_recv(context)));
+        Ok(Self {
+            requests,
+            responses: channel.streaming(PATH, require_leader(request)).await?,
+            token_generation,
+            indexes: BTreeMap::new(),
+            fragments: BTreeMap::new(),
+            creating: creates.iter().map(|(index, _)| *index).collect(),
+        })
+    }
+
+    fn create(&mut self, index: usize, request: pb::WatchCreateRequest) {
+        self.creating.push_back(index);
+        send(&self.requests, RequestUnion::CreateRequest(request));
+    }
+
     fn cancel(&mut self, watch_id: i64) {
         self.indexes.remove(&watch_id);
         let request = pb::WatchCancelRequest { watch_id };

@@ -1,0 +1,37 @@
+//! Tests that watches resume exactly, in every order of responses that etcd and its proxy allow.
+
+use quorate_client::WatchStream;
+
+use super::*;
+
+/// Opens a stream with one watch, which the member confirms at revision 4 with the ID 0.
+async fn watch(client: &Client, member: &mut Member) -> (WatchStream, OpenCall) {
+    let (stream, call) = join!(client.watch("k", None), member.accept_watch(0, 0));
+    let mut stream = stream.unwrap();
+    assert_eq!(next(&mut stream).await, (0, 0));
+    (stream, call)
+}
+
+/// Returns the watch ID and the number of events of the next response.
+async fn next(stream: &mut WatchStream) -> (i64, usize) {
+    let response = timeout(Duration::from_secs(60), stream.message()).await;
+    let response = response.unwrap().unwrap().unwrap();
+    (response.watch_id(), response.events().len())
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_do_not_restart_a_reconnection() {
+    let (client, mut member) = connect(None);
+    let (mut stream, call) = watch(&client, &mut member).await;
+    call.fail(Status::unavailable("reset"));
+    let mut call = member.accept("Watch").await;
+    assert_eq!(call.create_request().await.start_revision, 5);
+    stream.request_progress().await.unwrap();
+    stream.watch("added", None).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    assert!(member.0.is_empty());
+    call.reply(created(0));
+    call.reply(events(0, &[5]));
+    assert_eq!(next(&mut stream).await, (0, 1));
+    assert_eq!(call.create_request().await.key, "added");
+}
