@@ -10,6 +10,7 @@
 //! `Unavailable`, and its caller must open another.
 
 mod channel;
+mod create_queue;
 mod execute;
 mod fault;
 mod lease;
@@ -29,6 +30,7 @@ use tonic::Request;
 use tonic::metadata::MetadataValue;
 
 pub use self::channel::MemberChannel;
+pub use self::create_queue::CreateQueue;
 pub use self::fault::normalize_status;
 pub use self::lease::LeaseKeeper;
 pub use self::login::User;

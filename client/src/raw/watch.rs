@@ -7,7 +7,7 @@
 //! Recovery is automatic if the member fails or rejects the auth token. "No leader" is returned to
 //! the caller if no endpoint can serve the watch. So is the cancellation of a watch.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::pending;
 use std::sync::{Mutex, PoisonError};
@@ -26,7 +26,7 @@ use tonic::{Code, Status, Streaming};
 use super::fault::normalize_status;
 use super::login::is_token_error;
 use super::rpc::{decode, encode};
-use super::{Client, MemberChannel, require_leader};
+use super::{Client, CreateQueue, MemberChannel, require_leader};
 use crate::error::{Error, Result};
 
 const PATH: &str = "/etcdserverpb.Watch/Watch";
@@ -91,9 +91,8 @@ struct Stream {
     indexes: BTreeMap<i64, usize>,
     /// The events of incomplete responses, by watch ID.
     fragments: BTreeMap<i64, Vec<Event>>,
-    /// Indexes of the watchers that await a `created` response, oldest first. The server confirms
-    /// watchers in the order of their create requests.
-    creating: VecDeque<usize>,
+    /// The indexes of the watchers that await a `created` response.
+    creating: CreateQueue<usize>,
 }
 
 impl Client {
@@ -270,7 +269,8 @@ impl Watches {
             .as_mut()
             .expect("the stream that produced the response is open");
         if response.created {
-            let index = stream.creating.pop_front()?;
+            let index = stream.creating.confirm(response)?;
+            send_creates(&stream.requests, &mut stream.creating);
             if response.canceled {
                 return self.watchers.remove(&index).map(|_| vec![index]);
             }
@@ -319,9 +319,11 @@ impl Stream {
     ) -> Result<Self, Status> {
         let token_generation = client.pool.token_generation();
         let (requests, mut receiver) = mpsc::unbounded_channel();
-        for (_, request) in creates {
-            send(&requests, RequestUnion::CreateRequest(request.clone()));
+        let mut creating = CreateQueue::default();
+        for (index, request) in creates {
+            creating.push(*index, request.clone());
         }
+        send_creates(&requests, &mut creating);
         let request = client.request(poll_fn(move |context| receiver.poll_recv(context)));
         Ok(Self {
             requests,
@@ -329,13 +331,13 @@ impl Stream {
             token_generation,
             indexes: BTreeMap::new(),
             fragments: BTreeMap::new(),
-            creating: creates.iter().map(|(index, _)| *index).collect(),
+            creating,
         })
     }
 
     fn create(&mut self, index: usize, request: pb::WatchCreateRequest) {
-        self.creating.push_back(index);
-        send(&self.requests, RequestUnion::CreateRequest(request));
+        self.creating.push(index, request);
+        send_creates(&self.requests, &mut self.creating);
     }
 
     fn cancel(&mut self, watch_id: i64) {
@@ -356,6 +358,12 @@ impl Stream {
             response.events.splice(..0, earlier);
         }
         !response.fragment
+    }
+}
+
+fn send_creates(requests: &mpsc::UnboundedSender<Bytes>, creating: &mut CreateQueue<usize>) {
+    while let Some(request) = creating.next_request() {
+        send(requests, RequestUnion::CreateRequest(request));
     }
 }
 

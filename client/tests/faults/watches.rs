@@ -35,3 +35,29 @@ async fn requests_do_not_restart_a_reconnection() {
     assert_eq!(next(&mut stream).await, (0, 1));
     assert_eq!(call.create_request().await.key, "added");
 }
+
+#[tokio::test(start_paused = true)]
+async fn creates_are_pipelined_only_to_a_server_that_honors_watch_ids() {
+    for honors_ids in [false, true] {
+        let (client, mut member) = connect(None);
+        let (mut stream, call) = watch(&client, &mut member).await;
+        for key in ["a", "b"] {
+            stream.watch(key, None).await.unwrap();
+        }
+        call.fail(Status::unavailable("reset"));
+        let mut call = member.accept("Watch").await;
+        let requested_id = call.create_request().await.watch_id;
+        let wait = Duration::from_secs(1);
+        assert!(timeout(wait, call.create_request()).await.is_err());
+        call.reply(created(if honors_ids { requested_id } else { 0 }));
+        assert_eq!(call.create_request().await.key, "a");
+        let is_pipelined = timeout(wait, call.create_request()).await.is_ok();
+        assert_eq!(is_pipelined, honors_ids);
+        call.reply(created(8));
+        call.reply(created(9));
+        call.reply(events(9, &[5]));
+        for expected in [(1, 0), (2, 0), (2, 1)] {
+            assert_eq!(next(&mut stream).await, expected);
+        }
+    }
+}
