@@ -21,6 +21,8 @@ use tonic::transport::Channel;
 pub use channel::MemberChannel;
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::ClientError;
+#[doc(hidden)]
+pub use quorate_client::raw::CreateQueue;
 pub use security::Security;
 pub use streams::{LeaseKeeper, Watches};
 

@@ -3,11 +3,12 @@
 //! A stream never waits for a consumer, because that would stall all other watches on the stream.
 //! A watch whose consumer falls behind is closed instead, and the consumer resumes with a new one.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use prost::Message as _;
+use quorate_net::client::CreateQueue;
 use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -83,15 +84,16 @@ impl Multiplexer {
         }
         let (sender, commands) = unbounded_channel();
         streams.insert(key.clone(), sender.clone());
-        let task = StreamTask {
+        let mut task = StreamTask {
             multiplexer: self.clone(),
             key,
             sender,
             commands,
-            unconfirmed: VecDeque::from([reply]),
+            unconfirmed: CreateQueue::default(),
             watches: HashMap::new(),
         };
-        tokio::spawn(task.run(create));
+        task.unconfirmed.push(reply, create);
+        tokio::spawn(task.run());
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<StreamKey, UnboundedSender<Command>>> {
@@ -161,24 +163,23 @@ struct StreamTask {
     key: StreamKey,
     sender: UnboundedSender<Command>,
     commands: UnboundedReceiver<Command>,
-    /// Members confirm or reject watches in request order.
-    unconfirmed: VecDeque<CreateReply>,
+    unconfirmed: CreateQueue<CreateReply>,
     watches: HashMap<i64, WatchQueue>,
 }
 
 impl StreamTask {
     /// Serves the stream, and reports its failure to every watch.
-    async fn run(mut self, first: pb::WatchCreateRequest) {
-        let Err(status) = self.serve(first).await else {
+    async fn run(mut self) {
+        let Err(status) = self.serve().await else {
             return;
         };
         self.multiplexer.lock().remove(&self.key);
         while let Ok(command) = self.commands.try_recv() {
-            if let Command::Create(_, reply) = command {
-                self.unconfirmed.push_back(reply);
+            if let Command::Create(create, reply) = command {
+                self.unconfirmed.push(reply, create);
             }
         }
-        for reply in self.unconfirmed {
+        for reply in self.unconfirmed.into_tags() {
             let _ = reply.send(Err(SubscribeError::Failed(status.clone())));
         }
         for queue in self.watches.values() {
@@ -187,7 +188,9 @@ impl StreamTask {
     }
 
     /// Opens the stream and serves it until it has no watches.
-    async fn serve(&mut self, first: pb::WatchCreateRequest) -> Result<(), Status> {
+    async fn serve(&mut self) -> Result<(), Status> {
+        let first = self.unconfirmed.next_request();
+        let first = first.expect("a task starts with one request");
         let upstream = self.multiplexer.upstream.reserve_stream();
         let (_, caller) = &self.key;
         let opened = upstream.call(true, |channel| {
@@ -212,6 +215,9 @@ impl StreamTask {
             if let Some(request) = request {
                 send(&requests, request);
             }
+            while let Some(create) = self.unconfirmed.next_request() {
+                send(&requests, RequestUnion::CreateRequest(create));
+            }
         }
         Ok(())
     }
@@ -219,8 +225,8 @@ impl StreamTask {
     fn on_command(&mut self, command: Command) -> Option<RequestUnion> {
         match command {
             Command::Create(create, reply) => {
-                self.unconfirmed.push_back(reply);
-                Some(RequestUnion::CreateRequest(create))
+                self.unconfirmed.push(reply, create);
+                None
             }
             Command::Cancel(watch_id) => {
                 self.watches.remove(&watch_id)?;
@@ -234,8 +240,9 @@ impl StreamTask {
     async fn on_response(&mut self, response: pb::WatchResponse) -> Option<RequestUnion> {
         let id = response.watch_id;
         if response.created {
+            let reply = self.unconfirmed.confirm(&response)?;
             // If the creator is gone, the watch is dropped here, which cancels it.
-            let _ = self.unconfirmed.pop_front()?.send(self.register(response));
+            let _ = reply.send(self.register(response));
         } else if !self.watches.get(&id)?.offer(response).await {
             return self.on_command(Command::Cancel(id));
         }
@@ -291,18 +298,43 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn unread_watch_is_closed_without_a_gap() {
+    fn task() -> StreamTask {
         let client = Client::new(Config::default()).unwrap();
         let (sender, commands) = unbounded_channel();
-        let mut task = StreamTask {
+        StreamTask {
             multiplexer: Multiplexer::new(Upstream::new(client, 0, 0)),
             key: StreamKey::default(),
             sender,
             commands,
-            unconfirmed: VecDeque::new(),
+            unconfirmed: CreateQueue::default(),
             watches: HashMap::new(),
-        };
+        }
+    }
+
+    /// The upstream may be etcd's proxy, which confirms concurrent requests in any order.
+    #[tokio::test]
+    async fn create_waits_for_the_previous_confirmation() {
+        let mut task = task();
+        for _ in 0..2 {
+            let create = Command::Create(pb::WatchCreateRequest::default(), oneshot::channel().0);
+            assert_eq!(task.on_command(create), None);
+        }
+        for watch_id in 0..2 {
+            assert!(task.unconfirmed.next_request().is_some());
+            assert_eq!(task.unconfirmed.next_request(), None);
+            let created = pb::WatchResponse {
+                watch_id,
+                created: true,
+                ..pb::WatchResponse::default()
+            };
+            task.on_response(created).await;
+        }
+        assert!(task.unconfirmed.is_empty());
+    }
+
+    #[tokio::test]
+    async fn unread_watch_is_closed_without_a_gap() {
+        let mut task = task();
         let mut watch = task.register(pb::WatchResponse::default()).unwrap();
         let large = || pb::WatchResponse {
             cancel_reason: "x".repeat(QUEUED_BYTES_MAX),
