@@ -4,6 +4,10 @@
 //! `Watches` opens a new stream and re-creates each watcher at the first revision that the watcher
 //! has not fully received.
 //!
+//! etcd sends a watcher's own responses in order, but orders a progress response for the whole
+//! stream only against events. That response can overtake a `created` response or be overtaken by
+//! one, so it counts only for the watchers that it provably covers.
+//!
 //! Recovery is automatic if the member fails or rejects the auth token. "No leader" is returned to
 //! the caller if no endpoint can serve the watch. So is the cancellation of a watch.
 
@@ -61,6 +65,10 @@ struct Watcher {
     request: pb::WatchCreateRequest,
     /// The watch ID that the server assigned on the current stream.
     id: Option<i64>,
+    /// The revision of the `created` response on the current stream.
+    created_revision: i64,
+    /// The number of progress requests that the stream had sent before that response.
+    earlier_progress_requests: u64,
     /// Whether the caller has received a `created` response.
     is_confirmed: bool,
 }
@@ -93,6 +101,10 @@ struct Stream {
     fragments: BTreeMap<i64, Vec<Event>>,
     /// The indexes of the watchers that await a `created` response.
     creating: CreateQueue<usize>,
+    /// The number of progress requests that were sent.
+    progress_requests: u64,
+    /// The number of responses to them. A member ignores some requests, so this may lag forever.
+    progress_responses: u64,
 }
 
 impl Client {
@@ -136,6 +148,8 @@ impl Watches {
         let watcher = Watcher {
             request,
             id: None,
+            created_revision: 0,
+            earlier_progress_requests: 0,
             is_confirmed: false,
         };
         self.watchers.insert(index, watcher);
@@ -158,8 +172,7 @@ impl Watches {
     /// Requests a progress notification for all watchers. Does nothing while no stream is open.
     pub fn request_progress(&mut self) {
         if let Some(stream) = &mut self.stream {
-            let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-            send(&stream.requests, request);
+            stream.request_progress();
         }
     }
 
@@ -279,6 +292,8 @@ impl Watches {
                 return None;
             };
             watcher.id = Some(response.watch_id);
+            watcher.created_revision = response.header.map_or(0, |header| header.revision);
+            watcher.earlier_progress_requests = stream.progress_requests;
             stream.indexes.insert(response.watch_id, index);
             if watcher.request.start_revision == 0
                 && let Some(header) = response.header
@@ -289,6 +304,9 @@ impl Watches {
             }
             let was_confirmed = std::mem::replace(&mut watcher.is_confirmed, true);
             return (!was_confirmed).then(|| vec![index]);
+        }
+        if response.watch_id == BROADCAST_WATCH_ID && !response.canceled {
+            return self.handle_progress(response.header?.revision);
         }
         let ids = match response.watch_id {
             BROADCAST_WATCH_ID => i64::MIN..=i64::MAX,
@@ -308,6 +326,34 @@ impl Watches {
             }
         }
         (!indexes.is_empty()).then_some(indexes)
+    }
+
+    /// Advances the watchers that a progress response for the whole stream covers. The caller
+    /// receives the response only if it holds for every watcher.
+    fn handle_progress(&mut self, revision: i64) -> Option<Vec<usize>> {
+        let stream = self.stream.as_mut()?;
+        let (mut indexes, mut covers_all) = (Vec::new(), true);
+        for (index, watcher) in &mut self.watchers {
+            // A response that predates the watcher answers an earlier request, and cannot report a
+            // later revision than the `created` response does.
+            let is_covered = watcher.id.is_some()
+                && (revision > watcher.created_revision
+                    || stream.progress_responses >= watcher.earlier_progress_requests);
+            let next = &mut watcher.request.start_revision;
+            if is_covered {
+                *next = (*next).max(revision + 1);
+            }
+            covers_all &= *next == 0 || *next > revision;
+            indexes.extend(watcher.id.map(|_| *index));
+        }
+        // A member also sends this response unrequested, before it ends a stream.
+        if stream.progress_responses < stream.progress_requests {
+            stream.progress_responses += 1;
+            if !covers_all {
+                stream.request_progress();
+            }
+        }
+        (covers_all && !indexes.is_empty()).then_some(indexes)
     }
 }
 
@@ -332,12 +378,20 @@ impl Stream {
             indexes: BTreeMap::new(),
             fragments: BTreeMap::new(),
             creating,
+            progress_requests: 0,
+            progress_responses: 0,
         })
     }
 
     fn create(&mut self, index: usize, request: pb::WatchCreateRequest) {
         self.creating.push(index, request);
         send_creates(&self.requests, &mut self.creating);
+    }
+
+    fn request_progress(&mut self) {
+        self.progress_requests += 1;
+        let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
+        send(&self.requests, request);
     }
 
     fn cancel(&mut self, watch_id: i64) {

@@ -1,6 +1,6 @@
 //! Tests that watches resume exactly, in every order of responses that etcd and its proxy allow.
 
-use quorate_client::WatchStream;
+use quorate_client::{WatchOptions, WatchStream};
 
 use super::*;
 
@@ -60,4 +60,62 @@ async fn creates_are_pipelined_only_to_a_server_that_honors_watch_ids() {
             assert_eq!(next(&mut stream).await, expected);
         }
     }
+}
+
+/// Requests progress, and then adds a watch from revision 2. Neither has a response yet.
+async fn request_progress_and_history(stream: &mut WatchStream, call: &mut OpenCall) {
+    stream.request_progress().await.unwrap();
+    let history = WatchOptions::new().with_start_revision(2);
+    stream.watch("old", Some(history)).await.unwrap();
+    expect_progress_request(call).await;
+    call.create_request().await;
+}
+
+async fn expect_progress_request(call: &mut OpenCall) {
+    let request = call.watch_request().await;
+    assert!(matches!(request, RequestUnion::ProgressRequest(_)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn overtaken_progress_does_not_advance_a_newer_watch() {
+    let (client, mut member) = connect(None);
+    let (mut stream, mut call) = watch(&client, &mut member).await;
+    request_progress_and_history(&mut stream, &mut call).await;
+    call.reply(created(1));
+    call.reply(events(-1, &[]));
+    call.fail(Status::unavailable("reset"));
+    let mut call = member.accept_watch(5, 0).await;
+    assert_eq!(call.create_request().await.start_revision, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn progress_reaches_the_caller_only_if_it_holds_for_every_watch() {
+    for order in [[created(1), events(-1, &[])], [events(-1, &[]), created(1)]] {
+        let (client, mut member) = connect(None);
+        let (mut stream, mut call) = watch(&client, &mut member).await;
+        request_progress_and_history(&mut stream, &mut call).await;
+        order.into_iter().for_each(|response| call.reply(response));
+        call.reply(events(1, &[3]));
+        assert_eq!(next(&mut stream).await, (1, 0));
+        assert_eq!(next(&mut stream).await, (1, 1));
+        // The client repeats the request until a response is certain to cover the new watch.
+        let response = loop {
+            tokio::select! {
+                biased;
+                response = next(&mut stream) => break response,
+                () = expect_progress_request(&mut call) => call.reply(events(-1, &[])),
+            }
+        };
+        assert_eq!(response, (-1, 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn quiet_watch_resumes_after_unrequested_progress() {
+    let (client, mut member) = connect(None);
+    let history = WatchOptions::new().with_start_revision(2);
+    let (_stream, call) = join!(client.watch("k", Some(history)), member.accept_watch(2, 0));
+    call.reply(events(-1, &[]));
+    call.fail(Status::unavailable("the member is isolated"));
+    member.accept_watch(5, 0).await;
 }
