@@ -317,7 +317,12 @@ impl Watches {
         for index in &indexes {
             let watcher = self.watchers.get_mut(index).expect("the watcher is active");
             let next = &mut watcher.request.start_revision;
-            *next = (*next).max(resume_revision(response));
+            *next = match response.events.is_empty() {
+                true => (*next).max(resume_revision(response)),
+                // This can move backward. etcd reads the revision for a `created` response after it
+                // has started the watch, so the first events may precede that revision.
+                false => resume_revision(response),
+            };
             if response.canceled
                 && let Some(id) = watcher.id
             {

@@ -119,3 +119,12 @@ async fn quiet_watch_resumes_after_unrequested_progress() {
     call.fail(Status::unavailable("the member is isolated"));
     member.accept_watch(5, 0).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn watch_resumes_after_an_event_that_precedes_its_created_revision() {
+    let (client, mut member) = connect(None);
+    let (_stream, call) = watch(&client, &mut member).await;
+    call.reply(events(0, &[3]));
+    call.fail(Status::unavailable("reset"));
+    member.accept_watch(4, 0).await;
+}
