@@ -91,6 +91,14 @@ impl Error {
             }
         }
     }
+
+    /// Marks the error of an operation that may have written before it failed.
+    pub(crate) fn into_outcome_unknown(self) -> Self {
+        match self {
+            Self::OutcomeUnknown(_) => self,
+            cause => Self::OutcomeUnknown(Box::new(cause)),
+        }
+    }
 }
 
 /// The reason why a session, lock or leadership was lost.

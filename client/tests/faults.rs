@@ -1,6 +1,8 @@
 //! Tests failure handling against a scripted member, in virtual time. `e2e/client` runs
 //! the API against real servers.
 
+#[path = "faults/outcomes.rs"]
+mod outcomes;
 #[path = "faults/watches.rs"]
 mod watches;
 

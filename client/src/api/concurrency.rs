@@ -8,8 +8,11 @@ use crate::error::Result;
 /// The server-side locks and elections. Prefer those of a [`Session`](crate::Session), which use
 /// the same keys, but also survive a member's failure and report their loss.
 impl Client {
-    /// Waits for the lock `name`, without a timeout. After an error, retry only with a new lease:
-    /// the member may still delete the key of the failed call.
+    /// Waits for the lock `name`, without a timeout.
+    ///
+    /// The member creates a key before it waits, so any error from it is an
+    /// [unknown outcome](crate::Error::OutcomeUnknown): the key may hold the lock, now or later.
+    /// Revoke the lease and retry with a new one, because the member may still delete that key.
     pub async fn lock(
         &self,
         name: impl Into<Vec<u8>>,
@@ -26,8 +29,7 @@ impl Client {
         self.send(lock::UnlockRequest { key }).await
     }
 
-    /// Waits to win the election `name`, without a timeout. As with [`Client::lock`], retry only
-    /// with a new lease.
+    /// Waits to win the election `name`, without a timeout. Errors are as for [`Client::lock`].
     pub async fn campaign(
         &self,
         name: impl Into<Vec<u8>>,

@@ -65,14 +65,21 @@ impl Client {
             generation.store(self.pool.token_generation(), Relaxed);
             send(channel)
         };
-        loop {
-            self.log_in_if_needed(deadline).await?;
+        let error = loop {
+            if let Err(error) = self.log_in_if_needed(deadline).await {
+                break error;
+            }
             match self.execute(&mut policy, deadline, &send).await {
+                Ok(response) => return Ok(response),
                 Err((_, Step::LogInAndRetry)) if self.pool.config.user.is_some() => {}
-                result => return result.map_err(|(error, _)| error),
+                Err((error, _)) => break error,
             }
             self.pool.reject_token(generation.load(Relaxed));
-        }
+        };
+        Err(match policy.may_be_applied() {
+            true => error.into_outcome_unknown(),
+            false => error,
+        })
     }
 
     pub(super) fn policy(&self, kind: CallKind, deadline: Option<Instant>) -> CallPolicy {

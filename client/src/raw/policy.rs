@@ -31,6 +31,9 @@ pub enum CallKind {
     Local,
     /// Sending consumes the request, for example because it is a stream.
     SingleUse,
+    /// Like `AtMostOnce`, for a call that writes and then makes further requests on the member. Any
+    /// of those can be rejected, so a rejection does not prove that nothing was written.
+    MultiStep,
 }
 
 /// How long a call keeps trying.
@@ -83,6 +86,7 @@ pub(super) struct CallPolicy {
     /// For each endpoint, whether it has rejected this call as a learner.
     learners: Vec<bool>,
     has_new_token: bool,
+    may_be_applied: bool,
 }
 
 impl CallPolicy {
@@ -93,6 +97,7 @@ impl CallPolicy {
             failures: 0,
             learners: vec![false; endpoints],
             has_new_token: false,
+            may_be_applied: false,
         }
     }
 
@@ -108,7 +113,10 @@ impl CallPolicy {
                 endpoints > 1 && self.failures < endpoints
             }
         };
-        let is_write = matches!(self.kind, CallKind::AtMostOnce | CallKind::SingleUse);
+        let is_write = matches!(
+            self.kind,
+            CallKind::AtMostOnce | CallKind::SingleUse | CallKind::MultiStep
+        );
         is_write && has_alternative && !is_recent(since_healthy)
     }
 
@@ -116,10 +124,15 @@ impl CallPolicy {
         self.kind != CallKind::Idempotent
     }
 
+    /// Returns whether some failed attempt may have written, whatever its error says.
+    pub(super) fn may_be_applied(&self) -> bool {
+        self.may_be_applied
+    }
+
     /// Returns whether a response makes a probe unnecessary. Other kinds of call include some that
     /// a member serves without a quorum.
     pub(super) fn success_proves_health(&self) -> bool {
-        self.kind == CallKind::AtMostOnce
+        matches!(self.kind, CallKind::AtMostOnce | CallKind::MultiStep)
     }
 
     /// Returns how long a sent request still waits after its endpoint is abandoned. `None` means
@@ -133,9 +146,13 @@ impl CallPolicy {
     }
 
     pub(super) fn on_failure(&mut self, endpoint: usize, fault: Fault, was_sent: bool) -> Step {
+        let was_served = was_sent && !matches!(fault, Fault::Unreachable | Fault::Learner);
+        self.may_be_applied |= was_served && self.kind == CallKind::MultiStep;
         let may_resend = match self.kind {
             CallKind::Idempotent => true,
-            CallKind::AtMostOnce | CallKind::Local => fault != Fault::Unavailable,
+            CallKind::AtMostOnce | CallKind::Local | CallKind::MultiStep => {
+                fault != Fault::Unavailable
+            }
             CallKind::SingleUse => false,
         };
         if fault == Fault::Permanent || (was_sent && !may_resend) {
@@ -242,7 +259,7 @@ mod tests {
 
     #[test]
     fn write_with_unknown_outcome_is_never_resent() {
-        for kind in [AtMostOnce, Local, SingleUse] {
+        for kind in [AtMostOnce, Local, SingleUse, MultiStep] {
             for persistence in [UntilDeadline, Forever, HoldingWrites, EachEndpoint] {
                 let mut call = CallPolicy::new(kind, persistence, 3);
                 assert_eq!(call.on_failure(0, Fault::Unavailable, false), AT_ONCE);

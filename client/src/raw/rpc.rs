@@ -15,7 +15,7 @@ use quorate_proto::v3lockpb::*;
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
-use super::policy::CallKind::{self, AtMostOnce, Idempotent, Local};
+use super::policy::CallKind::{self, AtMostOnce, Idempotent, Local, MultiStep};
 use super::{Client, MemberChannel, normalize_status};
 use crate::error::{Error, Result};
 
@@ -218,15 +218,15 @@ rpcs! { "etcdserverpb.Auth":
         -> AuthRoleRevokePermissionResponse;
 }
 
-// `Lock` and `Campaign` are not retried. A member deletes the key of a canceled call, even if a
-// retry has since acquired the lock through another member.
+// `Lock` and `Campaign` are not retried after a failure of the member. It deletes the key of a
+// canceled call, even if a retry has since acquired the lock through another member.
 rpcs! { "v3lockpb.Lock":
-    AtMostOnce Lock(LockRequest) -> LockResponse;
+    MultiStep Lock(LockRequest) -> LockResponse;
     AtMostOnce Unlock(UnlockRequest) -> UnlockResponse;
 }
 
 rpcs! { "v3electionpb.Election":
-    AtMostOnce Campaign(CampaignRequest) -> CampaignResponse;
+    MultiStep Campaign(CampaignRequest) -> CampaignResponse;
     AtMostOnce Proclaim(ProclaimRequest) -> ProclaimResponse;
     Idempotent Leader(LeaderRequest) -> LeaderResponse;
     AtMostOnce Resign(ResignRequest) -> ResignResponse;
