@@ -45,7 +45,7 @@ pub enum Error {
     /// The lease does not exist, or its keep-alive stream has been dropped.
     #[error("{0}")]
     LeaseKeepAliveError(String),
-    /// A session, lock or leadership was lost.
+    /// A session, lock or leadership was lost. Its keys may remain until its lease expires.
     #[error("session expired: {0}")]
     SessionLost(#[from] Loss),
     /// A key or value is not UTF-8.

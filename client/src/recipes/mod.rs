@@ -24,10 +24,14 @@ async fn outlast_outage<T, F>(call: impl Fn() -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
 {
+    let mut may_be_applied = false;
     loop {
         match call().await {
-            Err(error) if error.is_transient() => sleep(RETRY_DELAY).await,
+            Err(error) if error.is_transient() => may_be_applied |= error.is_outcome_unknown(),
+            // Rejecting this attempt does not undo an earlier one.
+            Err(error) if may_be_applied => return Err(error.into_outcome_unknown()),
             result => return result,
         }
+        sleep(RETRY_DELAY).await;
     }
 }

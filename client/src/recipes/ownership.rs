@@ -12,7 +12,8 @@ impl Session {
     /// and exclude those of `etcdctl lock` and other etcd clients.
     ///
     /// The lock consumes the session. With one lease per acquisition, a delayed request can never
-    /// affect a later acquisition, and dropping this future leaves the queue.
+    /// affect a later acquisition, and dropping this future leaves the queue. After an error, the
+    /// waiter's key may remain until the lease has been revoked in the background or has expired.
     pub async fn lock(self, name: impl Into<Vec<u8>>) -> Result<Ownership> {
         self.campaign(name, "").await
     }
@@ -30,7 +31,9 @@ impl Session {
     async fn acquire(self, name: Vec<u8>, value: Vec<u8>) -> Result<Ownership> {
         let wait = async {
             let key = QueueKey::create(&self.lease.client, name, self.lease_id(), value).await?;
-            let acquired = key.wait_until_first().await?.ok_or(Loss::KeyDeleted)?;
+            let waited = key.wait_until_first().await;
+            let acquired = waited.map_err(Error::into_outcome_unknown)?;
+            let acquired = acquired.ok_or(Loss::KeyDeleted)?;
             Ok::<_, Error>((key, acquired))
         };
         let (key, acquired) = tokio::select! {
@@ -113,7 +116,9 @@ impl Ownership {
     /// had already been lost. After any error, the lease is no longer renewed.
     pub async fn release(self) -> Result<()> {
         let read = timeout(self.session.lease.ttl, self.key.read()).await;
-        let key = read.map_err(|_| Error::OutcomeUnknown(Box::new(Error::Timeout)))??;
+        // Returning early drops the session, which still releases the lock.
+        let read = read.unwrap_or(Err(Error::Timeout));
+        let key = read.map_err(Error::into_outcome_unknown)?;
         self.session.close().await?;
         key.map(drop).ok_or(Loss::KeyDeleted.into())
     }

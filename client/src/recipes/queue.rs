@@ -14,7 +14,7 @@ use crate::api::{
     Client, Compare, CompareOp, GetOptions, GetResponse, KeyValue, PutOptions, ResponseHeader,
     SortOrder, SortTarget, Txn, TxnOp,
 };
-use crate::error::{Loss, Result};
+use crate::error::{Error, Loss, Result};
 
 /// This client's key in a queue.
 #[derive(Debug)]
@@ -46,8 +46,8 @@ impl QueueKey {
         let create_revision = if response.succeeded() {
             revision(response.header())
         } else {
-            let found = outlast_outage(|| client.get(&*key, None)).await?;
-            created_at(&found).ok_or(Loss::KeyDeleted)?
+            let found = outlast_outage(|| client.get(&*key, None)).await;
+            created_at(&found.map_err(Error::into_outcome_unknown)?).ok_or(Loss::KeyDeleted)?
         };
         Ok(Self {
             client: client.clone(),

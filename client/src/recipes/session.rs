@@ -35,7 +35,8 @@ pub(super) struct Lease {
 }
 
 impl Session {
-    /// Grants a lease of `ttl` seconds, within the client's call timeout.
+    /// Grants a lease of `ttl` seconds, within the client's call timeout. A failed call may leave a
+    /// lease without keys, which expires.
     pub async fn new(client: &Client, ttl: i64) -> Result<Self> {
         let mut last_error = Error::Timeout;
         let grant = Box::pin(async {

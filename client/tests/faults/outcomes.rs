@@ -32,3 +32,68 @@ async fn campaign_stays_in_doubt_if_the_next_login_fails() {
     let error = join!(client.campaign("e", "v", 1), serve).0.unwrap_err();
     assert!(error.is_outcome_unknown(), "{error:?}");
 }
+
+fn denied() -> Status {
+    Status::permission_denied("etcdserver: permission denied")
+}
+
+fn txn(succeeded: bool) -> pb::TxnResponse {
+    pb::TxnResponse {
+        header: header(2),
+        succeeded,
+        ..Default::default()
+    }
+}
+
+async fn session() -> (Session, Member) {
+    let (client, mut member) = connect(None);
+    let (session, ()) = join!(Session::new(&client, 9), member.grant(Duration::ZERO));
+    (session.unwrap(), member)
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_retry_leaves_the_first_attempt_in_doubt() {
+    for was_sent_before in [false, true] {
+        let (session, mut member) = session().await;
+        let serve = async {
+            if was_sent_before {
+                let broken = Status::unavailable("reset");
+                member.accept("LeaseRevoke").await.fail(broken);
+            }
+            member.accept("LeaseRevoke").await.fail(denied());
+        };
+        let error = join!(session.close(), serve).0.unwrap_err();
+        assert_eq!(error.is_outcome_unknown(), was_sent_before);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_that_has_created_its_key_fails_in_doubt() {
+    for is_first_copy in [true, false] {
+        let (session, mut member) = session().await;
+        let serve = async {
+            member.accept("Txn").await.reply(txn(is_first_copy));
+            member.accept("Range").await.fail(denied());
+        };
+        let error = join!(session.lock("l"), serve).0.unwrap_err();
+        assert!(error.is_outcome_unknown(), "{error:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_release_is_in_doubt_because_it_still_revokes_the_lease() {
+    let (session, mut member) = session().await;
+    let serve = async {
+        member.accept("Txn").await.reply(txn(true));
+        let no_predecessor = pb::RangeResponse::default();
+        member.accept("Range").await.reply(no_predecessor);
+        let mut own = page(2, "l/1", false);
+        own.kvs[0].create_revision = 2;
+        member.accept("Range").await.reply(own);
+    };
+    let lock = join!(session.lock("l"), serve).0.unwrap();
+    let fail = async { member.accept("Range").await.fail(denied()) };
+    let error = join!(lock.release(), fail).0.unwrap_err();
+    assert!(error.is_outcome_unknown(), "{error:?}");
+    member.accept("LeaseRevoke").await;
+}
