@@ -33,6 +33,16 @@ pub enum Error {
         /// The cause of the failure.
         reason: String,
     },
+    /// The TLS handshake failed on every endpoint, for example because one side does not trust the
+    /// other's certificate. Retrying does not help until the certificates or settings change.
+    #[error("failed to connect to {endpoint}: {reason}")]
+    #[non_exhaustive]
+    Tls {
+        /// The last endpoint that was tried.
+        endpoint: String,
+        /// The cause of the failure.
+        reason: String,
+    },
     /// The member returned an error, or the connection broke.
     #[error("{}", .0.message())]
     GRpcStatus(#[from] Status),
@@ -83,7 +93,7 @@ impl Error {
         match self {
             Self::OutcomeUnknown(cause) => cause.code(),
             Self::GRpcStatus(status) => status.code(),
-            Self::Unreachable { .. } => Code::Unavailable,
+            Self::Unreachable { .. } | Self::Tls { .. } => Code::Unavailable,
             Self::Timeout => Code::DeadlineExceeded,
             Self::InvalidArgs(_) | Self::Utf8Error(_) => Code::InvalidArgument,
             Self::WatchError(_) | Self::LeaseKeepAliveError(_) | Self::SessionLost(_) => {

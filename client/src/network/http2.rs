@@ -2,6 +2,7 @@
 //! another task, and hides whether a failed request was sent.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -15,7 +16,7 @@ use tonic::body::Body;
 
 use super::{Duplex, PING_INTERVAL_MIN};
 use crate::socket::{TlsRejection, root_cause};
-use crate::transport::{Connection, not_sent};
+use crate::transport::{Connection, TlsFailure, not_sent};
 
 pub(super) struct Http2 {
     sender: SendRequest<Body>,
@@ -68,12 +69,18 @@ impl Connection for Http2 {
                 Err(error) => error,
             };
             Err(match (rejection.reason(), error.take_message()) {
-                (Some(alert), _) => not_sent(alert),
+                (Some(alert), _) => rejected(alert),
                 (None, Some(_)) => not_sent("the connection was closed"),
                 (None, None) => broken(error.into_error()),
             })
         })
     }
+}
+
+fn rejected(alert: String) -> Status {
+    let mut status = Status::unavailable(alert.clone());
+    status.set_source(Arc::new(TlsFailure(alert)));
+    status
 }
 
 fn broken(error: hyper::Error) -> Status {

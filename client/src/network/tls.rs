@@ -7,10 +7,11 @@ use std::{fmt, io};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
+use tokio_rustls::rustls::{self, AlertDescription, ClientConfig, RootCertStore};
 
 use super::Duplex;
 use crate::socket::{AlertRecorder, Intercepted, TlsPolicy, TlsRejection};
+use crate::transport::TlsFailure;
 
 /// TLS settings. Without a CA certificate, the client trusts the system's CAs.
 #[derive(Clone, Debug, Default)]
@@ -144,12 +145,21 @@ impl Connector {
         &self,
         stream: Box<dyn Duplex>,
     ) -> io::Result<(Box<dyn Duplex>, TlsRejection)> {
-        let stream = self.connector.connect(self.name.clone(), stream).await?;
+        let stream = self.connector.connect(self.name.clone(), stream).await;
+        let stream = stream.map_err(classify)?;
         let rejection = TlsRejection::default();
         let recorder = AlertRecorder::new(rejection.clone(), |error| {
             let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
             matches!(error, rustls::Error::AlertReceived(_)).then(|| error.to_string())
         });
         Ok((Box::new(Intercepted::new(stream, recorder)), rejection))
+    }
+}
+
+/// Marks a handshake error as permanent, unless it is an I/O error or the member's own failure.
+fn classify(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|it| it.downcast_ref()) {
+        None | Some(rustls::Error::AlertReceived(AlertDescription::InternalError)) => error,
+        Some(cause) => io::Error::other(TlsFailure(cause.to_string())),
     }
 }

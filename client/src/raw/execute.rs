@@ -126,8 +126,12 @@ impl Client {
                 self.pool.avoid_after(index, &error);
             }
             let step = policy.on_failure(index, fault, stage == Stage::Sent);
-            let error = match stage {
-                Stage::Sent if policy.is_write() => error.after_write(),
+            let error = match error {
+                // One misconfigured member is only an outage.
+                Error::Tls { endpoint, reason } if policy.has_usable_endpoint() => {
+                    Error::Unreachable { endpoint, reason }
+                }
+                _ if stage == Stage::Sent && policy.is_write() => error.after_write(),
                 _ => error,
             };
             // A voter's error explains an outage better than a learner's rejection does.

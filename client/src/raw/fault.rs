@@ -34,6 +34,7 @@ impl Error {
     pub(super) fn fault(&self) -> Fault {
         match self {
             Self::Unreachable { .. } => Fault::Unreachable,
+            Self::Tls { .. } => Fault::Tls,
             Self::GRpcStatus(status) if status.message() == NOT_FOR_LEARNER => Fault::Learner,
             Self::GRpcStatus(status) if is_token_error(status.message()) => Fault::Token,
             // An immediate retry would only add to the load.
@@ -47,7 +48,7 @@ impl Error {
     /// that the write was rejected.
     pub(super) fn after_write(self) -> Self {
         match (self.fault(), &self) {
-            (Fault::Unreachable | Fault::Learner | Fault::Token, _) => self,
+            (Fault::Unreachable | Fault::Tls | Fault::Learner | Fault::Token, _) => self,
             (_, Self::GRpcStatus(status)) if is_rejection(status) => self,
             _ => Self::OutcomeUnknown(Box::new(self)),
         }

@@ -52,6 +52,8 @@ pub(super) enum Persistence {
 pub(super) enum Fault {
     /// There was no connection, so the call was not executed.
     Unreachable,
+    /// Like `Unreachable`, but the endpoint will keep failing until it is reconfigured.
+    Tls,
     /// A learner rejected the call without executing it.
     Learner,
     /// The member rejected the auth token without executing the call.
@@ -65,7 +67,10 @@ pub(super) enum Fault {
 impl Fault {
     /// Returns whether later calls should go to another endpoint.
     pub(super) fn blames_endpoint(self) -> bool {
-        matches!(self, Self::Unreachable | Self::Learner | Self::Unavailable)
+        matches!(
+            self,
+            Self::Unreachable | Self::Tls | Self::Learner | Self::Unavailable
+        )
     }
 }
 
@@ -83,8 +88,8 @@ pub(super) struct CallPolicy {
     kind: CallKind,
     persistence: Persistence,
     failures: usize,
-    /// For each endpoint, whether it has rejected this call as a learner.
-    learners: Vec<bool>,
+    /// For each endpoint, whether it is a learner or has failed the TLS handshake.
+    unusable: Vec<bool>,
     has_new_token: bool,
     may_be_applied: bool,
 }
@@ -95,7 +100,7 @@ impl CallPolicy {
             kind,
             persistence,
             failures: 0,
-            learners: vec![false; endpoints],
+            unusable: vec![false; endpoints],
             has_new_token: false,
             may_be_applied: false,
         }
@@ -104,7 +109,7 @@ impl CallPolicy {
     /// Returns whether to probe an endpoint before sending. A write that is sent to a sick member
     /// cannot be moved, so it is held back if it can go elsewhere or can outwait the outage.
     pub(super) fn needs_probe(&self, since_healthy: Option<Duration>) -> bool {
-        let endpoints = self.learners.len();
+        let endpoints = self.unusable.len();
         let has_alternative = match self.persistence {
             Persistence::UntilDeadline => endpoints > 1,
             Persistence::HoldingWrites => true,
@@ -122,6 +127,11 @@ impl CallPolicy {
 
     pub(super) fn is_write(&self) -> bool {
         self.kind != CallKind::Idempotent
+    }
+
+    /// Returns whether some endpoint may yet serve this call.
+    pub(super) fn has_usable_endpoint(&self) -> bool {
+        self.unusable.contains(&false)
     }
 
     /// Returns whether some failed attempt may have written, whatever its error says.
@@ -146,7 +156,8 @@ impl CallPolicy {
     }
 
     pub(super) fn on_failure(&mut self, endpoint: usize, fault: Fault, was_sent: bool) -> Step {
-        let was_served = was_sent && !matches!(fault, Fault::Unreachable | Fault::Learner);
+        let was_served =
+            was_sent && !matches!(fault, Fault::Unreachable | Fault::Tls | Fault::Learner);
         self.may_be_applied |= was_served && self.kind == CallKind::MultiStep;
         let may_resend = match self.kind {
             CallKind::Idempotent => true,
@@ -166,13 +177,13 @@ impl CallPolicy {
             _ => {}
         }
         self.failures += 1;
-        self.learners[endpoint] = fault == Fault::Learner;
-        let endpoints = self.learners.len();
+        self.unusable[endpoint] = matches!(fault, Fault::Learner | Fault::Tls);
+        let endpoints = self.unusable.len();
         let is_exhausted = match (self.persistence, self.kind) {
             (Persistence::EachEndpoint, CallKind::Idempotent) => self.failures >= endpoints,
             // One pass with probes, and one without.
             (Persistence::EachEndpoint, _) => endpoints == 1 || self.failures >= 2 * endpoints,
-            _ => !self.learners.contains(&false),
+            _ => !self.has_usable_endpoint(),
         };
         if is_exhausted {
             Step::Fail

@@ -1,11 +1,12 @@
 //! The state that a client shares with its streams and its health monitor: one connection per
 //! endpoint, the current endpoint and the auth token.
 
-use std::fmt;
+use std::error::Error as _;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError};
 use std::time::Duration;
+use std::{fmt, io};
 
 use quorate_proto::etcdserverpb as pb;
 use tokio::sync::Notify;
@@ -19,7 +20,7 @@ use super::rpc::{Rpc as _, encode};
 use super::single_flight::SingleFlight;
 use super::{Config, MemberChannel, policy, require_leader};
 use crate::error::{Error, Result};
-use crate::transport::{Connection, Endpoint};
+use crate::transport::{Connection, Endpoint, TlsFailure};
 
 pub(super) struct Pool {
     pub(super) config: Config,
@@ -49,7 +50,7 @@ pub(super) struct Slot {
 #[derive(Debug, Default)]
 struct ConnectionCell {
     established: OnceLock<Arc<dyn Connection>>,
-    dial: SingleFlight<Result<Arc<dyn Connection>, String>>,
+    dial: SingleFlight<Result<Arc<dyn Connection>>>,
 }
 
 #[derive(Default)]
@@ -115,20 +116,15 @@ impl Pool {
         }
         let (endpoint, limit) = (self.endpoints[index].clone(), self.config.dial_timeout);
         let (dial, _) = cell.dial.join(Box::pin(async move {
-            match timeout(limit, endpoint.connect()).await {
-                Ok(connected) => connected.map_err(|error| error.to_string()),
-                Err(_) => Err("timed out".to_owned()),
-            }
+            let connected = timeout(limit, endpoint.connect()).await;
+            let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+            connected.map_err(|error| {
+                let is_tls = error.get_ref().is_some_and(|it| it.is::<TlsFailure>());
+                connect_error(&endpoint, error.to_string(), is_tls)
+            })
         }));
-        match dial.await {
-            Ok(connection) => Ok(Arc::clone(cell.established.get_or_init(|| connection))),
-            Err(reason) => Err(self.unreachable(index, reason)),
-        }
-    }
-
-    fn unreachable(&self, index: usize, reason: String) -> Error {
-        let endpoint = self.endpoints[index].to_string();
-        Error::Unreachable { endpoint, reason }
+        let connection = dial.await?;
+        Ok(Arc::clone(cell.established.get_or_init(|| connection)))
     }
 
     /// Checks that an endpoint can serve requests that need a quorum. An error that any member
@@ -164,7 +160,8 @@ impl Pool {
             return normalize_status(status).into();
         };
         self.slots[index].discard_connection();
-        self.unreachable(index, reason)
+        let is_tls = status.source().is_some_and(|it| it.is::<TlsFailure>());
+        connect_error(&self.endpoints[index], reason, is_tls)
     }
 
     /// Builds a request that carries the auth token.
@@ -237,6 +234,14 @@ impl Slot {
     pub(super) fn discard_connection(&self) {
         *lock(&self.connection) = Arc::default();
         *lock(&self.healthy_at) = None;
+    }
+}
+
+fn connect_error(endpoint: &Endpoint, reason: String, is_tls: bool) -> Error {
+    let endpoint = endpoint.to_string();
+    match is_tls {
+        true => Error::Tls { endpoint, reason },
+        false => Error::Unreachable { endpoint, reason },
     }
 }
 

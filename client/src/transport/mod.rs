@@ -73,7 +73,8 @@ pub trait Connection: Any + Send + Sync {
     /// Returns a reason if the call that failed with `status` certainly never reached the member.
     /// The client sends such a call again, even if it is a write.
     fn unsent_reason(&self, status: &Status) -> Option<String> {
-        let is_unsent = status.source()?.is::<NotSent>();
+        let source = status.source()?;
+        let is_unsent = source.is::<NotSent>() || source.is::<TlsFailure>();
         is_unsent.then(|| status.message().to_owned())
     }
 }
@@ -94,3 +95,8 @@ pub fn not_sent(reason: impl Into<String>) -> Status {
 #[derive(Debug, thiserror::Error)]
 #[error("the request was not sent")]
 struct NotSent;
+
+/// A failed TLS handshake. It is the source of a dial's `io::Error` or of an unsent call's status.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct TlsFailure(pub(crate) String);

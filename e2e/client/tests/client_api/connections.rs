@@ -87,11 +87,25 @@ pub(crate) async fn tls_verifies_both_sides(server: &Server) -> Result {
         (valid.clone().domain_name("other"), "not valid for name"),
     ] {
         let client = connect(&address, tls).await?;
-        let client = client.with_timeout(Duration::from_millis(200));
-        // On a slow machine, an attempt may time out before the handshake fails.
-        let error = async || client.put("k", "", None).await.unwrap_err();
-        wait_until(reason, async || error().await.to_string().contains(reason)).await;
+        // A broken pipe can hide the member's alert. A write is then in doubt, and is not retried.
+        let put = async || client.put("k", "", None).await.unwrap_err();
+        wait_until(reason, async || put().await.to_string().contains(reason)).await;
+        for error in [
+            client.get("k", None).await.unwrap_err(),
+            client.watch("k", None).await.unwrap_err(),
+            client.list_and_watch("k").message().await.unwrap_err(),
+            client.observe("k").await.unwrap_err(),
+            Session::new(&client, 600).await.unwrap_err(),
+        ] {
+            assert!(matches!(error, Error::Tls { .. }), "{error:?}");
+            assert!(!error.is_transient() && error.to_string().contains(reason));
+        }
     }
+    // The error is not permanent while another endpoint may recover.
+    let untrusted = options().with_tls(valid.clone().domain_name("other"));
+    let client = Client::connect([&address, &free_address()], Some(untrusted)).await?;
+    let client = client.with_timeout(Duration::from_millis(200));
+    assert!(client.get("k", None).await.unwrap_err().is_transient());
     let not_pem = TlsOptions::new().ca_certificate(Certificate::from_pem("ca.pem"));
     for (address, tls) in [(&cluster[0].client_url, valid), (&address, not_pem)] {
         let result = connect(address, tls).await;
