@@ -3,6 +3,8 @@
 
 #[path = "faults/outcomes.rs"]
 mod outcomes;
+#[path = "faults/retries.rs"]
+mod retries;
 #[path = "faults/watches.rs"]
 mod watches;
 

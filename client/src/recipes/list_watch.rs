@@ -7,12 +7,12 @@ use std::task::{Context, Poll};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use quorate_proto::etcdserverpb as pb;
 
-use super::outlast_outage;
+use super::{RETRY_DELAY, Retry};
 use crate::api::{Client, Event, GetOptions, KeyValue, ResponseHeader};
 use crate::error::{Error, Result};
 use crate::raw::Watches;
 
-/// The page size of a list, so that a large prefix need not arrive within one call timeout.
+/// The page size of a list, so that a broken connection repeats only part of a large prefix.
 const PAGE_KEYS: i64 = 1000;
 
 impl Client {
@@ -111,8 +111,9 @@ impl Follower {
     /// Reads all pages at the revision of the first one.
     async fn list(&mut self) -> Result<Vec<KeyValue>> {
         let (mut request, mut kvs) = (self.range.clone(), Vec::new());
+        let mut client = self.client.clone();
         loop {
-            let page = match outlast_outage(|| self.client.call(request.clone())).await {
+            let page = match read_page(&mut client, &request).await {
                 Err(error) if error.is_compacted() => {
                     (request, kvs) = (self.range.clone(), Vec::new());
                     continue;
@@ -129,6 +130,22 @@ impl Follower {
                 _ => return Ok(kvs),
             }
         }
+    }
+}
+
+/// Reads one page, and waits out any outage. Each timeout doubles the call timeout of `client`,
+/// because the time that a page needs depends on its values and on the link.
+async fn read_page(client: &mut Client, request: &pb::RangeRequest) -> Result<pb::RangeResponse> {
+    let mut retry = Retry::default();
+    loop {
+        let error = match client.call(request.clone()).await {
+            Ok(page) => return Ok(page),
+            Err(error) => error,
+        };
+        if let (Error::Timeout, Some(timeout)) = (&error, &mut client.raw.call_timeout) {
+            *timeout = timeout.saturating_mul(2).max(RETRY_DELAY);
+        }
+        retry.after(error).await?;
     }
 }
 

@@ -14,7 +14,7 @@ pub use self::list_watch::{ListWatch, Update};
 pub use self::observe::ObserveStream;
 pub use self::ownership::Ownership;
 pub use self::session::Session;
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
@@ -24,14 +24,34 @@ async fn outlast_outage<T, F>(call: impl Fn() -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
 {
-    let mut may_be_applied = false;
+    let mut retry = Retry::default();
     loop {
-        match call().await {
-            Err(error) if error.is_transient() => may_be_applied |= error.is_outcome_unknown(),
+        let error = match call().await {
+            Ok(response) => return Ok(response),
+            Err(error) => error,
+        };
+        retry.after(error).await?;
+    }
+}
+
+/// The state of a loop that waits out an outage.
+#[derive(Debug, Default)]
+struct Retry {
+    may_be_applied: bool,
+}
+
+impl Retry {
+    /// Waits until the next attempt is due, or returns `error` if it is permanent.
+    async fn after(&mut self, error: Error) -> Result<()> {
+        self.may_be_applied |= error.is_outcome_unknown();
+        if !error.is_transient() {
             // Rejecting this attempt does not undo an earlier one.
-            Err(error) if may_be_applied => return Err(error.into_outcome_unknown()),
-            result => return result,
+            return Err(match self.may_be_applied {
+                true => error.into_outcome_unknown(),
+                false => error,
+            });
         }
         sleep(RETRY_DELAY).await;
+        Ok(())
     }
 }
