@@ -44,6 +44,16 @@ impl Error {
         }
     }
 
+    /// Returns whether opening a stream again may fix the error. Members and proxies also report
+    /// some passing failures with codes that have no specific meaning.
+    pub(super) fn is_recoverable(&self) -> bool {
+        let is_vague = matches!(
+            self.code(),
+            Code::Internal | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded
+        );
+        is_vague || self.is_transient()
+    }
+
     /// Converts the error of a write that was sent. The outcome is unknown unless the error proves
     /// that the write was rejected.
     pub(super) fn after_write(self) -> Self {

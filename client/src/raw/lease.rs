@@ -31,6 +31,7 @@ pub struct LeaseKeeper {
     /// The earliest time at which the lease can expire, less the margin if there is one.
     expires_at: Instant,
     has_margin: bool,
+    has_renewed: bool,
 }
 
 impl Client {
@@ -43,6 +44,7 @@ impl Client {
             renew_at: now,
             expires_at: now + first_timeout,
             has_margin: false,
+            has_renewed: false,
         }
     }
 
@@ -89,7 +91,7 @@ impl LeaseKeeper {
 
     /// Waits until a renewal is due, and renews the lease. Returns `None` if the lease has expired
     /// or been revoked. Fails as soon as the lease may have expired, because no renewal has
-    /// succeeded for a whole TTL. Cancel safe.
+    /// succeeded for a whole TTL. The first renewal also fails on a permanent error. Cancel safe.
     pub async fn renew(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>> {
         let mut last_error = Error::Timeout;
         loop {
@@ -112,8 +114,11 @@ impl LeaseKeeper {
                         self.expires_at -= (ttl / 10).max(MARGIN_MIN).min(ttl / 4);
                     }
                     self.renew_at = sent_at + ttl / RENEWALS_PER_TTL;
+                    self.has_renewed = true;
                     return Ok(Some(response));
                 }
+                // Once a holder relies on the lease, any error is retried for as long as it lasts.
+                Err(error) if !self.has_renewed && !error.is_recoverable() => return Err(error),
                 Err(error) => {
                     last_error = error;
                     self.renew_at = now + RETRY_INTERVAL;

@@ -25,7 +25,7 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::Event;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::fault::normalize_status;
 use super::login::is_token_error;
@@ -197,7 +197,7 @@ impl Watches {
                 Err(status) => {
                     self.reset_stream();
                     let error = Error::from(normalize_status(status));
-                    if is_recoverable(&error) {
+                    if error.is_recoverable() {
                         continue;
                     }
                     return Err(error);
@@ -263,7 +263,7 @@ impl Watches {
     }
 
     fn retries_open_after(&self, error: &Error) -> bool {
-        is_recoverable(error) && (self.waits_for_leader || error.to_string() != NO_LEADER)
+        error.is_recoverable() && (self.waits_for_leader || error.to_string() != NO_LEADER)
     }
 
     fn reset_stream(&mut self) {
@@ -444,11 +444,6 @@ fn resume_revision(response: &pb::WatchResponse) -> i64 {
         Some(kv) => kv.mod_revision + 1,
         None => response.header.map_or(0, |header| header.revision) + 1,
     }
-}
-
-/// Returns whether reconnecting may fix the error.
-fn is_recoverable(error: &Error) -> bool {
-    error.is_transient() || matches!(error.code(), Code::Internal | Code::Unknown)
 }
 
 #[cfg(test)]

@@ -19,3 +19,19 @@ async fn list_extends_its_timeout_until_a_page_arrives() {
     let update = join!(updates.message(), serve).0.unwrap();
     assert!(matches!(update, Update::Snapshot { kvs, .. } if kvs.len() == 2));
 }
+
+#[tokio::test(start_paused = true)]
+async fn new_session_reports_a_rejected_renewal() {
+    let (client, mut member) = connect(None);
+    let serve = async {
+        let granted = pb::LeaseGrantResponse {
+            ttl: 600,
+            ..Default::default()
+        };
+        member.accept("LeaseGrant").await.reply(granted);
+        let denied = Status::permission_denied("etcdserver: permission denied");
+        member.accept("LeaseKeepAlive").await.fail(denied);
+    };
+    let error = join!(Session::new(&client, 600), serve).0.unwrap_err();
+    assert_eq!(error.code(), Code::PermissionDenied);
+}
