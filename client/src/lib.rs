@@ -5,6 +5,7 @@
 //! - An [`Error`] tells whether a failed write may have been applied. Such a write is never resent.
 //! - A [`WatchStream`] resumes without gaps, and a [`ListWatch`] also survives compaction.
 //! - A [`Session`] reports its loss. Its locks and elections have fencing tokens.
+//! - Permanent errors are returned. Errors that are retried are logged through `tracing`.
 //!
 //! ```no_run
 //! use quorate_client::{Client, Session, Txn, TxnOp};

@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use tokio::time::{Instant, sleep};
 use tonic::Status;
+use tracing::debug;
 
 use super::fault::abandoned_status;
 use super::policy::{CallKind, CallPolicy, Fault, Persistence, Step};
-use super::{Client, MemberChannel, monitor, with_deadline};
+use super::{Client, MemberChannel, RetryLog, monitor, with_deadline};
 use crate::error::{Error, Result};
 
 /// How far an attempt got.
@@ -101,7 +102,7 @@ impl Client {
             let spawn = || drop(tokio::spawn(monitor::run(Arc::downgrade(&self.pool))));
             self.pool.monitor.call_once(spawn);
         }
-        let mut last_error = None;
+        let (mut last_error, mut log) = (None, RetryLog::default());
         loop {
             let (index, mut stage) = (self.pool.current(), Stage::Connecting);
             let attempt = Box::pin(self.attempt(index, policy, &mut stage, &mut send));
@@ -144,6 +145,12 @@ impl Client {
             };
             if deadline.is_some_and(|deadline| Instant::now() + delay >= deadline) {
                 return Err((error, Step::Fail));
+            }
+            if policy.retries_forever() {
+                log.record("call the cluster", &error);
+            } else {
+                // The caller receives an error if the failures persist.
+                debug!(%error, "failed to call the cluster; retrying");
             }
             last_error = Some(error);
             if !delay.is_zero() {

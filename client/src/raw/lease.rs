@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::policy::CallKind;
 use super::rpc::{decode, encode};
-use super::{Client, MemberChannel, require_leader};
+use super::{Client, MemberChannel, RetryLog, require_leader};
 use crate::error::{Error, Result};
 
 const PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
@@ -93,7 +93,7 @@ impl LeaseKeeper {
     /// or been revoked. Fails as soon as the lease may have expired, because no renewal has
     /// succeeded for a whole TTL. The first renewal also fails on a permanent error. Cancel safe.
     pub async fn renew(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>> {
-        let mut last_error = Error::Timeout;
+        let (mut last_error, mut log) = (Error::Timeout, RetryLog::default());
         loop {
             sleep_until(self.renew_at.min(self.expires_at)).await;
             let now = Instant::now();
@@ -120,6 +120,7 @@ impl LeaseKeeper {
                 // Once a holder relies on the lease, any error is retried for as long as it lasts.
                 Err(error) if !self.has_renewed && !error.is_recoverable() => return Err(error),
                 Err(error) => {
+                    log.record("renew a lease", &error);
                     last_error = error;
                     self.renew_at = now + RETRY_INTERVAL;
                 }

@@ -129,6 +129,13 @@ impl CallPolicy {
         self.kind != CallKind::Idempotent
     }
 
+    pub(super) fn retries_forever(&self) -> bool {
+        matches!(
+            self.persistence,
+            Persistence::Forever | Persistence::HoldingWrites
+        )
+    }
+
     /// Returns whether some endpoint may yet serve this call.
     pub(super) fn has_usable_endpoint(&self) -> bool {
         self.unusable.contains(&false)

@@ -14,6 +14,7 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::time::{Instant, timeout};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Request, Status};
+use tracing::warn;
 
 use super::fault::normalize_status;
 use super::rpc::{Rpc as _, encode};
@@ -103,6 +104,8 @@ impl Pool {
 
     /// Sends new calls to `replacement`, and interrupts the open calls and streams of `index`.
     pub(super) fn abandon(&self, index: usize, replacement: usize) {
+        let (from, to) = (&self.endpoints[index], &self.endpoints[replacement]);
+        warn!(%from, %to, "a member has stopped serving requests; switching to another");
         self.current.store(replacement, Relaxed);
         self.slots[index].discard_connection();
         self.slots[index].abandoned.notify_waiters();

@@ -30,7 +30,7 @@ use tonic::{Status, Streaming};
 use super::fault::normalize_status;
 use super::login::is_token_error;
 use super::rpc::{decode, encode};
-use super::{Client, CreateQueue, MemberChannel, require_leader};
+use super::{Client, CreateQueue, MemberChannel, RetryLog, require_leader};
 use crate::error::{Error, Result};
 
 const PATH: &str = "/etcdserverpb.Watch/Watch";
@@ -56,6 +56,7 @@ pub struct Watches {
     reopen_at: Option<Instant>,
     /// The reason why the last attempt to open a stream failed.
     pub(crate) open_error: Option<Error>,
+    log: RetryLog,
 }
 
 #[derive(Debug)]
@@ -120,6 +121,7 @@ impl Client {
             merges_fragments: false,
             reopen_at: None,
             open_error: None,
+            log: RetryLog::default(),
         }
     }
 }
@@ -183,24 +185,25 @@ impl Watches {
             let Some(stream) = &mut self.stream else {
                 match self.open().await {
                     Ok(stream) => self.stream = Some(stream),
-                    Err(error) if self.retries_open_after(&error) => self.open_error = Some(error),
+                    Err(error) if self.retries_open_after(&error) => {
+                        self.log.record("open a watch stream", &error);
+                        self.open_error = Some(error);
+                    }
                     Err(error) => return Err(error),
                 }
                 continue;
             };
             let mut response: pb::WatchResponse = match stream.responses.message().await {
                 Ok(Some(response)) => decode(response)?,
-                Ok(None) => {
+                ended => {
                     self.reset_stream();
-                    continue;
-                }
-                Err(status) => {
-                    self.reset_stream();
+                    let status = ended.err().unwrap_or_else(closed);
                     let error = Error::from(normalize_status(status));
-                    if error.is_recoverable() {
-                        continue;
+                    if !error.is_recoverable() {
+                        return Err(error);
                     }
-                    return Err(error);
+                    self.log.record("read a watch stream", &error);
+                    continue;
                 }
             };
             if self.merges_fragments && !stream.merge_fragments(&mut response) {
@@ -209,6 +212,7 @@ impl Watches {
             let has_user = self.client.pool.config.user.is_some();
             if response.canceled && has_user && is_token_error(&response.cancel_reason) {
                 self.client.pool.reject_token(stream.token_generation);
+                self.log.record("create a watch", &response.cancel_reason);
                 self.reset_stream();
                 continue;
             }
@@ -418,6 +422,10 @@ impl Stream {
         }
         !response.fragment
     }
+}
+
+fn closed() -> Status {
+    Status::unavailable("the server closed the watch stream")
 }
 
 fn send_creates(requests: &mpsc::UnboundedSender<Bytes>, creating: &mut CreateQueue<usize>) {

@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb as pb;
 use super::{RETRY_DELAY, Retry};
 use crate::api::{Client, Event, GetOptions, KeyValue, ResponseHeader};
 use crate::error::{Error, Result};
-use crate::raw::Watches;
+use crate::raw::{RetryLog, Watches};
 
 /// The page size of a list, so that a broken connection repeats only part of a large prefix.
 const PAGE_KEYS: i64 = 1000;
@@ -111,10 +111,11 @@ impl Follower {
     /// Reads all pages at the revision of the first one.
     async fn list(&mut self) -> Result<Vec<KeyValue>> {
         let (mut request, mut kvs) = (self.range.clone(), Vec::new());
-        let mut client = self.client.clone();
+        let (mut client, mut log) = (self.client.clone(), RetryLog::default());
         loop {
             let page = match read_page(&mut client, &request).await {
                 Err(error) if error.is_compacted() => {
+                    log.record("list keys before a compaction", &error);
                     (request, kvs) = (self.range.clone(), Vec::new());
                     continue;
                 }
@@ -145,7 +146,7 @@ async fn read_page(client: &mut Client, request: &pb::RangeRequest) -> Result<pb
         if let (Error::Timeout, Some(timeout)) = (&error, &mut client.raw.call_timeout) {
             *timeout = timeout.saturating_mul(2).max(RETRY_DELAY);
         }
-        retry.after(error).await?;
+        retry.after("list keys", error).await?;
     }
 }
 

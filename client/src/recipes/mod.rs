@@ -15,12 +15,13 @@ pub use self::observe::ObserveStream;
 pub use self::ownership::Ownership;
 pub use self::session::Session;
 use crate::error::{Error, Result};
+use crate::raw::RetryLog;
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Repeats a call until the cluster responds. For a write, the caller must explain why a duplicate,
 /// even a delayed one, is harmless.
-async fn outlast_outage<T, F>(call: impl Fn() -> F) -> Result<T>
+async fn outlast_outage<T, F>(action: &str, call: impl Fn() -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
 {
@@ -30,7 +31,7 @@ where
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        retry.after(error).await?;
+        retry.after(action, error).await?;
     }
 }
 
@@ -38,11 +39,12 @@ where
 #[derive(Debug, Default)]
 struct Retry {
     may_be_applied: bool,
+    log: RetryLog,
 }
 
 impl Retry {
-    /// Waits until the next attempt is due, or returns `error` if it is permanent.
-    async fn after(&mut self, error: Error) -> Result<()> {
+    /// Returns `error` if it is permanent. Otherwise, logs it and waits for the next attempt.
+    async fn after(&mut self, action: &str, error: Error) -> Result<()> {
         self.may_be_applied |= error.is_outcome_unknown();
         if !error.is_transient() {
             // Rejecting this attempt does not undo an earlier one.
@@ -51,6 +53,7 @@ impl Retry {
                 false => error,
             });
         }
+        self.log.record(action, &error);
         sleep(RETRY_DELAY).await;
         Ok(())
     }

@@ -15,6 +15,9 @@ use crate::api::{
     SortOrder, SortTarget, Txn, TxnOp,
 };
 use crate::error::{Error, Loss, Result};
+use crate::raw::RetryLog;
+
+const READ_KEY: &str = "read a lock's key";
 
 /// This client's key in a queue.
 #[derive(Debug)]
@@ -39,14 +42,15 @@ impl QueueKey {
         let put = TxnOp::put(&*key, value, Some(PutOptions::new().with_lease(lease)));
         let create = Txn::new().when([is_absent]).and_then([put]);
         // A second copy has no effect: it finds either the key, or that the lease is gone.
-        let response = match outlast_outage(|| client.txn(create.clone())).await {
+        let created = outlast_outage("join a lock's queue", || client.txn(create.clone()));
+        let response = match created.await {
             Err(error) if error.code() == Code::NotFound => return Err(Loss::LeaseGone.into()),
             response => response?,
         };
         let create_revision = if response.succeeded() {
             revision(response.header())
         } else {
-            let found = outlast_outage(|| client.get(&*key, None)).await;
+            let found = outlast_outage(READ_KEY, || client.get(&*key, None)).await;
             created_at(&found.map_err(Error::into_outcome_unknown)?).ok_or(Loss::KeyDeleted)?
         };
         Ok(Self {
@@ -66,7 +70,7 @@ impl QueueKey {
             .with_limit(1);
         loop {
             let read = || self.client.get(&*self.prefix, Some(predecessor.clone()));
-            let found = outlast_outage(read).await?;
+            let found = outlast_outage("read a lock's queue", read).await?;
             let Some(older) = found.kvs().first() else {
                 return self.read().await;
             };
@@ -77,13 +81,15 @@ impl QueueKey {
     /// Completes once the key has been deleted. An error says nothing about the key, and the lease
     /// bounds how long ownership can be in doubt, so errors are retried.
     pub(super) async fn deleted(&self) {
+        let mut log = RetryLog::default();
         loop {
-            let has_changed = match self.read().await {
+            let changed = match self.read().await {
                 Ok(None) => return,
-                Ok(Some(found)) => self.wait_for_change(&self.key, &found).await.is_ok(),
-                Err(_) => false,
+                Ok(Some(found)) => self.wait_for_change(&self.key, &found).await,
+                Err(error) => Err(error),
             };
-            if !has_changed {
+            if let Err(error) = changed {
+                log.record("monitor a lock's key", &error);
                 sleep(RETRY_DELAY).await;
             }
         }
@@ -91,7 +97,7 @@ impl QueueKey {
 
     /// Reads the key. Returns `None` if it has been deleted, even if it was then created again.
     pub(super) async fn read(&self) -> Result<Option<GetResponse>> {
-        let found = outlast_outage(|| self.client.get(&*self.key, None)).await?;
+        let found = outlast_outage(READ_KEY, || self.client.get(&*self.key, None)).await?;
         Ok((created_at(&found) == Some(self.create_revision)).then_some(found))
     }
 

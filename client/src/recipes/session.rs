@@ -6,11 +6,12 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
+use tracing::warn;
 
 use super::{RETRY_DELAY, outlast_outage};
 use crate::api::Client;
 use crate::error::{Error, Loss, Result};
-use crate::raw::{LeaseKeeper, with_deadline};
+use crate::raw::{LeaseKeeper, RetryLog, with_deadline};
 
 /// A lease that is renewed in the background, and that reports its loss before it can expire.
 ///
@@ -38,7 +39,7 @@ impl Session {
     /// Grants a lease of `ttl` seconds, within the client's call timeout. A failed call may leave a
     /// lease without keys, which expires.
     pub async fn new(client: &Client, ttl: i64) -> Result<Self> {
-        let mut last_error = Error::Timeout;
+        let (mut last_error, mut log) = (Error::Timeout, RetryLog::default());
         let grant = Box::pin(async {
             loop {
                 // Each attempt requests a new lease. An abandoned one has no keys, and expires.
@@ -46,6 +47,7 @@ impl Session {
                     Err(error) if error.is_transient() => last_error = error,
                     result => return result,
                 }
+                log.record("create a session", &last_error);
                 sleep(RETRY_DELAY).await;
             }
         });
@@ -112,9 +114,10 @@ impl Lease {
             stopped = &mut stopped => stopped,
             () = self.keep_alive(keeper) => stopped.await,
         };
-        if stopped.is_err() {
-            // If this fails, the lease expires by itself.
-            let _ = self.revoke().await;
+        if stopped.is_err()
+            && let Err(error) = self.revoke().await
+        {
+            warn!(%error, lease = self.id, "failed to revoke a lease; leaving it to expire");
         }
     }
 
@@ -147,7 +150,7 @@ impl Lease {
 
     async fn revoke(&self) -> Result<()> {
         // The ID is never reused, so repeating is harmless.
-        let revoke = outlast_outage(|| self.client.lease_revoke(self.id));
+        let revoke = outlast_outage("revoke a lease", || self.client.lease_revoke(self.id));
         match timeout(self.ttl, revoke).await {
             Ok(Err(error)) if error.code() != Code::NotFound => Err(error),
             Ok(_) => Ok(()),

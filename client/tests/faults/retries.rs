@@ -1,6 +1,95 @@
 //! Tests that every retry loop makes progress, reports its error or logs it.
 
+use std::cell::RefCell;
+use std::fmt::Debug;
+
+use tracing::field::Field;
+use tracing::{Event, Level, Metadata, Subscriber, span};
+
 use super::*;
+
+thread_local! {
+    /// The warnings of this thread's test.
+    static WARNINGS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+}
+
+struct WarningRecorder;
+
+impl Subscriber for WarningRecorder {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        *metadata.level() == Level::WARN
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        let mut fields = Vec::new();
+        event.record(&mut |_: &Field, value: &dyn Debug| fields.push(format!("{value:?}")));
+        WARNINGS.with_borrow_mut(|warnings| warnings.push(fields.join(": ")));
+    }
+
+    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        span::Id::from_u64(1)
+    }
+
+    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+    fn enter(&self, _: &span::Id) {}
+    fn exit(&self, _: &span::Id) {}
+}
+
+/// Returns the warnings that are logged while `operation` runs for up to 9 seconds.
+async fn warnings(operation: impl Future) -> Vec<String> {
+    // `tracing` caches the interest in each event for all threads, so the subscriber is global.
+    let _ = tracing::subscriber::set_global_default(WarningRecorder);
+    WARNINGS.take();
+    let _ = timeout(Duration::from_secs(9), operation).await;
+    WARNINGS.take()
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_loops_warn_at_a_limited_rate() {
+    let refuse = |_| futures_util::stream::iter([Err(not_sent("refused"))]).boxed();
+    let client = Client::from_endpoints(vec![Endpoint::from_handler("m", refuse)], None).unwrap();
+    let (patient, hasty) = (
+        client.with_timeout(None),
+        client.with_timeout(Duration::from_secs(1)),
+    );
+    for (action, logged) in [
+        ("call the cluster", warnings(patient.get("k", None)).await),
+        (
+            "open a watch stream",
+            warnings(patient.watch("k", None)).await,
+        ),
+        (
+            "list keys",
+            warnings(hasty.list_and_watch("k").message()).await,
+        ),
+    ] {
+        let expected = format!("failed to {action}; retrying: failed to connect to m: refused");
+        assert_eq!(logged, [&*expected; 2]);
+    }
+    assert!(warnings(client.get("k", None)).await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn background_failures_are_logged() {
+    let (client, mut member) = connect(None);
+    let (_stream, call) = join!(client.watch("k", None), member.accept_watch(0, 0));
+    let logged = warnings(async {
+        call.fail(Status::internal("broken"));
+        let _call = member.accept_watch(5, 0).await;
+        let _session = join!(Session::new(&client, 9), member.grant(Duration::ZERO));
+        member
+            .accept("LeaseKeepAlive")
+            .await
+            .fail(Status::permission_denied("denied"));
+        member.accept("LeaseKeepAlive").await;
+    });
+    let expected = [
+        "failed to read a watch stream; retrying: broken",
+        "failed to renew a lease; retrying: denied",
+    ];
+    assert_eq!(logged.await, expected);
+}
 
 #[tokio::test(start_paused = true)]
 async fn list_extends_its_timeout_until_a_page_arrives() {
