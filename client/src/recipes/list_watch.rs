@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use quorate_proto::etcdserverpb as pb;
+use tokio::time::sleep;
 
 use super::{RETRY_DELAY, Retry};
 use crate::api::{Client, Event, GetOptions, KeyValue, ResponseHeader};
@@ -76,6 +77,7 @@ pub(super) struct Follower {
     client: Client,
     range: pb::RangeRequest,
     watches: Option<Watches>,
+    has_failed: bool,
     /// The header of the response behind the last update.
     pub(super) header: ResponseHeader,
 }
@@ -87,11 +89,22 @@ impl Follower {
             client: client.clone(),
             range: options.into_request(prefix),
             watches: None,
+            has_failed: false,
             header: ResponseHeader::default(),
         }
     }
 
     pub(super) async fn next(&mut self) -> Result<Update> {
+        if self.has_failed {
+            // A permanent error repeats at once, so a caller that only logs it would spin.
+            sleep(RETRY_DELAY).await;
+        }
+        let update = self.update().await;
+        self.has_failed = update.is_err();
+        update
+    }
+
+    async fn update(&mut self) -> Result<Update> {
         if let Some(mut watches) = self.watches.take()
             && let Some(response) = next_change(&mut watches).await?
         {

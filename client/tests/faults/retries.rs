@@ -124,3 +124,14 @@ async fn new_session_reports_a_rejected_renewal() {
     let error = join!(Session::new(&client, 600), serve).0.unwrap_err();
     assert_eq!(error.code(), Code::PermissionDenied);
 }
+
+#[tokio::test(start_paused = true)]
+async fn list_pauses_after_a_permanent_error() {
+    let deny = |_| futures_util::stream::iter([Err(Status::permission_denied("no"))]).boxed();
+    let client = Client::from_endpoints(vec![Endpoint::from_handler("m", deny)], None).unwrap();
+    let (mut updates, start) = (client.list_and_watch("k"), Instant::now());
+    for delay_ms in [0, 250] {
+        updates.message().await.unwrap_err();
+        assert_eq!(start.elapsed(), Duration::from_millis(delay_ms));
+    }
+}
