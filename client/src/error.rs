@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 pub(crate) const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 /// The status code of this rejection also varies.
 pub(crate) const OVERLOADED: &str = "etcdserver: too many requests";
-const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
 /// The result of a client call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -52,6 +52,10 @@ pub enum Error {
     /// The member canceled a watch, or the watch stream has ended.
     #[error("{0}")]
     WatchError(String),
+    /// A watch cannot resume, because the cluster has another ID or has gone back to an earlier
+    /// revision. Read the keys again, and start a new watch.
+    #[error("the watch cannot resume, because the cluster was restored or replaced")]
+    Restored,
     /// The lease does not exist, or its keep-alive stream has been dropped.
     #[error("{0}")]
     LeaseKeepAliveError(String),
@@ -96,9 +100,10 @@ impl Error {
             Self::Unreachable { .. } | Self::Tls { .. } => Code::Unavailable,
             Self::Timeout => Code::DeadlineExceeded,
             Self::InvalidArgs(_) | Self::Utf8Error(_) => Code::InvalidArgument,
-            Self::WatchError(_) | Self::LeaseKeepAliveError(_) | Self::SessionLost(_) => {
-                Code::Aborted
-            }
+            Self::WatchError(_)
+            | Self::Restored
+            | Self::LeaseKeepAliveError(_)
+            | Self::SessionLost(_) => Code::Aborted,
         }
     }
 

@@ -59,7 +59,8 @@ impl Client {
 ///
 /// The stream waits out any outage, and then resumes without missing or repeating an event. If the
 /// next revision has been compacted, the watch ends with a [canceled](WatchResponse::canceled)
-/// response. [`Client::list_and_watch`] handles that case too.
+/// response. If the cluster was restored from a snapshot, the stream ends with [`Error::Restored`].
+/// [`Client::list_and_watch`] handles both cases.
 #[derive(Debug)]
 pub struct WatchStream {
     requests: WatchRequestSender,

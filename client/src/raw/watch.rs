@@ -9,7 +9,8 @@
 //! one, so it counts only for the watchers that it provably covers.
 //!
 //! Recovery is automatic if the member fails or rejects the auth token. "No leader" is returned to
-//! the caller if no endpoint can serve the watch. So is the cancellation of a watch.
+//! the caller if no endpoint can serve the watch. So is the cancellation of a watch, and a
+//! restore of the cluster, which ends all watchers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,7 +31,7 @@ use tonic::{Status, Streaming};
 use super::fault::normalize_status;
 use super::login::is_token_error;
 use super::rpc::{decode, encode};
-use super::{Client, CreateQueue, MemberChannel, RetryLog, require_leader};
+use super::{Client, CreateQueue, History, MemberChannel, RetryLog, require_leader};
 use crate::error::{Error, Result};
 
 const PATH: &str = "/etcdserverpb.Watch/Watch";
@@ -50,6 +51,7 @@ pub struct Watches {
     next_index: usize,
     stream: Option<Stream>,
     opening: Option<Opening>,
+    pub(crate) history: History,
     waits_for_leader: bool,
     merges_fragments: bool,
     /// The earliest time for the next attempt to open a stream.
@@ -95,6 +97,8 @@ struct Stream {
     /// request stems from one method call on `Watches`.
     requests: mpsc::UnboundedSender<Bytes>,
     responses: Streaming<Bytes>,
+    /// The first response, which opening the stream has already read.
+    first: Option<pb::WatchResponse>,
     token_generation: u64,
     /// The index of the watcher for each of the server's watch IDs.
     indexes: BTreeMap<i64, usize>,
@@ -117,6 +121,7 @@ impl Client {
             next_index: 0,
             stream: None,
             opening: None,
+            history: History::default(),
             waits_for_leader: false,
             merges_fragments: false,
             reopen_at: None,
@@ -189,15 +194,23 @@ impl Watches {
                         self.log.record("open a watch stream", &error);
                         self.open_error = Some(error);
                     }
+                    Err(Error::Restored) => {
+                        self.watchers.clear();
+                        self.history = History::default();
+                        return Err(Error::Restored);
+                    }
                     Err(error) => return Err(error),
                 }
                 continue;
             };
-            let mut response: pb::WatchResponse = match stream.responses.message().await {
-                Ok(Some(response)) => decode(response)?,
-                ended => {
+            let received = match stream.first.take() {
+                Some(first) => Ok(Ok(first)),
+                None => receive(&mut stream.responses).await.map(decode),
+            };
+            let mut response: pb::WatchResponse = match received {
+                Ok(decoded) => decoded?,
+                Err(status) => {
                     self.reset_stream();
-                    let status = ended.err().unwrap_or_else(closed);
                     let error = Error::from(normalize_status(status));
                     if !error.is_recoverable() {
                         return Err(error);
@@ -206,6 +219,7 @@ impl Watches {
                     continue;
                 }
             };
+            self.history.observe(&response.header.unwrap_or_default());
             if self.merges_fragments && !stream.merge_fragments(&mut response) {
                 continue;
             }
@@ -247,7 +261,7 @@ impl Watches {
         let now = Instant::now();
         let start_at = self.reopen_at.map_or(now, |at| at.max(now));
         self.reopen_at = Some(start_at + RECONNECT_DELAY);
-        let client = self.client.clone();
+        let (client, history) = (self.client.clone(), self.history);
         let watchers = self.watchers.iter();
         let creates: Vec<_> = watchers
             .map(|(index, it)| (*index, it.request.clone()))
@@ -258,7 +272,18 @@ impl Watches {
             }
             client.log_in_if_needed(client.deadline()).await?;
             let open = |channel| Stream::open(&client, channel, &creates);
-            client.forward_idempotent(open).await
+            let stream = client.forward_idempotent(open).await?;
+            let header = stream.first.as_ref().and_then(|first| first.header);
+            if let Some(read) = history.suspect(&header.unwrap_or_default(), &creates[0].1.key) {
+                let read = match client.call(read).await {
+                    Err(Error::GRpcStatus(status)) => Err(status),
+                    read => Ok(read?),
+                };
+                if history.is_restored(read)? {
+                    return Err(Error::Restored);
+                }
+            }
+            Ok(stream)
         };
         Opening {
             attempt: Mutex::new(Box::pin(attempt)),
@@ -380,9 +405,11 @@ impl Stream {
         }
         send_creates(&requests, &mut creating);
         let request = client.request(poll_fn(move |context| receiver.poll_recv(context)));
+        let mut responses = channel.streaming(PATH, require_leader(request)).await?;
         Ok(Self {
             requests,
-            responses: channel.streaming(PATH, require_leader(request)).await?,
+            first: Some(decode(receive(&mut responses).await?)?),
+            responses,
             token_generation,
             indexes: BTreeMap::new(),
             fragments: BTreeMap::new(),
@@ -424,8 +451,9 @@ impl Stream {
     }
 }
 
-fn closed() -> Status {
-    Status::unavailable("the server closed the watch stream")
+async fn receive(responses: &mut Streaming<Bytes>) -> Result<Bytes, Status> {
+    let closed = || Status::unavailable("the server closed the watch stream");
+    responses.message().await?.ok_or_else(closed)
 }
 
 fn send_creates(requests: &mpsc::UnboundedSender<Bytes>, creating: &mut CreateQueue<usize>) {

@@ -1,4 +1,5 @@
-//! List-and-watch: reads a prefix, follows its changes, and reads it again after a compaction.
+//! List-and-watch: reads a prefix, follows its changes, and reads it again after a compaction or a
+//! restore.
 
 use std::fmt;
 use std::pin::Pin;
@@ -7,6 +8,7 @@ use std::task::{Context, Poll};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::sleep;
+use tracing::warn;
 
 use super::{RETRY_DELAY, Retry};
 use crate::api::{Client, Event, GetOptions, KeyValue, ResponseHeader};
@@ -33,7 +35,7 @@ pub struct ListWatch(BoxStream<'static, Result<Update>>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Update {
     /// Replaces the whole copy. This is the first update, and the next one after a compaction has
-    /// discarded unread events.
+    /// discarded unread events or the cluster was restored. A restore can lower the revision.
     #[non_exhaustive]
     Snapshot {
         /// The revision of the snapshot.
@@ -117,7 +119,7 @@ impl Follower {
         }
         let kvs = self.list().await?;
         let revision = self.header.revision();
-        self.watches = Some(watch_after(&self.client, self.range.clone(), revision));
+        self.watches = Some(watch_after(&self.client, self.range.clone(), &self.header));
         Ok(Update::Snapshot { revision, kvs })
     }
 
@@ -163,13 +165,22 @@ async fn read_page(client: &mut Client, request: &pb::RangeRequest) -> Result<pb
     }
 }
 
-/// Watches the keys of `range` for changes after `revision`.
-pub(super) fn watch_after(client: &Client, range: pb::RangeRequest, revision: i64) -> Watches {
+/// Watches the keys of `range` for changes after the read that returned `header`.
+pub(super) fn watch_after(
+    client: &Client,
+    range: pb::RangeRequest,
+    header: &ResponseHeader,
+) -> Watches {
     let mut watches = client.raw.watches().waiting_for_leader();
+    watches.history.observe(&pb::ResponseHeader {
+        cluster_id: header.cluster_id(),
+        revision: header.revision(),
+        ..pb::ResponseHeader::default()
+    });
     watches.add(pb::WatchCreateRequest {
         key: range.key,
         range_end: range.range_end,
-        start_revision: revision + 1,
+        start_revision: header.revision() + 1,
         // Keeps the resume revision of an idle watch ahead of compactions.
         progress_notify: true,
         ..pb::WatchCreateRequest::default()
@@ -177,10 +188,17 @@ pub(super) fn watch_after(client: &Client, range: pb::RangeRequest, revision: i6
     watches
 }
 
-/// Returns the next events, or `None` if a compaction requires reading the keys again.
+/// Returns the next events, or `None` if a compaction or a restore requires reading the keys again.
 pub(super) async fn next_change(watches: &mut Watches) -> Result<Option<pb::WatchResponse>> {
     loop {
-        match watches.next().await?.1 {
+        let response = match watches.next().await {
+            Err(Error::Restored) => {
+                warn!("the cluster was restored or replaced; reading the keys again");
+                return Ok(None);
+            }
+            next => next?.1,
+        };
+        match response {
             response if response.compact_revision != 0 => return Ok(None),
             response if response.canceled => return Err(Error::WatchError(response.cancel_reason)),
             response if response.events.is_empty() => {}

@@ -103,7 +103,8 @@ impl QueueKey {
 
     async fn wait_for_change(&self, key: &[u8], since: &GetResponse) -> Result<()> {
         let range = GetOptions::new().into_request(key);
-        let mut watches = watch_after(&self.client, range, revision(since.header()));
+        let header = since.header().cloned().unwrap_or_default();
+        let mut watches = watch_after(&self.client, range, &header);
         next_change(&mut watches).await.map(drop)
     }
 }

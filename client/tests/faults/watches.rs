@@ -128,3 +128,83 @@ async fn watch_resumes_after_an_event_that_precedes_its_created_revision() {
     call.fail(Status::unavailable("reset"));
     member.accept_watch(4, 0).await;
 }
+
+fn header_of(cluster_id: u64, revision: i64) -> Option<pb::ResponseHeader> {
+    header(revision).map(|it| pb::ResponseHeader { cluster_id, ..it })
+}
+
+fn created_at(cluster_id: u64, revision: i64) -> pb::WatchResponse {
+    let header = header_of(cluster_id, revision);
+    pb::WatchResponse {
+        header,
+        ..created(0)
+    }
+}
+
+fn read_at(cluster_id: u64, revision: i64) -> pb::RangeResponse {
+    let header = header_of(cluster_id, revision);
+    pb::RangeResponse {
+        header,
+        ..page(0, "k", false)
+    }
+}
+
+fn out_of_range(reason: &str) -> Status {
+    Status::out_of_range(format!("etcdserver: mvcc: required revision {reason}"))
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_fails_after_a_restore_but_not_on_a_lagging_member() {
+    for (resumed, read, is_restored) in [
+        (created_at(1, 3), Ok(read_at(1, 9)), false),
+        (
+            created_at(1, 3),
+            Err(out_of_range("is a future revision")),
+            true,
+        ),
+        (created_at(2, 30), Ok(read_at(2, 30)), true),
+        (
+            created_at(2, 30),
+            Err(out_of_range("has been compacted")),
+            false,
+        ),
+    ] {
+        let (client, mut member) = connect(None);
+        let confirm = async { member.accept("Watch").await.reply(created_at(1, 9)) };
+        let mut stream = join!(client.watch("k", None), confirm).0.unwrap();
+        assert_eq!(next(&mut stream).await, (0, 0));
+        let call = member.accept("Watch").await;
+        call.reply(resumed);
+        call.reply(events(0, &[10]));
+        let mut check = member.accept("Range").await;
+        let request: pb::RangeRequest = check.request().await;
+        assert_eq!((request.revision, request.serializable), (9, false));
+        match read {
+            Ok(response) => check.reply(response),
+            Err(status) => check.1.send(Err(status)).unwrap(),
+        }
+        drop(check);
+        match stream.message().await {
+            Ok(response) => assert!(!is_restored && response.unwrap().events().len() == 1),
+            Err(error) => assert!(is_restored && matches!(error, Error::Restored)),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn list_starts_over_if_a_restore_precedes_its_watch() {
+    let (client, mut member) = connect(None);
+    let mut updates = client.list_and_watch("k");
+    let serve = async { member.accept("Range").await.reply(read_at(1, 9)) };
+    join!(updates.message(), serve).0.unwrap();
+    let serve = async {
+        member.accept("Watch").await.reply(created_at(1, 3));
+        member
+            .accept("Range")
+            .await
+            .fail(out_of_range("is a future revision"));
+        member.accept("Range").await.reply(read_at(1, 3));
+    };
+    let update = join!(updates.message(), serve).0.unwrap();
+    assert!(matches!(update, Update::Snapshot { revision: 3, .. }));
+}

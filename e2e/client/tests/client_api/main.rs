@@ -66,6 +66,7 @@ against_both! {
     rpcs::maintenance_and_membership,
     rpcs::users_and_roles,
     recipes::list_and_watch_survives_compaction,
+    recipes::watchers_notice_a_lower_revision,
     recipes::replaced_leader_is_fenced,
     recipes::canceled_waiter_leaves_the_queue,
     connections::watch_and_lock_survive_a_frozen_leader,

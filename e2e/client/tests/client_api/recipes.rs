@@ -30,6 +30,26 @@ pub(crate) async fn list_and_watch_survives_compaction(server: &Server) -> Resul
     Ok(())
 }
 
+pub(crate) async fn watchers_notice_a_lower_revision(server: &Server) -> Result {
+    let (mut cluster, client) = server.start(1).await?;
+    for _ in 0..9 {
+        client.put("p/a", "", None).await?;
+    }
+    let lock = Session::new(&client, 600).await?.lock("l").await?;
+    let mut stream = client.watch("p/a", None).await?;
+    stream.message().await?;
+    let mut updates = client.list_and_watch("p/");
+    updates.message().await?;
+    // This has the effect of restoring a snapshot of the empty cluster.
+    cluster[0].wipe()?;
+    cluster[0].start();
+    assert!(matches!(stream.message().await, Err(Error::Restored)));
+    let update = updates.message().await?;
+    assert!(matches!(update, Update::Snapshot { kvs, .. } if kvs.is_empty()));
+    assert!(matches!(lock.lost().await, Loss::KeyDeleted));
+    Ok(())
+}
+
 pub(crate) async fn replaced_leader_is_fenced(server: &Server) -> Result {
     let (_cluster, client) = server.start(1).await?;
     let mut leaders = client.observe("l").await?;
