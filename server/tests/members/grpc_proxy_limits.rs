@@ -13,7 +13,7 @@ use quorate_testkit::{Cluster, Member, TIMEOUT};
 use crate::grpc_proxy::{proxy, wait_for_watchers};
 
 /// Awaits a call, and panics if it fails or hangs.
-async fn succeed<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> T {
+pub(crate) async fn succeed<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> T {
     tokio::time::timeout(TIMEOUT, call).await.unwrap().unwrap()
 }
 

@@ -19,6 +19,7 @@ mod force_new_cluster;
 mod format_compatibility;
 mod gateway;
 mod grpc_proxy;
+mod grpc_proxy_freshness;
 mod grpc_proxy_limits;
 mod hash;
 mod headers;

@@ -13,9 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_net::client::History;
 use quorate_proto::etcdserverpb as pb;
 use tokio::sync::{Notify, mpsc, watch};
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 
 use super::metrics::Metrics;
 use super::multiplexer::{Multiplexer, SubscribeError, UpstreamWatch};
@@ -74,6 +75,7 @@ struct Broadcast {
 #[derive(Debug, Default)]
 struct State {
     header: pb::ResponseHeader,
+    history: History,
     /// The revision up to which all events have been published to the subscribers.
     revision: i64,
     subscribers: Vec<mpsc::Sender<WatchUpdate>>,
@@ -219,6 +221,20 @@ impl Hub {
         Ok(response.into_inner().header.unwrap_or_default())
     }
 
+    /// Returns whether a watch that has resumed with `header` is on a restored cluster.
+    pub(super) async fn is_restored(
+        &self,
+        topic: &Topic,
+        history: History,
+        header: &pb::ResponseHeader,
+    ) -> Result<bool, Status> {
+        let Some(read) = history.suspect(header, &topic.key) else {
+            return Ok(false);
+        };
+        let read = self.upstream.range(&topic.caller, &read).await;
+        history.is_restored(read.map(Response::into_inner))
+    }
+
     fn join(&self, interest: BroadcastGuard, next: i64) -> Result<Subscription, BroadcastGuard> {
         let mut state = interest.0.lock();
         if state.is_closed || (next != 0 && next <= state.revision) {
@@ -304,8 +320,17 @@ impl Hub {
             };
             let last_update = match self.open_watch(&topic, next).await {
                 Ok(watch) => {
-                    broadcast.on_created(watch.header);
-                    self.relay(&topic, &broadcast, watch).await
+                    let history = broadcast.lock().history;
+                    match self.is_restored(&topic, history, &watch.header).await {
+                        Ok(false) => {
+                            broadcast.on_created(watch.header);
+                            self.relay(&topic, &broadcast, watch).await
+                        }
+                        Ok(true) => {
+                            return self.close(&topic, &broadcast, WatchUpdate::Failed(restored()));
+                        }
+                        Err(status) => Some(WatchUpdate::Failed(status)),
+                    }
                 }
                 Err(SubscribeError::Rejected(response)) => {
                     Some(WatchUpdate::Canceled(response.into()))
@@ -366,6 +391,7 @@ impl Hub {
             let update = to_update(response);
             let mut state = broadcast.lock();
             state.header = header;
+            state.history.observe(&header);
             state.revision = state.revision.max(reached);
             self.publish(&mut state, &update);
         }
@@ -456,6 +482,7 @@ impl Broadcast {
         let is_new = self.opened.borrow().is_none();
         let mut state = self.lock();
         state.header = header;
+        state.history.observe(&header);
         if is_new {
             state.revision = header.revision;
         }
@@ -477,6 +504,12 @@ fn to_update(response: pb::WatchResponse) -> WatchUpdate {
     } else {
         WatchUpdate::Events(Arc::new(response))
     }
+}
+
+/// The status that ends a client's stream after a restore. The client reconnects, and so gets to
+/// see the new cluster ID and revision, as it would without a proxy.
+pub(super) fn restored() -> Status {
+    Status::unavailable("the watch cannot resume, because the cluster was restored or replaced")
 }
 
 /// Returns whether reconnecting may resolve `status`. A "no leader" error is not retried, so that

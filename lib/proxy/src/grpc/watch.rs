@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 
+use quorate_net::client::History;
 use quorate_net::grpc::etcdserverpb::watch_server::Watch;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
@@ -17,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tracing::warn;
 
-use super::hub::{Hub, RECONNECT_DELAY, Subscription, Topic, WatchUpdate, is_retryable};
+use super::hub::{Hub, RECONNECT_DELAY, Subscription, Topic, WatchUpdate, is_retryable, restored};
 use super::multiplexer::SubscribeError;
 use super::namespace::Namespace;
 use super::upstream::Caller;
@@ -60,6 +61,7 @@ struct Watcher {
     id: i64,
     /// The first revision that the watcher has not yet processed.
     next_revision: i64,
+    history: History,
     responses: ResponseSender,
 }
 
@@ -177,12 +179,15 @@ impl ClientStream {
             0 => header.revision + 1,
             revision => revision,
         };
+        let mut history = History::default();
+        history.observe(&header);
         let watcher = Watcher {
             proxy: self.proxy.clone(),
             topic,
             request: create_request,
             id,
             next_revision: next,
+            history,
             responses: self.responses.clone(),
         };
         self.watchers
@@ -237,9 +242,11 @@ impl Watcher {
             let Some(update) = subscription.next().await else {
                 drop(subscription);
                 subscription = loop {
-                    let hub = &self.proxy.hub;
-                    match hub.subscribe(&self.topic, self.next_revision).await {
-                        Ok(subscription) => break subscription,
+                    match self.resubscribe().await {
+                        Ok(Some(subscription)) => break subscription,
+                        Ok(None) => {
+                            return self.send_error(SubscribeError::Failed(restored())).await;
+                        }
                         Err(SubscribeError::Failed(status)) if is_retryable(&status) => {
                             tokio::time::sleep(RECONNECT_DELAY).await;
                         }
@@ -270,7 +277,18 @@ impl Watcher {
         }
     }
 
+    /// Subscribes from the next revision. Returns `None` if the cluster has been restored.
+    async fn resubscribe(&self) -> Result<Option<Subscription>, SubscribeError> {
+        let (hub, topic) = (&self.proxy.hub, &self.topic);
+        let subscription = hub.subscribe(topic, self.next_revision).await?;
+        let is_restored = hub
+            .is_restored(topic, self.history, &subscription.header)
+            .await;
+        Ok((!is_restored.map_err(SubscribeError::Failed)?).then_some(subscription))
+    }
+
     async fn send_events(&mut self, response: &pb::WatchResponse) -> Result<(), ()> {
+        self.history.observe(&response.header.unwrap_or_default());
         let matching = response.events.iter().filter(|event| self.matches(event));
         let mut events: Vec<_> = matching.cloned().collect();
         let last = response.events.last().and_then(|event| event.kv.as_ref());
@@ -303,6 +321,7 @@ impl Watcher {
     }
 
     async fn progress(&mut self, header: pb::ResponseHeader) -> Result<(), ()> {
+        self.history.observe(&header);
         self.next_revision = self.next_revision.max(header.revision + 1);
         if !self.request.progress_notify {
             return Ok(());

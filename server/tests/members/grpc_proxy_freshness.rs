@@ -1,0 +1,32 @@
+//! Tests that the gRPC proxy's shared watches and cache never present old state as current.
+
+use quorate_testkit::requests::open_watch;
+use quorate_testkit::{Member, TIMEOUT};
+use tonic::Code;
+
+use crate::grpc_proxy::proxy;
+use crate::grpc_proxy_limits::succeed;
+
+#[tokio::test]
+async fn watch_streams_end_when_the_revision_goes_back() {
+    let mut member = Member::single().started();
+    let proxy = proxy(&member, &[]);
+    let first = member.put("other", "v").await;
+    // One watcher shares an upstream watch, and the other has its own because it starts earlier.
+    let mut streams = Vec::new();
+    for start_revision in [0, first] {
+        let mut stream = open_watch(proxy.channel(), "k", start_revision).await;
+        succeed(stream.message()).await;
+        streams.push(stream);
+    }
+    member.wipe().unwrap();
+    member.start();
+    for mut stream in streams {
+        let ended = tokio::time::timeout(TIMEOUT, stream.message()).await;
+        assert_eq!(ended.unwrap().unwrap_err().code(), Code::Unavailable);
+    }
+    let mut stream = open_watch(proxy.channel(), "k", 0).await;
+    succeed(stream.message()).await;
+    member.put("k", "v").await;
+    assert_eq!(succeed(stream.message()).await.unwrap().events.len(), 1);
+}
