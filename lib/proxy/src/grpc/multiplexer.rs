@@ -22,6 +22,8 @@ use super::upstream::{Caller, Upstream};
 /// A watch is closed if a response arrives while this many bytes are unread. The value is twice
 /// the stream's flow control window, so that resuming repeats only a fraction of the transfer.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
+/// The watch ID of a progress notification for the whole stream.
+const ALL_WATCHES: i64 = -1;
 
 /// The reason why an upstream watch could not be created or continued.
 #[derive(Clone, Debug)]
@@ -150,6 +152,11 @@ impl WatchQueue {
                 return false;
             }
         }
+        self.push(response)
+    }
+
+    /// Queues `response` regardless of the limit. Returns `false` if the consumer is gone.
+    fn push(&self, response: pb::WatchResponse) -> bool {
         let bytes =
             response.encoded_len() + size_of_val(&response) + size_of_val(&*response.events);
         self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -243,6 +250,12 @@ impl StreamTask {
             let reply = self.unconfirmed.confirm(&response)?;
             // If the creator is gone, the watch is dropped here, which cancels it.
             let _ = reply.send(self.register(response));
+        } else if id == ALL_WATCHES {
+            // The proxy never requests progress. A member sends it once before it ends the stream,
+            // so that quiet watches can resume after a compaction.
+            for queue in self.watches.values() {
+                queue.push(response.clone());
+            }
         } else if !self.watches.get(&id)?.offer(response).await {
             return self.on_command(Command::Cancel(id));
         }
@@ -330,6 +343,21 @@ mod tests {
             task.on_response(created).await;
         }
         assert!(task.unconfirmed.is_empty());
+    }
+
+    #[tokio::test]
+    async fn stream_progress_reaches_every_watch() {
+        let mut task = task();
+        let response = |watch_id| pb::WatchResponse {
+            watch_id,
+            ..pb::WatchResponse::default()
+        };
+        let watches = [0, 1].map(|id| task.register(response(id)).unwrap());
+        task.on_response(response(ALL_WATCHES)).await;
+        drop(task);
+        for mut watch in watches {
+            assert!(watch.next().await.unwrap().is_some());
+        }
     }
 
     #[tokio::test]
