@@ -1,5 +1,9 @@
 //! Tests that the gRPC proxy's shared watches and cache never present old state as current.
 
+use futures_util::stream::{self, StreamExt as _};
+use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_testkit::requests::open_watch;
 use quorate_testkit::{Member, TIMEOUT};
 use tonic::Code;
@@ -29,4 +33,27 @@ async fn watch_streams_end_when_the_revision_goes_back() {
     succeed(stream.message()).await;
     member.put("k", "v").await;
     assert_eq!(succeed(stream.message()).await.unwrap().events.len(), 1);
+}
+
+#[tokio::test]
+async fn progress_is_withheld_from_a_watch_that_is_ahead() {
+    let member = Member::single()
+        .with_flag("--watch-progress-notify-interval", "100ms")
+        .started();
+    let proxy = proxy(&member, &[]);
+    let creates = [1000, 0].map(|start_revision| pb::WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
+            key: "k".into(),
+            start_revision,
+            progress_notify: true,
+            ..pb::WatchCreateRequest::default()
+        })),
+    });
+    let mut client = WatchClient::new(proxy.channel());
+    let requests = stream::iter(creates).chain(stream::pending());
+    let mut responses = succeed(client.watch(requests)).await.into_inner();
+    for expected in [(0, true), (1, true), (1, false), (1, false), (1, false)] {
+        let response = succeed(responses.message()).await.unwrap();
+        assert_eq!((response.watch_id, response.created), expected);
+    }
 }

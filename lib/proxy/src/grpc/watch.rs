@@ -322,7 +322,12 @@ impl Watcher {
 
     async fn progress(&mut self, header: pb::ResponseHeader) -> Result<(), ()> {
         self.history.observe(&header);
-        self.next_revision = self.next_revision.max(header.revision + 1);
+        // A shared watch can lag behind this watcher. Go clients resume after the last progress
+        // notification, so an old one would repeat events or precede their start revision.
+        if header.revision + 1 < self.next_revision {
+            return Ok(());
+        }
+        self.next_revision = header.revision + 1;
         if !self.request.progress_notify {
             return Ok(());
         }
