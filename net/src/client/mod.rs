@@ -22,7 +22,7 @@ pub use channel::MemberChannel;
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::ClientError;
 #[doc(hidden)]
-pub use quorate_client::raw::{CreateQueue, History};
+pub use quorate_client::raw::{CreateQueue, History, RetryLog};
 pub use security::Security;
 pub use streams::{LeaseKeeper, Watches};
 

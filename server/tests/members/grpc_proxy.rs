@@ -247,6 +247,9 @@ async fn watch_resumes_after_a_member_restart() {
     write(proxy.channel(), "other", "1").await;
     let mut late = Watcher::new(proxy.channel(), "quiet", before).await;
     member.kill();
+    proxy
+        .process
+        .wait_for_log("failed to watch a member; retrying");
     member.start();
     let after = member.put("k", "2").await;
     assert_eq!(watcher.event().await, ("k".to_owned(), after));

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_net::client::History;
+use quorate_net::client::{History, RetryLog};
 use quorate_proto::etcdserverpb as pb;
 use tokio::sync::{Notify, mpsc, watch};
 use tonic::{Code, Response, Status};
@@ -26,7 +26,7 @@ use super::upstream::{Caller, Upstream};
 /// with others. A watcher that falls further behind must open its own upstream watch to catch up.
 const WATCHER_QUEUE_MAX: usize = 256;
 /// The delay before reopening a broken upstream watch.
-pub(super) const RECONNECT_DELAY: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// etcd's error message for a member that has no leader.
 const NO_LEADER: &str = "etcdserver: no leader";
 
@@ -58,6 +58,8 @@ pub(super) struct Hub {
     multiplexer: Multiplexer,
     metrics: Arc<Metrics>,
     broadcasts: Arc<Mutex<HashMap<Topic, Arc<Broadcast>>>>,
+    /// All watches share one log, because an outage breaks them all at once.
+    log: Arc<Mutex<RetryLog>>,
 }
 
 /// One upstream watch, whose events are fanned out to its subscribers.
@@ -160,6 +162,7 @@ impl Hub {
             upstream,
             metrics,
             broadcasts: Arc::default(),
+            log: Arc::default(),
         }
     }
 
@@ -233,6 +236,15 @@ impl Hub {
         };
         let read = self.upstream.range(&topic.caller, &read).await;
         history.is_restored(read.map(Response::into_inner))
+    }
+
+    /// Logs the failure of an upstream watch, and waits until it may be reopened.
+    pub(super) async fn back_off(&self, status: &Status) {
+        self.log
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .record("watch a member", &status.message());
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
 
     fn join(&self, interest: BroadcastGuard, next: i64) -> Result<Subscription, BroadcastGuard> {
@@ -344,7 +356,7 @@ impl Hub {
                 Some(WatchUpdate::Failed(status))
                     if !broadcast.opened.borrow().is_none() && is_retryable(&status) =>
                 {
-                    tokio::time::sleep(RECONNECT_DELAY).await;
+                    self.back_off(&status).await;
                     if self.close_if_unused(&topic, &broadcast) {
                         return;
                     }

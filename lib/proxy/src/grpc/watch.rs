@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tracing::warn;
 
-use super::hub::{Hub, RECONNECT_DELAY, Subscription, Topic, WatchUpdate, is_retryable, restored};
+use super::hub::{Hub, Subscription, Topic, WatchUpdate, is_retryable, restored};
 use super::multiplexer::SubscribeError;
 use super::namespace::Namespace;
 use super::upstream::Caller;
@@ -248,7 +248,7 @@ impl Watcher {
                             return self.send_error(SubscribeError::Failed(restored())).await;
                         }
                         Err(SubscribeError::Failed(status)) if is_retryable(&status) => {
-                            tokio::time::sleep(RECONNECT_DELAY).await;
+                            self.proxy.hub.back_off(&status).await;
                         }
                         Err(error) => return self.send_error(error).await,
                     }
