@@ -1,10 +1,14 @@
 //! Tests that the gRPC proxy's shared watches and cache never present old state as current.
 
 use futures_util::stream::{self, StreamExt as _};
+use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
+use quorate_net::grpc::etcdserverpb::lease_client::LeaseClient;
 use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
-use quorate_proto::etcdserverpb as pb;
+use quorate_net::grpc::v3electionpb::election_client::ElectionClient;
+use quorate_net::grpc::v3lockpb::lock_client::LockClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_testkit::requests::open_watch;
+use quorate_proto::{etcdserverpb as pb, v3electionpb as epb, v3lockpb as lpb};
+use quorate_testkit::requests::{enable_auth, open_watch, range};
 use quorate_testkit::{Member, TIMEOUT};
 use tonic::Code;
 
@@ -56,4 +60,69 @@ async fn progress_is_withheld_from_a_watch_that_is_ahead() {
         let response = succeed(responses.message()).await.unwrap();
         assert_eq!((response.watch_id, response.created), expected);
     }
+}
+
+#[tokio::test]
+async fn every_kind_of_write_invalidates_the_cache() {
+    let member = Member::single().started();
+    let proxy = proxy(&member, &["--namespace", "p/"]);
+    let read = async || {
+        let request = pb::RangeRequest {
+            serializable: true,
+            ..range("l/", "l0")
+        };
+        KvClient::new(proxy.channel()).range(request).await
+    };
+    let value = async || {
+        succeed(read())
+            .await
+            .into_inner()
+            .kvs
+            .pop()
+            .map(|kv| kv.value)
+    };
+    let (mut locks, mut elections) = (
+        LockClient::new(proxy.channel()),
+        ElectionClient::new(proxy.channel()),
+    );
+    member.grant_lease(7).await;
+    assert_eq!(value().await, None);
+
+    let lock = || lpb::LockRequest {
+        name: "l".into(),
+        lease: 7,
+    };
+    let key = succeed(locks.lock(lock())).await.into_inner().key;
+    assert_eq!(value().await.unwrap(), "");
+    succeed(locks.unlock(lpb::UnlockRequest { key })).await;
+    assert_eq!(value().await, None);
+
+    let campaign = epb::CampaignRequest {
+        name: "l".into(),
+        lease: 7,
+        value: "a".into(),
+    };
+    let leader = succeed(elections.campaign(campaign))
+        .await
+        .into_inner()
+        .leader;
+    assert_eq!(value().await.unwrap(), "a");
+    let proclaim = epb::ProclaimRequest {
+        leader: leader.clone(),
+        value: "b".into(),
+    };
+    succeed(elections.proclaim(proclaim)).await;
+    assert_eq!(value().await.unwrap(), "b");
+    succeed(elections.resign(epb::ResignRequest { leader })).await;
+    assert_eq!(value().await, None);
+
+    succeed(locks.lock(lock())).await;
+    assert!(value().await.is_some());
+    let mut leases = LeaseClient::new(proxy.channel());
+    succeed(leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 })).await;
+    assert_eq!(value().await, None);
+
+    enable_auth(proxy.channel()).await;
+    let denied = read().await.unwrap_err();
+    assert_eq!(denied.message(), "etcdserver: user name is empty");
 }

@@ -63,7 +63,43 @@ struct Entry {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Generation(u64);
 
+/// A guard that evicts the responses that a write affects when it is dropped. They are therefore
+/// evicted even if the RPC fails or is canceled, in which case the write may have been applied.
+#[must_use]
+pub(super) struct Invalidation<'a> {
+    cache: &'a Cache,
+    /// The written key ranges, or `None` if the write affects all responses.
+    ranges: Option<Vec<(Bytes, Bytes)>>,
+}
+
+impl Drop for Invalidation<'_> {
+    fn drop(&mut self) {
+        let Some(ranges) = &self.ranges else {
+            return self.cache.evict_where(|_| true);
+        };
+        for (key, range_end) in ranges {
+            self.cache.invalidate(key, range_end);
+        }
+    }
+}
+
 impl Cache {
+    /// Returns the guard for a write to these `(key, range_end)` ranges.
+    pub(super) fn invalidate_on_drop(&self, ranges: Vec<(Bytes, Bytes)>) -> Invalidation<'_> {
+        Invalidation {
+            cache: self,
+            ranges: Some(ranges),
+        }
+    }
+
+    /// Returns the guard for a write that changes permissions or unknown keys.
+    pub(super) fn clear_on_drop(&self) -> Invalidation<'_> {
+        Invalidation {
+            cache: self,
+            ranges: None,
+        }
+    }
+
     /// Returns the cached response, if any, and the number of times that the cache has been
     /// invalidated so far. After a miss, pass that number to [`Cache::insert`], which uses it to
     /// detect a write that raced with the read.
@@ -126,7 +162,7 @@ impl Cache {
 
     /// Evicts the cached responses that a write to this key range could make stale. Only reads of
     /// the latest revision are affected.
-    pub(super) fn invalidate(&self, key: &[u8], range_end: &[u8]) {
+    fn invalidate(&self, key: &[u8], range_end: &[u8]) {
         self.evict_where(|entry| {
             entry.revision == 0 && overlap((key, range_end), (&entry.key, &entry.range_end))
         });

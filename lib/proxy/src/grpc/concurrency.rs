@@ -3,6 +3,8 @@
 //! Clients can also implement a lock with KV requests, as etcd's Go client does. Both kinds of
 //! client must use the same keys, or they would not exclude each other.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use quorate_net::grpc::v3electionpb::election_server::Election;
@@ -10,6 +12,7 @@ use quorate_net::grpc::v3lockpb::lock_server::Lock;
 use quorate_proto::{v3electionpb as epb, v3lockpb as lpb};
 use tonic::{Request, Status};
 
+use super::cache::{Cache, Invalidation};
 use super::namespace::Namespace;
 use super::upstream::{Reply, Upstream};
 
@@ -18,6 +21,7 @@ use super::upstream::{Reply, Upstream};
 pub(super) struct ConcurrencyProxy {
     pub(super) upstream: Upstream,
     pub(super) namespace: Namespace,
+    pub(super) cache: Arc<Cache>,
 }
 
 impl ConcurrencyProxy {
@@ -35,12 +39,25 @@ impl ConcurrencyProxy {
             self.prefix_owner(&mut leader.key);
         }
     }
+
+    /// Returns the cache guard for a call that creates a key under `NAME/`.
+    fn invalidate_queue(&self, name: &[u8]) -> Invalidation<'_> {
+        let range = ([name, b"/"].concat().into(), [name, b"0"].concat().into());
+        self.cache.invalidate_on_drop(vec![range])
+    }
+
+    /// Returns the cache guard for a call that writes an owner's key.
+    fn invalidate_owner(&self, key: Option<&Bytes>) -> Invalidation<'_> {
+        let range = key.map(|key| (key.clone(), Bytes::new()));
+        self.cache.invalidate_on_drop(Vec::from_iter(range))
+    }
 }
 
 #[tonic::async_trait]
 impl Lock for ConcurrencyProxy {
     async fn lock(&self, mut request: Request<lpb::LockRequest>) -> Reply<lpb::LockResponse> {
         self.namespace.prefix_key(&mut request.get_mut().name);
+        let _invalidation = self.invalidate_queue(&request.get_ref().name);
         let upstream = self.upstream.reserve_stream();
         let pending = upstream.relay(false, request, |channel, request| async move {
             self.upstream.lock(channel).lock(request).await
@@ -52,6 +69,7 @@ impl Lock for ConcurrencyProxy {
 
     async fn unlock(&self, mut request: Request<lpb::UnlockRequest>) -> Reply<lpb::UnlockResponse> {
         self.prefix_owner(&mut request.get_mut().key);
+        let _invalidation = self.invalidate_owner(Some(&request.get_ref().key));
         let upstream = &self.upstream;
         let pending = upstream.relay(false, request, |channel, request| async move {
             upstream.lock(channel).unlock(request).await
@@ -67,6 +85,7 @@ impl Election for ConcurrencyProxy {
         mut request: Request<epb::CampaignRequest>,
     ) -> Reply<epb::CampaignResponse> {
         self.namespace.prefix_key(&mut request.get_mut().name);
+        let _invalidation = self.invalidate_queue(&request.get_ref().name);
         let upstream = self.upstream.reserve_stream();
         let pending = upstream.relay(false, request, |channel, request| async move {
             self.upstream.election(channel).campaign(request).await
@@ -84,6 +103,8 @@ impl Election for ConcurrencyProxy {
         mut request: Request<epb::ProclaimRequest>,
     ) -> Reply<epb::ProclaimResponse> {
         self.prefix_leader(request.get_mut().leader.as_mut());
+        let leader = request.get_ref().leader.as_ref();
+        let _invalidation = self.invalidate_owner(leader.map(|it| &it.key));
         let upstream = &self.upstream;
         let pending = upstream.relay(false, request, |channel, request| async move {
             upstream.election(channel).proclaim(request).await
@@ -125,6 +146,8 @@ impl Election for ConcurrencyProxy {
 
     async fn resign(&self, mut request: Request<epb::ResignRequest>) -> Reply<epb::ResignResponse> {
         self.prefix_leader(request.get_mut().leader.as_mut());
+        let leader = request.get_ref().leader.as_ref();
+        let _invalidation = self.invalidate_owner(leader.map(|it| &it.key));
         let upstream = &self.upstream;
         let pending = upstream.relay(false, request, |channel, request| async move {
             upstream.election(channel).resign(request).await

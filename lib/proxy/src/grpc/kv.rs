@@ -27,30 +27,7 @@ pub(super) struct KvProxy {
     pub(super) monotonic: Option<Arc<MonotonicReads>>,
 }
 
-/// A guard that invalidates the cached responses for a write's key ranges when it is dropped. The
-/// cache is therefore invalidated even if the RPC fails or is canceled, in which case the write
-/// might still have been applied.
-struct InvalidationGuard {
-    cache: Arc<Cache>,
-    ranges: Vec<(Bytes, Bytes)>,
-}
-
-impl Drop for InvalidationGuard {
-    fn drop(&mut self) {
-        for (key, range_end) in &self.ranges {
-            self.cache.invalidate(key, range_end);
-        }
-    }
-}
-
 impl KvProxy {
-    fn invalidate_on_drop(&self, ranges: Vec<(Bytes, Bytes)>) -> InvalidationGuard {
-        InvalidationGuard {
-            cache: Arc::clone(&self.cache),
-            ranges,
-        }
-    }
-
     /// Rejects an empty key if a namespace is set. The proxy must check this itself, because it
     /// adds the namespace prefix to the key, so the upstream member never sees that the key was
     /// empty.
@@ -118,7 +95,9 @@ impl Kv for KvProxy {
         let mut put = request.into_inner();
         self.check_key(&put.key)?;
         self.namespace.prefix_put(&mut put);
-        let _invalidation = self.invalidate_on_drop(vec![(put.key.clone(), Bytes::new())]);
+        let _invalidation = self
+            .cache
+            .invalidate_on_drop(vec![(put.key.clone(), Bytes::new())]);
         let pending = self.upstream.call(false, |channel| {
             let (mut kv, put) = (self.upstream.kv(channel), caller.request(put.clone()));
             async move { kv.put(put).await }
@@ -138,7 +117,7 @@ impl Kv for KvProxy {
         self.namespace
             .prefix_range(&mut delete.key, &mut delete.range_end);
         let range = (delete.key.clone(), delete.range_end.clone());
-        let _invalidation = self.invalidate_on_drop(vec![range]);
+        let _invalidation = self.cache.invalidate_on_drop(vec![range]);
         let pending = self.upstream.call(false, |channel| {
             let (mut kv, delete) = (self.upstream.kv(channel), caller.request(delete.clone()));
             async move { kv.delete_range(delete).await }
@@ -156,7 +135,7 @@ impl Kv for KvProxy {
         collect_write_ranges(&txn, &mut ranges);
         // A transaction without writes is safe to retry.
         let read_only = ranges.is_empty();
-        let _invalidation = self.invalidate_on_drop(ranges);
+        let _invalidation = self.cache.invalidate_on_drop(ranges);
         let send = || {
             self.upstream.call(read_only, |channel| {
                 let (mut kv, txn) = (self.upstream.kv(channel), caller.request(txn.clone()));

@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::cache::Cache;
 use super::namespace::Namespace;
 use super::upstream::{Caller, Reply, Upstream};
 
@@ -40,6 +41,7 @@ type KeepAliveResult = Result<pb::LeaseKeepAliveResponse, Status>;
 pub(super) struct LeaseProxy {
     pub(super) upstream: Upstream,
     pub(super) namespace: Namespace,
+    pub(super) cache: Arc<Cache>,
     pub(super) renewals: KeepAliveCoalescer,
 }
 
@@ -232,6 +234,7 @@ impl Lease for LeaseProxy {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Reply<pb::LeaseRevokeResponse> {
+        let _invalidation = self.cache.clear_on_drop();
         let caller = Caller::from_metadata(request.metadata());
         let message = request.into_inner();
         let pending = self.upstream.call(false, |channel| {

@@ -194,10 +194,12 @@ fn build_services(
     let concurrency = ConcurrencyProxy {
         upstream: upstream.clone(),
         namespace: namespace.clone(),
+        cache: Arc::clone(&cache),
     };
     let lease = LeaseProxy {
         upstream: upstream.clone(),
         namespace,
+        cache: Arc::clone(&cache),
         renewals: KeepAliveCoalescer::new(upstream.clone()),
     };
     Ok(ProxyServices {

@@ -40,6 +40,16 @@ use super::monotonic_reads::MonotonicReads;
 use super::upstream::Upstream;
 use super::watch::WatchProxy;
 
+/// The methods of the Auth service that cannot change who may read a cached response.
+const AUTH_READS: [&str; 6] = [
+    "Authenticate",
+    "AuthStatus",
+    "UserGet",
+    "UserList",
+    "RoleGet",
+    "RoleList",
+];
+
 /// The proxy's gRPC services, HTTP endpoints and HTTP/2 settings, shared by all connections.
 #[derive(Debug)]
 pub(super) struct ProxyServices {
@@ -187,6 +197,10 @@ impl ProxyServices {
                 Some(Err(status)) => return status.into_http(),
                 None => return self.upstream.forward(request).await,
             },
+            Some(("etcdserverpb.Auth", method)) if !AUTH_READS.contains(&method) => {
+                let _invalidation = self.http.cache.clear_on_drop();
+                return self.upstream.forward(request).await;
+            }
             Some((
                 "etcdserverpb.Cluster" | "etcdserverpb.Maintenance" | "etcdserverpb.Auth",
                 _,
