@@ -54,14 +54,18 @@ struct Entry {
     /// were requested at the latest revision.
     revision: i64,
     last_used: u64,
-    inserted_at: Instant,
+    /// The response may be as old as its request, so its lifetime starts then.
+    requested_at: Instant,
 }
 
 /// The cache's invalidation count at the time of a lookup. After a miss, the caller reads from the
 /// cluster and inserts the response into the cache. If the count has changed by then, a write raced
 /// with that read.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Generation(u64);
+pub(super) struct Generation {
+    count: u64,
+    looked_up_at: Instant,
+}
 
 /// A guard that evicts the responses that a write affects when it is dropped. They are therefore
 /// evicted even if the RPC fails or is canceled, in which case the write may have been applied.
@@ -109,7 +113,10 @@ impl Cache {
         request: &pb::RangeRequest,
     ) -> (Option<pb::RangeResponse>, Generation) {
         let mut entries = self.lock();
-        let generation = Generation(entries.generation);
+        let generation = Generation {
+            count: entries.generation,
+            looked_up_at: Instant::now(),
+        };
         let lookup_key = cache_key(caller, request);
         (entries.get_and_touch(&lookup_key), generation)
     }
@@ -135,7 +142,10 @@ impl Cache {
         // revision.
         let is_older = existing
             .is_some_and(|existing| revision_of(&existing.response) > revision_of(response));
-        if entries.generation != generation.0 || is_compacted || is_older || bytes > ENTRY_BYTES_MAX
+        if entries.generation != generation.count
+            || is_compacted
+            || is_older
+            || bytes > ENTRY_BYTES_MAX
         {
             return;
         }
@@ -147,7 +157,7 @@ impl Cache {
             range_end: request.range_end.clone(),
             revision: request.revision.max(0),
             last_used: used,
-            inserted_at: Instant::now(),
+            requested_at: generation.looked_up_at,
         };
         if let Some(before) = entries.by_key.insert(lookup_key.clone(), entry) {
             entries.lru.remove(&before.last_used);
@@ -203,7 +213,7 @@ impl Cache {
 impl Entries {
     fn get_and_touch(&mut self, lookup_key: &CacheKey) -> Option<pb::RangeResponse> {
         let entry = self.by_key.get_mut(lookup_key)?;
-        if entry.inserted_at.elapsed() > ENTRY_TTL {
+        if entry.requested_at.elapsed() > ENTRY_TTL {
             self.lru.remove(&entry.last_used);
             self.by_key.remove(lookup_key);
             return None;
@@ -318,15 +328,12 @@ mod tests {
     }
 
     #[test]
-    fn entries_expire() {
+    fn entries_expire_by_the_age_of_their_request() {
         let cache = Cache::default();
-        let request = range("a", "");
-        populate(&cache, &request, 1);
-        let mut entries = cache.lock();
-        for entry in entries.by_key.values_mut() {
-            entry.inserted_at = entry.inserted_at.checked_sub(ENTRY_TTL * 2).unwrap();
-        }
-        drop(entries);
+        let (caller, request) = (Caller::default(), range("a", ""));
+        let (_, mut generation) = cache.look_up(&caller, &request);
+        generation.looked_up_at -= ENTRY_TTL * 2;
+        cache.insert(&caller, &request, generation, &response_with_count(1));
         assert_eq!(cached_count(&cache, &request), None);
         assert_eq!(cache.len(), 0);
     }
