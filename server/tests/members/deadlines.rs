@@ -91,6 +91,8 @@ async fn waiting_calls_and_streams_end_at_their_deadline() {
     let create = r#"{"create_request":{"key":"aw=="}}"#;
     let watched = post(&member, "watch", "50m", create);
     assert_contains(&watched.text, &format!(r#"{{"error":{exceeded}}}"#));
+    let observed = post(&member, "election/observe", "50m", r#"{"name":"ZQ=="}"#);
+    assert_eq!(observed.status, 504);
 }
 
 #[tokio::test]

@@ -6,7 +6,8 @@
 //!
 //! For example, `POST /v3/kv/range` with the body `{"key":"Zm9v"}` becomes a `KV.Range` call. A
 //! unary method responds with one JSON object, and a streaming method with one `{"result":...}`
-//! line per message.
+//! line per message. The HTTP status waits for the first message or error, because clients such as
+//! Patroni take status 200 to mean that the call has succeeded.
 
 mod normalize;
 mod requests;
@@ -31,7 +32,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use self::requests::RequestBody;
-use self::responses::JsonLines;
+use self::responses::{JsonLines, check_status};
 use self::routes::ROUTES;
 use crate::rpc::Rpc;
 
@@ -127,7 +128,8 @@ impl Gateway {
         *call.uri_mut() = transcoder.method.clone();
         *call.headers_mut() = metadata(&head.headers);
         let response = deadline.limit_call(|| (services.0)(call)).await;
-        translate(transcoder, response).await
+        let translated = translate(transcoder, response).await;
+        translated.unwrap_or_else(|status| error_response(&status, transcoder.streams_responses))
     }
 
     /// Returns whether `path` routes to a client-streaming method.
@@ -205,27 +207,24 @@ fn metadata(request_headers: &HeaderMap) -> HeaderMap {
     metadata
 }
 
-/// Converts a gRPC response to an HTTP response with a JSON body.
-async fn translate(transcoder: &Transcoder, grpc_response: Response<Body>) -> Response<Body> {
-    if let Some(status) = Status::from_header_map(grpc_response.headers())
-        && status.code() != Code::Ok
-    {
-        return error_response(&status, transcoder.streams_responses);
-    }
+/// Converts a gRPC response to an HTTP response with a JSON body. Fails if the call fails before
+/// its first message.
+async fn translate(
+    transcoder: &Transcoder,
+    grpc_response: Response<Body>,
+) -> Result<Response<Body>, Status> {
+    check_status(Some(grpc_response.headers()))?;
     let lines = JsonLines::new(transcoder.response.clone(), grpc_response.into_body());
     let body = if transcoder.streams_responses {
-        Body::new(lines)
+        lines.into_stream().await?
     } else {
-        match lines.into_unary().await {
-            Ok(text) => Body::new(Full::from(text)),
-            Err(status) => return error_response(&status, false),
-        }
+        Body::new(Full::from(lines.into_unary().await?))
     };
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, JSON);
     headers.insert(HeaderName::from_static("grpc-metadata-content-type"), GRPC);
-    response
+    Ok(response)
 }
 
 /// Builds the HTTP response for a call that failed before sending its first message.

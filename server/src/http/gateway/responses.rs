@@ -1,10 +1,12 @@
 //! Transcodes a gRPC response body to JSON.
 
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use http_body::Frame;
+use http::HeaderMap;
+use http_body::{Body as _, Frame};
 use http_body_util::BodyExt as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
 use tonic::body::Body;
@@ -20,6 +22,8 @@ pub(super) struct JsonLines {
     buffer: BytesMut,
     /// The gRPC response body, or `None` once it has ended.
     body: Option<Body>,
+    /// The line that [`Self::into_stream`] has read ahead.
+    first_line: Option<Bytes>,
 }
 
 impl JsonLines {
@@ -28,18 +32,22 @@ impl JsonLines {
             descriptor,
             buffer: BytesMut::new(),
             body: Some(body),
+            first_line: None,
         }
+    }
+
+    /// Waits for the first response of a streaming call, and returns the whole stream. Fails if the
+    /// call fails before that, so that the error can still determine the HTTP status.
+    pub(super) async fn into_stream(mut self) -> Result<Body, Status> {
+        self.first_line = poll_fn(|context| self.poll_line(context)).await?;
+        Ok(Body::new(self))
     }
 
     /// Reads the single response of a unary call and returns it as JSON.
     pub(super) async fn into_unary(mut self) -> Result<Bytes, Status> {
         let body = self.body.take().expect("the body has not been read yet");
         let collected = body.collect().await?;
-        if let Some(status) = collected.trailers().and_then(Status::from_header_map)
-            && status.code() != Code::Ok
-        {
-            return Err(status);
-        }
+        check_status(collected.trailers())?;
         self.buffer.extend_from_slice(&collected.to_bytes());
         let message = self
             .take_message()?
@@ -75,10 +83,25 @@ impl JsonLines {
         Ok(Some(line.into()))
     }
 
-    /// Ends the stream, and returns its error line unless `status` is OK.
-    fn end(&mut self, status: &Status) -> Option<Bytes> {
-        (self.body, self.buffer) = (None, BytesMut::new());
-        (status.code() != Code::Ok).then(|| error_line(status))
+    /// Returns the next line, or `None` once the call has succeeded.
+    fn poll_line(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        loop {
+            if let Some(line) = self.take_line()? {
+                return Poll::Ready(Ok(Some(line)));
+            }
+            let Some(body) = &mut self.body else {
+                return Poll::Ready(Ok(None));
+            };
+            let frame = ready!(Pin::new(body).poll_frame(context)).transpose()?;
+            match frame.map(Frame::into_data) {
+                Some(Ok(frames)) => self.buffer.extend_from_slice(&frames),
+                Some(Err(frame)) => {
+                    self.body = None;
+                    check_status(frame.trailers_ref())?;
+                }
+                None => self.body = None,
+            }
+        }
     }
 }
 
@@ -92,27 +115,23 @@ impl http_body::Body for JsonLines {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let line = loop {
-            match self.take_line() {
-                Ok(None) => {}
-                Ok(line) => break line,
-                Err(error) => break self.end(&error),
-            }
-            let Some(body) = &mut self.body else {
-                break None;
-            };
-            match ready!(Pin::new(body).poll_frame(context)).map(|it| it.map(Frame::into_data)) {
-                Some(Ok(Ok(frames))) => self.buffer.extend_from_slice(&frames),
-                Some(Ok(Err(frame))) => {
-                    let status = frame.trailers_ref().and_then(Status::from_header_map);
-                    break self.end(&status.unwrap_or_else(|| Status::ok("")));
-                }
-                Some(Err(error)) => break self.end(&error),
-                None => break self.end(&Status::ok("")),
-            }
+        let line = match self.first_line.take() {
+            Some(line) => Some(line),
+            None => ready!(self.poll_line(context)).unwrap_or_else(|status| {
+                (self.body, self.buffer) = (None, BytesMut::new());
+                Some(error_line(&status))
+            }),
         };
         Poll::Ready(line.map(|line| Ok(Frame::data(line))))
     }
+}
+
+/// Fails if the gRPC headers or trailers report an error.
+pub(super) fn check_status(headers: Option<&HeaderMap>) -> Result<(), Status> {
+    let status = headers.and_then(Status::from_header_map);
+    status
+        .filter(|it| it.code() != Code::Ok)
+        .map_or(Ok(()), Err)
 }
 
 /// Serializes a message as JSON with the original protobuf field names. Default values are omitted,

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
 use prost_reflect::DynamicMessage;
 use quorate_proto::etcdserverpb as pb;
 use tokio_stream::StreamExt as _;
@@ -189,6 +191,49 @@ fn errors_have_a_code_and_a_message() {
     assert_eq!(http_code(status.code()), StatusCode::NOT_FOUND);
 }
 
+/// Posts `json` to a service that sends its headers, then `messages` empty messages, then `status`.
+async fn post(path: &str, json: &'static str, messages: usize, status: Status) -> (u16, Bytes) {
+    let mut trailers = HeaderMap::new();
+    status.add_header(&mut trailers).unwrap();
+    let services = Services::new(move |_| {
+        let data = Bytes::from(vec![0; messages * FRAME_HEADER_BYTES]);
+        let frames = [Frame::data(data), Frame::trailers(trailers.clone())];
+        let body = StreamBody::new(tokio_stream::iter(frames).map(Ok::<_, Status>));
+        std::future::ready(Response::new(Body::new(body)))
+    });
+    let request = Request::post(path).body(Body::new(Full::from(json)));
+    let gateway = Gateway::new();
+    let response = gateway.handle(&services, request.unwrap(), 1_000).await;
+    let status = response.status().as_u16();
+    (status, response.collect().await.unwrap().to_bytes())
+}
+
+#[tokio::test]
+async fn stream_has_an_http_error_status_if_it_fails_before_its_first_message() {
+    let result = "{\"result\":{}}\n";
+    let error = "{\"error\":{\"code\":14,\"message\":\"down\"}}\n";
+    for path in [
+        "/v3/lease/keepalive",
+        "/v3/watch",
+        "/v3/election/observe",
+        "/v3/maintenance/snapshot",
+    ] {
+        for (messages, status, expected) in [
+            (0, Status::unavailable("down"), (503, error.to_owned())),
+            (
+                2,
+                Status::unavailable("down"),
+                (200, result.repeat(2) + error),
+            ),
+            (0, Status::ok(""), (200, String::new())),
+            (1, Status::ok(""), (200, result.to_owned())),
+        ] {
+            let response = post(path, "{}", messages, status).await;
+            assert_eq!(response, (expected.0, expected.1.into()), "{path}");
+        }
+    }
+}
+
 #[test]
 fn only_prefixed_and_authorization_headers_become_metadata() {
     let mut headers = HeaderMap::new();
@@ -226,10 +271,10 @@ async fn body_chunks_are_not_retained() {
             let chunk = Bytes::from_owner(CountedChunk {
                 _held: Arc::clone(&held),
             });
-            Ok::<_, std::convert::Infallible>(http_body::Frame::data(chunk))
+            Ok::<_, std::convert::Infallible>(Frame::data(chunk))
         }
     });
-    let body = http_body_util::StreamBody::new(chunks);
+    let body = StreamBody::new(chunks);
     let read = read_all(body, 1_000).await.unwrap();
     assert_eq!(read.len(), 1_000);
 }
@@ -237,9 +282,8 @@ async fn body_chunks_are_not_retained() {
 #[tokio::test]
 async fn oversized_body_is_rejected_before_it_ends() {
     let endless = tokio_stream::iter(std::iter::repeat(Bytes::from_static(b"12345678")));
-    let body = http_body_util::StreamBody::new(
-        endless.map(|chunk| Ok::<_, std::convert::Infallible>(http_body::Frame::data(chunk))),
-    );
+    let body =
+        StreamBody::new(endless.map(|chunk| Ok::<_, std::convert::Infallible>(Frame::data(chunk))));
     let error = read_all(body, 1_000).await.unwrap_err();
     assert_eq!(
         error.message(),
@@ -251,8 +295,8 @@ async fn oversized_body_is_rejected_before_it_ends() {
 fn trickle(json: String) -> RequestBody {
     let chunks = tokio_stream::iter(json.into_bytes())
         .chain(tokio_stream::pending::<u8>())
-        .map(|byte| Ok::<_, Status>(http_body::Frame::data(Bytes::from(vec![byte]))));
-    let body = Body::new(http_body_util::StreamBody::new(chunks));
+        .map(|byte| Ok::<_, Status>(Frame::data(Bytes::from(vec![byte]))));
+    let body = Body::new(StreamBody::new(chunks));
     RequestBody::streaming(transcoder("/v3/lease/keepalive").request, body, 1 << 20)
 }
 
@@ -262,7 +306,7 @@ async fn streamed_request_is_not_parsed_again_for_every_chunk() {
     let json = format!(r#"{spaces}{{"unknown":[{{"text":"{text}"}}],"ID":7}}"#);
     let mut body = trickle(json.repeat(2));
     for _ in 0..2 {
-        let frame = http_body_util::BodyExt::frame(&mut body).await;
+        let frame = body.frame().await;
         let frame = frame.unwrap().unwrap().into_data().unwrap();
         assert_eq!(frame[FRAME_HEADER_BYTES..], [8, 7]);
     }
@@ -274,7 +318,7 @@ async fn syntax_error_ends_a_stream_before_the_request_is_complete() {
     let spaces = " ".repeat(5_000);
     for json in ["{x".to_owned(), format!("{{{spaces}x{spaces}")] {
         let mut body = trickle(json);
-        assert!(http_body_util::BodyExt::frame(&mut body).await.is_none());
+        assert!(body.frame().await.is_none());
     }
 }
 
