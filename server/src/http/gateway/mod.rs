@@ -120,7 +120,7 @@ impl Gateway {
         } else {
             match RequestBody::unary(transcoder.request.clone(), body, body_bytes_max).await {
                 Ok(requests) => requests,
-                Err(status) => return error_response(&status, transcoder.streams_responses),
+                Err(status) => return error_response(&status, false),
             }
         };
         let mut call = Request::new(Body::new(requests));

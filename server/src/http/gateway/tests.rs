@@ -234,6 +234,15 @@ async fn stream_has_an_http_error_status_if_it_fails_before_its_first_message() 
     }
 }
 
+#[tokio::test]
+async fn malformed_request_for_a_stream_gets_a_plain_error_object() {
+    let error = r#"{"code":3,"message":"unexpected EOF"}"#;
+    for path in ["/v3/election/observe", "/v3/maintenance/snapshot"] {
+        let response = post(path, "{", 1, Status::ok("")).await;
+        assert_eq!(response, (400, error.into()), "{path}");
+    }
+}
+
 #[test]
 fn only_prefixed_and_authorization_headers_become_metadata() {
     let mut headers = HeaderMap::new();
