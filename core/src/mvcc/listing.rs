@@ -36,9 +36,6 @@ pub(super) enum Projection {
     Record,
     /// All fields except the value.
     WithoutValue,
-    /// All fields except the value and the lease. This matches etcd, which omits the lease when it
-    /// serves a `keys_only` request from its in-memory index alone.
-    KeyOnly,
 }
 
 impl Projection {
@@ -47,7 +44,6 @@ impl Projection {
         match self {
             Self::Record => record.into_loaded().map(record::decode),
             Self::WithoutValue => Ok(record.decode_without_value()),
-            Self::KeyOnly => Ok(record.decode_key_only()),
         }
     }
 }
@@ -156,8 +152,8 @@ impl Listing {
             prost::encode_length_delimiter(len, out).expect("writing to a Vec cannot fail");
             match self.projection {
                 Projection::Record => row.append_loaded(out)?,
-                projection => projection
-                    .apply(row)?
+                Projection::WithoutValue => row
+                    .decode_without_value()
                     .encode(out)
                     .expect("writing to a Vec cannot fail"),
             }
@@ -254,7 +250,6 @@ impl Listing {
         match self.projection {
             Projection::Record => row.record_len(),
             Projection::WithoutValue => row.clone().decode_without_value().encoded_len(),
-            Projection::KeyOnly => row.clone().decode_key_only().encoded_len(),
         }
     }
 }

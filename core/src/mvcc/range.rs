@@ -8,7 +8,6 @@ use std::sync::{Arc, RwLockReadGuard};
 use std::task::Poll;
 
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::range_request::SortTarget;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::budget::Budget;
@@ -207,11 +206,12 @@ impl RangeScan {
     }
 }
 
+/// A `keys_only` range keeps the lease, as in etcd 3.6. etcd 3.7 omits it, which breaks clients
+/// such as Vitess that find their lock keys by lease.
 fn projection(request: &pb::RangeRequest) -> Projection {
-    let by_value = request.sort_target() == SortTarget::Value;
-    match (request.keys_only, by_value) {
-        (false, _) => Projection::Record,
-        (true, false) => Projection::KeyOnly,
-        (true, true) => Projection::WithoutValue,
+    if request.keys_only {
+        Projection::WithoutValue
+    } else {
+        Projection::Record
     }
 }

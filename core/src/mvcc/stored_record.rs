@@ -170,14 +170,6 @@ impl StoredRecord {
             ..record::metadata(&self.bytes, &fields)
         }
     }
-
-    /// Decodes all fields except the value and the lease, as for a `keys_only` range.
-    pub(super) fn decode_key_only(self) -> KeyValue {
-        KeyValue {
-            lease: 0,
-            ..self.decode_without_value()
-        }
-    }
 }
 
 /// A parsed stub, without the file offset. Equal stubs describe equal records.

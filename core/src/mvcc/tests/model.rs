@@ -266,9 +266,6 @@ impl Model {
         for kv in &mut kvs {
             if request.keys_only {
                 kv.value = bytes::Bytes::new();
-                if request.sort_target() != SortTarget::Value {
-                    kv.lease = 0;
-                }
             }
         }
         response.kvs = kvs;

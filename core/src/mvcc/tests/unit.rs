@@ -267,7 +267,7 @@ fn restore_rejects_corrupt_or_unordered_rows() {
 }
 
 #[test]
-fn keys_only_leaves_out_the_lease_unless_sorted_by_value() {
+fn keys_only_range_keeps_the_lease() {
     let mut store = Store::new();
     let mut txn = store.begin();
     txn.put(b"a", b"2", LeaseId(7));
@@ -279,7 +279,7 @@ fn keys_only_leaves_out_the_lease_unless_sorted_by_value() {
     };
     let plain = store.view().range(&request).unwrap().kvs;
     for kv in plain {
-        assert_eq!((kv.lease, kv.value.len(), kv.version), (0, 0, 1));
+        assert_eq!((kv.lease, kv.value.len(), kv.version), (7, 0, 1));
     }
     let by_value = pb::RangeRequest {
         sort_target: 4,

@@ -93,11 +93,6 @@ impl Model {
         if request.keys_only {
             for kv in &mut kvs {
                 kv.value = Bytes::new();
-                // etcd 3.7 serves a keys-only range from its in-memory key index, which has no
-                // lease IDs, so it reports lease 0. The exception is a range sorted by value.
-                if request.sort_target() != SortTarget::Value {
-                    kv.lease = 0;
-                }
             }
         }
         Ok(pb::RangeResponse {

@@ -70,7 +70,9 @@ struct Run {
 pub(crate) async fn run(options: Options) -> Result<bool, String> {
     let mut run = Run {
         ours: Server::connect("ours", &options.ours).await?,
-        etcd: Server::connect("etcd", &options.etcd).await?,
+        etcd: Server::connect("etcd", &options.etcd)
+            .await?
+            .emulating_keys_only(),
         revisions: Revisions {
             revision: 1,
             compacted: 0,

@@ -85,6 +85,9 @@ pub(super) struct Server {
     lease: LeaseClient<Channel>,
     maintenance: MaintenanceClient<Channel>,
     pub(super) watches: Watches,
+    /// Whether to request whole key-value pairs in place of `keys_only`, and drop the values here.
+    /// etcd 3.6 serves `keys_only` in that way, whereas etcd 3.7 also drops the leases.
+    emulates_keys_only: bool,
 }
 
 impl Server {
@@ -104,7 +107,13 @@ impl Server {
             lease: LeaseClient::new(channel.clone()),
             maintenance: MaintenanceClient::new(channel.clone()),
             watches: Watches::open(watch).await.map_err(|error| fail(&error))?,
+            emulates_keys_only: false,
         })
+    }
+
+    pub(super) fn emulating_keys_only(mut self) -> Self {
+        self.emulates_keys_only = true;
+        self
     }
 
     pub(super) async fn execute(&mut self, operation: &Operation) -> NormalizedResponse {
@@ -121,12 +130,21 @@ impl Server {
             lease,
             maintenance,
             watches,
+            emulates_keys_only,
             ..
         } = self;
+        let normalize = |request: &pb::RangeRequest, response: &mut pb::RangeResponse| {
+            if request.keys_only && *emulates_keys_only {
+                response.kvs.iter_mut().for_each(|kv| kv.value.clear());
+            }
+            normalize_range(request, response);
+        };
         Ok(match operation.clone() {
             Operation::Range(request) => {
-                let mut response = kv.range(request.clone()).await?.into_inner();
-                normalize_range(&request, &mut response);
+                let mut sent = request.clone();
+                sent.keys_only &= !*emulates_keys_only;
+                let mut response = kv.range(sent).await?.into_inner();
+                normalize(&request, &mut response);
                 Response::Range(response)
             }
             Operation::Put(it) => Response::Put(kv.put(it).await?.into_inner()),
@@ -134,8 +152,12 @@ impl Server {
                 Response::DeleteRange(kv.delete_range(it).await?.into_inner())
             }
             Operation::Txn(request) => {
-                let mut response = kv.txn(request.clone()).await?.into_inner();
-                normalize_txn(&request, &mut response);
+                let mut sent = request.clone();
+                if *emulates_keys_only {
+                    clear_keys_only(&mut sent);
+                }
+                let mut response = kv.txn(sent).await?.into_inner();
+                for_each_range(&request, &mut response, &normalize);
                 Response::Txn(response)
             }
             Operation::Compact(it) => Response::Compact(kv.compact(it).await?.into_inner()),
@@ -224,7 +246,23 @@ fn normalize_range(request: &pb::RangeRequest, response: &mut pb::RangeResponse)
     });
 }
 
-fn normalize_txn(request: &pb::TxnRequest, response: &mut pb::TxnResponse) {
+fn clear_keys_only(txn: &mut pb::TxnRequest) {
+    use pb::request_op::Request;
+    for operation in txn.success.iter_mut().chain(&mut txn.failure) {
+        match &mut operation.request {
+            Some(Request::RequestRange(range)) => range.keys_only = false,
+            Some(Request::RequestTxn(nested)) => clear_keys_only(nested),
+            _ => {}
+        }
+    }
+}
+
+/// Visits each range that a transaction has executed, at any nesting depth.
+fn for_each_range(
+    request: &pb::TxnRequest,
+    response: &mut pb::TxnResponse,
+    visit: &impl Fn(&pb::RangeRequest, &mut pb::RangeResponse),
+) {
     use pb::request_op::Request;
     use pb::response_op::Response;
     let operations = if response.succeeded {
@@ -235,10 +273,10 @@ fn normalize_txn(request: &pb::TxnRequest, response: &mut pb::TxnResponse) {
     for (operation, result) in operations.iter().zip(&mut response.responses) {
         match (&operation.request, &mut result.response) {
             (Some(Request::RequestRange(request)), Some(Response::ResponseRange(response))) => {
-                normalize_range(request, response);
+                visit(request, response);
             }
             (Some(Request::RequestTxn(request)), Some(Response::ResponseTxn(response))) => {
-                normalize_txn(request, response);
+                for_each_range(request, response, visit);
             }
             _ => {}
         }

@@ -44,7 +44,7 @@ struct KnownDifference {
     applies: fn(&Call, &Method, &Outcome, &Outcome) -> bool,
 }
 
-const KNOWN_DIFFERENCES: [KnownDifference; 6] = [
+const KNOWN_DIFFERENCES: [KnownDifference; 7] = [
     KnownDifference {
         reason: "both reject a malformed message, but their protobuf libraries word the error differently",
         applies: |_, _, etcd, ours| {
@@ -96,7 +96,24 @@ const KNOWN_DIFFERENCES: [KnownDifference; 6] = [
                 && contains_message(call, method, &has_sort_target_without_order)
         },
     },
+    KnownDifference {
+        reason: "etcd 3.7 omits the leases from a keys-only range; Quorate keeps them, like etcd 3.6",
+        applies: |call, method, etcd, ours| {
+            let (Outcome::Succeeded(etcd), Outcome::Succeeded(ours)) = (etcd, ours) else {
+                return false;
+            };
+            contains_message(call, method, &is_keys_only) && only_adds_leases(etcd, ours)
+        },
+    },
 ];
+
+/// Whether `ours` equals `etcd`, except for `lease` fields that only `ours` has.
+fn only_adds_leases(etcd: &str, ours: &str) -> bool {
+    let mut expected = etcd.split([',', '}']).peekable();
+    let mut parts = ours.split([',', '}']);
+    parts.all(|part| expected.next_if_eq(&part).is_some() || part.starts_with(" lease: "))
+        && expected.next().is_none()
+}
 
 fn exited_with(outcome: &Outcome, text: &str) -> bool {
     matches!(outcome, Outcome::Exited(output) if output.contains(text))
@@ -150,15 +167,21 @@ fn is_long_name(_: &str, fields: &[Field]) -> bool {
     has_bytes_field(fields, 1, &|name| name.len() > 32_768)
 }
 
+/// Returns the effective value of a varint field: its last occurrence, or 0.
+fn varint_field(fields: &[Field], number: u32) -> u64 {
+    let last = fields.iter().rev().find_map(|field| match field.value {
+        Value::Varint(value) if field.number == number => Some(value),
+        _ => None,
+    });
+    last.unwrap_or(0)
+}
+
+fn is_keys_only(message: &str, fields: &[Field]) -> bool {
+    message == "RangeRequest" && varint_field(fields, 8) != 0
+}
+
 fn has_sort_target_without_order(message: &str, fields: &[Field]) -> bool {
-    let number = |number| {
-        let mut fields = fields.iter().rev();
-        fields.find_map(|field| match field.value {
-            Value::Varint(value) if field.number == number => Some(value),
-            _ => None,
-        })
-    };
-    let (order, target) = (number(5).unwrap_or(0), number(6).unwrap_or(0));
+    let (order, target) = (varint_field(fields, 5), varint_field(fields, 6));
     message == "RangeRequest" && order == 0 && target != 0
 }
 
@@ -202,6 +225,14 @@ mod tests {
         // etcd and Quorate are known to respond differently to a range request that sorts by
         // version but sets no sort order.
         assert!(reason("KV/Range=0a01613001", &succeeded, &succeeded).is_some());
+        // A keys-only range may differ in nothing but the leases that etcd omits.
+        let row = |fields| Outcome::Succeeded(format!("{{kvs: {{{fields}}}, count: 1}}"));
+        let (bare, leased) = (row("version: 1"), row("version: 1, lease: 7"));
+        let keys_only = "KV/Range=0a01614001";
+        assert!(reason(keys_only, &bare, &leased).is_some());
+        assert!(reason(keys_only, &leased, &bare).is_none());
+        assert!(reason(keys_only, &bare, &row("version: 2, lease: 7")).is_none());
+        assert!(reason("KV/Range=0a0161", &bare, &leased).is_none());
         for call in [open_ended, bounded, "KV/Range=0a01613001", "KV/Put=0a0161"] {
             assert!(reason(call, &succeeded, &exited).is_none(), "{call}");
         }
