@@ -10,10 +10,8 @@ pub const FRAME_HEADER_BYTES: usize = 5;
 /// The response fields that only etcd 3.8 and later set, as (message name, field name). JSON
 /// responses omit these fields, because a JSON client might reject an unknown field. gRPC clients
 /// simply skip unknown fields.
-const NEWER_FIELDS: [(&str, &str); 4] = [
+const NEWER_FIELDS: [(&str, &str); 2] = [
     ("ResponseHeader", "leader_id"),
-    ("DefragmentResponse", "header"),
-    ("MoveLeaderResponse", "header"),
     ("SnapshotResponse", "header"),
 ];
 

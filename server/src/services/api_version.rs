@@ -1,6 +1,6 @@
 //! Detects the client's API version, to decide whether responses include the fields that etcd 3.8
-//! added. etcd 3.8 adds the leader ID to every response header, and adds a header to the responses
-//! that have none in 3.7.
+//! added. etcd 3.8 adds the leader ID to every response header, and adds a header to snapshot
+//! responses.
 //!
 //! Go clients report their version. A Go client older than 3.8 gets exactly the same responses as
 //! from etcd 3.7. Otherwise the output of `etcdctl -w protobuf` would change, because it includes

@@ -1,5 +1,8 @@
 //! The Maintenance service: status, alarms, hashes, defragmentation, snapshots, leadership transfer
 //! and downgrade.
+//!
+//! As in etcd 3.7, the responses of `Defragment` and `MoveLeader` have no header. The test suites
+//! of some clients assert that.
 
 use std::time::Instant;
 
@@ -18,7 +21,7 @@ use crate::config::ETCD_VERSION;
 use crate::corruption_check;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
-use crate::state::{ServerState, is_v38_client};
+use crate::state::ServerState;
 
 #[async_trait]
 impl maintenance_server::Maintenance for Api {
@@ -76,8 +79,7 @@ impl maintenance_server::Maintenance for Api {
         if target != state.member {
             transfer(&self.event_loop, target).await?;
         }
-        let header = is_v38_client().then(|| state.header(0));
-        Ok(Response::new(pb::MoveLeaderResponse { header }))
+        Ok(Response::new(pb::MoveLeaderResponse { header: None }))
     }
 
     async fn hash(
@@ -106,8 +108,7 @@ impl maintenance_server::Maintenance for Api {
         let defragmenting = state.metrics.work.defragment();
         snapshot::checkpoint_now(&self.event_loop).await?;
         defragmenting.done();
-        let header = is_v38_client().then(|| state.header(0));
-        Ok(Response::new(pb::DefragmentResponse { header }))
+        Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 
     type SnapshotStream = ResponseStream<pb::SnapshotResponse>;

@@ -1,4 +1,4 @@
-//! Tests of the response header fields added in etcd 3.8, which are omitted for older clients.
+//! Tests of which responses have a header, and which clients get the leader ID in it.
 
 use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb as pb;
@@ -55,25 +55,24 @@ async fn leader_id_is_omitted_for_3_7_clients() {
 }
 
 #[tokio::test]
-async fn maintenance_headers_from_etcd_3_8_are_omitted_for_3_7_clients() {
+async fn defragment_and_move_leader_return_no_header() {
     let member = Member::single().started();
     let mut maintenance = member.maintenance();
-    let status_header = member.status().await.header.unwrap();
-
-    let defragment = pb::DefragmentRequest {};
-    let response = maintenance.defragment(defragment).await;
-    assert_eq!(response.unwrap().into_inner().header, Some(status_header));
-    let response = maintenance.defragment(from_3_7_client(defragment)).await;
+    let response = maintenance.defragment(pb::DefragmentRequest {}).await;
     assert_eq!(response.unwrap().into_inner().header, None);
 
     let to_itself = pb::MoveLeaderRequest {
-        target_id: status_header.member_id,
+        target_id: member.status().await.leader,
     };
     let response = maintenance.move_leader(to_itself).await;
-    assert_eq!(response.unwrap().into_inner().header, Some(status_header));
-    let response = maintenance.move_leader(from_3_7_client(to_itself)).await;
     assert_eq!(response.unwrap().into_inner().header, None);
+}
 
+#[tokio::test]
+async fn snapshot_header_is_omitted_for_3_7_clients() {
+    let member = Member::single().started();
+    let mut maintenance = member.maintenance();
+    let status_header = member.status().await.header.unwrap();
     let response = maintenance.snapshot(pb::SnapshotRequest {}).await;
     let mut chunks = response.unwrap().into_inner();
     while let Some(chunk) = chunks.message().await.unwrap() {

@@ -361,22 +361,11 @@ fn fields_added_after_etcd_3_7_are_omitted() {
         response("/v3/kv/put", &put),
         r#"{"header":{"revision":"2"}}"#
     );
-    let defragmented = pb::DefragmentResponse {
-        header: Some(header),
-    };
-    let moved = pb::MoveLeaderResponse {
-        header: Some(header),
-    };
     let chunk = pb::SnapshotResponse {
         header: Some(header),
         remaining_bytes: 1,
         ..pb::SnapshotResponse::default()
     };
-    assert_eq!(response("/v3/maintenance/defragment", &defragmented), "{}");
-    assert_eq!(
-        response("/v3/maintenance/transfer-leadership", &moved),
-        "{}"
-    );
     assert_eq!(
         response("/v3/maintenance/snapshot", &chunk),
         r#"{"remaining_bytes":"1"}"#
