@@ -1,16 +1,34 @@
 //! The standard `grpc.health.v1.Health` service. As in etcd, a client can query only the empty
 //! service name. Unlike in etcd, its status is `NOT_SERVING` while the member cannot serve.
 
+use std::collections::BTreeMap;
+use std::future::ready;
 use std::sync::Arc;
 
 use futures_util::stream::{self, StreamExt as _};
+use quorate_net::grpc::MessageCodec;
 use quorate_net::grpc::health::HealthStatus;
 use quorate_net::grpc::health::health_server;
 use quorate_net::grpc::health::{HealthCheckRequest, HealthCheckResponse};
+use quorate_proto::etcdserverpb as pb;
+use tonic::body::Body;
+use tonic::codec::CompressionEncoding::Gzip;
+use tonic::server::Grpc;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::Api;
 use super::leader_watch::ResponseStream;
+use super::{Api, HandlerFuture};
+use crate::state::ServerState;
+
+/// The request of `List` has no fields, so any empty message type decodes it.
+type HealthListRequest = pb::StatusRequest;
+
+#[derive(prost::Message)]
+struct HealthListResponse {
+    /// The status of each service, by name.
+    #[prost(btree_map = "string, message", tag = "1")]
+    statuses: BTreeMap<String, HealthCheckResponse>,
+}
 
 #[async_trait]
 impl health_server::Health for Api {
@@ -19,9 +37,7 @@ impl health_server::Health for Api {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         if request.into_inner().service.is_empty() {
-            Ok(Response::new(response(
-                self.state().availability().can_serve(),
-            )))
+            Ok(Response::new(current_status(self.state())))
         } else {
             Err(Status::not_found("unknown service"))
         }
@@ -51,6 +67,24 @@ impl health_server::Health for Api {
         });
         Ok(Response::new(Box::pin(changes)))
     }
+}
+
+/// Serves `List`, which the stubs of `tonic-health` lack.
+pub(super) fn list(state: &ServerState, request: http::Request<Body>) -> HandlerFuture {
+    let status = current_status(state);
+    let handler = tower::service_fn(move |_: Request<HealthListRequest>| {
+        let statuses = BTreeMap::from([(String::new(), status)]);
+        ready(Ok(Response::new(HealthListResponse { statuses })))
+    });
+    let mut server = Grpc::new(MessageCodec::default())
+        .max_decoding_message_size(state.limits.receive_bytes_max())
+        .accept_compressed(Gzip)
+        .send_compressed(Gzip);
+    Box::pin(async move { Ok(server.unary(handler, request).await) })
+}
+
+fn current_status(state: &ServerState) -> HealthCheckResponse {
+    response(state.availability().can_serve())
 }
 
 fn response(can_serve: bool) -> HealthCheckResponse {

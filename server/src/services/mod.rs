@@ -124,9 +124,12 @@ impl Services {
     /// Runs the admission checks for one gRPC call, dispatches the call to its service, and returns
     /// the future of its response.
     pub(crate) fn call(self: &Arc<Self>, mut request: Request<Body>) -> ResponseFuture {
-        let (call, profile, admitted) =
-            self.admit(Rpc::from_path(request.uri().path()), &mut request);
+        let rpc = Rpc::from_path(request.uri().path());
+        let (call, profile, admitted) = self.admit(rpc, &mut request);
         let handler = match admitted {
+            Ok(()) if rpc == Some(Rpc::HealthList) => {
+                health::list(self.event_loop.state(), request)
+            }
             Ok(()) => self.route(request),
             Err(error) => reject(error),
         };

@@ -39,6 +39,7 @@ pub(super) fn admit(state: &ServerState, rpc: Option<Rpc>) -> Result<(), Status>
         Some(
             Rpc::Status
             | Rpc::HealthCheck
+            | Rpc::HealthList
             | Rpc::Authenticate
             | Rpc::AuthStatus
             | Rpc::UserAdd

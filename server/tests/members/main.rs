@@ -23,6 +23,7 @@ mod grpc_proxy_freshness;
 mod grpc_proxy_limits;
 mod hash;
 mod headers;
+mod health;
 mod http_endpoints;
 mod listeners;
 mod logs;
