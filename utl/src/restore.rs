@@ -216,7 +216,27 @@ fn restore(
         OfflineError::Image(error) => integrity_error(error),
         error => Failure::general(error),
     })?;
+    log_members(&plan);
     Ok(revision)
+}
+
+/// Logs the members of the new cluster as etcdutl does. Scripts wait for these lines.
+fn log_members(plan: &RestorePlan) {
+    let hex = |id: u64| log::json_string(format!("{id:x}"));
+    for member in &plan.members {
+        let fields = [
+            ("cluster-id", hex(plan.own.cluster.0)),
+            // etcdutl is not a member, so it logs ID 0.
+            ("local-member-id", hex(0)),
+            ("added-peer-id", hex(member.id.0)),
+            (
+                "added-peer-peer-urls",
+                serde_json::json!(member.peer_urls).to_string(),
+            ),
+            ("added-peer-is-learner", member.is_learner.to_string()),
+        ];
+        log::line("info", "added member", &fields);
+    }
 }
 
 /// Replays the WAL on top of the database in `source`. The behavior depends on where that file came

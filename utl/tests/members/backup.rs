@@ -87,6 +87,20 @@ async fn snapshot_restores_to_a_three_member_cluster() {
 }
 
 #[tokio::test]
+async fn restore_logs_each_added_member() {
+    let (directory, _) = save_snapshot().await;
+    let file = directory.path().join("backup.db");
+    let members = Cluster::temporary(3);
+    let command = ["snapshot", "restore", file.to_str().unwrap()];
+    let (_, log) = restore_member(&command, &members, 0);
+    assert_eq!(log.matches("\tadded member\t").count(), 3, "{log}");
+    for member in members.iter() {
+        let urls = format!(r#""added-peer-peer-urls": ["{}"]"#, member.peer_url);
+        assert_contains(&log, &urls);
+    }
+}
+
+#[tokio::test]
 async fn member_joining_a_restored_cluster_receives_the_restored_data() {
     let (directory, hash) = save_snapshot().await;
     let mut members = Cluster::temporary(1);
