@@ -157,3 +157,9 @@ fn unusable_tls_files_are_rejected() {
         ("key", "other.key"),
     ]));
 }
+
+/// Measuring CPU jitter would slow down every command over TLS. `.cargo/config.toml` turns it off.
+#[test]
+fn tls_library_is_built_without_cpu_jitter_entropy() {
+    assert!(aws_lc_rs::try_fips_cpu_jitter_entropy().is_err());
+}
