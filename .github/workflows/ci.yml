@@ -54,6 +54,12 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      # raft-proto bundles no protoc for Apple Silicon, and rejects releases after 21.12.
+      - run: |
+          cd "$RUNNER_TEMP"
+          curl -fsSLO https://github.com/protocolbuffers/protobuf/releases/download/v21.12/protoc-21.12-osx-aarch_64.zip
+          unzip -q protoc-21.12-osx-aarch_64.zip -d protoc
+          echo "PROTOC=$PWD/protoc/bin/protoc" >>"$GITHUB_ENV"
       # Some tests listen on a second loopback address, which macOS does not configure.
       - run: sudo ifconfig lo0 alias 127.0.0.2
       - run: cargo build --locked
