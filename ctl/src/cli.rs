@@ -6,11 +6,11 @@
 
 use std::ffi::OsString;
 
-use clap::error::{ContextKind, ErrorKind};
+use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser};
 use quorate_etcd_cli::cobra::error_messages;
 
-use crate::cobra::{NAME, as_cobra, error_context, format_usage_error};
+use crate::cobra::{NAME, as_cobra, format_usage_error, take_command_path};
 use crate::commands::Command;
 use crate::failure::{Exit, Failure};
 use crate::globals::{Context, GlobalFlags};
@@ -32,17 +32,23 @@ fn command_definition() -> clap::Command {
 }
 
 /// Parses the arguments and runs the command.
-pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
+pub(crate) fn run(mut arguments: Vec<OsString>) -> Result<(), Failure> {
     let mut root = as_cobra(command_definition());
-    let parsed = root.try_get_matches_from_mut(&arguments);
+    let mut words = arguments.split_off(arguments.len().min(1));
+    let path = take_command_path(&root, &mut words).map_err(|unknown| {
+        let message = format!("Error: {unknown}\n{}\n", error_messages::see_help(NAME));
+        Failure::raw(Exit::General, message)
+    })?;
+    arguments.extend(path.iter().map(OsString::from).chain(words));
+    let parsed = root.try_get_matches_from_mut(arguments);
     let matches = match parsed {
         Ok(matches) => matches,
-        Err(error) => return handle_parse_error(&mut root, &arguments, &error),
+        Err(error) => return handle_parse_error(&mut root, &path, &error),
     };
     let parsed = Arguments::from_arg_matches(&matches);
     let Arguments { globals, command } = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => return handle_parse_error(&mut root, &arguments, &error),
+        Err(error) => return handle_parse_error(&mut root, &path, &error),
     };
     let context = Context::new(globals, &matches);
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -59,7 +65,7 @@ pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
 /// with the wording of cobra, etcdctl's argument parser.
 fn handle_parse_error(
     root: &mut clap::Command,
-    arguments: &[OsString],
+    path: &[String],
     error: &clap::Error,
 ) -> Result<(), Failure> {
     match error.kind() {
@@ -67,33 +73,17 @@ fn handle_parse_error(
         ErrorKind::InvalidSubcommand
         | ErrorKind::MissingSubcommand
         | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            if let Some(group) = find_command_group(root, arguments) {
-                return crate::output::write(group.render_help().to_string());
-            }
-            let name = error_context(error, ContextKind::InvalidSubcommand);
-            let Some(name) = name.filter(|_| error.kind() == ErrorKind::InvalidSubcommand) else {
-                return crate::output::write(root.render_help().to_string());
-            };
-            let unknown = error_messages::unknown_command(&name, NAME);
-            let message = format!("Error: {unknown}\n{}\n", error_messages::see_help(NAME));
-            Err(Failure::raw(Exit::General, message))
+            let group = path.iter().fold(root, |group, name| {
+                let subcommand = group.find_subcommand_mut(name);
+                subcommand.expect("the path consists of known commands")
+            });
+            crate::output::write(group.render_help().to_string())
         }
         _ => {
             let message = format!("Error: {}\n", format_usage_error(error));
             Err(Failure::raw(Exit::General, message))
         }
     }
-}
-
-/// Returns the command group (a command with subcommands, such as `lease`) that the arguments name.
-fn find_command_group<'a>(
-    root: &'a mut clap::Command,
-    arguments: &[OsString],
-) -> Option<&'a mut clap::Command> {
-    let words = arguments.iter().skip(1).filter_map(|word| word.to_str());
-    let words: Vec<&str> = words.filter(|word| !word.starts_with('-')).collect();
-    root.get_subcommands_mut()
-        .find(|group| group.has_subcommands() && words.contains(&group.get_name()))
 }
 
 #[cfg(test)]
@@ -109,6 +99,36 @@ mod tests {
     #[test]
     fn clap_definition_is_valid() {
         as_cobra(command_definition()).debug_assert();
+    }
+
+    #[test]
+    fn command_is_found_among_flags_as_in_cobra() {
+        let root = as_cobra(command_definition());
+        let split = |line: &str| {
+            let mut words = line.split(' ').map(OsString::from).collect();
+            let path = take_command_path(&root, &mut words)?.join(" ");
+            let rest = words.join(" ".as_ref());
+            Ok::<_, String>(format!("{path} | {}", rest.display()))
+        };
+        for (line, expected) in [
+            ("--consistency s get a", "get | --consistency s a"),
+            ("--prefix=true --hex get a", "get | --prefix=true --hex a"),
+            ("-w json -h put get", "put | -w json -h get"),
+            ("--user get -wjson del a", "del | --user get -wjson a"),
+            ("--keys=true lea time 1", "lease timetolive | --keys=true 1"),
+            ("endpoint --cluster health", "endpoint health | --cluster"),
+            ("user --password add list", "user list | --password add"),
+            ("lease nosuch grant", "lease | nosuch grant"),
+            ("--hex help get", " | --hex help get"),
+            ("-- get", " | -- get"),
+        ] {
+            assert_eq!(split(line).unwrap(), expected);
+        }
+        // An unknown flag consumes the next word, and a later group name selects nothing.
+        for line in ["--prefix get nosuch", "nosuch user"] {
+            let error = split(line).unwrap_err();
+            assert_eq!(error, r#"unknown command "nosuch" for "quoratectl""#);
+        }
     }
 
     #[test]

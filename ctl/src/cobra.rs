@@ -1,9 +1,12 @@
 //! Makes clap behave like cobra, the Go library that etcdctl uses: [`as_cobra`] adapts flag
-//! parsing, and [`format_usage_error`] adapts error messages.
+//! parsing, [`take_command_path`] finds the command, and [`format_usage_error`] adapts error
+//! messages.
+
+use std::ffi::OsString;
 
 use clap::ArgAction;
 use clap::error::{ContextKind, ErrorKind};
-use quorate_etcd_cli::cobra::error_messages;
+use quorate_etcd_cli::cobra::{error_messages, lookup};
 use quorate_etcd_cli::go::number::parse_bool;
 
 /// The binary name shown in usage text and error messages.
@@ -29,8 +32,48 @@ pub(crate) fn as_cobra(command: clap::Command) -> clap::Command {
     command.mut_subcommands(as_cobra)
 }
 
+/// Removes the words that select a command from `words`, and returns the full names of the commands
+/// that they select. Cobra accepts a command's flags on either side of these words, but clap only
+/// after them.
+///
+/// `root` must come from [`as_cobra`]. The error is the message for an unknown top-level command.
+pub(crate) fn take_command_path(
+    root: &clap::Command,
+    words: &mut Vec<OsString>,
+) -> Result<Vec<String>, String> {
+    let (mut path, mut switches, mut command) = (Vec::new(), Vec::new(), root);
+    while command.has_subcommands() {
+        let flags = command.get_arguments();
+        let flags = flags.filter(|flag| flag.is_require_equals_set());
+        switches.extend(flags.filter_map(|flag| Some((flag.get_long()?, flag.get_short()))));
+        let texts: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
+        let Some(index) = lookup::find_command_word(&texts, &switches) else {
+            break;
+        };
+        let word = &*texts[index];
+        match find_subcommand(command, word) {
+            Some(subcommand) => command = subcommand,
+            // clap adds the `help` command later.
+            None if !path.is_empty() || "help".starts_with(word) => break,
+            None => return Err(error_messages::unknown_command(word, NAME)),
+        }
+        path.push(command.get_name().to_owned());
+        words.remove(index);
+    }
+    Ok(path)
+}
+
+/// Returns the subcommand called `word`, or else the only one that starts with `word`.
+fn find_subcommand<'a>(group: &'a clap::Command, word: &str) -> Option<&'a clap::Command> {
+    group.find_subcommand(word).or_else(|| {
+        let subcommands = group.get_subcommands();
+        let mut matching = subcommands.filter(|it| it.get_name().starts_with(word));
+        matching.next().filter(|_| matching.next().is_none())
+    })
+}
+
 /// Returns one detail of a clap error, such as the offending argument, as text.
-pub(crate) fn error_context(error: &clap::Error, kind: ContextKind) -> Option<String> {
+fn error_context(error: &clap::Error, kind: ContextKind) -> Option<String> {
     error.get(kind).map(ToString::to_string)
 }
 

@@ -219,6 +219,15 @@ fn empty_file_name_is_rejected() {
 }
 
 #[test]
+fn flags_of_a_command_may_precede_it() {
+    let requests = |line: &str| run_with(&Vec::from_iter(line.split(' ')), b"", &[]).1;
+    assert_eq!(
+        requests("--consistency s --prefix=true get a"),
+        requests("get a --consistency s --prefix")
+    );
+}
+
+#[test]
 fn requests_match_etcdctl() {
     let request_for = |arguments: &[&str]| run_with(arguments, b"", &[]).1.join("");
     let range = request_for(&["get", "", "--prefix", "--order=ascend", "--limit", "0x2"]);

@@ -7,6 +7,8 @@
 
 pub mod completion;
 pub mod error_messages;
+#[cfg_attr(doc, doc(hidden))]
+pub mod lookup;
 mod parse;
 mod usage;
 

@@ -1,6 +1,8 @@
 //! Parses command-line arguments into a command, its flags and its positional arguments.
 
-use super::{Arguments, CliSpec, Command, Flag, Kind, Parsed, PositionalArgs, error_messages};
+use super::{
+    Arguments, CliSpec, Command, Flag, Kind, Parsed, PositionalArgs, error_messages, lookup,
+};
 use crate::go::number::{parse_bool, parse_int, parse_uint, parse_uint32};
 use crate::go::{GoParseError, duration};
 
@@ -49,38 +51,10 @@ impl<R: Copy> CliSpec<R> {
         command.flags.iter().chain(self.global)
     }
 
-    /// Returns the index of the first argument that could name a subcommand. The subcommand's flags
-    /// are not known yet, so any flag that is not a known boolean is assumed to consume the next
-    /// argument.
     fn find_command_word(&self, command: &Command<R>, words: &[String]) -> Option<usize> {
-        let is_bool_flag = |wanted: &dyn Fn(&Flag) -> bool| {
-            let mut bool_flags = self.flags(command).filter(|flag| flag.kind == Kind::Bool);
-            wanted(&HELP) || bool_flags.any(wanted)
-        };
-        let mut index = 0;
-        loop {
-            let word = words.get(index)?;
-            let takes_next = match word.strip_prefix('-') {
-                None if word.is_empty() => false,
-                None => return Some(index),
-                Some("-") => return None,
-                Some(flag) if flag.contains('=') => false,
-                Some(flag) => match flag.strip_prefix('-') {
-                    Some(name) => !is_bool_flag(&|flag| flag.name == name),
-                    // Only a single-letter flag can consume the next argument. Several letters
-                    // after one dash are either boolean flags or a flag with its value attached, as
-                    // in `-wjson`.
-                    None => {
-                        let mut letters = flag.chars();
-                        let letter = letters.next();
-                        letter.is_some()
-                            && letters.next().is_none()
-                            && !is_bool_flag(&|flag| flag.short == letter)
-                    }
-                },
-            };
-            index += if takes_next { 2 } else { 1 };
-        }
+        let switches = self.flags(command).filter(|flag| flag.kind == Kind::Bool);
+        let switches: Vec<_> = switches.map(|flag| (flag.name, flag.short)).collect();
+        lookup::find_command_word(words, &switches)
     }
 
     /// Returns the subcommand called `word` or, if prefix matching is enabled, the only subcommand
