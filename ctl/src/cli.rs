@@ -132,6 +132,14 @@ mod tests {
     }
 
     #[test]
+    fn misspelled_command_gets_a_suggestion() {
+        let error = take_command_path(&as_cobra(command_definition()), &mut vec!["wacth".into()]);
+        let expected =
+            "unknown command \"wacth\" for \"quoratectl\"\n\nDid you mean this?\n\twatch\n";
+        assert!(error.unwrap_err().starts_with(expected));
+    }
+
+    #[test]
     fn usage_errors_match_cobra() {
         assert_eq!(error(&["get", "a", "--foo"]), "unknown flag: --foo");
         assert_eq!(error(&["get", "-x"]), "unknown shorthand flag: 'x' in -x");

@@ -55,7 +55,10 @@ pub(crate) fn take_command_path(
             Some(subcommand) => command = subcommand,
             // clap adds the `help` command later.
             None if !path.is_empty() || "help".starts_with(word) => break,
-            None => return Err(error_messages::unknown_command(word, NAME)),
+            None => {
+                let commands = root.get_subcommands().map(clap::Command::get_name);
+                return Err(lookup::unknown_command(word, NAME, commands));
+            }
         }
         path.push(command.get_name().to_owned());
         words.remove(index);

@@ -199,8 +199,8 @@ fn invalid_arguments_match_etcdctl_errors_and_exit_codes() {
         $ put x
         2> Error: put command needs 1 argument and input from stdin or 2 arguments
         exit 128
-        $ foo
-        2> Error: unknown command "foo" for "quoratectl"
+        $ nosuch
+        2> Error: unknown command "nosuch" for "quoratectl"
         2> Run 'quoratectl --help' for usage.
         exit 1
         $ get a --foo

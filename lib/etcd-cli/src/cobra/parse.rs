@@ -22,8 +22,9 @@ impl<R: Copy> CliSpec<R> {
             } else if let Some(found) = self.find_subcommand(path[path.len() - 1], &words[index]) {
                 path.push(found);
             } else if path.len() == 1 && !wants_help {
+                let commands = self.root.subcommands.iter().map(|command| command.name);
                 return Parsed::Misused {
-                    message: error_messages::unknown_command(&words[index], self.root.name),
+                    message: lookup::unknown_command(&words[index], self.root.name, commands),
                     usage: error_messages::see_help(self.root.name),
                 };
             } else {

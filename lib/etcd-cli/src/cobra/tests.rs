@@ -157,6 +157,23 @@ fn error_messages_match_cobra() {
 }
 
 #[test]
+fn unknown_command_gets_suggestions() {
+    for (word, suggested) in [
+        ("hsah", Some("hash")),
+        ("defragxx", Some("defrag")),
+        ("defragxxx", None),
+        ("SC", Some("script")),
+        ("thish", Some("thing\n\thash")),
+    ] {
+        let Parsed::Misused { message, .. } = parse(word) else {
+            panic!("{word} is accepted");
+        };
+        let found = message.split_once("\n\nDid you mean this?\n\t");
+        assert_eq!(found.map(|(_, names)| names.trim_end()), suggested);
+    }
+}
+
+#[test]
 fn the_usage_is_laid_out_like_cobras() {
     assert_eq!(
         usage("thing start --help"),
