@@ -379,6 +379,12 @@ impl Context {
         is_given.then_some(self.flags.command_timeout)
     }
 
+    /// Returns `--write-out` only if it was set on the command line.
+    pub(crate) fn explicit_format(&self) -> Option<&str> {
+        let is_given = self.explicit_flags.contains(&"write-out");
+        is_given.then_some(&self.flags.write_out)
+    }
+
     /// Returns the user name from `ETCDCTL_USER` or `--user`, or an empty string if neither is set.
     pub(crate) fn user_name(&self) -> String {
         let user = std::env::var(env_var_name("user")).unwrap_or_else(|_| self.flags.user.clone());

@@ -63,8 +63,8 @@ impl Snapshot {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let args = match &self {
             Self::Save { args } => args,
-            Self::Restore { args } => return Err(exec_quorateutl("restore", args)),
-            Self::Status { args } => return Err(exec_quorateutl("status", args)),
+            Self::Restore { args } => return Err(exec_quorateutl(context, "restore", args)),
+            Self::Status { args } => return Err(exec_quorateutl(context, "status", args)),
         };
         let [file] = args.as_slice() else {
             return Err(Failure::arguments(
@@ -94,11 +94,16 @@ impl Snapshot {
 /// Replaces this process with `quorateutl snapshot <command>`, so that output, exit code and
 /// signals need no forwarding. Searches for `quorateutl` in the directory of this binary, then on
 /// `PATH`. Returns only if `exec` fails.
-fn exec_quorateutl(command: &str, args: &[OsString]) -> Failure {
+fn exec_quorateutl(context: &Context, command: &str, args: &[OsString]) -> Failure {
+    // clap has consumed the global flags that precede `args`.
+    let format = context
+        .explicit_format()
+        .map(|it| format!("--write-out={it}"));
     let sibling = std::env::current_exe().map(|binary| binary.with_file_name(QUORATEUTL));
     for tool in sibling.into_iter().chain([PathBuf::from(QUORATEUTL)]) {
         let error = Command::new(&tool)
             .args(["snapshot", command])
+            .args(&format)
             .args(args)
             .exec();
         if error.kind() != io::ErrorKind::NotFound {

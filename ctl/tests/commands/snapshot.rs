@@ -52,6 +52,10 @@ fn quorateutl_is_found_next_to_the_binary_or_on_the_path() {
                 "--endpoints h:1 snapshot restore --data-dir d b.db",
                 "<snapshot>\n<restore>\n<--data-dir>\n<d>\n<b.db>\n",
             ),
+            (
+                "-w table snapshot status b.db",
+                "<snapshot>\n<status>\n<--write-out=table>\n<b.db>\n",
+            ),
             ("snapshot status --help", "<snapshot>\n<status>\n<--help>\n"),
         ] {
             let expected = (passed.to_owned(), "trouble\n".to_owned(), Some(3));
