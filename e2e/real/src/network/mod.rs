@@ -9,6 +9,7 @@
 //!                                        └── member, 10.77.0.2
 //! ```
 
+mod filter;
 mod switch;
 mod tap;
 
@@ -21,6 +22,7 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 
 pub use crate::compat::network::*;
+pub use filter::Filter;
 pub use switch::LinkQuality;
 use switch::Switch;
 use tap::Tap;
@@ -228,6 +230,17 @@ impl Host {
     pub fn set_fixed_delay_to(&self, other: &Self, delay: Duration) {
         self.switch
             .set_fixed_delay(self.number, other.number, delay);
+    }
+
+    /// Sets or removes the packet filter of the link from this host to `other`.
+    pub fn set_filter_to(&self, other: &Self, filter: Option<Filter>) {
+        self.switch.set_filter(self.number, other.number, filter);
+    }
+
+    /// Resets the TCP connections that the host has accepted on `port`.
+    pub fn reset_connections_on(&self, port: u16) -> Result<(), String> {
+        let name = &self.name;
+        run(&format!("ip netns exec {name} ss -K -t sport = :{port}"))
     }
 
     /// Resets all of the host's TCP connections on the virtual network.

@@ -18,7 +18,9 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::filter::{Filter, Verdict};
 use super::tap::Tap;
+
 /// The receive buffer size, which fits one Ethernet frame including its header.
 const FRAME_BYTES_MAX: usize = 1600;
 /// The EtherType of ARP frames.
@@ -57,6 +59,7 @@ struct Links {
     /// The quality of each `(from, to)` link. A link without an entry forwards frames immediately.
     qualities: BTreeMap<(u8, u8), LinkQuality>,
     fixed_delays: BTreeMap<(u8, u8), Duration>,
+    filters: BTreeMap<(u8, u8), Filter>,
     queues: BTreeMap<(u8, u8), LinkQueue>,
     delayed: BinaryHeap<Reverse<DelayedFrame>>,
     /// The number of frames delayed so far. It serves as a sequence number that breaks ties between
@@ -93,6 +96,7 @@ impl Switch {
                 blocked: BTreeSet::new(),
                 qualities: BTreeMap::new(),
                 fixed_delays: BTreeMap::new(),
+                filters: BTreeMap::new(),
                 queues: BTreeMap::new(),
                 delayed: BinaryHeap::new(),
                 sequence: 0,
@@ -138,6 +142,14 @@ impl Switch {
         };
     }
 
+    pub(super) fn set_filter(&self, from: u8, to: u8, filter: Option<Filter>) {
+        let filters = &mut self.links().filters;
+        match filter {
+            Some(filter) => filters.insert((from, to), filter),
+            None => filters.remove(&(from, to)),
+        };
+    }
+
     pub(super) fn set_quality(&self, from: u8, to: u8, quality: LinkQuality) {
         self.links().qualities.insert((from, to), quality);
     }
@@ -153,6 +165,9 @@ async fn forward_frames(switch: Arc<Switch>, host: u8, tap: Arc<Tap>) {
         let forwarding = switch.links().on_frame(host, frame, Instant::now());
         for tap in forwarding.taps {
             let _ = tap.send(frame).await;
+        }
+        if let Some(reply) = forwarding.reply {
+            let _ = tap.send(&reply).await;
         }
         if forwarding.is_earliest {
             switch.wake.notify_one();
@@ -181,6 +196,8 @@ async fn deliver_delayed_frames(switch: Arc<Switch>) {
 struct Forwarding {
     /// The TAP devices that receive the frame immediately.
     taps: Vec<Arc<Tap>>,
+    /// A frame that a filter returns to the sender.
+    reply: Option<Vec<u8>>,
     /// Whether the frame was delayed and is due before all other delayed frames. If so, the caller
     /// must wake the task that delivers delayed frames.
     is_earliest: bool,
@@ -203,14 +220,20 @@ impl Links {
         if ether_type != ARP && ether_type != IPV4 {
             return forwarding;
         }
-        let to = to.to_vec();
-        let is_recipient =
-            |host: &u8| *host != from && (to == super::mac_address(*host) || to[0] & 1 == 1);
-        let hosts: Vec<u8> = self.taps.keys().copied().filter(is_recipient).collect();
+        let hosts = match to[0] & 1 == 1 {
+            true => self.taps.keys().copied().filter(|it| *it != from).collect(),
+            false if to == super::mac_address(to[5]) && to[5] != from => vec![to[5]],
+            false => Vec::new(),
+        };
         for host in hosts {
             let link = (from, host);
             let is_arp = ether_type == ARP;
             if !is_arp && self.blocked.contains(&link) {
+                continue;
+            }
+            let filter = self.filters.get(&link).filter(|_| !is_arp);
+            if let Some(Verdict::Drop { reply }) = filter.map(|it| it.apply(frame)) {
+                forwarding.reply = reply;
                 continue;
             }
             let only_delayed = self.fixed_delays.get(&link).map(|_| LinkQuality::default());
@@ -309,6 +332,7 @@ mod tests {
             blocked: BTreeSet::new(),
             qualities: BTreeMap::new(),
             fixed_delays: BTreeMap::new(),
+            filters: BTreeMap::new(),
             queues: BTreeMap::new(),
             delayed: BinaryHeap::new(),
             sequence: 0,
