@@ -1,18 +1,10 @@
-//! The faults, and how each is injected and undone.
-
-use std::process::Command;
-use std::time::Duration;
+//! The faults, and the members that each one affects.
 
 use clap::ValueEnum;
-use quorate_sim_real::network::Host;
-use quorate_testkit::{Cluster, Process, Signal};
+use serde::Serialize;
 
-const SLOW_FSYNC: Duration = Duration::from_millis(300);
-const HUNG_FSYNC: Duration = Duration::from_secs(3600);
-/// The one-way latency of a slow link.
-const SLOW_LINK: Duration = Duration::from_millis(150);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
 pub(super) enum Fault {
     LeaderStopped,
     LeaderKilled,
@@ -28,6 +20,25 @@ pub(super) enum Fault {
     AllDisksSlow,
     AllLinksSlow,
     FullLoad,
+    /// A control run.
+    None,
+    LeaderHostDies,
+    FollowerHostDies,
+    LeaderFsyncFails,
+    LeaderCpuThrottled,
+    LeaderLosesPackets,
+    FollowerLosesPackets,
+    LeaderLosesLargePackets,
+    FollowerLosesLargePackets,
+    LeaderPeerPortBlocked,
+    FollowerPeerPortBlocked,
+    OneLinkFlaps,
+    FollowerNetworkSlow,
+    PeerConnectionsReset,
+    PeerProxiesRestart,
+    DiskHungAndLearnerAdded,
+    DiskHungAndLeaderKilled,
+    QuorumLost,
 }
 
 impl Fault {
@@ -47,6 +58,24 @@ impl Fault {
             Self::AllDisksSlow => "Every fsync takes 300 ms",
             Self::AllLinksSlow => "All links delayed by 150 ms",
             Self::FullLoad => "Full write load on all members",
+            Self::None => "No fault",
+            Self::LeaderHostDies => "Leader's host dies silently",
+            Self::FollowerHostDies => "Follower's host dies silently",
+            Self::LeaderFsyncFails => "Leader's fsync fails",
+            Self::LeaderCpuThrottled => "Leader runs 50 ms of every 250 ms",
+            Self::LeaderLosesPackets => "Leader loses 10 % of packets",
+            Self::FollowerLosesPackets => "Follower loses 10 % of packets",
+            Self::LeaderLosesLargePackets => "Leader loses large packets",
+            Self::FollowerLosesLargePackets => "Follower loses large packets",
+            Self::LeaderPeerPortBlocked => "Leader's peer port blocked",
+            Self::FollowerPeerPortBlocked => "Follower's peer port blocked",
+            Self::OneLinkFlaps => "One of the leader's links flaps",
+            Self::FollowerNetworkSlow => "Follower's links delayed by 150 ms",
+            Self::PeerConnectionsReset => "Peer connections reset every 2 s",
+            Self::PeerProxiesRestart => "Peer proxies restart in turn",
+            Self::DiskHungAndLearnerAdded => "Follower's disk hangs, learner added",
+            Self::DiskHungAndLeaderKilled => "Disk hangs and leader killed, of five",
+            Self::QuorumLost => "Quorum lost",
         }
     }
 
@@ -57,106 +86,59 @@ impl Fault {
             Self::AllDisksSlow | Self::AllLinksSlow | Self::FullLoad
         )
     }
-}
 
-/// Applies one fault to a cluster. A repeated fault affects the same members each time.
-pub(super) struct Injector<'a> {
-    fault: Fault,
-    cluster: &'a mut Cluster,
-    hosts: &'a [Host],
-    leader: usize,
-    /// The `strace` processes that delay fsync.
-    tracers: Vec<Process>,
-}
+    /// Returns whether this is one of the eleven faults that the request benchmark runs by default.
+    pub(super) fn is_basic(self) -> bool {
+        matches!(
+            self,
+            Self::LeaderStopped
+                | Self::LeaderKilled
+                | Self::LeaderFrozen
+                | Self::LeaderDiskSlow
+                | Self::FollowerDiskSlow
+                | Self::LeaderDiskHung
+                | Self::FollowerDiskHung
+                | Self::LeaderNetworkSlow
+                | Self::OneLinkCut
+                | Self::LeaderIsolated
+                | Self::FollowerIsolated
+        )
+    }
 
-impl<'a> Injector<'a> {
-    pub(super) fn new(
-        fault: Fault,
-        cluster: &'a mut Cluster,
-        hosts: &'a [Host],
-        leader: usize,
-    ) -> Self {
-        let tracers = Vec::new();
-        Self {
-            fault,
-            cluster,
-            hosts,
-            leader,
-            tracers,
+    /// Returns whether the fault treats the member after the leader unlike the other followers.
+    pub(super) fn singles_out_follower(self) -> bool {
+        matches!(
+            self,
+            Self::FollowerDiskSlow
+                | Self::FollowerDiskHung
+                | Self::OneLinkCut
+                | Self::FollowerIsolated
+                | Self::FollowerHostDies
+                | Self::FollowerLosesPackets
+                | Self::FollowerLosesLargePackets
+                | Self::FollowerPeerPortBlocked
+                | Self::OneLinkFlaps
+                | Self::FollowerNetworkSlow
+                | Self::DiskHungAndLearnerAdded
+                | Self::DiskHungAndLeaderKilled
+        )
+    }
+
+    /// Returns the size of the smallest cluster that the fault is meant for.
+    pub(super) fn members_min(self) -> u8 {
+        match self {
+            Self::DiskHungAndLeaderKilled => 5,
+            _ => 3,
         }
     }
 
-    pub(super) fn inject(&mut self) -> Result<(), String> {
-        let (hosts, leader) = (self.hosts, self.leader);
-        let (mut all, follower) = (0..hosts.len(), (leader + 1) % hosts.len());
-        let cut = |a: usize, b: usize| {
-            hosts[a].block_link_to(&hosts[b]);
-            hosts[b].block_link_to(&hosts[a]);
-        };
-        let delay_links = |member: usize| {
-            for peer in hosts {
-                hosts[member].set_fixed_delay_to(peer, SLOW_LINK);
-                peer.set_fixed_delay_to(&hosts[member], SLOW_LINK);
-            }
-        };
-        match self.fault {
-            Fault::LeaderStopped => self.cluster[leader].signal(Signal::TERM),
-            Fault::LeaderKilled => self.cluster[leader].signal(Signal::KILL),
-            Fault::LeaderFrozen => self.cluster[leader].pause(true),
-            Fault::LeaderDiskSlow => self.delay_fsync(leader, SLOW_FSYNC)?,
-            Fault::FollowerDiskSlow => self.delay_fsync(follower, SLOW_FSYNC)?,
-            Fault::LeaderDiskHung => self.delay_fsync(leader, HUNG_FSYNC)?,
-            Fault::FollowerDiskHung => self.delay_fsync(follower, HUNG_FSYNC)?,
-            Fault::LeaderNetworkSlow => delay_links(leader),
-            Fault::OneLinkCut => cut(leader, follower),
-            Fault::LeaderIsolated => all.for_each(|peer| cut(leader, peer)),
-            Fault::FollowerIsolated => all.for_each(|peer| cut(follower, peer)),
-            Fault::AllDisksSlow => all.try_for_each(|it| self.delay_fsync(it, SLOW_FSYNC))?,
-            Fault::AllLinksSlow => all.for_each(delay_links),
-            // The trial generates this load.
-            Fault::FullLoad => {}
+    /// Returns the server flags that the fault needs.
+    pub(super) fn flags(self) -> &'static [&'static str] {
+        match self {
+            Self::FullLoad => &["--auto-compaction-retention=5s"],
+            // The check would reject the learner until all peers have been connected for 5 s.
+            Self::DiskHungAndLearnerAdded => &["--strict-reconfig-check=false"],
+            _ => &[],
         }
-        Ok(())
-    }
-
-    /// Ends the fault. Fails if a disk fault was not in effect until now.
-    pub(super) fn heal(&mut self) -> Result<(), String> {
-        for mut tracer in self.tracers.drain(..) {
-            if tracer.exit_status().is_some() {
-                return Err(format!("strace exited early: {}", tracer.log().text()));
-            }
-        }
-        for from in self.hosts {
-            for to in self.hosts {
-                from.unblock_link_to(to);
-                from.set_fixed_delay_to(to, Duration::ZERO);
-            }
-        }
-        let leader = &mut self.cluster[self.leader];
-        match self.fault {
-            Fault::LeaderStopped | Fault::LeaderKilled => {
-                leader.kill();
-                leader.try_launch()?;
-            }
-            Fault::LeaderFrozen => leader.pause(false),
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// Uses `strace`, because it works for any server binary.
-    fn delay_fsync(&mut self, member: usize, delay: Duration) -> Result<(), String> {
-        let member = &self.cluster[member];
-        let arguments = format!(
-            "-f -q -o /dev/null -e trace=fsync,fdatasync -e inject=fsync,fdatasync:delay_enter={}ms \
-             -p {}",
-            delay.as_millis(),
-            member.process_id().expect("the member was started")
-        );
-        let mut strace = Command::new("strace");
-        strace.args(arguments.split(' '));
-        let log = member.data_dir.with_extension("strace");
-        self.tracers.push(Process::try_spawn(&mut strace, &log)?);
-        Ok(())
     }
 }

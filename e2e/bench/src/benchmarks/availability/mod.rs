@@ -1,20 +1,26 @@
 //! The `availability` subcommand: measures what a client with all endpoints sees during a fault.
 //!
 //! Every run starts a new cluster on a virtual network, injects one fault, and sends puts and
-//! linearizable gets at a fixed rate (open loop).
+//! linearizable gets at a fixed rate (open loop). With `--survival`, it runs the [`survival`]
+//! matrix instead.
 
 mod client;
+mod cluster;
 mod fault;
+mod injector;
 mod report;
+mod survival;
 mod trial;
 
 use std::path::PathBuf;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use clap::{Args, ValueEnum as _};
 use quorate_sim_real::network::{self, Host, Network};
 
 use self::client::Balancer;
+use self::cluster::Setup;
 use self::fault::Fault;
 use self::report::{OURS, Row};
 use super::output::write_report;
@@ -34,13 +40,27 @@ pub(crate) struct Options {
     /// Run one member of every cluster from this binary, such as etcd or an older Quorate.
     #[arg(long, value_name = "BINARY")]
     mixed_with: Option<PathBuf>,
-    /// Faults to inject. The default is every fault of a single member or link.
+    /// Faults to inject. The default is the first eleven. With --survival, it is all but those of
+    /// --stability.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Fault>,
     /// Inject the faults that affect all members equally, and exit with 1 if Quorate's leader
     /// changes.
     #[arg(long)]
     stability: bool,
+    /// Run the survival matrix with these builds of e2e/bench/go-client. Exit with 1 if a watch, a
+    /// lock, a lease or the order of writes survives a fault on etcd and not on Quorate.
+    #[arg(
+        long,
+        value_name = "BINARY",
+        value_delimiter = ',',
+        requires = "etcd",
+        conflicts_with_all = ["stability", "secure", "client", "flap"]
+    )]
+    survival: Vec<PathBuf>,
+    /// Run the survival matrix only with a password, or only without.
+    #[arg(long, value_name = "BOOL", requires = "survival")]
+    with_password: Option<bool>,
     /// Number of members in each cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
     members: u8,
@@ -53,19 +73,21 @@ pub(crate) struct Options {
     /// Alternately end and repeat the fault at this interval.
     #[arg(long, value_name = "MILLISECONDS", value_parser = positive::<u64>())]
     flap: Option<u64>,
-    /// Duration of one run, from the start of the fault.
-    #[arg(long, default_value_t = 8, value_parser = positive::<u32>())]
-    seconds: u32,
-    /// Number of runs per fault and server. The median is reported.
-    #[arg(long, default_value_t = 5, value_parser = positive::<usize>())]
-    rounds: usize,
+    /// Duration of the fault. The default is 8, with --survival 10, and for quorum-lost 15.
+    #[arg(long, value_parser = positive::<u32>())]
+    seconds: Option<u32>,
+    /// Number of runs per fault and server, of which the median is reported. The default is 5. The
+    /// survival matrix repeats only the faults under which Quorate did worse, by default up to 8
+    /// times.
+    #[arg(long, value_parser = positive::<usize>())]
+    rounds: Option<usize>,
     /// Number of clusters that run at the same time.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=24))]
     jobs: u8,
     /// Directory for the results: a Markdown table, JSON and an SVG chart.
     #[arg(long, default_value = "target/bench")]
     output: PathBuf,
-    /// Parent directory for the servers' data.
+    /// Parent directory for the servers' data. The survival matrix defaults to a private tmpfs.
     #[arg(long)]
     directory: Option<PathBuf>,
     /// Print the members' logs after each run.
@@ -74,51 +96,109 @@ pub(crate) struct Options {
 }
 
 impl Options {
+    fn is_survival(&self) -> bool {
+        !self.survival.is_empty()
+    }
+
     fn faults(&self) -> Vec<Fault> {
         let is_selected = |fault: &Fault| match self.only.is_empty() {
-            true => fault.is_uniform() == self.stability,
             false => self.only.contains(fault),
+            true if self.stability => fault.is_uniform(),
+            true if self.is_survival() => !fault.is_uniform(),
+            true => fault.is_basic(),
         };
         let all = Fault::value_variants().iter().copied();
         all.filter(is_selected).collect()
+    }
+
+    fn members(&self, fault: Fault) -> u8 {
+        self.members.max(fault.members_min())
+    }
+
+    fn duration(&self, fault: Fault) -> Duration {
+        let default = match fault {
+            Fault::QuorumLost => 15,
+            // Well past the short leases' TTL and the servers' request timeout of 7 s.
+            _ if self.is_survival() => 10,
+            _ => 8,
+        };
+        Duration::from_secs(self.seconds.unwrap_or(default).into())
+    }
+
+    fn directory(&self) -> PathBuf {
+        match &self.directory {
+            Some(directory) => directory.clone(),
+            // `Network::new` mounts a tmpfs here, which only this process and its children see.
+            None if self.is_survival() => "/run".into(),
+            None => std::env::temp_dir(),
+        }
     }
 }
 
 pub(crate) fn run(options: &Options) -> Result<bool, String> {
     let faults = options.faults();
-    if options.secure && faults.contains(&Fault::FullLoad) {
-        return Err("full-load does not support --secure; select other faults with --only".into());
+    if (options.secure || options.is_survival()) && faults.contains(&Fault::FullLoad) {
+        return Err(
+            "full-load supports neither --secure nor --survival; select other faults with --only"
+                .into(),
+        );
     }
     network::enter().context("cannot create network namespaces")?;
     let network = Network::new()?;
-    let add_hosts = |_| (0..options.members).map(|_| network.add_host()).collect();
-    let hosts_by_job: Result<Vec<Vec<Host>>, String> = (0..options.jobs).map(add_hosts).collect();
+    let members = faults.iter().map(|&it| options.members(it)).max();
+    let members = members.expect("a fault is selected");
+    let add_hosts = |_| (0..members).map(|_| network.add_host()).collect();
+    let jobs: Result<Vec<Vec<Host>>, String> = (0..options.jobs).map(add_hosts).collect();
+    match options.is_survival() {
+        true => survival::run(options, &faults, &jobs?),
+        false => measure_requests(options, &faults, &jobs?),
+    }
+}
 
+/// Calls `work` for each case on the hosts of a free job. Returns the results in any order.
+fn run_cases<Case, T: Send>(
+    jobs: &[Vec<Host>],
+    cases: impl Iterator<Item = Case> + Send,
+    work: impl Fn(Case, &[Host]) -> Result<T, String> + Sync,
+) -> Result<Vec<T>, String> {
+    let queue = Mutex::new(cases);
+    let next = || queue.lock().expect("no job panics").next();
+    let results = in_parallel(jobs, |hosts| {
+        let results = std::iter::from_fn(next).map(|case| work(case, hosts));
+        results.collect::<Result<Vec<_>, String>>()
+    })?;
+    Ok(results.into_iter().flatten().collect())
+}
+
+fn measure_requests(
+    options: &Options,
+    faults: &[Fault],
+    jobs: &[Vec<Host>],
+) -> Result<bool, String> {
     let mut servers = vec![(OURS, &options.ours)];
     servers.extend(options.etcd.iter().map(|binary| ("etcd", binary)));
     let cases = faults
         .iter()
         .flat_map(|&fault| servers.iter().map(move |&it| (fault, it)));
     let cases: Vec<_> = cases.collect();
-    let queue = Mutex::new((0..options.rounds).flat_map(|_| &cases));
-    let next = || queue.lock().expect("no job panics").next();
-    let results = in_parallel(hosts_by_job?, |hosts| {
-        let measure = |&(fault, (server, binary)): &(Fault, (&'static str, &PathBuf))| {
-            let name = format!("{}, {server}", fault.title());
-            let figures = trial::run(options, binary, &hosts, fault).context(&name)?;
-            println!("{name}: {figures}");
-            Ok(((fault, server), figures))
+    let queue = std::iter::repeat_n(cases.clone(), options.rounds.unwrap_or(5)).flatten();
+    let results = run_cases(jobs, queue, |(fault, (server, binary)), hosts| {
+        let name = format!("{}, {server}", fault.title());
+        let setup = Setup {
+            options,
+            binary,
+            hosts,
+            fault,
+            has_auth: options.secure,
         };
-        std::iter::from_fn(next)
-            .map(measure)
-            .collect::<Result<Vec<_>, String>>()
+        let figures = setup.run(async |cluster, config| trial::run(&setup, cluster, config).await);
+        let figures = figures.context(&name)?;
+        println!("{name}: {figures}");
+        Ok(((fault, server), figures))
     })?;
 
     let rows = cases.iter().map(|&(fault, (server, _))| {
-        let runs = results
-            .iter()
-            .flatten()
-            .filter(|it| it.0 == (fault, server));
+        let runs = results.iter().filter(|it| it.0 == (fault, server));
         let runs = runs.map(|it| it.1).collect();
         let fault = fault.title();
         Row {
@@ -141,4 +221,30 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
         .filter(|it| it.server == OURS)
         .flat_map(|it| &it.runs);
     Ok(!options.stability || ours.all(|run| run.new_terms == 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Arguments {
+        #[command(flatten)]
+        options: Options,
+    }
+
+    #[test]
+    fn each_mode_has_its_default_faults() {
+        let count = |line: &str| {
+            Arguments::parse_from(line.split(' '))
+                .options
+                .faults()
+                .len()
+        };
+        assert_eq!(count("availability"), 11);
+        assert_eq!(count("availability --stability"), 3);
+        assert_eq!(count("availability --etcd e --survival a,b"), 29);
+    }
 }

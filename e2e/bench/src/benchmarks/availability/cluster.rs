@@ -1,0 +1,138 @@
+//! Starts the cluster of one run, and finds its leader.
+
+use std::path::Path;
+
+use quorate_net::client::{Client, Config, Security, User};
+use quorate_net::grpc::etcdserverpb::auth_client::AuthClient;
+use quorate_sim_real::network::Host;
+use quorate_testkit::{CertificateAuthority, Cluster, Member, requests, retry};
+use tempfile::TempDir;
+
+use super::Options;
+use super::fault::Fault;
+use crate::error::Context as _;
+
+/// The cluster of one run.
+pub(super) struct Setup<'a> {
+    pub(super) options: &'a Options,
+    pub(super) binary: &'a Path,
+    /// The cluster uses as many of these as it has members.
+    pub(super) hosts: &'a [Host],
+    pub(super) fault: Fault,
+    pub(super) has_auth: bool,
+}
+
+impl Setup<'_> {
+    /// Starts the cluster, and calls `trial` with the settings of a client that is logged in. Fails
+    /// if a member has exited by the end.
+    pub(super) fn run<T>(
+        &self,
+        trial: impl AsyncFnOnce(&mut Cluster, Config) -> Result<T, String>,
+    ) -> Result<T, String> {
+        let parent = self.options.directory();
+        let directory = TempDir::with_prefix_in("bench-availability-", &parent);
+        let directory = directory.context(parent.display())?;
+        let ca = self.options.secure.then(CertificateAuthority::new);
+        let mut cluster = self.configure(directory.path(), ca.as_ref());
+        cluster.try_launch()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        let result = runtime.context("cannot start a runtime")?.block_on(async {
+            let config = self.connect(&mut cluster, ca.as_ref()).await?;
+            trial(&mut cluster, config).await
+        });
+        for member in cluster.iter().filter(|_| self.options.logs) {
+            println!("---- {} ----\n{}", member.name, member.full_log());
+        }
+        cluster.check_alive().and(result)
+    }
+
+    fn configure(&self, directory: &Path, ca: Option<&CertificateAuthority>) -> Cluster {
+        let hosts = &self.hosts[..self.options.members(self.fault).into()];
+        let members = hosts.iter().enumerate().map(|(number, host)| {
+            let other = self.options.mixed_with.as_deref().filter(|_| number == 0);
+            let binary = other.unwrap_or(self.binary);
+            let member = Member::new(binary, directory, &format!("m{number}"));
+            on_host(member, host, ca)
+        });
+        // The Go client logs in for every stream, so the default cost would dominate CPU time.
+        let cluster = Cluster::from_members(members).with_args(&["--bcrypt-cost=4"]);
+        cluster.with_args(self.fault.flags())
+    }
+
+    async fn connect(
+        &self,
+        cluster: &mut Cluster,
+        ca: Option<&CertificateAuthority>,
+    ) -> Result<Config, String> {
+        let urls = cluster
+            .iter()
+            .map(|it| it.client_url.parse().context(&it.name));
+        let security = ca.map(|ca| Security::tls(&ca.trust())).transpose();
+        let mut config = Config {
+            endpoints: urls.collect::<Result<_, _>>()?,
+            security: security.context("TLS")?.unwrap_or_default(),
+            ..Config::default()
+        };
+        let client = Client::new(config.clone()).context("client")?;
+        wait_for_leader(cluster, &client).await?;
+        if self.has_auth {
+            let (_, channel) = client.channel().await.context("login")?;
+            requests::enable_auth(channel.clone()).await;
+            let (name, password) = ("root".to_owned(), requests::password("root"));
+            let login = requests::authenticate(&name, &password);
+            let login = AuthClient::new(channel).authenticate(login).await;
+            config.token = Some(login.context("login")?.into_inner().token);
+            config.user = Some(User { name, password });
+        }
+        Ok(config)
+    }
+}
+
+fn on_host(member: Member, host: &Host, ca: Option<&CertificateAuthority>) -> Member {
+    let mut member = member.with_host(&host.address);
+    member.wrapper = host.command();
+    let Some(ca) = ca else { return member };
+    ca.issue(&member.name, "", &[&host.address]);
+    let identity = ca.identity(&member.name);
+    for url in [&mut member.client_url, &mut member.peer_url] {
+        *url = url.replace("http:", "https:");
+    }
+    member
+        .with_flag("--cert-file", &identity.cert_file)
+        .with_flag("--key-file", &identity.key_file)
+        .with_flag("--peer-cert-file", &identity.cert_file)
+        .with_flag("--peer-key-file", &identity.key_file)
+        .with_flag("--peer-trusted-ca-file", ca.ca_file())
+}
+
+/// Waits until every member serves a linearizable read. Returns the leader's index and term.
+pub(super) async fn wait_for_leader(
+    cluster: &mut Cluster,
+    client: &Client,
+) -> Result<(usize, u64), String> {
+    let found = retry::until("waiting for a leader", async || {
+        match cluster.check_alive() {
+            Ok(()) => find_leader(client).await.map(Ok),
+            Err(exit) => Ok(Err(exit)),
+        }
+    });
+    found.await?
+}
+
+async fn find_leader(client: &Client) -> Result<(usize, u64), String> {
+    let mut found = Err("no member is the leader".to_owned());
+    for (index, endpoint) in client.endpoints().iter().enumerate() {
+        let member = client.with_endpoint(endpoint.clone()).context(endpoint)?;
+        member.member_list(true).await.context(endpoint)?;
+        let status = member.status().await.context(endpoint)?;
+        if status
+            .header
+            .is_some_and(|it| it.member_id == status.leader)
+        {
+            found = Ok((index, status.raft_term));
+        }
+    }
+    found
+}

@@ -1,0 +1,122 @@
+//! Summarizes the matrix as Markdown. The JSON file has every cell.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::matrix::{Cell, Losses, Outcome, Role, Row, Verdict};
+
+const SECTIONS: [(Verdict, &str); 3] = [
+    (Verdict::Worse, "Survives only on etcd"),
+    (Verdict::Better, "Survives only on Quorate"),
+    (
+        Verdict::Unconfirmed,
+        "Worse on Quorate in too few rounds to rule out chance",
+    ),
+];
+
+/// Describes one run in a line.
+pub(super) fn losses(outcomes: &[Outcome]) -> String {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for outcome in outcomes.iter().filter(|it| it.error.is_some()) {
+        *counts.entry(outcome.item).or_default() += 1;
+    }
+    let counts = counts
+        .iter()
+        .map(|(item, count)| format!("{} ({count})", item.title()));
+    match join(counts, ", ") {
+        list if list.is_empty() => format!("all {} items survived", outcomes.len()),
+        list => format!("lost {list}"),
+    }
+}
+
+pub(super) fn summary(rows: &[Row]) -> String {
+    let select = |verdict| rows.iter().filter(move |it| it.verdict == verdict);
+    let is_intact = |row: &&Row| row.quorate.errors.is_empty();
+    let intact = select(Verdict::Same).filter(is_intact).count();
+    let mut text = format!(
+        "| Result | Cells |\n|---|--:|\n| Survives on both | {intact} |\n| Lost on both | {} |\n",
+        select(Verdict::Same).count() - intact
+    );
+    for (verdict, title) in SECTIONS {
+        text += &format!("| {title} | {} |\n", select(verdict).count());
+    }
+    text += "\nA cell is one item of the clients with the same fault, password, endpoints and member. \
+             A fault is\nrepeated only where Quorate did worse, so a result in its favor may be chance.\n";
+    for (verdict, title) in SECTIONS {
+        let rows: Vec<_> = select(verdict).collect();
+        if !rows.is_empty() {
+            text += &format!("\n## {title}\n\n{}", table(&rows, verdict));
+        }
+    }
+    text
+}
+
+/// Lists each fault's items, with one line for all items that affect the same clients.
+fn table(rows: &[&Row], verdict: Verdict) -> String {
+    let mut text = "| Fault | Items | Clients | Losses: Quorate / etcd | Example |\n".to_owned();
+    text += "|---|---|---|--:|---|\n";
+    for rows in rows.chunk_by(|a, b| a.cell.case.fault == b.cell.case.fault) {
+        let items: BTreeSet<_> = rows.iter().map(|it| it.cell.item).collect();
+        let mut lines = BTreeMap::<_, Vec<&Row>>::new();
+        for item in items {
+            let rows = rows.iter().copied().filter(|it| it.cell.item == item);
+            let cells: Vec<_> = rows.clone().map(|it| &it.cell).collect();
+            lines.entry(clients(&cells)).or_default().extend(rows);
+        }
+        for (clients, rows) in lines {
+            let items: BTreeSet<_> = rows.iter().map(|it| it.cell.item).collect();
+            let total = |server: fn(&Row) -> &Losses| -> usize {
+                rows.iter().flat_map(|it| &server(it).lost).sum()
+            };
+            let errors = match verdict {
+                Verdict::Better => &rows[0].etcd.errors,
+                _ => &rows[0].quorate.errors,
+            };
+            text += &format!(
+                "| {} | {} | {clients} | {} / {} | {} |\n",
+                rows[0].cell.case.fault.title(),
+                join(items.iter().map(|it| it.title()), ", "),
+                total(|it| &it.quorate),
+                total(|it| &it.etcd),
+                errors
+                    .first()
+                    .map_or("", String::as_str)
+                    .replace('\n', "; ")
+            );
+        }
+    }
+    text
+}
+
+/// Describes the union of the cells' clients, by what they all have in common.
+fn clients(cells: &[&Cell]) -> String {
+    let common = |describe: fn(&Cell) -> &'static str| {
+        let first = describe(cells[0]);
+        cells
+            .iter()
+            .all(|it| describe(it) == first)
+            .then_some(first)
+    };
+    let endpoints = common(|it| match it.all_endpoints {
+        true => "all endpoints",
+        false => "one endpoint",
+    });
+    let password = common(|it| match it.case.password {
+        true => "password",
+        false => "no password",
+    });
+    let role = common(|it| match it.role {
+        Some(Role::Leader) => "on the leader",
+        Some(Role::FaultyFollower) => "on the faulty follower",
+        Some(Role::Follower) => "on a healthy follower",
+        None => "",
+    });
+    let parts = [role.filter(|it| !it.is_empty()), endpoints, password];
+    match join(parts.into_iter().flatten(), ", ") {
+        text if text.is_empty() => "various".to_owned(),
+        text => text,
+    }
+}
+
+fn join(parts: impl Iterator<Item = impl Into<String>>, separator: &str) -> String {
+    parts.map(Into::into).collect::<Vec<_>>().join(separator)
+}

@@ -1,0 +1,145 @@
+//! One run of the survival matrix: starts the Go clients, compacts, injects a fault and collects
+//! the clients' outcomes.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use quorate_net::client::{Client, Config};
+use quorate_testkit::{Cluster, Process, Signal, requests, retry};
+use serde::Deserialize;
+use tokio::time::sleep;
+
+use super::super::cluster::{Setup, wait_for_leader};
+use super::super::fault::Fault;
+use super::super::injector::Injector;
+use super::matrix::{Item, Outcome, Role};
+use crate::error::Context as _;
+
+/// The time in which the busy watches move past the compaction, so that they can resume.
+const AFTER_COMPACTION: Duration = Duration::from_secs(1);
+
+/// One line of a client's output.
+#[derive(Deserialize)]
+struct Line {
+    version: String,
+    member: usize,
+    all_endpoints: bool,
+    item: Item,
+    error: Option<String>,
+}
+
+/// The result of a run in which no member crashed.
+pub(super) enum Attempt {
+    Finished(Vec<Outcome>),
+    /// The clients failed without a fault, as they do when the machine stalls.
+    Disturbed(String),
+}
+
+pub(super) async fn run(
+    setup: &Setup<'_>,
+    cluster: &mut Cluster,
+    config: Config,
+) -> Result<Attempt, String> {
+    let (options, fault) = (setup.options, setup.fault);
+    let binaries = options.survival.iter().enumerate();
+    let clients = binaries.map(|(number, binary)| spawn(binary, number, cluster, &config));
+    let mut clients = clients.collect::<Result<Vec<_>, _>>()?;
+    for client in &mut clients {
+        if let Err(error) = wait_until_ready(client).await {
+            return Ok(Attempt::Disturbed(error));
+        }
+    }
+    let admin = Client::new(config).context("client")?;
+    retry::until("compacting", async || compact(&admin).await).await?;
+    sleep(AFTER_COMPACTION).await;
+
+    let (leader, _) = wait_for_leader(cluster, &admin).await?;
+    let mut injector = Injector::new(fault, cluster, setup.hosts, &admin, leader);
+    injector.inject().await?;
+    clients.iter_mut().for_each(|it| it.signal(Signal::USR1));
+    injector.sustain(options.duration(fault)).await?;
+    injector.heal()?;
+    drop(injector);
+    wait_for_leader(cluster, &admin).await?;
+    clients.iter_mut().for_each(|it| it.signal(Signal::USR2));
+
+    let mut outcomes = Vec::new();
+    for client in &mut clients {
+        for line in wait_for_output(client).await? {
+            let role = match (line.member + cluster.len() - leader) % cluster.len() {
+                0 => Role::Leader,
+                1 if fault.singles_out_follower() => Role::FaultyFollower,
+                _ => Role::Follower,
+            };
+            outcomes.push(Outcome {
+                version: line.version,
+                all_endpoints: line.all_endpoints,
+                role,
+                item: line.item,
+                error: line.error,
+            });
+        }
+    }
+    // A client that loses its state on both servers would pass every comparison.
+    let lost = outcomes.iter().find_map(|it| it.error.as_ref());
+    Ok(match lost.filter(|_| fault == Fault::None) {
+        Some(error) => Attempt::Disturbed(format!("an item was lost without a fault: {error}")),
+        None => Attempt::Finished(outcomes),
+    })
+}
+
+fn spawn(
+    binary: &Path,
+    number: usize,
+    cluster: &Cluster,
+    config: &Config,
+) -> Result<Process, String> {
+    let name = format!("client{number}");
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL"]).arg(binary);
+    command.args(["-prefix", &name]);
+    command.args(["-endpoints", &cluster.client_urls().join(",")]);
+    if let Some(user) = &config.user {
+        command.args(["-password", &user.password]);
+    }
+    // The clients are mostly idle, and further threads would only spin.
+    command.env("GOMAXPROCS", "1");
+    Process::try_spawn(&mut command, &cluster[0].data_dir.with_file_name(name))
+}
+
+async fn wait_until_ready(client: &mut Process) -> Result<(), String> {
+    let ready = retry::until("starting the Go client", async || {
+        let (status, text) = (client.exit_status(), client.log().text());
+        match status {
+            Some(status) => Ok(Err(format!("the Go client exited with {status}: {text}"))),
+            None if text.lines().any(|line| line == "ready") => Ok(Ok(())),
+            None => Err("it is not ready".to_owned()),
+        }
+    });
+    ready.await?
+}
+
+/// Compacts past the revision at which any existing quiet watch would resume.
+async fn compact(admin: &Client) -> Result<(), String> {
+    let mut revision = 0;
+    for _ in 0..2 {
+        let response = admin.put(requests::put("k", "")).await.context("put")?;
+        revision = response.header.map_or(0, |it| it.revision);
+    }
+    let compacted = admin.compact(requests::physical_compaction(revision)).await;
+    compacted.map(drop).context("compaction")
+}
+
+async fn wait_for_output(client: &mut Process) -> Result<Vec<Line>, String> {
+    let exit = async || client.exit_status().ok_or("it still runs".to_owned());
+    let status = retry::until("waiting for the Go client's outcomes", exit).await?;
+    let text = client.log().text();
+    let lines = text.lines().filter(|line| line.starts_with('{'));
+    let lines = lines.map(|line| serde_json::from_str(line).context(line));
+    let lines = lines.collect::<Result<Vec<_>, _>>()?;
+    match status.success() && !lines.is_empty() {
+        true => Ok(lines),
+        false => Err(format!("the Go client exited with {status}: {text}")),
+    }
+}
