@@ -51,6 +51,7 @@ check full release     reference           reference
 check full release     long-differential   ci/against-etcd.sh differential
 check full release     encodings           with_test_build ci/against-etcd.sh encodings
 check full release     benchmarks          ci/against-etcd.sh benchmarks
+check full release     survival            ci/survival.sh
 check full release     in-place-migration  with_test_build ci/migration.sh
 check full release     data-exchange       with_test_build OPERATIONS=3000 ci/hand-over.sh
 check full release     kubernetes-objects  with_test_build ci/kubernetes.sh objects

@@ -1,0 +1,28 @@
+#!/usr/bin/env bash
+# Runs the survival matrix: the watches, locks and leases of etcd's Go client that survive a fault on etcd must also
+# survive it on Quorate. The arguments go to `quorate-bench availability`, as in `--only leader-killed`.
+# ETCD names etcd's binary, which is otherwise built. QUORATE_BIN names a directory of built binaries.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+source ci/tools.sh
+
+require_network_namespaces
+require_go
+require_etcd
+debian_tool strace strace
+debian_tool ss iproute2
+[ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quorate-bench
+target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
+bin=${QUORATE_BIN:-$target/release}
+clients=$target/go-client
+
+(
+    cd e2e/bench/go-client
+    gofmt -d . | diff /dev/null -
+    go_compile vet .
+    go_compile test .
+    go_compile build -buildvcs=false -o "$clients/3.7" .
+    go_compile build -buildvcs=false -o "$clients/3.5" -modfile go-3.5.mod .
+)
+"$bin/quorate-bench" availability --survival "$clients/3.5,$clients/3.7" --ours "$bin/quorate" --etcd "$ETCD" \
+    --jobs "${JOBS:-8}" --output "$target/bench" "$@"
