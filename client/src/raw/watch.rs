@@ -380,7 +380,7 @@ impl Watches {
             covers_all &= *next == 0 || *next > revision;
             indexes.extend(watcher.id.map(|_| *index));
         }
-        // A member also sends this response unrequested, before it ends a stream.
+        // A server may also send this response unrequested.
         if stream.progress_responses < stream.progress_requests {
             stream.progress_responses += 1;
             if !covers_all {
