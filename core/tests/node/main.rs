@@ -15,6 +15,7 @@ mod elections;
 mod entries;
 mod force_new_cluster;
 mod large_requests;
+mod leader_moves;
 mod leases;
 mod members;
 mod migration;

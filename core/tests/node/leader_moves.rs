@@ -1,0 +1,186 @@
+//! Automatic leadership moves and their rate limit. All times are virtual.
+
+use std::time::Duration;
+
+use quorate_core::MemberId;
+use quorate_core::availability::Condition;
+use quorate_core::boundary::{MembersChange, Request};
+use quorate_core::checkpoint::MemberRecord;
+
+use crate::availability::{CUT, SECOND, cluster, mixed_cluster};
+use crate::cluster::{Cluster, TICK, member};
+
+impl Cluster {
+    /// Hangs the disk of leader 1, and commits a membership change, which must wait for that disk.
+    fn stall_leader(&mut self) {
+        self.connect_all();
+        self.stalled_disks = vec![1];
+        let learner = MemberRecord {
+            is_learner: true,
+            ..member(4)
+        };
+        self.request(2, Request::ChangeMembers(MembersChange::Add(learner)));
+    }
+}
+
+#[test]
+fn leadership_moves_once_to_the_member_that_reaches_everyone() {
+    for is_one_way in [false, true] {
+        let mut cluster = cluster(3);
+        let term = cluster.status(1).term;
+        cluster.set_link(1, 2, CUT);
+        if is_one_way {
+            cluster.delays.remove(&(1, 2));
+        }
+        let put = cluster.start_put(2, "key", "value");
+        cluster.run_for(3 * SECOND);
+        assert!(matches!(cluster.responses.get(&put), Some(Ok(_))));
+        cluster.run_for(60 * SECOND);
+        assert_eq!(
+            (cluster.leader(), cluster.status(3).term.0),
+            (3, term.0 + 1)
+        );
+        assert_eq!(cluster.condition(1), Condition::PartialPartition);
+    }
+}
+
+#[test]
+fn leadership_leaves_slow_links_unless_all_are_slow() {
+    let (mut cluster, delay) = (cluster(3), Duration::from_millis(150));
+    for (a, b) in [(1, 2), (1, 3), (2, 3)] {
+        cluster.set_link(a, b, delay);
+    }
+    cluster.run_for(60 * SECOND);
+    assert_eq!(
+        (cluster.leader(), cluster.condition(1)),
+        (1, Condition::Healthy)
+    );
+    cluster.set_link(2, 3, Duration::ZERO);
+    cluster.run_for(3 * SECOND);
+    assert_eq!(cluster.condition(1), Condition::SlowLinks);
+    cluster.assert_serves_quickly(2);
+
+    cluster.heal_links();
+    cluster.assert_transfers(cluster.leader(), 1);
+    cluster.run_for(60 * SECOND);
+    assert_eq!(cluster.leader(), 1, "an operator's choice stands");
+}
+
+#[test]
+fn slowness_that_follows_the_leader_moves_it_less_and_less() {
+    let mut cluster = cluster(3);
+    let term = cluster.status(1).term;
+    for _ in 0..200 {
+        let leader = cluster.wait_for_leader();
+        cluster.delays.clear();
+        for peer in 1..=3 {
+            cluster.set_link(leader, peer, TICK);
+        }
+        cluster.run_for(SECOND);
+    }
+    let moves = cluster.status(1).term.0 - term.0;
+    assert!((2..=9).contains(&moves), "{moves}");
+}
+
+/// Cuts the leader's link to `follower` for `seconds`, whichever other member leads. Returns the
+/// number of new terms.
+fn follow_leader_with_a_cut(cluster: &mut Cluster, follower: u64, seconds: u64) -> u64 {
+    let term = cluster.status(follower).term;
+    for _ in 0..seconds {
+        let leader = cluster.wait_for_leader();
+        cluster.delays.clear();
+        cluster.delayed.clear();
+        cluster.set_link(leader, follower, CUT);
+        cluster.run_for(SECOND);
+    }
+    cluster.heal_links();
+    cluster.status(follower).term.0 - term.0
+}
+
+#[test]
+fn moves_back_off_while_a_fault_follows_the_leader_and_recover_afterward() {
+    let mut cluster = cluster(3);
+    assert_eq!(follow_leader_with_a_cut(&mut cluster, 2, 30), 1);
+    // The next moves come after 30, 60 and 120 s.
+    assert_eq!(follow_leader_with_a_cut(&mut cluster, 2, 200), 3);
+    cluster.run_for(480 * SECOND);
+    assert_eq!(follow_leader_with_a_cut(&mut cluster, 2, 40), 2);
+}
+
+/// Makes both followers of `leader` suspect it, and returns whether that replaces it at once.
+fn is_replaced_early(cluster: &mut Cluster, leader: u64) -> bool {
+    let followers = || (1..=3).filter(|id| *id != leader);
+    cluster.partitioned = vec![leader];
+    followers().for_each(|id| cluster.node(id).on_peer_down(MemberId(leader)));
+    cluster.run_for(TICK);
+    cluster.partitioned.clear();
+    followers().any(|id| cluster.nodes[&id].is_leader())
+}
+
+#[test]
+fn wrong_suspicion_pauses_both_early_elections_and_transfers() {
+    let mut cluster = cluster(3);
+    assert!(is_replaced_early(&mut cluster, 1));
+    cluster.run_for(SECOND);
+    let leader = cluster.leader();
+    assert!(!is_replaced_early(&mut cluster, leader));
+    assert_eq!(follow_leader_with_a_cut(&mut cluster, 1, 20), 0);
+    cluster.run_for(10 * SECOND);
+    assert!(is_replaced_early(&mut cluster, leader));
+}
+
+#[test]
+fn replacing_a_dead_leader_pauses_nothing() {
+    let mut cluster = cluster(3);
+    for _ in 0..3 {
+        let leader = cluster.leader();
+        cluster.nodes.remove(&leader);
+        assert!(is_replaced_early(&mut cluster, leader));
+        cluster.restart(leader);
+        cluster.run_for(2 * SECOND);
+    }
+}
+
+#[test]
+fn leadership_leaves_a_hung_disk_even_while_moves_are_paused() {
+    let mut cluster = cluster(3);
+    assert_eq!(follow_leader_with_a_cut(&mut cluster, 2, 5), 1);
+    cluster.stalled_disks = vec![3];
+    cluster.assert_serves_quickly(3);
+    cluster.run_for(5 * SECOND);
+    assert_ne!(cluster.leader(), 3);
+}
+
+#[test]
+fn leader_that_cannot_apply_entries_is_replaced_no_later_than_on_etcd() {
+    let mut cluster = cluster(3);
+    cluster.stall_leader();
+    cluster.run_for(2 * SECOND);
+    assert_ne!(cluster.leader(), 1);
+}
+
+#[test]
+fn leader_that_cannot_serve_renewals_expires_no_lease() {
+    for adaptive in [&[][..], &[1]] {
+        let mut cluster = mixed_cluster(3, adaptive);
+        cluster.grant(1, 7, 9);
+        cluster.stall_leader();
+        cluster.run_for(20 * SECOND);
+        assert_eq!(
+            (cluster.leader(), cluster.nodes[&2].leases().count()),
+            (1, 1)
+        );
+        cluster.resume_disks();
+        cluster.run_for(10 * SECOND);
+        assert_eq!(cluster.nodes[&2].leases().count(), 0);
+    }
+}
+
+#[test]
+fn link_that_barely_works_does_not_attract_leadership() {
+    let mut cluster = cluster(3);
+    cluster.set_link(1, 2, CUT);
+    cluster.set_link(3, 2, 4 * TICK);
+    cluster.run_for(10 * SECOND);
+    assert_eq!(cluster.leader(), 1);
+}
