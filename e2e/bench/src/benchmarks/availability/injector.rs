@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::fault::Fault;
 use crate::error::Context as _;
 
-// What `strace` does to each fsync.
+// The `strace` actions for fsync.
 const SLOW_FSYNC: &str = "delay_enter=300ms";
 const HUNG_FSYNC: &str = "delay_enter=3600s";
 const FAILED_FSYNC: &str = "error=EIO";

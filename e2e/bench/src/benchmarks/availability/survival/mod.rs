@@ -23,7 +23,7 @@ use crate::benchmarks::output::write_report;
 
 /// The delay between the jobs' first runs, so that their setups do not all need the CPU at once.
 const JOB_STAGGER: Duration = Duration::from_secs(3);
-/// With this limit, a cell that is a coin toss on both servers fails fewer than 1 in 400 checks.
+/// With this limit, a cell that is a coin toss on both servers fails fewer than 1 in 250 checks.
 const ROUNDS_MAX: usize = 8;
 const ATTEMPTS_MAX: usize = 3;
 
@@ -58,7 +58,7 @@ fn run_round(
     jobs: &[Vec<Host>],
     matrix: &mut Matrix,
 ) -> Result<Vec<String>, String> {
-    println!("Running {} cases on both servers", cases.len());
+    println!("Cases to run on both servers: {}", cases.len());
     // The last faults take longest, so they start first.
     let runs = cases.iter().rev();
     let runs = runs.flat_map(|&case| [(case, Server::Quorate), (case, Server::Etcd)]);

@@ -13,6 +13,11 @@ const SECTIONS: [(Verdict, &str); 3] = [
     ),
 ];
 
+const LEGEND: &str = "
+A cell is one item of the clients with the same fault, password, endpoints and member.
+A fault is repeated only where Quorate did worse, so a result in its favor may be chance.
+";
+
 /// Describes one run in a line.
 pub(super) fn losses(outcomes: &[Outcome]) -> String {
     let mut counts = BTreeMap::<_, usize>::new();
@@ -39,8 +44,7 @@ pub(super) fn summary(rows: &[Row]) -> String {
     for (verdict, title) in SECTIONS {
         text += &format!("| {title} | {} |\n", select(verdict).count());
     }
-    text += "\nA cell is one item of the clients with the same fault, password, endpoints and member. \
-             A fault is\nrepeated only where Quorate did worse, so a result in its favor may be chance.\n";
+    text += LEGEND;
     for (verdict, title) in SECTIONS {
         let rows: Vec<_> = select(verdict).collect();
         if !rows.is_empty() {
