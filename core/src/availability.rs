@@ -37,6 +37,9 @@ pub struct Availability {
     /// Whether a stalled disk keeps this member from applying entries while another voter's disk
     /// works.
     pub is_left_behind: bool,
+    /// Whether the member is giving up leadership because its links are slow. A write would wait
+    /// here and then cross such a link, possibly after its client has given up and written again.
+    pub is_yielding: bool,
 }
 
 /// A member's view of its own health.

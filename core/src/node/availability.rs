@@ -90,6 +90,8 @@ impl Node {
         Availability {
             proposals_retried: cx.proposals.retried(),
             entries_applied_early: cx.consensus.entries_applied_early(),
+            is_yielding: status.condition == Condition::SlowLinks
+                && (cx.consensus.is_transferring() || cx.consensus.leader().is_none()),
             ..status
         }
     }

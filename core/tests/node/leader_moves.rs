@@ -56,7 +56,9 @@ fn leadership_leaves_slow_links_unless_all_are_slow() {
         (1, Condition::Healthy)
     );
     cluster.set_link(2, 3, Duration::ZERO);
-    cluster.run_for(3 * SECOND);
+    cluster.run_until("a transfer", |it| it.nodes[&1].availability().is_yielding);
+    cluster.run_for(SECOND);
+    assert!(!cluster.nodes[&1].availability().is_yielding);
     assert_eq!(cluster.condition(1), Condition::SlowLinks);
     cluster.assert_serves_quickly(2);
 

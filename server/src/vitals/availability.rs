@@ -12,17 +12,19 @@ pub(crate) struct SharedAvailability {
     /// Wakes its receivers only when the member starts or stops serving. The value is replaced as
     /// a whole, so a panic cannot leave it inconsistent.
     latest: AssertUnwindSafe<watch::Sender<Availability>>,
-    /// Every call reads this copy, which takes no lock.
-    cannot_serve: AtomicBool,
+    /// Every call reads this, which takes no lock.
+    diverts_calls: AtomicBool,
     diverted: AtomicU64,
 }
 
 impl SharedAvailability {
     pub(crate) fn publish(&self, availability: Availability) {
         self.latest.send_if_modified(|latest| {
-            *latest = availability;
-            let cannot_serve = !availability.condition.can_serve();
-            self.cannot_serve.swap(cannot_serve, Relaxed) != cannot_serve
+            let before = std::mem::replace(latest, availability);
+            let can_serve = availability.condition.can_serve();
+            self.diverts_calls
+                .store(!can_serve || availability.is_yielding, Relaxed);
+            before.condition.can_serve() != can_serve
         });
     }
 
@@ -31,7 +33,11 @@ impl SharedAvailability {
     }
 
     pub(crate) fn can_serve(&self) -> bool {
-        !self.cannot_serve.load(Relaxed)
+        self.get().condition.can_serve()
+    }
+
+    pub(crate) fn diverts_calls(&self) -> bool {
+        self.diverts_calls.load(Relaxed)
     }
 
     /// Returns the member's condition, if a hung disk keeps it from helping to commit a write.
