@@ -6,6 +6,7 @@ RELEASES=(
     e350bcda07ca4f74ba04436d8ec7877515a821b1
     d44223abc297c97c10330005065ac43456d49e86
     e6b4df523912799e15f83d2b4e05678d71807223
+    aeb04cbe182ea60dc473a4dea65fd4d6e48f9261
 )
 
 # The version of etcd that Quorate implements.
