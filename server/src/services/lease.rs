@@ -82,6 +82,7 @@ impl lease_server::Lease for Api {
                     biased;
                     renewed = renew_as(&caller, request.id, header) => renewed.map(Some),
                     () = divert::renewal_stuck(caller.state()), if can_move => Ok(None),
+                    () = divert::login_missing(&caller), if can_move => Ok(None),
                 }
             }
         });

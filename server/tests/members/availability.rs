@@ -142,6 +142,17 @@ async fn go_keep_alive_stream_moves_before_it_is_told_that_there_is_no_leader() 
 }
 
 #[tokio::test]
+async fn go_keep_alive_stream_leaves_a_member_that_has_not_applied_its_login() {
+    let member = Member::single().started();
+    requests::enable_auth(member.channel()).await;
+    // A simple token ends with the Raft index of its login.
+    let renewal = stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]);
+    let request = as_go_client(requests::with_token("abcdefghijklmnop.1000000", renewal));
+    let renewals = member.lease().lease_keep_alive(request).await;
+    assert_rejected(renewals.unwrap().get_mut().message().await, DIVERTED);
+}
+
+#[tokio::test]
 async fn watch_outlasts_an_outage_unless_it_requires_a_leader() {
     let mut members = Cluster::temporary(2).started();
     let mut quiet = go_watch(&members[0], false).await;

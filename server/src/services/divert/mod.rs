@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use http::{HeaderMap, Request};
 use quorate_core::request::{is_read_only, is_serializable};
 use quorate_net::grpc::{deadline, metadata};
@@ -32,6 +33,7 @@ use tonic::body::Body;
 
 use self::retries::{Fingerprint, Library, Retries};
 use super::Services;
+use super::caller::Caller;
 use super::unary::{self, Reply, RequestBody};
 use crate::clock::stopwatch;
 use crate::rpc::{MethodType, Rpc};
@@ -109,6 +111,15 @@ pub(super) async fn renewal_stuck(state: &ServerState) {
         if recovered.await.is_err() {
             return;
         }
+    }
+}
+
+/// Completes if this member is slow to apply the caller's login. Another member has issued the
+/// token, so that member is ahead and can serve the caller.
+pub(super) async fn login_missing(caller: &Caller) {
+    tokio::time::sleep(caller.state().limits.election_timeout() / 4).await;
+    if caller.identity().now_or_never().is_some() {
+        std::future::pending().await
     }
 }
 
