@@ -87,7 +87,14 @@ impl Node {
             }
             None => Availability::default(),
         };
+        // Health reports need a few rounds to confirm a recovery. A new leader shows it at once.
+        let has_new_leader = cx.consensus.leader().is_some()
+            && cx.now.since(self.leadership.elected_at()) < cx.config.election_timeout();
         Availability {
+            condition: match status.condition {
+                Condition::Isolated | Condition::NoLeader if has_new_leader => Condition::Healthy,
+                condition => condition,
+            },
             proposals_retried: cx.proposals.retried(),
             entries_applied_early: cx.consensus.entries_applied_early(),
             is_yielding: status.condition == Condition::SlowLinks

@@ -379,6 +379,25 @@ fn only_the_isolated_member_stops_serving() {
 }
 
 #[test]
+fn members_serve_as_soon_as_they_have_a_leader_again() {
+    let mut cluster = cluster(3);
+    cluster.partitioned = vec![1, 2, 3];
+    cluster.run_for(5 * SECOND);
+    // Health reports recover later than Raft does.
+    cluster.partitioned.clear();
+    while (1..=3).any(|id| cluster.status(id).leader.is_none()) {
+        cluster
+            .network
+            .retain(|(.., it)| Extension::of(it).is_none());
+        cluster.step();
+    }
+    assert_eq!(
+        [1, 2, 3].map(|id| cluster.condition(id)),
+        [Condition::Healthy; 3]
+    );
+}
+
+#[test]
 fn member_among_older_peers_stops_serving_without_a_leader() {
     let mut cluster = mixed_cluster(3, &[2]);
     cluster.run_for(5 * SECOND);
