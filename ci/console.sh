@@ -10,7 +10,7 @@ cargo test-slow --quiet --no-run
 TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}/debug
 export TARGET_DIR
 
-cd ctl/src/console/page
+cd cli/ctl/src/console/page
 npm ci --silent --no-audit --no-fund
 npx biome check
 npx tsc --project tests/tsconfig.json
@@ -18,7 +18,7 @@ fresh=$(mktemp -d)
 trap 'rm -rf "$fresh"' EXIT
 npx tsc --project tsconfig.json --outDir "$fresh"
 diff --recursive "$fresh" js || {
-    echo "the scripts in js are not those of src: run 'npm run build' in ctl/src/console/page" >&2
+    echo "the scripts in js are not those of src: run 'npm run build' in cli/ctl/src/console/page" >&2
     exit 1
 }
 timeout 300 node --test build/tests/

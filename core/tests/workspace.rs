@@ -21,10 +21,10 @@ fn root() -> PathBuf {
 /// The command-line tools share `lib/etcd-cli`.
 ///
 /// `quorate-sim-clients` holds the simulator's socket-based clients, and depends on `sim`. The
-/// clients are used by `sim/shell`, which simulates whole servers, and by `e2e/real`, which runs
+/// clients are used by `sim/server`, which simulates whole servers, and by `e2e/real`, which runs
 /// real server processes. `bench` also uses the clients and `e2e/real`.
 ///
-/// Only `sim/shell` and `quorateutl` depend on the server. `quorateutl` reuses the server's disk
+/// Only `sim/server` and `quorateutl` depend on the server. `quorateutl` reuses the server's disk
 /// and configuration code.
 #[test]
 fn dependencies_point_down() {
@@ -78,11 +78,13 @@ fn dependencies_point_down() {
 
 /// Each top-level directory of the repository is one layer. Dependencies between crates in
 /// different directories, including dev-dependencies, must not form a cycle of directories.
+/// `e2e/testkit` is a layer of its own, because the tests of most crates use it.
 #[test]
 fn top_level_directories_do_not_import_each_other() {
     let top_level = |path: &Path| {
-        let mut parts = path.strip_prefix(root()).unwrap().iter();
-        parts.next().unwrap().to_owned()
+        let path = path.strip_prefix(root()).unwrap();
+        let layer = usize::from(path.starts_with("e2e/testkit"));
+        path.iter().nth(layer).unwrap().to_owned()
     };
     let mut imports = BTreeSet::new();
     for package in packages() {
@@ -238,7 +240,7 @@ fn tests_reuse_the_dependencies_that_cargo_run_builds() {
     assert_eq!(
         rebuilt,
         ["quorate-sim", "tokio", "tonic"],
-        "enable harmless test features in testkit/Cargo.toml"
+        "enable harmless test features in e2e/testkit/Cargo.toml"
     );
 }
 
@@ -307,7 +309,7 @@ fn published_crates_contain_their_included_files() {
 fn the_console_and_the_html_report_have_the_same_stylesheet() {
     let read = |path: &str| std::fs::read_to_string(root().join(path)).unwrap();
     assert_eq!(
-        read("ctl/src/console/look.css"),
+        read("cli/ctl/src/console/look.css"),
         read("sim/src/report/page/look.css")
     );
 }

@@ -1,6 +1,6 @@
 "use strict";
 (() => {
-  // ../../../../../ctl/src/console/page/src/bytes.ts
+  // ../../../../../cli/ctl/src/console/page/src/bytes.ts
   var decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
   var encoder = new TextEncoder();
   var UNSEEN = "\\0-\\x08\\x0b-\\x1f\\x7f-\\x9f\\u00ad\\u061c\\u115f\\u1160\\u17b4\\u17b5\\u180e\\u200b-\\u200f\\u2028-\\u202e\\u2060-\\u206f\\u3164\\ufe00-\\ufe0f\\ufeff\\uffa0\\ufff0-\\uffff";
@@ -17,7 +17,7 @@
     return code < 256 ? `\\x${code.toString(16).padStart(2, "0")}` : `\\u${code.toString(16).padStart(4, "0")}`;
   }
 
-  // ../../../../../ctl/src/console/page/src/dom.ts
+  // ../../../../../cli/ctl/src/console/page/src/dom.ts
   function h(name, properties = {}, ...children) {
     const element = document.createElement(name);
     apply(element, properties);

@@ -1,5 +1,5 @@
 // One event, and what every member was right after it.
-import { button, type Child, fill, h, quoted } from "../../../../../../ctl/src/console/page/src/dom.js";
+import { button, type Child, fill, h, quoted } from "../../../../../../cli/ctl/src/console/page/src/dom.js";
 import { at, entries, message, operation, type Run, type State, seconds, text, who } from "./data.js";
 
 type Cell = [value: string, isNew: boolean];

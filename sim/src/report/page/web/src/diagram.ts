@@ -1,6 +1,6 @@
 // The space-time diagram: a lane for each member and client, time from left to right, messages as arrows between lanes.
 // Only what can be seen is drawn, so that it does not matter how long a run is.
-import { type Child, h, s } from "../../../../../../ctl/src/console/page/src/dom.js";
+import { type Child, h, s } from "../../../../../../cli/ctl/src/console/page/src/dom.js";
 import { Axis } from "./axis.js";
 import { at, kind, lane, message, operation, type Run, seconds, text, who } from "./data.js";
 

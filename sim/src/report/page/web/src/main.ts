@@ -1,5 +1,5 @@
 // The page of a run: what is broken on top, what led there beside the diagram, then everything that can be looked up.
-import { button, type Child, fill, h, quoted } from "../../../../../../ctl/src/console/page/src/dom.js";
+import { button, type Child, fill, h, quoted } from "../../../../../../cli/ctl/src/console/page/src/dom.js";
 import { search } from "./axis.js";
 import {
   at,

@@ -1,5 +1,5 @@
 // The events that the diagram shows, as a table: for those who do not see the diagram, and for reading on.
-import { button, fill, h, quoted } from "../../../../../../ctl/src/console/page/src/dom.js";
+import { button, fill, h, quoted } from "../../../../../../cli/ctl/src/console/page/src/dom.js";
 import { search } from "./axis.js";
 import { at, KINDS, kind, type Run, seconds, text, who } from "./data.js";
 

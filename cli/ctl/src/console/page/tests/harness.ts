@@ -7,7 +7,7 @@ import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { type Browser, chromium, type Page } from "playwright-core";
 
-const TARGET = resolve(process.env.TARGET_DIR ?? "../../../../target/debug");
+const TARGET = resolve(process.env.TARGET_DIR ?? "../../../../../target/debug");
 export const CTL = join(TARGET, "quoratectl");
 
 export interface Setting {

@@ -35,7 +35,7 @@ impl Page {
 
     /// Asserts that `docs/reference/NAME` holds this page, or writes it if `UPDATE_EXPECT` is set.
     pub fn assert_current(&self, name: &str) {
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference");
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference");
         if std::env::var_os("UPDATE_EXPECT").is_some() {
             std::fs::write(directory.join(name), &self.0).unwrap();
         }
