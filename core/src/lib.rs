@@ -82,6 +82,8 @@ pub mod corruption;
 pub mod disk;
 pub mod error;
 #[cfg_attr(doc, doc(hidden))]
+pub mod internal;
+#[cfg_attr(doc, doc(hidden))]
 pub mod lease;
 #[doc(hidden)]
 pub mod lifecycle;

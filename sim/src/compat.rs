@@ -163,6 +163,7 @@ pub(crate) mod museum {
     #[doc(hidden)] pub use crate::search::museum::parallel_for_each as each;
     #[doc(hidden)] pub use crate::search::museum::Grouping as Sorted;
     #[doc(hidden)] pub use crate::search::museum::Diagnosis as Explained;
+    #[doc(hidden)] pub fn argument() -> String { quorate_core::museum::active_bug().map_or_else(String::new, |it| format!(" --inject-bug {}", it.id)) }
 }
 
 #[rustfmt::skip]
@@ -225,6 +226,22 @@ pub(crate) mod shrink {
 #[rustfmt::skip]
 pub(crate) mod world {
     #[doc(hidden)] pub use crate::engine::world::StepKind as Occasion;
+
+    #[cfg(feature = "museum")]
+    #[doc(hidden)]
+    pub mod named_bugs {
+        use quorate_core::internal::bugs::{self, Bug};
+
+        fn active() -> Option<Bug> { bugs::injected().find(|it| it.source().is_none()) }
+        pub fn names() -> Vec<&'static str> { Bug::ALL.iter().filter(|it| it.source().is_none()).map(|it| it.id()).collect() }
+        pub fn argument() -> String { active().map_or_else(String::new, |it| format!(" --bug {}", it.id())) }
+        pub fn inject_globally(name: &str) {
+            if let (None, Some(bug)) = (active(), Bug::find(name)) {
+                bugs::set_injected(bug, true);
+                bugs::share_with_new_threads();
+            }
+        }
+    }
 }
 
 #[rustfmt::skip]

@@ -5,7 +5,8 @@ use quorate_proto::raftpb;
 use raft::eraftpb::{self, MessageType};
 use raft::{RawNode, ReadOnlyOption, ReadState, StateRole};
 
-use super::{Bug, planted, strikes};
+use super::registry::Bug;
+use super::switch::{planted, strikes};
 use crate::consensus::log::Log;
 use crate::consensus::{conf_change_payload, convert, is_conf_change};
 

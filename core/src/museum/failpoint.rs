@@ -12,7 +12,7 @@
 /// | `failpoint!(let x = hook module::function(..))` | Shadows `x` with the result of that call |
 /// | `failpoint!(return hook module::function(..))` | Returns `x` if that call gives `Some(x)` |
 ///
-/// The `hook` forms are for bugs that need more code. `Name` is a variant of [`Bug`](super::Bug),
+/// The `hook` forms are for bugs that need more code. `Name` is a bug in `registry.rs`,
 /// and `if condition` is optional. An enabled bug takes effect only if the condition holds, and a
 /// counter records each time that it does. The form `uncounted Name => action` skips the counter.
 #[cfg(feature = "museum")]
@@ -29,18 +29,18 @@ macro_rules! failpoint {
         }
     };
     (uncounted $bug:ident => $action:expr) => {
-        if $crate::museum::planted($crate::museum::Bug::$bug) {
+        if $crate::museum::switch::planted($crate::museum::registry::Bug::$bug) {
             $action;
         }
     };
     ($bug:ident $(if $condition:expr)? => let $name:ident = $value:expr) => {
-        let $name = match $($condition &&)? $crate::museum::strikes($crate::museum::Bug::$bug) {
+        let $name = match $($condition &&)? $crate::museum::switch::strikes($crate::museum::registry::Bug::$bug) {
             true => $value,
             false => $name,
         };
     };
     ($bug:ident $(if $condition:expr)? => $action:expr) => {
-        if $($condition &&)? $crate::museum::strikes($crate::museum::Bug::$bug) {
+        if $($condition &&)? $crate::museum::switch::strikes($crate::museum::registry::Bug::$bug) {
             $action;
         }
     };

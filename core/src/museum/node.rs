@@ -1,6 +1,7 @@
 //! Injected bugs in the node's recovery and reads.
 
-use super::{Bug, strikes};
+use super::registry::Bug;
+use super::switch::strikes;
 use crate::node::LogContents;
 use crate::node::reads::ReadRound;
 use crate::types::{Term, Time};

@@ -1,7 +1,8 @@
 //! Injected bugs whose code is too long to write inside a `failpoint!`. They affect the WAL, the
 //! MVCC store and the code that applies Raft entries.
 
-use super::{Bug, strikes};
+use super::registry::Bug;
+use super::switch::strikes;
 use crate::apply::kv::{Branch, Operation, ResponseMode};
 use crate::disk::{DiskError, DiskFile};
 use crate::types::{Index, Revision};

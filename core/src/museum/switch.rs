@@ -1,20 +1,17 @@
-//! Thread-local state for bug injection: which deliberate bug is enabled, and at which simulation
-//! events it took effect.
+//! Thread-local state for bug injection: which deliberate bugs are enabled, and at which
+//! simulation events they took effect.
 
 use std::cell::{Cell, RefCell};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::{Bug, BugInfo, CATALOG};
+use super::registry::Bug;
 
-/// The value of `BUG` when no bug is injected.
-const NO_BUG: u32 = u32::MAX;
-
-/// The initial value of `BUG` on new threads.
-static DEFAULT_BUG: AtomicU32 = AtomicU32::new(NO_BUG);
+/// The initial value of `INJECTED` on new threads.
+static INHERITED: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
-    /// The discriminant of the bug that is injected on this thread.
-    static BUG: Cell<u32> = Cell::new(DEFAULT_BUG.load(Ordering::Relaxed));
+    /// The bugs that are injected on this thread, with one bit for each.
+    static INJECTED: Cell<u64> = Cell::new(INHERITED.load(Ordering::Relaxed));
     /// The number of times that the injected bug can still take effect. At zero, the bug is
     /// disabled.
     static TRIGGERS_LEFT: Cell<usize> = const { Cell::new(usize::MAX) };
@@ -29,7 +26,7 @@ thread_local! {
 /// bug takes effect, and this function returns `false` once that limit is reached. Unlike a call to
 /// [`strikes`], a call to this function does not count toward the limit.
 pub fn planted(bug: Bug) -> bool {
-    BUG.get() == bug as u32 && TRIGGERS_LEFT.get() > 0
+    INJECTED.get() & bit(bug) != 0 && TRIGGERS_LEFT.get() > 0
 }
 
 /// Returns whether the injected `bug` should take effect now on this thread. Each `true` result
@@ -64,19 +61,62 @@ pub fn on_event(event: u64) {
     EVENT.set(event);
 }
 
-/// Sets or clears the injected bug on this thread.
-pub fn inject(bug: Option<Bug>) {
-    BUG.set(bug.map_or(NO_BUG, |bug| bug as u32));
+/// Enables or disables `bug` on this thread.
+pub fn set_injected(bug: Bug, is_injected: bool) {
+    let others = INJECTED.get() & !bit(bug);
+    INJECTED.set(others | if is_injected { bit(bug) } else { 0 });
 }
 
-/// Sets or clears the injected bug on this thread and on all threads started later.
-pub fn inject_globally(bug: impl Into<Option<Bug>>) {
-    let bug = bug.into();
-    DEFAULT_BUG.store(bug.map_or(NO_BUG, |bug| bug as u32), Ordering::Relaxed);
-    inject(bug);
+/// Injects the bugs of this thread into all threads that start later.
+pub fn share_with_new_threads() {
+    INHERITED.store(INJECTED.get(), Ordering::Relaxed);
 }
 
-/// Returns the catalog entry of the bug that is injected on this thread.
-pub fn active_bug() -> Option<&'static BugInfo> {
-    CATALOG.get(BUG.get() as usize)
+/// Returns the bugs that are injected on this thread.
+pub fn injected() -> impl Iterator<Item = Bug> {
+    let (all, bits) = (Bug::ALL.iter().copied(), INJECTED.get());
+    all.filter(move |bug| bits & bit(*bug) != 0)
+}
+
+fn bit(bug: Bug) -> u64 {
+    const { assert!(Bug::ALL.len() <= u64::BITS as usize) };
+    1 << bug as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn injected_bug_is_thread_local() {
+        set_injected(Bug::OldId, true);
+        assert!(planted(Bug::OldId) && !planted(Bug::VoteUnsynced));
+        assert_eq!(
+            std::thread::spawn(|| injected().next()).join().unwrap(),
+            None
+        );
+        set_injected(Bug::OldId, false);
+        assert_eq!(injected().next(), None);
+    }
+
+    #[test]
+    fn bug_is_disabled_after_its_trigger_limit() {
+        let bug = Bug::ReadByLease;
+        set_injected(bug, true);
+        let run = || {
+            let strikes = (1..=4).filter(|event| {
+                on_event(*event);
+                strikes(bug)
+            });
+            (strikes.count(), planted(bug))
+        };
+        assert_eq!(with_trigger_limit(2, run), ((2, false), vec![1, 2]));
+        assert_eq!(with_trigger_limit(usize::MAX, run).0, (4, true));
+        assert_eq!(
+            run(),
+            (4, true),
+            "the trigger limit no longer applies after `with_trigger_limit` returns"
+        );
+        set_injected(bug, false);
+    }
 }

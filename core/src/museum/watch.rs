@@ -1,7 +1,8 @@
 //! Bugs that tests inject into watch delivery. They are implemented here because their code is too
 //! long to write inline in a `failpoint!` macro.
 
-use super::{Bug, strikes};
+use super::registry::Bug;
+use super::switch::strikes;
 use crate::mvcc::View;
 use crate::watch::{Hub, NO_WATCH, StreamId, watch_response};
 

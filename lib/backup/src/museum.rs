@@ -1,23 +1,15 @@
-//! Bug injection: reintroduces fixed backup bugs, to test that the simulator finds them.
-//!
-//! This module exists only with the Cargo feature `museum`. That feature also enables the core's,
-//! and `core/tests/museum.rs` checks that no shipped binary has it.
+//! The released switch for the backup bugs, as an adapter to the core's registry of injected bugs.
 
-use std::cell::Cell;
+use quorate_core::internal::bugs;
 
 /// A bug that can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the registry describes each bug")]
 pub enum Bug {
-    /// A leader chooses a timeline without confirming its leadership, so a deposed leader mistakes
-    /// its successor for another cluster.
     DeposedLeader,
-    /// Retention treats every earlier timeline as its own, even if another cluster wrote it.
     ForeignRetention,
-    /// A leader that resumes a timeline assumes that it has a snapshot, until a listing shows
-    /// otherwise.
     AssumedSnapshot,
-    /// A leader that cannot verify the newest timeline resumes one of its predecessors.
     SupersededTimeline,
 }
 
@@ -31,15 +23,12 @@ impl Bug {
     ];
 }
 
-thread_local! {
-    static INJECTED: Cell<Option<Bug>> = const { Cell::new(None) };
-}
-
-/// Enables `bug` on the current thread, in place of any other bug.
+/// Enables `bug` on the current thread, in place of any other bug of this type.
 pub fn inject(bug: Option<Bug>) {
-    INJECTED.set(bug);
-}
-
-pub(crate) fn is_injected(bug: Bug) -> bool {
-    INJECTED.get() == Some(bug)
+    for (id, it) in Bug::ALL {
+        bugs::set_injected(
+            bugs::Bug::find(id).expect("a registered bug"),
+            bug == Some(*it),
+        );
+    }
 }

@@ -128,7 +128,7 @@ pub(crate) fn cargo_run(arguments: &str) -> String {
 /// if no bug is injected.
 pub(crate) fn bug_argument() -> String {
     #[cfg(feature = "museum")]
-    return quorate_sim::museum::argument() + &quorate_sim::world::named_bugs::argument();
+    return super::museum::bug_arguments();
     #[cfg(not(feature = "museum"))]
     String::new()
 }

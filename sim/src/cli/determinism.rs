@@ -149,19 +149,34 @@ fn print_result(arguments: &RunArguments, runs: u64, differing: &[Difference]) {
 #[cfg(all(test, feature = "museum"))]
 mod tests {
     use clap::Parser as _;
-    use quorate_core::museum::{Bug, inject};
+    use quorate_core::internal::bugs::{Bug, set_injected};
 
     use super::*;
     use crate::cli::Arguments;
 
     #[test]
     fn child_processes_run_with_the_injected_bug() {
-        for bug in [Some(Bug::ReadByLease), None] {
-            inject(bug);
+        for bug in [Bug::ReadByLease, Bug::OldId] {
+            set_injected(bug, true);
             for args in [["run", "--hashes"], ["repro", "7"]] {
                 let command = child_command(&args).unwrap();
                 let line = std::iter::once(command.get_program()).chain(command.get_args());
-                assert_eq!(Arguments::try_parse_from(line).unwrap().injected_bug, bug);
+                assert_eq!(
+                    Arguments::try_parse_from(line).unwrap().injected_bugs,
+                    [bug]
+                );
+            }
+            set_injected(bug, false);
+        }
+        assert_eq!(crate::cli::case_source::bug_argument(), "");
+    }
+
+    #[test]
+    fn every_flag_accepts_every_bug() {
+        for flag in ["--inject-bug", "--museum", "--bug"] {
+            for &bug in Bug::ALL {
+                let parsed = Arguments::try_parse_from(["quorate-sim", "run", flag, bug.id()]);
+                assert_eq!(parsed.unwrap().injected_bugs, [bug]);
             }
         }
     }

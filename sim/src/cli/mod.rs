@@ -72,14 +72,10 @@ struct Arguments {
     /// machine.
     #[arg(long, global = true)]
     no_deadline: bool,
-    /// Inject a known bug, such as B07, to see how the simulator catches it.
+    /// Inject a known bug, such as B07 or old-id, to see how the simulator catches it.
     #[cfg(feature = "museum")]
-    #[arg(long = "museum", visible_alias = "inject-bug", global = true, value_name = "BUG", value_parser = quorate_sim::museum::parse)]
-    injected_bug: Option<quorate_core::museum::Bug>,
-    /// Inject a known backup, rejoin or availability bug.
-    #[cfg(feature = "museum")]
-    #[arg(long = "bug", global = true, value_name = "NAME", value_parser = quorate_sim::world::named_bugs::names())]
-    named_bug: Option<String>,
+    #[arg(long = "inject-bug", visible_aliases = ["museum", "bug"], global = true, value_name = "BUG", value_parser = museum::parse_bug)]
+    injected_bugs: Vec<quorate_core::internal::bugs::Bug>,
     /// Enable a mutant (only in a build made by quorate-mutants).
     #[cfg(feature = "museum")]
     #[arg(long, global = true, hide = true, value_name = "N")]
@@ -147,13 +143,7 @@ fn exit_code(passed: bool) -> ExitCode {
 pub(crate) fn main() -> ExitCode {
     let arguments = Arguments::parse();
     #[cfg(feature = "museum")]
-    if let Some(bug) = arguments.injected_bug {
-        quorate_core::museum::inject_globally(bug);
-    }
-    #[cfg(feature = "museum")]
-    if let Some(name) = &arguments.named_bug {
-        quorate_sim::world::named_bugs::inject_globally(name);
-    }
+    museum::inject(&arguments.injected_bugs);
     #[cfg(feature = "museum")]
     if let Some(number) = arguments.mutant {
         quorate_core::museum::plant_mutant(number);

@@ -1,8 +1,9 @@
 //! The `museum` subcommand: injects known bugs one at a time and measures how quickly the simulator
-//! finds each.
+//! finds each. Also implements the global flag `--inject-bug`.
 
 use std::path::PathBuf;
 
+use quorate_core::internal::bugs;
 use quorate_core::museum::{Bug, CATALOG};
 use quorate_sim::museum::{BugTarget, Detection, Search, SearchResult, parse};
 use serde_json::json;
@@ -197,4 +198,29 @@ impl Row<'_> {
         });
         line.to_string()
     }
+}
+
+/// Parses the value of `--inject-bug`.
+pub(super) fn parse_bug(name: &str) -> Result<bugs::Bug, String> {
+    bugs::Bug::find(name).ok_or_else(|| {
+        let ids: Vec<_> = bugs::Bug::ALL.iter().map(|it| it.id()).collect();
+        format!("expected a bug name, or one of {}", ids.join(", "))
+    })
+}
+
+/// Injects `selected` into every run of this process.
+pub(super) fn inject(selected: &[bugs::Bug]) {
+    for bug in selected {
+        bugs::set_injected(*bug, true);
+    }
+    bugs::share_with_new_threads();
+}
+
+/// Returns the arguments that inject the same bugs again, each with a leading space.
+pub(super) fn bug_arguments() -> String {
+    let arguments = bugs::injected().map(|bug| match bug.source() {
+        Some(_) => format!(" --inject-bug {}", bug.id()),
+        None => format!(" --bug {}", bug.id()),
+    });
+    arguments.collect()
 }

@@ -15,6 +15,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+#[cfg(feature = "museum")]
+use quorate_core::internal::bugs::{Bug, planted};
+
 use super::seek::PositionLookup;
 use super::session::Session;
 use super::{Action, CLOCK_STEP_MIN_MS, Context, Notice, Outcome, unexpected};
@@ -22,8 +25,6 @@ use crate::catalog::{Catalog, Timeline};
 use crate::head::{Fork, Head, Heads, Position, fingerprint};
 use crate::inventory::Inventory;
 use crate::moment::Moment;
-#[cfg(feature = "museum")]
-use crate::museum::{Bug, is_injected};
 use crate::object::{Kind, Object};
 use crate::segment::Segment;
 
@@ -130,7 +131,7 @@ impl TimelineSearch {
             let confirmed = context.confirmed;
             let is_confirmed = confirmed.is_some_and(|it| it.monotonic > self.read_at);
             #[cfg(feature = "museum")]
-            let is_confirmed = is_confirmed || is_injected(Bug::DeposedLeader);
+            let is_confirmed = is_confirmed || planted(Bug::DeposedLeader);
             if !is_confirmed {
                 return None;
             }
@@ -355,7 +356,7 @@ fn candidates(heads: &Heads, context: &Context) -> Vec<Candidate> {
         let is_superseded =
             others.any(|it| it.lineage == head.lineage && it.timeline > head.timeline);
         #[cfg(feature = "museum")]
-        let is_superseded = is_superseded && !is_injected(Bug::SupersededTimeline);
+        let is_superseded = is_superseded && !planted(Bug::SupersededTimeline);
         if is_superseded
             || heads.latest(&head.timeline) != Some(head)
             || !may_write_to(heads, &head.timeline, context)

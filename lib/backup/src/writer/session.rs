@@ -16,6 +16,8 @@
 
 use std::time::Duration;
 
+#[cfg(feature = "museum")]
+use quorate_core::internal::bugs::{Bug, planted};
 use quorate_proto::raftpb::Entry;
 
 use super::search::SearchReason;
@@ -25,8 +27,6 @@ use super::upkeep::Upkeep;
 use super::{Action, Context, Notice, Outcome, unexpected};
 use crate::head::{Fork, Head, Heads, Position};
 use crate::moment::Moment;
-#[cfg(feature = "museum")]
-use crate::museum::{Bug, is_injected};
 use crate::object::segment_path;
 use crate::segment::Builder;
 
@@ -115,7 +115,7 @@ impl Session {
         let mut snapshots = SnapshotScheduler::default();
         let needs_snapshot = head.needs_snapshot;
         #[cfg(feature = "museum")]
-        let needs_snapshot = needs_snapshot && !is_injected(Bug::AssumedSnapshot);
+        let needs_snapshot = needs_snapshot && !planted(Bug::AssumedSnapshot);
         if needs_snapshot {
             snapshots.request(since);
         }

@@ -11,13 +11,14 @@
 
 use std::time::Duration;
 
+#[cfg(feature = "museum")]
+use quorate_core::internal::bugs::{Bug, planted};
+
 use super::snapshots::SnapshotScheduler;
 use super::{Action, Context, Notice, Outcome, unexpected};
 use crate::catalog::{Cluster, Timeline, expired};
 use crate::head::{Head, Heads, is_head};
 use crate::inventory::{CONCURRENT_MS, Inventory, Summary};
-#[cfg(feature = "museum")]
-use crate::museum::{Bug, is_injected};
 use crate::object::Object;
 
 /// How often the leader checks that the newest snapshot still exists in the backup target. This is
@@ -314,7 +315,7 @@ impl Upkeep {
             .0;
         let is_predecessor = |it: &&Summary| {
             #[cfg(feature = "museum")]
-            if is_injected(Bug::ForeignRetention) {
+            if planted(Bug::ForeignRetention) {
                 return it.timeline.path < own_head.timeline;
             }
             it.lineage == own_head.lineage

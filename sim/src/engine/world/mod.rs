@@ -29,8 +29,6 @@ mod lifecycle;
 mod links;
 mod machine;
 mod majority;
-#[cfg(feature = "museum")]
-pub mod named_bugs;
 mod node_step;
 mod observation;
 mod offline;
@@ -125,8 +123,6 @@ pub struct Outcome {
 impl World {
     /// Creates the run for `seed` and `options`, without processing any event.
     pub fn new(seed: u64, options: Options, verbose: bool) -> Self {
-        #[cfg(feature = "museum")]
-        named_bugs::enable();
         // Keep this line first, although its value is used only by `Setup::new` below. The
         // simulator's debugger numbers a run's random choices in the order in which they are made,
         // so moving this line would renumber them.

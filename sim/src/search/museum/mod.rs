@@ -26,12 +26,3 @@ pub fn parse(name: &str) -> Result<Bug, String> {
     let found = museum::find(name).map(|bug_info| bug_info.bug);
     found.ok_or_else(|| "expected a bug ID from B01 to B40, or a bug name".to_owned())
 }
-
-/// Returns the command-line argument that injects the currently active bug, with a leading space.
-/// Empty if no bug is active.
-pub fn argument() -> String {
-    let present = museum::active_bug();
-    present.map_or_else(String::new, |bug_info| {
-        format!(" --inject-bug {}", bug_info.id)
-    })
-}

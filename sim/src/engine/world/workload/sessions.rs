@@ -13,7 +13,8 @@
 
 use bytes::Bytes;
 use quorate_core::boundary::Response;
-use quorate_core::museum::{self, Bug};
+#[cfg(feature = "museum")]
+use quorate_core::internal::bugs::{Bug, strikes};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -237,7 +238,8 @@ impl Session {
         let revision = response.header.as_ref()?.revision;
         match self.state {
             SessionState::Waiting { create_revision } if response.kvs.is_empty() => {
-                if museum::strikes(Bug::LockUnconfirmed) {
+                #[cfg(feature = "museum")]
+                if strikes(Bug::LockUnconfirmed) {
                     return self.on_acquired(now_ns, create_revision, revision, stream);
                 }
                 self.state = SessionState::Confirming { create_revision };

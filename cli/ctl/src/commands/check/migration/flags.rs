@@ -151,7 +151,8 @@ mod tests {
 
     #[test]
     fn ignored_flags_match_the_documentation() {
-        let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/compatibility.md");
+        let docs =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/compatibility.md");
         let docs = std::fs::read_to_string(docs).unwrap();
         let (_, table) = docs.split_once("<!-- flags -->").unwrap();
         let (table, _) = table.split_once("<!-- end -->").unwrap();
