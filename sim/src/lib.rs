@@ -48,12 +48,17 @@ pub mod scenario;
 mod search;
 
 pub use self::case::load;
-pub use self::case::options;
-pub use self::case::plan;
 #[doc(hidden)]
 pub use self::case::points;
 pub use self::compat::root::*;
-pub use self::engine::run;
+#[doc(hidden)]
+pub use self::compat::search::cause;
+#[cfg(feature = "museum")]
+#[doc(hidden)]
+pub use self::compat::search::museum;
+#[doc(hidden)]
+pub use self::compat::search::shrink;
+pub use self::compat::{options, plan, run};
 #[doc(hidden)]
 pub use self::engine::world;
 pub use self::oracle::history;
@@ -83,15 +88,20 @@ pub use self::runtime::record;
 pub use self::runtime::trace;
 pub use self::runtime::version;
 #[doc(hidden)]
-pub use self::search::cause;
-#[doc(hidden)]
 pub use self::search::crash_points;
 #[doc(hidden)]
 pub use self::search::disaster;
-#[cfg(feature = "museum")]
-#[doc(hidden)]
-pub use self::search::museum;
 #[doc(hidden)]
 pub use self::search::parallel;
-#[doc(hidden)]
-pub use self::search::shrink;
+
+/// Internal: the versions of the public modules that this workspace uses. Their fault plans are
+/// typed, and can gain new kinds of fault and trigger in any release.
+#[cfg_attr(doc, doc(hidden))]
+pub mod internal {
+    pub use crate::case::{options, plan};
+    pub use crate::engine::run;
+    pub use crate::scenario::write::write as write_scenario;
+    #[cfg(feature = "museum")]
+    pub use crate::search::museum;
+    pub use crate::search::{cause, shrink};
+}

@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use quorate_sim::history::write_line;
 use quorate_sim::page::{self, Findings, HtmlReport};
+use quorate_sim_real::internal::{RunConfig, SupportedScenario, omissions, run, run_upgrade};
 use quorate_sim_real::network;
-use quorate_sim_real::world::{
-    RunConfig, RunResult, SupportedScenario, omissions, run, run_upgrade,
-};
+use quorate_sim_real::world::RunResult;
 use serde_json::{Value, json};
 
 use crate::source::Source;
@@ -76,7 +75,7 @@ impl SingleRun {
             .map_err(fail)?;
         let config = RunConfig {
             seed: self.seed,
-            doable: scenario_setup,
+            scenario: scenario_setup,
             binary: self.binary.clone(),
             safety_max: self.cut.map(Duration::from_secs),
             directory: directory.path().to_path_buf(),
@@ -94,9 +93,9 @@ impl SingleRun {
         copy_logs(directory.path(), &self.out).map_err(fail)?;
         let result = result?;
         let page = self
-            .write_artifacts(&source, &config.doable, &result)
+            .write_artifacts(&source, &config.scenario, &result)
             .map_err(fail)?;
-        println!("{}", summary_json(&result, &config.doable, &page));
+        println!("{}", summary_json(&result, &config.scenario, &page));
         Ok(result.violation.is_none())
     }
 

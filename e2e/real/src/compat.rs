@@ -41,6 +41,33 @@ pub(crate) mod world {
     #[doc(hidden)] #[deprecated = "use `RunResult`"] pub type Ran = crate::world::RunResult;
 }
 
+/// The entry points that take the simulator's released fault plan.
+#[doc(hidden)]
+#[rustfmt::skip]
+pub(crate) mod released_world {
+    use std::path::{Path, PathBuf};
+
+    use quorate_sim::{options::{Case, Options}, scenario::Scenario};
+
+    use crate::{internal, world::RunResult};
+
+    #[derive(Clone, Debug)]
+    pub struct SupportedScenario { pub options: Options, pub crowd: quorate_sim_clients::workload::ClientWorkload, pub remarks: Vec<&'static str> }
+    #[derive(Clone, Debug)]
+    pub struct RunConfig { pub seed: u64, pub doable: SupportedScenario, pub binary: PathBuf, pub safety_max: Option<std::time::Duration>, pub directory: PathBuf }
+
+    fn released(it: internal::SupportedScenario) -> SupportedScenario { SupportedScenario { options: it.options.into(), crowd: it.crowd, remarks: it.remarks } }
+    fn typed(it: SupportedScenario) -> internal::SupportedScenario { internal::SupportedScenario { options: it.options.into(), crowd: it.crowd, remarks: it.remarks } }
+    fn typed_config(it: RunConfig) -> internal::RunConfig { internal::RunConfig { seed: it.seed, scenario: typed(it.doable), binary: it.binary, safety_max: it.safety_max, directory: it.directory } }
+
+    pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Result<SupportedScenario, String> { internal::resolve_scenario(scenario, seed).map(released) }
+    pub fn resolve_case(case: &Case) -> Result<SupportedScenario, String> { internal::resolve_case(&case.clone().into()).map(released) }
+    pub fn omissions(case: &Case) -> Vec<String> { internal::omissions(&case.clone().into()) }
+    pub fn check_upgrade(scenario: &SupportedScenario) -> Result<(), String> { internal::check_upgrade(&typed(scenario.clone())) }
+    pub async fn run(config: &RunConfig) -> Result<RunResult, String> { internal::run(&typed_config(config.clone())).await }
+    pub async fn run_upgrade(config: &RunConfig, old_binary: &Path) -> Result<RunResult, String> { internal::run_upgrade(&typed_config(config.clone()), old_binary).await }
+}
+
 #[rustfmt::skip]
 impl crate::cluster::Cluster {
     #[doc(hidden)] #[deprecated = "use `set_partition`"] pub fn cut(&mut self, fault_id: usize, links: Option<std::collections::BTreeSet<(usize, usize)>>) { self.set_partition(fault_id, links) }

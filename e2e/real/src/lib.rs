@@ -43,3 +43,13 @@ pub mod server;
 #[cfg_attr(doc, doc(hidden))]
 pub mod world;
 pub use self::compat::root::*;
+
+/// Internal: the entry points of [`world`], with the simulator's typed fault plan.
+#[cfg_attr(doc, doc(hidden))]
+pub mod internal {
+    pub use crate::world::run::{RunConfig, run, run_upgrade};
+    pub use crate::world::supported::{
+        SupportedScenario, omissions, resolve_case, resolve_scenario,
+    };
+    pub use crate::world::upgrade::check_upgrade;
+}

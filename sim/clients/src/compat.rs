@@ -106,6 +106,14 @@ impl crate::checker::LogChecker {
 
 #[rustfmt::skip]
 impl crate::plan::FaultSchedule {
+    /// Creates a schedule in which no fault has started.
+    pub fn new(faults: Vec<quorate_sim::plan::Fault>) -> Self {
+        let mut schedule = Self::from_plan(faults.iter().cloned().map(Into::into).collect());
+        schedule.released = faults;
+        schedule
+    }
+    /// Returns the fault at index `number` of the list that [`Self::new`] received.
+    pub fn fault(&self, number: usize) -> &quorate_sim::plan::Fault { &self.released[number] }
     #[doc(hidden)] pub fn due(&self, now: std::time::Duration, view: &dyn crate::plan::ClusterView) -> Option<usize> { self.next_to_start(now, view) }
     #[doc(hidden)] pub fn ending(&self, now: std::time::Duration, view: &dyn crate::plan::ClusterView) -> Option<usize> { self.next_to_end(now, view) }
     #[doc(hidden)] pub fn hit(&self, number: usize) -> Option<usize> { self.target_of(number) }

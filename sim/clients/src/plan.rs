@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 pub use crate::compat::plan::*;
-use quorate_sim::plan::{Fault, Field, Subject, Target, Term, Trigger};
+use quorate_sim::internal::plan::{Fault, Field, Subject, Target, Term, Trigger};
 use quorate_sim::random::Stream;
 
 /// The faults of one run, and whether each has started or ended.
@@ -16,6 +16,8 @@ use quorate_sim::random::Stream;
 pub struct FaultSchedule {
     faults: Vec<Fault>,
     states: Vec<FaultState>,
+    /// The faults as the released constructor received them.
+    pub(crate) released: Vec<quorate_sim::plan::Fault>,
 }
 
 /// Tracks whether one fault has started or ended.
@@ -59,13 +61,19 @@ impl ClusterView for EmptyView {
 
 impl FaultSchedule {
     /// Creates a schedule in which no fault has started.
-    pub fn new(faults: Vec<Fault>) -> Self {
+    #[doc(hidden)]
+    pub fn from_plan(faults: Vec<Fault>) -> Self {
         let states = vec![FaultState::default(); faults.len()];
-        Self { faults, states }
+        Self {
+            faults,
+            states,
+            ..Self::default()
+        }
     }
 
     /// Returns the fault at index `number` in the scenario's list of faults.
-    pub fn fault(&self, number: usize) -> &Fault {
+    #[doc(hidden)]
+    pub fn planned(&self, number: usize) -> &Fault {
         &self.faults[number]
     }
 
@@ -159,7 +167,7 @@ impl FaultSchedule {
     }
 
     /// Returns whether `trigger` has fired, which means that its deadline has passed or its
-    /// condition holds.
+    /// condition holds. Only the caller can observe events.
     ///
     /// For a trigger that starts a fault, `elapsed` is the time since the run started. For a
     /// trigger that ends a fault, `elapsed` is the time since that fault started.
@@ -198,7 +206,7 @@ impl FaultSchedule {
         let state = &self.states[fault];
         let has_elapsed = |started: Duration| match self.faults[fault].until {
             Trigger::At(length_ns) => now >= started + Duration::from_nanos(length_ns),
-            Trigger::When { .. } => false,
+            Trigger::When { .. } | Trigger::Event { .. } => false,
         };
         state.has_ended || state.started_at.is_some_and(has_elapsed)
     }
@@ -233,7 +241,7 @@ mod tests {
             until = { when = \"leader.committed > 20\", at_most = \"5s\" }\n\
             [[fault]]\ndo = \"crash\"\nnode = \"cut.target\"\nfrom = { when = \"cut.over\" }\nfor = \"1s\"\n";
         let scenario = Scenario::parse("p.toml", text).unwrap();
-        let mut plan = FaultSchedule::new(scenario.options(1).plan);
+        let mut plan = FaultSchedule::from_plan(scenario.sample(1).options.plan);
         let second = Duration::from_secs;
         assert_eq!(
             plan.next_to_start(Duration::from_millis(999), &EmptyView),

@@ -67,8 +67,8 @@ impl Case {
     pub(crate) fn run_here(&self, verbose: bool) -> Result<Value, String> {
         let (options, mut features) = self.settings()?;
         features.omitted_faults.clone_from(&self.without);
-        let skipped = support::skipped(&options.plan, options.safety);
-        let planned = options.plan.len();
+        let skipped = support::skipped(&features.plan, options.safety);
+        let planned = features.plan.len();
         let panic = catch_panics();
         if std::env::var_os("RUST_LOG").is_some() {
             // Interleave the servers' log output with the trace.

@@ -3,7 +3,7 @@
 //! Each module here is glob-imported by the public module of the same name. Code in this workspace
 //! uses only the current names.
 
-use quorate_sim::plan::{self, Swarm};
+use quorate_sim::internal::plan::{self, Swarm};
 use quorate_sim::random::{Purpose, Stream};
 
 pub(crate) mod options {
@@ -86,7 +86,23 @@ pub(crate) mod world {
     pub use crate::world::Hooks as Eyes;
 }
 
+impl crate::features::Features {
+    /// Returns the features of a run that only `options` describe.
+    pub(crate) fn from_released(seed: u64, options: &crate::options::Options) -> Self {
+        Self {
+            plan: options.complete_plan(seed),
+            ..Self::default()
+        }
+    }
+}
+
 impl crate::faults::Faults {
+    /// Creates the fault injector for `seed`.
+    pub fn new(seed: u64, options: crate::options::Options) -> Self {
+        let plan = options.complete_plan(seed);
+        Self::with_plan(seed, options, plan)
+    }
+
     #[doc(hidden)]
     pub async fn rage(&mut self, cluster: &mut crate::cluster::Cluster) {
         self.inject(cluster).await;
@@ -94,6 +110,17 @@ impl crate::faults::Faults {
 }
 
 impl crate::options::Options {
+    /// Generates the options for `seed`, with the fault plan of the same seed in `quorate-sim`.
+    pub fn sample(seed: u64) -> Self {
+        let (options, plan) = Self::sample_with_plan(seed);
+        options.with_released_plan(plan)
+    }
+
+    pub(crate) fn with_released_plan(self, plan: Vec<plan::Fault>) -> Self {
+        let plan = plan.into_iter().map(Into::into).collect();
+        Self { plan, ..self }
+    }
+
     #[doc(hidden)]
     pub fn draw(seed: u64) -> Self {
         Self::sample(seed)
@@ -101,7 +128,7 @@ impl crate::options::Options {
 
     /// Returns `plan`, followed by the faults that `fault_every` and `faults` ask for.
     pub(crate) fn complete_plan(&self, seed: u64) -> Vec<plan::Fault> {
-        let mut plan = self.plan.clone();
+        let mut plan: Vec<_> = self.plan.iter().cloned().map(Into::into).collect();
         if let Some(every) = self.fault_every {
             let weights = self.faults.iter().map(|it| (it.0.planned_name(), it.1));
             let swarm = Swarm {
@@ -110,7 +137,11 @@ impl crate::options::Options {
                 weights: weights.collect(),
             };
             let stream = &mut Stream::new(seed, Purpose::Plan, u64::MAX);
-            plan.extend(swarm.plan(stream, self.members as u64, self.safety.as_nanos() as u64));
+            plan.extend(swarm.sample_faults(
+                stream,
+                self.members as u64,
+                self.safety.as_nanos() as u64,
+            ));
         }
         plan
     }

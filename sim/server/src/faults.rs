@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_net::rt::simulated as network;
-use quorate_sim::plan::{Fault, Target};
+use quorate_sim::internal::plan::{Fault, Target};
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::plan::{ClusterView as _, FaultSchedule};
 use tokio::time::{Instant, sleep};
@@ -31,15 +31,13 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// Creates the fault injector for `seed`.
-    pub fn new(seed: u64, options: Options) -> Self {
-        let plan = options.complete_plan(seed);
+    pub(crate) fn with_plan(seed: u64, options: Options, plan: Vec<Fault>) -> Self {
         let trigger = |(number, fault): (usize, &Fault)| {
             support::event_of(&fault.from).map(|(event, occurrence)| (number, event, occurrence))
         };
         Self {
             event_triggers: plan.iter().enumerate().filter_map(trigger).collect(),
-            plan: FaultSchedule::new(plan),
+            plan: FaultSchedule::from_plan(plan),
             options,
             active: ActiveFaults {
                 rng: Stream::new(seed, Purpose::Faults, 0),
@@ -99,7 +97,7 @@ impl Faults {
         cluster: &mut Cluster,
         now: Duration,
     ) {
-        let fault = self.plan.fault(number).clone();
+        let fault = self.plan.planned(number).clone();
         let (voters, leader) = world::with(|it| (it.machines_with(Role::Voter), it.leader()));
         let target = origin
             .filter(|_| fault.target == Target::Any)
@@ -110,17 +108,17 @@ impl Faults {
         self.plan.begin(number, now, target);
         if support::obstacle(&fault).is_some()
             || world::with(|world| world.features.omitted_faults.contains(&number))
-            || (!cluster.is_up(target) && scheduled::needs_process(&fault.kind))
+            || (!cluster.is_up(target) && scheduled::needs_process(&fault.action))
         {
             return;
         }
         if !world::with(|world| scheduled::is_affordable(&fault, target, world)) {
             return self.postponed.push(number);
         }
-        let description = format!("{} on m{target} at {now:.2?}", fault.kind_name());
-        world::note(|| format!("fault {number}: {description}: {:?}", fault.kind));
+        let description = format!("{} on m{target} at {now:.2?}", fault.action.name());
+        world::note(|| format!("fault {number}: {description}: {:?}", fault.action));
         world::with(|world| {
-            world.count_fault(fault.kind_name());
+            world.count_fault(fault.action.name());
             world.injected.push((number, description));
             world.disturbances.notify_waiters();
         });

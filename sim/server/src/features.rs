@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_core::policy::Policies;
+use quorate_sim::internal::plan::{Action, Direction, Fault, RotTarget, Shape, Target, Trigger};
 use quorate_sim::load::SessionWork;
-use quorate_sim::plan::{Direction, Fault, Kind, RotTarget, Shape, Target, Trigger};
 use quorate_sim::random::{Purpose, Stream};
 
 use crate::member::LinkQuality;
@@ -16,6 +16,8 @@ const MILLISECOND: u64 = 1_000_000;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Features {
+    /// The fault plan. It can hold faults that this tier cannot apply, which are skipped.
+    pub(crate) plan: Vec<Fault>,
     /// Further flags of every member.
     pub(crate) flags: Vec<String>,
     pub(crate) policies: Policies,
@@ -69,17 +71,15 @@ impl Features {
 
     /// Returns the number of machines that members can run on.
     pub(crate) fn machines(&self, options: &Options) -> usize {
-        let largest = options
-            .plan
-            .iter()
-            .filter_map(Fault::resizes_to)
-            .max()
-            .unwrap_or(0);
+        let largest = self.plan.iter().filter_map(Fault::resizes_to).max();
         let replaces = |it: &Fault| {
-            matches!(it.kind, Kind::LostDisk | Kind::ReplaceMember) && !it.needs_engine()
+            matches!(
+                it.action,
+                Action::LostDisk | Action::ReplaceMember | Action::Resize { .. }
+            )
         };
-        let needs_spare = !self.auto_rejoin && options.plan.iter().any(replaces);
-        options.members.max(largest as usize)
+        let needs_spare = !self.auto_rejoin && self.plan.iter().any(replaces);
+        options.members.max(largest.unwrap_or(0) as usize)
             + usize::from(needs_spare)
             + usize::from(self.standby_learner)
     }
@@ -87,7 +87,11 @@ impl Features {
 
 /// Generates a random run. Some seeds keep the fault plan of `quorate-sim`.
 pub(crate) fn sample(seed: u64) -> (Options, Features) {
-    let (mut options, mut features) = (Options::sample(seed), Features::background(seed));
+    let (mut options, plan) = Options::sample_with_plan(seed);
+    let mut features = Features {
+        plan,
+        ..Features::background(seed)
+    };
     let rng = &mut Stream::new(seed, Purpose::Options, u64::MAX - 2);
     let every = |rng: &mut Stream, ppm| {
         rng.chance(ppm)
@@ -143,10 +147,10 @@ fn shorten_wal(rng: &mut Stream, options: &mut Options) {
     options.crowd.value_bytes_max = options.crowd.value_bytes_max.min(4096);
 }
 
-fn add_fault(options: &mut Options, kind: Kind, target: Target, at_ms: u64, length_ms: u64) {
-    options.plan.push(Fault {
-        name: format!("{}-{}", kind.name(), options.plan.len()),
-        kind,
+fn add_fault(features: &mut Features, action: Action, target: Target, at_ms: u64, length_ms: u64) {
+    features.plan.push(Fault {
+        id: format!("{}-{}", action.name(), features.plan.len()),
+        action,
         target,
         from: Trigger::At(at_ms * MILLISECOND),
         until: Trigger::At(length_ms * MILLISECOND),
@@ -169,20 +173,20 @@ fn plan_churn(rng: &mut Stream, options: &mut Options, features: &mut Features) 
     features.transfer_failure_ppm = 600_000;
     features.checkpoint_failure_ppm = *rng.pick(&[20_000, 120_000]);
     features.closes_old_urls = true;
-    options.plan.clear();
+    features.plan.clear();
     // This member needs a snapshot while the other faults occur.
-    add_fault(options, Kind::Crash, Target::Any, 1_500, 3_000);
+    add_fault(features, Action::Crash, Target::Any, 1_500, 3_000);
     let mut at_ms = 4_500;
     while at_ms < 9_000 {
         let (kind, target) = match rng.below(8) {
-            0 => (Kind::Reset, Target::Any),
-            1 => (Kind::Pause, Target::Leader),
-            2 => (Kind::StalledDisk, Target::Any),
-            3 | 4 => (Kind::UpdateUrls, Target::Any),
-            _ => (Kind::Transfer, Target::Any),
+            0 => (Action::Reset, Target::Any),
+            1 => (Action::Pause, Target::Leader),
+            2 => (Action::StalledDisk, Target::Any),
+            3 | 4 => (Action::UpdateUrls, Target::Any),
+            _ => (Action::Transfer, Target::Any),
         };
         at_ms += rng.between(100, 1_000);
-        add_fault(options, kind, target, at_ms, rng.between(200, 1_500));
+        add_fault(features, kind, target, at_ms, rng.between(200, 1_500));
     }
     options.safety = Duration::from_millis(at_ms + 500);
 }
@@ -199,25 +203,25 @@ fn plan_outages(rng: &mut Stream, options: &mut Options, features: &mut Features
     features.auto_rejoin = rng.chance(400_000);
     features.standby_learner = !features.auto_rejoin && rng.chance(250_000);
     let mut kinds = vec![
-        Kind::Pause,
-        Kind::Pause,
-        Kind::Partition(Shape::Isolate, Direction::Both),
-        Kind::Partition(
+        Action::Pause,
+        Action::Pause,
+        Action::Partition(Shape::Isolate, Direction::Both),
+        Action::Partition(
             Shape::Isolate,
             *rng.pick(&[Direction::Both, Direction::In, Direction::Out]),
         ),
-        Kind::Crash,
-        Kind::PowerLoss,
-        Kind::StalledDisk,
-        Kind::RollingRestart,
+        Action::Crash,
+        Action::PowerLoss,
+        Action::StalledDisk,
+        Action::RollingRestart,
     ];
     if features.auto_rejoin {
         // Torn writes could damage a majority, which no rejoin repairs.
         options.torn_ppm = 0;
-        kinds.extend(vec![Kind::LostDisk; 5]);
-        kinds.extend(vec![Kind::Rot(RotTarget::Anywhere); 3]);
+        kinds.extend(vec![Action::LostDisk; 5]);
+        kinds.extend(vec![Action::Rot(RotTarget::Anywhere); 3]);
     }
-    options.plan.clear();
+    features.plan.clear();
     let mut at_ms = if features.standby_learner {
         8_000
     } else {
@@ -226,14 +230,14 @@ fn plan_outages(rng: &mut Stream, options: &mut Options, features: &mut Features
     for _ in 0..2 {
         at_ms += rng.between(2_500, 4_000);
         let (kind, length_ms) = (rng.pick(&kinds).clone(), rng.between(4_000, 9_000));
-        let number = options.plan.len();
+        let number = features.plan.len();
         let recovers_ms = if kind.is_momentary() {
             rng.below(2_000)
         } else {
             length_ms + 50
         };
         add_fault(
-            options,
+            features,
             kind,
             rng.pick(&[Target::Leader, Target::Any]).clone(),
             at_ms,
@@ -242,8 +246,8 @@ fn plan_outages(rng: &mut Stream, options: &mut Options, features: &mut Features
         if rng.chance(400_000) {
             // Interrupt the member's recovery.
             add_fault(
-                options,
-                Kind::Fuse(rng.below(40)),
+                features,
+                Action::Fuse(rng.below(40)),
                 Target::SameAs(number),
                 at_ms + recovers_ms,
                 0,
@@ -261,8 +265,8 @@ mod tests {
     #[test]
     fn the_seeds_that_ci_runs_combine_the_features() {
         let runs: Vec<_> = (0..180).map(sample).collect();
-        let rejoins = runs.iter().filter(|(options, features)| {
-            features.auto_rejoin && options.plan.iter().any(|it| it.kind == Kind::LostDisk)
+        let rejoins = runs.iter().filter(|(_, features)| {
+            features.auto_rejoin && features.plan.iter().any(|it| it.action == Action::LostDisk)
         });
         let rejoins: Vec<_> = rejoins.map(|it| &it.1).collect();
         assert!(rejoins.iter().any(|it| it.auth));

@@ -77,8 +77,6 @@ impl ClusterView for World {
     fn of_cluster(&self, field: Field) -> Option<i64> {
         match field {
             Field::Voters => self.of_member(self.leader()?, field),
-            // Event triggers use this variable, and the fault injector evaluates them.
-            Field::Snapshots => None,
             _ => (0..self.members.len())
                 .filter_map(|it| self.of_member(it, field))
                 .max(),

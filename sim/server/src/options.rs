@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use quorate_server::simulated::Tuning;
+use quorate_sim::internal::options::Case;
+use quorate_sim::internal::plan;
 use quorate_sim::load::WatchStart;
-use quorate_sim::options::Case;
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::workload::{ClientWorkload, RequestMix};
 
@@ -61,9 +62,9 @@ impl Options {
         self.heartbeat * self.election_ticks
     }
 
-    /// Generates the options for `seed`. The fault plan is that of the same seed in `quorate-sim`,
-    /// and so are the cluster size and the timeouts that the plan was made for.
-    pub fn sample(seed: u64) -> Self {
+    /// Generates the options and the fault plan for `seed`. The plan is that of the same seed in
+    /// `quorate-sim`, and so are the cluster size and the timeouts that the plan was made for.
+    pub(crate) fn sample_with_plan(seed: u64) -> (Self, Vec<plan::Fault>) {
         let planned = Case::sample(seed).options;
         // `Case::sample` uses the streams with small numbers.
         let mut stream = Stream::new(seed, Purpose::Options, u64::MAX);
@@ -73,7 +74,7 @@ impl Options {
         let delay_max = delay_min + stream.between(1, heartbeat.as_millis() as u64 / 5);
         let clients = stream.between(1, 5);
         let think = millis(*stream.pick(&[5, 30, 150]));
-        Self {
+        let options = Self {
             members: planned.members as usize,
             cores: stream.between(1, 3) as usize,
             heartbeat,
@@ -102,9 +103,10 @@ impl Options {
             torn_ppm: planned.disk.torn_ppm,
             fault_every: None,
             faults: Vec::new(),
-            plan: planned.plan,
+            plan: Vec::new(),
             final_blackout: planned.final_power_loss,
-        }
+        };
+        (options, planned.plan)
     }
 }
 

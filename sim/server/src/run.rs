@@ -64,7 +64,8 @@ pub struct Report {
 /// Runs `seed` on the current thread. The thread must be new, because thread-local state from an
 /// earlier run would affect the result.
 pub fn run(seed: u64, options: Options, verbose: bool) -> Report {
-    run_with(seed, options, Features::default(), verbose)
+    let features = Features::from_released(seed, &options);
+    run_with(seed, options, features, verbose)
 }
 
 pub(crate) fn run_with(seed: u64, options: Options, features: Features, verbose: bool) -> Report {
@@ -97,7 +98,8 @@ async fn run_phases(seed: u64, options: &Options, checks: &mut RunChecks) -> Res
     let mut cluster = Cluster::start();
     workload::start(&mut cluster);
     set_delay(options.delay.0, options.delay.1);
-    let mut faults = Faults::new(seed, options.clone());
+    let plan = world::with(|world| world.features.plan.clone());
+    let mut faults = Faults::with_plan(seed, options.clone(), plan);
     faults.inject(&mut cluster).await;
     world::note(|| "healing".to_owned());
     world::with(|world| world.witness.stop());

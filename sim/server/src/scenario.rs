@@ -16,9 +16,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_server::simulated::Tuning;
+use quorate_sim::internal::options::{Case, Options as CoreOptions};
+use quorate_sim::internal::plan::{Action, Fault};
 use quorate_sim::load::{Group, Work};
-use quorate_sim::options::Options as CoreOptions;
-use quorate_sim::plan::{Fault, Kind};
 use quorate_sim::scenario::Scenario;
 use quorate_sim_clients::workload::ClientWorkload;
 
@@ -33,19 +33,23 @@ const SAFETY_MAX: Duration = Duration::from_secs(400);
 /// Returns the options for one seed of `scenario`, or the reason why that seed cannot run on
 /// madsim. [`Options`] omit the server flags and the auth, checkpoint and backup workloads.
 pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
-    translate(scenario, seed).map(|(options, _)| options)
+    translate(scenario, seed).map(|(options, features)| options.with_released_plan(features.plan))
 }
 
 pub(crate) fn translate(scenario: &Scenario, seed: u64) -> Result<(Options, Features), String> {
     if let Some(reason) = &scenario.skipped_in_shell {
         return Err(reason.clone());
     }
-    let requested = scenario.options(seed);
+    let Case {
+        options: requested,
+        policies,
+        ..
+    } = scenario.sample(seed);
     check_options(&requested)?;
     requested.plan.iter().try_for_each(check_fault)?;
     let mut features = features(&requested, seed);
-    features.policies = scenario.case(seed).policies;
-    let mut options = Options::sample(seed);
+    features.policies = policies;
+    let (mut options, _) = Options::sample_with_plan(seed);
     options.members = requested.members as usize;
     options.heartbeat = requested.tick;
     options.election_ticks = requested.election_ticks;
@@ -59,7 +63,7 @@ pub(crate) fn translate(scenario: &Scenario, seed: u64) -> Result<(Options, Feat
     options.delay = (delay / 2, delay * 2);
     options.sync = Duration::from_nanos(requested.disk.sync_ns);
     options.torn_ppm = requested.disk.torn_ppm;
-    options.plan = requested.plan;
+    features.plan = requested.plan;
     options.final_blackout = requested.final_power_loss;
     let groups = requested.load.groups.into_iter();
     let groups: Vec<_> = groups
@@ -125,12 +129,12 @@ fn translate_group(group: Group, features: &mut Features) -> Option<Group> {
 /// Returns the ways in which a run only approximates what `scenario` asks for.
 pub(crate) fn approximations(scenario: &Scenario, seed: u64) -> BTreeSet<&'static str> {
     const LOSS: &str = "packet loss only delays or stalls TCP";
-    let requested = scenario.options(seed);
-    let faults = requested.plan.iter().map(|fault| match fault.kind {
-        Kind::Suspend => Some("a suspended machine's clock keeps running"),
-        Kind::SlowLinks(_) => Some("slow links affect all machines"),
-        Kind::LossyLinks(_) => Some(LOSS),
-        Kind::Rot(_) => Some("bit rot does not reach values that are already mapped"),
+    let requested = scenario.sample(seed).options;
+    let faults = requested.plan.iter().map(|fault| match fault.action {
+        Action::Suspend => Some("a suspended machine's clock keeps running"),
+        Action::SlowLinks(_) => Some("slow links affect all machines"),
+        Action::LossyLinks(_) => Some(LOSS),
+        Action::Rot(_) => Some("bit rot does not reach values that are already mapped"),
         _ => None,
     });
     let loads = requested.load.groups.iter().map(|group| match group.work {
@@ -164,7 +168,7 @@ fn check_options(requested: &CoreOptions) -> Result<(), String> {
 
 fn check_fault(fault: &Fault) -> Result<(), String> {
     support::obstacle(fault).map_or(Ok(()), |reason| {
-        let (name, kind) = (&fault.name, fault.kind_name());
+        let (name, kind) = (&fault.id, fault.action.name());
         Err(format!(
             "the shell tier cannot apply fault {name} ({kind}), because {reason}"
         ))

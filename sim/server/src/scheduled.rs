@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use madsim::net::NetSim;
 use quorate_net::rt::simulated as network;
-use quorate_sim::plan::{Direction, Fault, Kind, RotTarget, Shape};
+use quorate_sim::internal::plan::{Action, Direction, Fault, RotTarget, Shape, engine_only};
 use quorate_sim::random::Stream;
 use quorate_sim_clients::partition::blocked_links;
 use quorate_sim_clients::plan::ClusterView as _;
@@ -37,63 +37,80 @@ pub(crate) fn inject(
     cluster: &mut Cluster,
 ) -> Option<Repair> {
     let disk = world::with(|world| world.disks[machine].clone());
-    Some(match fault.kind {
-        Kind::Crash => {
+    Some(match fault.action {
+        Action::Crash => {
             cluster.kill(machine);
             Repair::Restart(machine)
         }
-        Kind::PowerLoss => {
+        Action::PowerLoss => {
             cluster.lose_power(machine);
             Repair::Restart(machine)
         }
-        Kind::Pause | Kind::Suspend => {
+        Action::Pause | Action::Suspend => {
             cluster.pause(machine);
             Repair::Resume(machine)
         }
-        Kind::Partition(shape, direction) | Kind::Flap(shape, direction, _) => {
+        Action::Partition(shape, direction) | Action::Flap(shape, direction, _) => {
             active.partitions.add(Partition {
                 links: links_to_cut(shape, direction, machine, cluster, &mut active.rng),
                 start: Instant::now(),
                 fault: number,
-                period: match fault.kind {
-                    Kind::Flap(.., period_ns) => Some(Duration::from_nanos(period_ns)),
+                period: match fault.action {
+                    Action::Flap(.., period_ns) => Some(Duration::from_nanos(period_ns)),
                     _ => None,
                 },
             });
             Repair::Partition(number)
         }
-        Kind::SlowLinks(factor) => {
+        Action::SlowLinks(factor) => {
             let (min, max) = world::with(|world| world.options.delay);
             set_delay(min, max * factor as u32);
             Repair::Delay
         }
-        Kind::LossyLinks(ppm) => {
+        Action::LossyLinks(ppm) => {
             for other in (0..cluster.machines()).filter(|_| active.rng.chance(ppm)) {
                 cluster.break_links(machine, other, true);
             }
             world::with(|world| world.members[machine].link.loss_ppm = ppm);
             Repair::Links(machine)
         }
-        Kind::NarrowLinks(rate) => {
+        Action::NarrowLinks(rate) => {
             world::with(|world| world.members[machine].link.bytes_per_second = rate);
             Repair::Links(machine)
         }
-        Kind::SlowDisk(times) => {
+        Action::SlowDisk(times) => {
             world::with(|world| world.disk_factor[machine] = times as u32);
             Repair::DiskLatency(machine)
         }
-        Kind::StalledDisk => {
+        Action::StalledDisk => {
             world::with(|world| world.members[machine].stalls += 1);
             Repair::DiskStall(machine)
         }
-        Kind::FullDisk(free_bytes) => {
+        Action::FullDisk(free_bytes) => {
             disk.set_capacity(Some(disk.bytes_used() + free_bytes));
             Repair::DiskSpace(machine)
         }
-        _ => {
+        Action::PowerLossAll
+        | Action::RollingRestart
+        | Action::Reset
+        | Action::FailedSync
+        | Action::Fuse(_)
+        | Action::Rot(_)
+        | Action::Transfer
+        | Action::UpdateUrls
+        | Action::LostDisk
+        | Action::ReplaceMember
+        | Action::Resize { .. } => {
             inject_momentary(fault, machine, active, cluster);
             return None;
         }
+        Action::Alter(_)
+        | Action::LostWrite
+        | Action::MisdirectedWrite
+        | Action::LoseQuorum
+        | Action::ClockRate(_)
+        | Action::WallJump(_)
+        | engine_only!() => unreachable!("`support::obstacle` excludes {fault}"),
     })
 }
 
@@ -107,16 +124,16 @@ fn inject_momentary(
         world.degrade(Duration::ZERO);
         (world.disks[machine].clone(), world.features.auto_rejoin)
     });
-    match fault.kind {
-        Kind::PowerLossAll => lose_all_power(active, cluster),
-        Kind::RollingRestart => {
+    match fault.action {
+        Action::PowerLossAll => lose_all_power(active, cluster),
+        Action::RollingRestart => {
             let step = Duration::from_nanos(fault.until.latest_ns()) / cluster.members() as u32;
             for machine in 0..cluster.members() {
                 let due = Due::At(Instant::now() + step * machine as u32);
                 active.repairs.push((due, Repair::Stop(machine)));
             }
         }
-        Kind::Reset => {
+        Action::Reset => {
             let all = 0..cluster.machines();
             let chosen = active.rng.below(all.end as u64) as usize;
             let resets_all = active.rng.chance(500_000);
@@ -124,9 +141,9 @@ fn inject_momentary(
                 cluster.break_links(machine, other, false);
             }
         }
-        Kind::FailedSync => disk.fail_next_sync(),
-        Kind::Fuse(operations) => disk.set_crash_point(operations),
-        Kind::Rot(target) => {
+        Action::FailedSync => disk.fail_next_sync(),
+        Action::Fuse(operations) => disk.set_crash_point(operations),
+        Action::Rot(target) => {
             let sector = disk.rot(|path| match target {
                 RotTarget::Anywhere => true,
                 RotTarget::Log => path.ends_with(".wal"),
@@ -134,18 +151,20 @@ fn inject_momentary(
             });
             world::note(|| format!("bit rot in {sector:?}"));
         }
-        Kind::Transfer => drop(tokio::task::spawn_local(transfer_leadership(machine))),
-        Kind::UpdateUrls => world::with(|world| {
+        Action::Transfer => drop(tokio::task::spawn_local(transfer_leadership(machine))),
+        Action::UpdateUrls => world::with(|world| {
             let member = &mut world.members[machine];
             (member.has_moved, member.closed_port) = (!member.has_moved, None);
         }),
-        Kind::LostDisk if auto_rejoin => {
+        Action::LostDisk if auto_rejoin => {
             cluster.lose_power(machine);
             world::with(|world| world.replace_disk(machine));
             active.repair_within(1_000, Repair::Restart(machine));
         }
-        Kind::LostDisk | Kind::ReplaceMember => change_roles(fault, machine, cluster),
-        ref other => unreachable!("`support::obstacle` excludes {other:?}"),
+        Action::LostDisk | Action::ReplaceMember | Action::Resize { .. } => {
+            change_roles(fault, machine, cluster)
+        }
+        ref other => unreachable!("{other:?} is not a momentary fault"),
     }
 }
 
@@ -167,7 +186,7 @@ fn change_roles(fault: &Fault, target: usize, cluster: &mut Cluster) {
         cluster.uninstall(machine);
         world::with(|world| world.members[machine].role = Role::Voter);
     }
-    if fault.kind == Kind::LostDisk {
+    if fault.action == Action::LostDisk {
         cluster.uninstall(target);
     }
 }
@@ -175,11 +194,10 @@ fn change_roles(fault: &Fault, target: usize, cluster: &mut Cluster) {
 /// Returns whether the cluster can survive `fault` now. It can lose one member at a time.
 pub(crate) fn is_affordable(fault: &Fault, target: usize, world: &World) -> bool {
     let (voters, auto_rejoin) = (world.machines_with(Role::Voter), world.features.auto_rejoin);
-    let voters_min = match fault.kind {
-        Kind::Rot(_) if auto_rejoin => 3,
-        Kind::ReplaceMember if fault.resizes_to().is_some() => 1,
-        Kind::LostDisk | Kind::ReplaceMember => 3,
-        Kind::UpdateUrls => 1,
+    let voters_min = match fault.action {
+        Action::Rot(_) if auto_rejoin => 3,
+        Action::LostDisk | Action::ReplaceMember => 3,
+        Action::UpdateUrls | Action::Resize { .. } => 1,
         _ => return true,
     };
     let may_rejoin = auto_rejoin && world.disks.iter().any(|it| it.is_corrupted());
@@ -294,8 +312,8 @@ async fn transfer_leadership(machine: usize) -> Option<()> {
 }
 
 /// Returns whether a fault of this kind can be injected only into a running process.
-pub(crate) fn needs_process(kind: &Kind) -> bool {
-    use Kind::{Crash, FailedSync, Fuse, Pause, PowerLoss, Reset, Suspend};
+pub(crate) fn needs_process(kind: &Action) -> bool {
+    use Action::{Crash, FailedSync, Fuse, Pause, PowerLoss, Reset, Suspend};
     matches!(
         kind,
         Crash | PowerLoss | Pause | Suspend | FailedSync | Fuse(_) | Reset

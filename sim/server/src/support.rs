@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_sim::plan::{Fault, Field, Kind, Trigger};
+use quorate_sim::internal::plan::{Action, Fault, Field, Trigger, engine_only};
 
 /// The events that can trigger a fault.
 const EVENTS: [&str; 5] = [
@@ -19,12 +19,12 @@ const EVENTS: [&str; 5] = [
 
 /// Returns the reason why `fault` cannot be applied, or `None` if it can.
 pub(crate) fn obstacle(fault: &Fault) -> Option<&'static str> {
-    match fault.kind {
-        _ if fault.needs_engine() => Some("only the core simulator implements it"),
-        Kind::Alter(_) | Kind::LostWrite | Kind::MisdirectedWrite | Kind::LoseQuorum => {
+    match fault.action {
+        engine_only!() => Some("only the core simulator implements it"),
+        Action::Alter(_) | Action::LostWrite | Action::MisdirectedWrite | Action::LoseQuorum => {
             Some("the checkers do not model silent data loss")
         }
-        Kind::ClockRate(_) | Kind::WallJump(_) => Some("members share one clock"),
+        Action::ClockRate(_) | Action::WallJump(_) => Some("members share one clock"),
         _ if is_observable(&fault.from) && is_observable(&fault.until) => None,
         _ => Some("its trigger is not visible outside the node"),
     }
@@ -32,23 +32,25 @@ pub(crate) fn obstacle(fault: &Fault) -> Option<&'static str> {
 
 /// Returns the event that `trigger` waits for and its occurrence, if the event can be observed.
 pub(crate) fn event_of(trigger: &Trigger) -> Option<(&'static str, usize)> {
-    let (name, occurrence) = trigger.event()?;
-    EVENTS
-        .contains(&name)
-        .then_some((name, occurrence as usize))
+    match *trigger {
+        Trigger::Event {
+            point, occurrence, ..
+        } if EVENTS.contains(&point.name) => Some((point.name, occurrence as usize)),
+        _ => None,
+    }
 }
 
 fn is_observable(trigger: &Trigger) -> bool {
-    let Trigger::When { predicate, .. } = trigger else {
-        return true;
-    };
-    let comparisons = predicate.comparisons.iter();
-    let mut variables = comparisons
-        .flat_map(|it| [it.left.shown, it.right.shown])
-        .flatten();
-    match trigger.event() {
-        Some(_) => event_of(trigger).is_some(),
-        None => variables.all(|(_, field)| field != Field::Compacted),
+    match trigger {
+        Trigger::At(_) => true,
+        Trigger::When { predicate, .. } => {
+            let comparisons = predicate.comparisons.iter();
+            let variables = comparisons.flat_map(|it| [it.left.shown, it.right.shown]);
+            variables
+                .flatten()
+                .all(|(_, field)| field != Field::Compacted)
+        }
+        Trigger::Event { .. } => event_of(trigger).is_some(),
     }
 }
 
@@ -59,7 +61,7 @@ pub(crate) fn skipped(plan: &[Fault], safety: Duration) -> BTreeMap<String, u64>
     for fault in plan {
         let is_late = matches!(fault.from, Trigger::At(ns) if Duration::from_nanos(ns) >= safety);
         if let Some(reason) = obstacle(fault).or(is_late.then_some("the run ends earlier")) {
-            let key = format!("{reason}: {}", fault.kind_name());
+            let key = format!("{reason}: {}", fault.action.name());
             *counts.entry(key).or_default() += 1;
         }
     }
@@ -80,7 +82,11 @@ mod tests {
             [[fault]]\ndo = \"reset\"\nfrom = \"3s\"\n\
             [[fault]]\ndo = \"wall-jump\"\nfrom = \"1s\"\n\
             [[fault]]\ndo = \"crash\"\nfrom = { after = \"lease.expired\" }\n";
-        let plan = Scenario::parse("s.toml", text).unwrap().options(1).plan;
+        let plan = Scenario::parse("s.toml", text)
+            .unwrap()
+            .sample(1)
+            .options
+            .plan;
         let reasons: Vec<_> = skipped(&plan, Duration::from_secs(2)).into_keys().collect();
         let expected = [
             "its trigger is not visible outside the node: crash",

@@ -84,7 +84,8 @@ impl World {
     /// Creates the shared state for a run of `seed`, and stores it in a thread-local. Simulated
     /// time is measured from this call.
     pub fn begin(seed: u64, options: Options, verbose: bool) {
-        Self::begin_with(seed, options, Features::default(), verbose);
+        let features = Features::from_released(seed, &options);
+        Self::begin_with(seed, options, features, verbose);
     }
 
     pub(crate) fn begin_with(seed: u64, options: Options, features: Features, verbose: bool) {

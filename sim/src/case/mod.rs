@@ -5,4 +5,3 @@ pub mod options;
 pub mod plan;
 #[doc(hidden)]
 pub mod points;
-pub(crate) mod units;

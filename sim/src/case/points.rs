@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 /// A coverage point: a situation whose occurrences the simulator counts. A scenario file can
 /// require that the situation occurs.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Point {
     /// The point's name in scenario files.
     pub name: &'static str,

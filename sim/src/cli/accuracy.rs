@@ -9,11 +9,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use quorate_sim::budget;
-use quorate_sim::cause::Attribution;
-use quorate_sim::museum::{
+use quorate_sim::internal::cause::Attribution;
+use quorate_sim::internal::museum::{
     BugTarget, Detection, Diagnosis, Grouping, SEARCH_SEED_STRIDE, Verdict, parallel_for_each, site,
 };
-use quorate_sim::options::Suite;
+use quorate_sim::internal::options::Suite;
 use quorate_sim::parallel::parallel_map;
 
 use super::case_source::CaseSource;
@@ -54,7 +54,7 @@ pub(super) fn check_causes(
     let diagnose = |index: usize| {
         let target = &targets[index];
         let detection = target.find_failure(SEARCH_SEED_STRIDE, seeds_max)?;
-        let diagnosis = target.diagnose(&detection, budget::events_in(SHRINK_LIMIT))?;
+        let diagnosis = target.analyze(&detection, budget::events_in(SHRINK_LIMIT))?;
         if let Some(out) = out {
             write_reports(out, target, &detection, &diagnosis);
         }
@@ -87,7 +87,7 @@ fn write_reports(out: &Path, target: &BugTarget, detection: &Detection, diagnosi
     let (minimized, cause) = (&diagnosis.small, &diagnosis.cause);
     let written = target.with_bug(|| {
         let original = source.repro(detection.seed);
-        let attribution = Attribution::find(&minimized.case).expect("the minimized run fails");
+        let attribution = Attribution::of_case(&minimized.case).expect("the minimized run fails");
         artifacts::write_analysis(
             &directory,
             minimized,

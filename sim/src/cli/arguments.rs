@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use quorate_sim::options::Suite;
+use quorate_sim::internal::options::Suite;
 use quorate_sim::scenario::{self, Scenario, ScenarioError};
 pub(crate) use quorate_sim_search::{parse_duration, parse_seeds};
 

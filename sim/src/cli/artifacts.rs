@@ -8,12 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use quorate_sim::budget::Budget;
-use quorate_sim::cause::{Attribution, Cause, Headline, Need, text};
+use quorate_sim::internal::cause::{Attribution, Cause, Headline, Need, text};
+use quorate_sim::internal::run::Failure;
+use quorate_sim::internal::shrink::{Failing, Shrinker, run_case};
+use quorate_sim::internal::write_scenario;
 use quorate_sim::page::{self, Findings, HtmlReport};
 use quorate_sim::record::record;
-use quorate_sim::run::Failure;
-use quorate_sim::scenario::{Scenario, write};
-use quorate_sim::shrink::{Failing, Shrinker, run_case};
+use quorate_sim::scenario::Scenario;
 use quorate_sim::version;
 use quorate_sim_search::Report;
 
@@ -162,7 +163,7 @@ pub(super) fn analyze(
     jobs: usize,
     limit: Limit,
 ) -> Option<(Cause, Attribution)> {
-    let attribution = limit.apply(|budget| Attribution::find_within(&minimized.case, budget))?;
+    let attribution = limit.apply(|budget| Attribution::of_case_within(&minimized.case, budget))?;
     let origin = attribution.origin.clone();
     // Leave some of the limit for recording the run and writing its reports.
     let find = |budget: Budget<'_>| Cause::find_within(minimized, origin, jobs, budget);
@@ -209,7 +210,7 @@ pub(super) fn to_scenario(name: &str, failing: &Failing) -> String {
         text::rule(&failing.failure),
         version::current(),
     );
-    write(name, &description, &failing.case)
+    write_scenario(name, &description, &failing.case)
 }
 
 /// Returns the source of a Rust regression test that runs `scenario` and fails if any property is
@@ -280,7 +281,7 @@ pub(super) fn write_analysis(
     let analysis = text::explain(cause, minimized, faults_before);
     let details = preamble(Some(attribution)) + &text::first_look(failure, &record);
     let command = source.repro(seed);
-    let headline = Headline::new(failure, &record, &command).with_cause(cause, minimized);
+    let headline = Headline::new(failure, &record, &command).with_analysis(cause, minimized);
     let headline = headline.with_attribution(attribution);
     let report = format!(
         "{headline}\n\n{details}\n{analysis}\nMinimized scenario ({}):\n\n{scenario}\n\

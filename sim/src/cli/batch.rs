@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_sim::run::SeedReport;
+use quorate_sim::internal::run::SeedReport;
 use quorate_sim_search::{CpuTimer, Report, Search};
 
 use super::case_source::CaseSource;

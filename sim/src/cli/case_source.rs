@@ -1,9 +1,9 @@
 //! Turns a seed into a test case, by using a random configuration, the fixed benchmark
 //! configuration or a scenario file. Also formats the commands that reproduce a run.
 
-use quorate_sim::options::{Case, Options, Suite};
-use quorate_sim::run::{SeedReport, run_at_most};
-use quorate_sim::scenario::{ResolvedScenario, Scenario};
+use quorate_sim::internal::options::{Case, Options, Suite};
+use quorate_sim::internal::run::{SeedReport, run_at_most};
+use quorate_sim::scenario::Scenario;
 use quorate_sim_search::output::shell_quote;
 
 /// The generator that turns a seed into a test case.
@@ -53,23 +53,11 @@ impl CaseSource {
         }
     }
 
-    /// Returns the simulation options for `seed`. For a scenario file, the result also lists the
-    /// file's faults that do not occur with this seed.
-    pub(crate) fn resolve(&self, seed: u64) -> ResolvedScenario {
-        match self {
-            Self::Scenario(scenario) => scenario.concrete(seed),
-            _ => ResolvedScenario {
-                options: self.case(seed).options,
-                absent: Vec::new(),
-            },
-        }
-    }
-
     /// Returns the test case for `seed`.
     pub(crate) fn case(&self, seed: u64) -> Case {
         match self {
-            Self::Scenario(scenario) => scenario.case(seed),
-            Self::Suite(suite) => suite.case(seed),
+            Self::Scenario(scenario) => scenario.sample(seed),
+            Self::Suite(suite) => suite.sample(seed),
             Self::Standard => Case::new(seed, Options::sample_standard(seed)),
         }
     }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_sim::cause::{Attribution, Cause, Headline, Origin, group, text};
-use quorate_sim::shrink::Failing;
+use quorate_sim::internal::cause::{Attribution, Cause, Headline, Origin, group, text};
+use quorate_sim::internal::shrink::Failing;
 use quorate_sim::version;
 use serde_json::{Value, json};
 
@@ -160,7 +160,7 @@ fn analyze_failure(failed: &Failed<'_>, out: &Path, limit: Limit) -> Result<Anal
             "{reason}; the smallest failing scenario so far is {file}"
         ));
     };
-    let faults = source.resolve(seed).options.plan.len();
+    let faults = source.case(seed).options.plan.len();
     let results = (&cause, &attribution);
     let written =
         artifacts::write_analysis(&directory, &smallest, results, faults, &source.repro(seed));

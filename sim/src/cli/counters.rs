@@ -2,7 +2,7 @@
 //! module gives them readable labels. The counters cannot simply be renamed, because their names
 //! are part of the library's public API and are used in the `points` module.
 
-use quorate_sim::cause::fault_label;
+use quorate_sim::internal::cause::fault_label;
 
 /// Labels for the counters whose names are not self-explanatory, as `(name, label)`.
 #[rustfmt::skip]

@@ -19,7 +19,7 @@ impl Debug {
     /// invalid command exits with code 2.
     pub(super) fn run(&self) -> CommandResult {
         let (source, seed) = self.run.resolve()?;
-        let mut session = Session::new(source.case(seed));
+        let mut session = Session::start(source.case(seed));
         let verdict = match &session.report().failure {
             Some(failure) => format!(
                 "failed: {} ({}). Type `why` for the evidence",

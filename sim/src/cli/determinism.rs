@@ -168,7 +168,7 @@ mod tests {
             }
             set_injected(bug, false);
         }
-        assert_eq!(crate::cli::case_source::bug_argument(), "");
+        assert_eq!(bug_argument(), "");
     }
 
     #[test]

@@ -4,10 +4,10 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quorate_sim::cause::{fault_label, seconds};
+use quorate_sim::internal::cause::{fault_label, seconds};
+use quorate_sim::internal::options::{Case, Options};
+use quorate_sim::internal::plan::{Fault, Target, Trigger};
 use quorate_sim::load::{self, Group, WatchStart, Work};
-use quorate_sim::options::Options;
-use quorate_sim::plan::{Fault, Target, Trigger};
 
 use super::arguments::SourceArguments;
 use super::case_source::CaseSource;
@@ -32,13 +32,13 @@ impl Explain {
 
 /// Returns the cluster settings, workload and fault schedule of `seed` as text.
 pub(crate) fn explain(source: &CaseSource, seed: u64) -> String {
-    let resolved = source.resolve(seed);
+    let Case {
+        options, policies, ..
+    } = &source.case(seed);
     let mut text = format!("Configuration of {}:\n", source.describe(seed));
-    let options = &resolved.options;
     for (name, line) in settings(options) {
         text += &format!("  {name:<9} {line}\n");
     }
-    let policies = source.case(seed).policies;
     for (action, after) in [
         ("promote learners", policies.promote_learners_after),
         ("replace dead voters", policies.replace_members_after),
@@ -57,7 +57,11 @@ pub(crate) fn explain(source: &CaseSource, seed: u64) -> String {
         let line = fault_line(fault, &options.plan);
         text += &format!("  fault {index:>3} {line}\n");
     }
-    for id in &resolved.absent {
+    for id in source
+        .scenario()
+        .iter()
+        .flat_map(|it| it.absent_faults(seed))
+    {
         text += &format!("  omitted   {id}: not selected for this seed\n");
     }
     text
@@ -197,42 +201,37 @@ fn work_details(work: &Work) -> String {
 
 fn fault_line(fault: &Fault, plan: &[Fault]) -> String {
     let target = match fault.target {
-        Target::SameAs(other) => format!("same as {}", plan[other].id()),
-        Target::NotSameAs(other) => format!("not that of {}", plan[other].id()),
+        Target::SameAs(other) => format!("same as {}", plan[other].id),
+        Target::NotSameAs(other) => format!("not that of {}", plan[other].id),
         Target::Member(number) => format!("m{number}"),
         Target::Any => "any member".to_owned(),
         Target::Leader => "the leader".to_owned(),
         Target::Follower => "a follower".to_owned(),
     };
     let from = describe_trigger(&fault.from, "at");
-    let label = fault_label(fault.kind_name());
+    let label = fault_label(fault.action.name());
     let details = fault
+        .action
         .details()
         .map_or_else(String::new, |it| format!(" ({it})"));
-    if fault.is_setting() {
-        return format!("{:<22} for the whole run: {label}{details}", fault.id());
+    if fault.action.is_setting() {
+        return format!("{:<22} for the whole run: {label}{details}", fault.id);
     }
-    let mut line = format!("{:<22} {from}: {label}{details}", fault.id());
-    if !fault.is_momentary() {
+    let mut line = format!("{:<22} {from}: {label}{details}", fault.id);
+    if !fault.action.is_momentary() {
         line += &format!(" {}", describe_trigger(&fault.until, "for"));
     }
     format!("{line}, target: {target}")
 }
 
 fn describe_trigger(trigger: &Trigger, preposition: &str) -> String {
-    match trigger {
-        Trigger::At(at_ns) => format!("{preposition} {}", seconds(*at_ns)),
-        Trigger::When {
-            predicate,
-            at_most_ns,
-        } => {
-            let preposition = if preposition == "at" { "when" } else { "until" };
-            let is_limited = *at_most_ns < 24 * 3600 * 1_000_000_000;
-            let limit = match is_limited {
-                true => format!(" (or {})", seconds(*at_most_ns)),
-                false => String::new(),
-            };
-            format!("{preposition} {}{limit}", predicate.text)
-        }
+    let latest = seconds(trigger.latest_ns());
+    let Some(condition) = trigger.condition() else {
+        return format!("{preposition} {latest}");
+    };
+    let preposition = if preposition == "at" { "when" } else { "until" };
+    match trigger.latest_ns() < 24 * 3600 * 1_000_000_000 {
+        true => format!("{preposition} {condition} (or {latest})"),
+        false => format!("{preposition} {condition}"),
     }
 }

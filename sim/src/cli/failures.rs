@@ -4,9 +4,9 @@
 use std::path::{Path, PathBuf};
 
 use quorate_sim::budget::Budget;
-use quorate_sim::cause::{Attribution, Headline, text};
+use quorate_sim::internal::cause::{Attribution, Headline, text};
+use quorate_sim::internal::run::Failure;
 use quorate_sim::record::Record;
-use quorate_sim::run::Failure;
 
 use super::artifacts::InitialReport;
 use super::case_source::CaseSource;
@@ -32,7 +32,7 @@ pub(super) struct Failed<'a> {
 impl Failed<'_> {
     /// Replays the run to find the phase and the modules that caused its failure.
     pub(super) fn attribute(&self, budget: Budget<'_>) -> Option<Attribution> {
-        Attribution::find_within(&self.source.case(self.seed), budget)
+        Attribution::of_case_within(&self.source.case(self.seed), budget)
     }
 
     pub(super) fn write_report(

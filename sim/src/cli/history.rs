@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use quorate_sim::history::{self, read_lines, write_elle, write_line, write_porcupine};
+use quorate_sim::internal::run::run_at_most;
 use quorate_sim::load::{Group, Work};
 use quorate_sim::record::record;
-use quorate_sim::run::run_at_most;
 
 use super::CommandResult;
 use super::arguments::find_one;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_sim::cause::{Attribution, Headline};
-use quorate_sim::options::Suite;
-use quorate_sim::plan::KINDS;
+use quorate_sim::internal::cause::{Attribution, Headline};
+use quorate_sim::internal::options::Suite;
+use quorate_sim::internal::plan::KINDS;
 use quorate_sim::record::Record;
 use quorate_sim::{points, version};
 use serde_json::{Value, json};

@@ -42,8 +42,8 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use quorate_sim::options::Suite;
-use quorate_sim::run::catch_panics;
+use quorate_sim::internal::options::Suite;
+use quorate_sim::internal::run::catch_panics;
 use quorate_sim_search::output::{self, emit};
 
 use arguments::RunArguments;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use quorate_core::internal::bugs;
 use quorate_core::museum::{Bug, CATALOG};
-use quorate_sim::museum::{BugTarget, Detection, Search, SearchResult, parse};
+use quorate_sim::internal::museum::{BugTarget, Detection, Search, SearchResult, parse};
 use serde_json::json;
 
 use super::arguments::cores;

@@ -15,7 +15,7 @@ use std::process::ExitCode;
 
 use quorate_core::museum::{Effect, survey};
 use quorate_sim::check::keep_going;
-use quorate_sim::run::run_at_most;
+use quorate_sim::internal::run::run_at_most;
 use quorate_sim::scenario::ScenarioError;
 use serde_json::json;
 

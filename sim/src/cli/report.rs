@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_sim::cause::fault_label;
 use quorate_sim::check::{Facts, PROPERTIES};
-use quorate_sim::options::Suite;
-use quorate_sim::plan::{ALTERED, KINDS, LOST_QUORUM, is_recovery_test};
-use quorate_sim::run::SeedReport;
+use quorate_sim::internal::cause::fault_label;
+use quorate_sim::internal::options::Suite;
+use quorate_sim::internal::plan::{ALTERED, KINDS, LOST_QUORUM, is_recovery_test};
+use quorate_sim::internal::run::SeedReport;
 use quorate_sim::scenario::ObservedCoverage;
 
 use super::arguments::SCENARIO_SEEDS;

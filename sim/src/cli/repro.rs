@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use quorate_sim::cause::{Attribution, Headline, text};
+use quorate_sim::internal::cause::{Attribution, Headline, text};
 use quorate_sim::record::record;
 
 use super::arguments::SeedArguments;
@@ -50,7 +50,7 @@ pub(super) fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode
     // run went without it and the failing seed is now run again.
     let (_, record) = record(|| source.run(seed, false));
     let headline = Headline::new(failure, &record, source.repro(seed));
-    let attribution = Attribution::find(&source.case(seed));
+    let attribution = Attribution::of_case(&source.case(seed));
     let headline = attribution
         .iter()
         .fold(headline, Headline::with_attribution);

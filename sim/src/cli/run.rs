@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use quorate_sim::budget::Budget;
-use quorate_sim::options::Suite;
+use quorate_sim::internal::options::Suite;
 
 use super::arguments::parse_duration;
 use super::artifacts::InitialReport;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorate_sim::cause::text;
-use quorate_sim::shrink::Failing;
+use quorate_sim::internal::cause::text;
+use quorate_sim::internal::shrink::Failing;
 
 use super::arguments::{SeedArguments, cores, parse_duration};
 use super::limit::{self, Limit};

@@ -10,17 +10,17 @@ use std::time::Duration;
 use super::channel::{Channel, nanos};
 use super::tasks::TaskStatus;
 use super::{Cluster, trial};
-use crate::case::plan::{Direction, Kind, Shape};
+use crate::case::plan::{Action, Direction, Shape};
 use crate::runtime::random::{Purpose, Stream};
 use crate::runtime::record::{EventKind, EventLocation};
 use crate::search::cause::fault_label;
 
 /// The kinds of random fault that target a member. The first two stop it.
-const MEMBER_FAULTS: [Kind; 4] = [
-    Kind::Crash,
-    Kind::PowerLoss,
-    Kind::Pause,
-    Kind::Partition(Shape::Isolate, Direction::Both),
+const MEMBER_FAULTS: [Action; 4] = [
+    Action::Crash,
+    Action::PowerLoss,
+    Action::Pause,
+    Action::Partition(Shape::Isolate, Direction::Both),
 ];
 /// Mean duration of a fault that targets a member.
 const MEAN_DURATION_NS: u64 = 500_000_000;

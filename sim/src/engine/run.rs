@@ -183,7 +183,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> SeedReport {
 
 /// Runs one seed of `scenario`. With `verbose`, prints the trace.
 pub fn run_scenario(scenario: &Scenario, seed: u64, verbose: bool) -> SeedReport {
-    run_at_most(scenario.case(seed), verbose, u64::MAX)
+    run_at_most(scenario.sample(seed), verbose, u64::MAX)
 }
 
 /// Runs `seed` with the given options. With `verbose`, prints the trace.
@@ -197,7 +197,7 @@ pub fn run_at_most(case: Case, verbose: bool, events_max: u64) -> SeedReport {
     let seed = case.seed;
     let mut world = None;
     let run = || {
-        let new = World::new(seed, case.options, verbose).with_policies(case.policies);
+        let new = World::create(seed, case.options, verbose).with_policies(case.policies);
         world.insert(new).run_until(events_max)
     };
     let failure = decisions::with_random_sources(case.chance, || failure_of(run));

@@ -1,6 +1,7 @@
-//! The deterministic environment of a run: randomness, time, disks and the network, and the
-//! recorders that observe it.
+//! The deterministic environment of a run: randomness, time, disks and the network, the kinds of
+//! fault that disturb it, and the recorders that observe it.
 
+pub(crate) mod action;
 #[doc(hidden)]
 pub mod budget;
 #[doc(hidden)]
@@ -10,7 +11,6 @@ pub mod decisions;
 #[doc(hidden)]
 pub mod disk;
 pub(crate) mod initial_members;
-pub(crate) mod labels;
 pub(crate) mod member_map;
 pub(crate) mod names;
 #[doc(hidden)]
@@ -23,4 +23,5 @@ pub mod random;
 pub mod record;
 #[doc(hidden)]
 pub mod trace;
+pub(crate) mod units;
 pub mod version;

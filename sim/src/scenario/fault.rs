@@ -4,11 +4,10 @@ use super::sampler::Choice;
 use super::source::Parsed;
 use super::table::{Table, Value};
 use super::when::{self, Names};
-use crate::case::plan::action::ACTION_SPECS;
-use crate::case::plan::kinds::{ExtraKeys, FaultDuration, KIND_SPECS, KindSpec};
-use crate::case::plan::{Alteration, Direction, Predicate, RotTarget, Target, VOTERS_MAX};
+use crate::case::plan::{Alteration, Direction, Predicate, RotTarget, Shape, Target, VOTERS_MAX};
 use crate::case::points::POINTS;
-use crate::case::units::{Number, Unit};
+use crate::runtime::action::{ExtraKeys, FaultDuration, SPECS, Spec};
+use crate::runtime::units::{Number, Unit};
 
 const MILLISECOND: i64 = 1_000_000;
 const SECOND: i64 = 1000 * MILLISECOND;
@@ -19,9 +18,9 @@ const SECOND: i64 = 1000 * MILLISECOND;
 #[derive(Clone, Debug)]
 pub(super) struct FaultSpec {
     pub(super) id: String,
-    pub(super) kind_spec: &'static KindSpec,
+    pub(super) kind_spec: &'static Spec,
     pub(super) numbers: Vec<(&'static str, Number)>,
-    pub(super) shape: Choice<ShapeSpec>,
+    pub(super) shape: Choice<Shape>,
     pub(super) direction: Choice<Direction>,
     pub(super) rot_target: Choice<RotTarget>,
     pub(super) alteration: Choice<Alteration>,
@@ -31,15 +30,6 @@ pub(super) struct FaultSpec {
     pub(super) p_ppm: i64,
     pub(super) repeat: Number,
     pub(super) every: Number,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ShapeSpec {
-    Isolate,
-    Split,
-    Halves,
-    Bridge,
-    Shatter,
 }
 
 #[derive(Clone, Debug)]
@@ -77,8 +67,7 @@ pub(super) struct FaultContext<'a> {
 impl FaultSpec {
     pub(super) fn read(mut table: Table<'_>, context: &FaultContext<'_>) -> Parsed<Self> {
         let kind = table.require("do", "the kind of fault")?;
-        let kind_specs = KIND_SPECS.iter().chain(ACTION_SPECS);
-        let kind_specs: Vec<_> = kind_specs.map(|it| (it.name, it)).collect();
+        let kind_specs: Vec<_> = SPECS.iter().map(|it| (it.name, it)).collect();
         let kind_spec = kind.one_of(&kind_specs)?;
         let id = match table.take("id") {
             Some(value) => read_id(value, &context.names)?,
@@ -137,7 +126,7 @@ impl FaultSpec {
             id,
             kind_spec,
             numbers,
-            shape: shape.unwrap_or(Choice(vec![ShapeSpec::Isolate])),
+            shape: shape.unwrap_or(Choice(vec![Shape::Isolate])),
             direction: direction.unwrap_or(Choice(vec![Direction::Both])),
             alteration: alteration.unwrap_or(Choice(Alteration::ALL.to_vec())),
             rot_target: rot_target.unwrap_or(Choice(vec![RotTarget::Log])),
@@ -168,12 +157,14 @@ pub(super) const ALTERATIONS: &[(&str, Alteration)] = &[
     ("missing", Alteration::Missing),
     ("extra", Alteration::Extra),
 ];
-pub(super) const SHAPES: &[(&str, ShapeSpec)] = &[
-    ("isolate", ShapeSpec::Isolate),
-    ("split", ShapeSpec::Split),
-    ("halves", ShapeSpec::Halves),
-    ("bridge", ShapeSpec::Bridge),
-    ("shatter", ShapeSpec::Shatter),
+/// Stands for a split of any size, because the size has its own key.
+pub(super) const SPLIT: Shape = Shape::Split(0);
+pub(super) const SHAPES: &[(&str, Shape)] = &[
+    ("isolate", Shape::Isolate),
+    ("split", SPLIT),
+    ("halves", Shape::Halves),
+    ("bridge", Shape::Bridge),
+    ("shatter", Shape::Shatter),
 ];
 pub(super) const DIRECTIONS: &[(&str, Direction)] = &[
     ("both", Direction::Both),
@@ -205,11 +196,11 @@ fn read_id(value: Value<'_>, names: &Names<'_>) -> Parsed<String> {
     Ok(id.to_owned())
 }
 
-type PartitionKeys = (Option<Choice<ShapeSpec>>, Option<Choice<Direction>>);
+type PartitionKeys = (Option<Choice<Shape>>, Option<Choice<Direction>>);
 
 fn read_partition_keys(
     table: &mut Table<'_>,
-    kind_spec: &KindSpec,
+    kind_spec: &Spec,
     names: &Names<'_>,
 ) -> Parsed<PartitionKeys> {
     if kind_spec.extra_keys != ExtraKeys::Partition {
@@ -217,17 +208,17 @@ fn read_partition_keys(
     }
     let members = names.members;
     let shape = table.named("shape", |value| {
-        let shape_spec = value.one_of(SHAPES)?;
-        if shape_spec == ShapeSpec::Bridge && members < 3 {
+        let shape = value.one_of(SHAPES)?;
+        if shape == Shape::Bridge && members < 3 {
             return Err(value.error(
                 "the shape \"bridge\" requires at least 3 members in every run: \
                  raise `members` in [cluster]",
             ));
         }
-        Ok(shape_spec)
+        Ok(shape)
     })?;
     if let Some(value) = table.take("size") {
-        let is_split = |choice: &Choice<ShapeSpec>| choice.0.contains(&ShapeSpec::Split);
+        let is_split = |choice: &Choice<Shape>| choice.0.contains(&SPLIT);
         if !shape.as_ref().is_some_and(is_split) {
             return Err(value.error("`size` requires `shape = \"split\"`"));
         }
@@ -242,11 +233,7 @@ fn read_partition_keys(
     Ok((shape, table.one_of("way", DIRECTIONS)?))
 }
 
-fn read_node(
-    table: &mut Table<'_>,
-    kind_spec: &KindSpec,
-    names: &Names<'_>,
-) -> Parsed<Choice<Target>> {
+fn read_node(table: &mut Table<'_>, kind_spec: &Spec, names: &Names<'_>) -> Parsed<Choice<Target>> {
     if kind_spec.targets_all {
         return Ok(Choice(vec![Target::Any]));
     }
@@ -332,7 +319,7 @@ fn read_from(table: &mut Table<'_>, context: &FaultContext<'_>) -> Parsed<Start>
 
 fn read_until(
     table: &mut Table<'_>,
-    kind_spec: &KindSpec,
+    kind_spec: &Spec,
     names: &Names<'_>,
     from: &Start,
 ) -> Parsed<Until> {

@@ -5,7 +5,7 @@ use super::slot::FieldRef;
 use super::source::{Parsed, ScenarioError};
 use super::table::{Table, Value};
 use crate::case::load::{Group, KEYS_MAX, Target, WatchStart, Work};
-use crate::case::units::{Number, Unit};
+use crate::runtime::units::{Number, Unit};
 
 const SECOND: i64 = 1_000_000_000;
 

@@ -26,7 +26,7 @@ pub use crate::compat::scenario::*;
 #[cfg(test)]
 mod tests;
 mod when;
-mod write;
+pub(crate) mod write;
 
 use toml::de::DeTable;
 
@@ -39,16 +39,15 @@ use source::{Parsed, Source};
 use table::{Table, Value};
 use when::Names;
 
-use crate::case::options::{Case, Options};
-use crate::case::units::{Number, Unit};
+use crate::case::options::Case;
 use crate::runtime::decisions::{RandomSources, SOURCES};
+use crate::runtime::units::{Number, Unit};
 
 pub use expect::{Expectations, ObservedCoverage};
 pub use files::{find, read};
 pub(crate) use settings::plain;
 pub use source::ScenarioError;
 pub use when::condition;
-pub use write::write;
 
 /// The only supported version of the scenario format.
 const FORMAT: i64 = 1;
@@ -78,17 +77,6 @@ pub struct Scenario {
     loads: Vec<LoadSpec>,
     faults: Vec<FaultSpec>,
     swarm: Option<SwarmSpec>,
-}
-
-/// A scenario with all of its random choices resolved for one seed.
-#[derive(Clone, Debug)]
-pub struct ResolvedScenario {
-    /// The options of the run.
-    pub options: Options,
-    /// The IDs of the faults that the scenario defines, but that are not injected with this seed. A
-    /// fault with a probability `p` can be left out at random. A fault that refers to a left-out
-    /// fault is left out too.
-    pub absent: Vec<String>,
 }
 
 impl Scenario {
@@ -148,40 +136,31 @@ impl Scenario {
         })
     }
 
-    /// Returns the complete inputs of the run for `seed`.
-    pub fn case(&self, seed: u64) -> Case {
-        Case {
-            seed,
-            chance: self.random_sources,
-            policies: self.settings.policies(Sampler::new(seed)),
-            options: self.options(seed),
-        }
-    }
-
-    /// Returns whether the run for `seed` has a fault or setting that only this crate supports.
-    pub fn needs_engine(&self, seed: u64) -> bool {
-        self.options(seed).plan.iter().any(|it| it.needs_engine())
-    }
-
-    /// Returns the run options for `seed`.
-    pub fn options(&self, seed: u64) -> Options {
-        self.concrete(seed).options
-    }
-
     /// Resolves the scenario's random choices for `seed`.
-    pub fn concrete(&self, seed: u64) -> ResolvedScenario {
+    #[doc(hidden)]
+    pub fn sample(&self, seed: u64) -> Case {
         let sampler = Sampler::new(seed);
         let mut options = self.settings.options(seed, sampler);
         let groups = (1..).zip(&self.loads);
         let groups = groups.map(|(number, load)| load.group(sampler, &format!("load.{number}")));
         options.load.groups = groups.collect();
-        let (plan, absent) = plan::plan(&self.faults, sampler, options.safety_ns);
-        options.plan = plan;
+        (options.plan, _) = plan::plan(&self.faults, sampler, options.safety_ns);
         if let Some(swarm) = &self.swarm {
             let swarm_faults = swarm.plan(sampler, options.members, options.safety_ns);
             options.plan.extend(swarm_faults);
         }
-        ResolvedScenario { options, absent }
+        Case {
+            seed,
+            chance: self.random_sources,
+            policies: self.settings.policies(sampler),
+            options,
+        }
+    }
+
+    /// Returns the IDs of the faults that the scenario defines, but that `seed` leaves out.
+    pub fn absent_faults(&self, seed: u64) -> Vec<String> {
+        // The run's duration affects only when faults end.
+        plan::plan(&self.faults, Sampler::new(seed), 0).1
     }
 }
 

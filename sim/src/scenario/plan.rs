@@ -1,18 +1,16 @@
 //! Resolves a scenario's `[[fault]]` tables into the fault plan for one seed: the list of concrete
 //! faults that the run injects.
 
-use super::fault::{FaultSpec, ShapeSpec, Start, Until};
-use super::sampler::{Choice, Sampler};
+use super::fault::{FaultSpec, Start, Until};
+use super::sampler::Sampler;
 use super::source::Parsed;
 use super::table::Table;
-use crate::case::plan::action::Action;
-use crate::case::plan::extensions::{AfterEvent, FOREVER_NS};
-use crate::case::plan::kinds::ScenarioValues;
 use crate::case::plan::{
-    Alteration, Comparison, Direction, Fault, Field, KINDS, Predicate, Relation, RotTarget, Shape,
-    Subject, Swarm, Target, Term, Trigger,
+    Action, Comparison, FOREVER_NS, Fault, Field, KINDS, Predicate, Relation, Subject, Swarm,
+    Target, Term, Trigger,
 };
-use crate::case::units::{Number, Unit};
+use crate::runtime::action::Arguments;
+use crate::runtime::units::{Number, Unit};
 
 const MILLISECOND: i64 = 1_000_000;
 const SECOND: i64 = 1000 * MILLISECOND;
@@ -54,7 +52,7 @@ impl SwarmSpec {
             weights: self.kinds.iter().map(|kind| (*kind, 1)).collect(),
         };
         let stream = &mut sampler.stream("swarm");
-        swarm.plan(stream, members, safety_ns)
+        swarm.sample_faults(stream, members, safety_ns)
     }
 }
 
@@ -125,22 +123,32 @@ impl FaultSpec {
                 0 => self.id.clone(),
                 _ => format!("{}.{}", self.id, round + 1),
             };
-            let values = SampledFault {
-                spec: self,
-                sampler,
-                name: &name,
-            };
-            let numbers = self
-                .numbers
-                .iter()
-                .map(|(key, _)| values.number(key) as u64);
-            let action = Action::named(self.kind_name(), numbers);
-            let action = action.unwrap_or_else(|| (self.kind_spec.from_scenario)(&values).into());
-            added.push(Fault::new(id, action, target, from, until));
+            let action = self.action(sampler, &name);
+            added.push(Fault {
+                id,
+                action,
+                target,
+                from,
+                until,
+            });
             shift_ns += sampler.number(&format!("{name}.every"), &self.every);
         }
         plan.extend(added);
         Some(())
+    }
+
+    fn action(&self, sampler: Sampler, name: &str) -> Action {
+        let key = |key: &str| format!("{name}.{key}");
+        let numbers = self.numbers.iter();
+        let numbers = numbers.map(|(it, number)| sampler.number(&key(it), number));
+        let arguments = &mut Arguments {
+            numbers: Vec::from_iter(numbers).into_iter(),
+            shape: sampler.choice(&key("shape"), &self.shape),
+            direction: sampler.choice(&key("way"), &self.direction),
+            rot_target: sampler.choice(&key("place"), &self.rot_target),
+            alteration: sampler.choice(&key("change"), &self.alteration),
+        };
+        (self.kind_spec.build)(arguments).expect("every parameter of the fault was parsed")
     }
 
     fn from(
@@ -169,8 +177,11 @@ impl FaultSpec {
                 let first = format!("fault.{}.from", self.id);
                 let point = sampler.choice(&format!("{first}.after"), points);
                 let occurrence = sampler.number(&format!("{first}.occurrence"), occurrence);
-                let after = AfterEvent::new(point, (occurrence + round) as u64);
-                after.trigger(limit(sampler, &name, at_most))
+                Trigger::after(
+                    point,
+                    (occurrence + round) as u64,
+                    limit(sampler, &name, at_most),
+                )
             }
             Start::When(predicate, at_most) => {
                 let mut predicate = remap_faults(predicate, plan_indexes)?;
@@ -207,51 +218,6 @@ impl FaultSpec {
                 at_most_ns: limit(sampler, &name, at_most),
             },
         })
-    }
-}
-
-/// Supplies a fault's parameters, sampled for one seed.
-struct SampledFault<'a> {
-    spec: &'a FaultSpec,
-    sampler: Sampler,
-    name: &'a str,
-}
-
-impl SampledFault<'_> {
-    fn choice<T: Clone>(&self, key: &str, choice: &Choice<T>) -> T {
-        self.sampler.choice(&format!("{}.{key}", self.name), choice)
-    }
-}
-
-impl ScenarioValues for SampledFault<'_> {
-    fn number(&self, key: &str) -> i64 {
-        let mut numbers = self.spec.numbers.iter();
-        let found = numbers.find(|(known, _)| *known == key);
-        let (_, number) = found.expect("every parameter of the fault kind was parsed");
-        let Self { sampler, name, .. } = self;
-        sampler.number(&format!("{name}.{key}"), number)
-    }
-
-    fn shape(&self) -> Shape {
-        match self.choice("shape", &self.spec.shape) {
-            ShapeSpec::Isolate => Shape::Isolate,
-            ShapeSpec::Split => Shape::Split(self.number("size") as u64),
-            ShapeSpec::Halves => Shape::Halves,
-            ShapeSpec::Bridge => Shape::Bridge,
-            ShapeSpec::Shatter => Shape::Shatter,
-        }
-    }
-
-    fn direction(&self) -> Direction {
-        self.choice("way", &self.spec.direction)
-    }
-
-    fn rot_target(&self) -> RotTarget {
-        self.choice("place", &self.spec.rot_target)
-    }
-
-    fn alteration(&self) -> Alteration {
-        self.choice("change", &self.spec.alteration)
     }
 }
 

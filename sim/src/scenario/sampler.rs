@@ -4,8 +4,8 @@
 //! `fault.cut.from`). Editing one setting therefore does not change the values sampled for the
 //! other settings.
 
-use crate::case::units::Number;
 use crate::runtime::random::{Purpose, Stream};
+use crate::runtime::units::Number;
 
 /// A nonempty list of alternatives, one of which is chosen from the seed. A setting with a fixed
 /// value is a list of one element.

@@ -20,8 +20,8 @@ use super::table::Table;
 use crate::case::load::Load;
 use crate::case::options::{ClockOptions, ComparisonOptions, DiskOptions, Options, StorageOptions};
 use crate::case::plan::VOTERS_MAX;
-use crate::case::units::{Number, Unit};
 use crate::runtime::network::NetworkOptions;
+use crate::runtime::units::{Number, Unit};
 
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;

@@ -8,7 +8,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::sampler::Choice;
 use super::source::{Parsed, ScenarioError, Source};
-use crate::case::units::{Number, Unit};
+use crate::runtime::units::{Number, Unit};
 
 /// A TOML table that tracks which keys have been requested, in order to reject unknown keys.
 pub(super) struct Table<'s> {

@@ -5,7 +5,7 @@ use expect_test::expect;
 
 use super::Scenario;
 use crate::case::load::{Target as LoadTarget, WatchStart, Work};
-use crate::case::plan::{Direction, Kind, Shape, Target, Trigger};
+use crate::case::plan::{Action, Direction, Shape, Target, Trigger};
 
 const VALID: &str = r#"format = 1
 name = "x"
@@ -361,7 +361,7 @@ node = "not cut.target"
 from = { when = "cut.begun and leader.last >= cut.target.last + 3", at_most = "4s" }
 restart_after = "100ms"
 "#;
-    let options = parse(text).options(7);
+    let options = parse(text).sample(7).options;
     assert_eq!(options.members, 5);
     assert_eq!(options.network.loss_ppm, 250_000);
     let group = &options.load.groups[0];
@@ -377,7 +377,10 @@ restart_after = "100ms"
     let [cut, loss] = &options.plan[..] else {
         panic!("{:?}", options.plan)
     };
-    assert_eq!(cut.kind, Kind::Partition(Shape::Split(2), Direction::Out));
+    assert_eq!(
+        cut.action,
+        Action::Partition(Shape::Split(2), Direction::Out)
+    );
     assert_eq!(cut.target, Target::Leader);
     assert_eq!(cut.from, Trigger::At(2_000_000_000));
     assert_eq!(cut.until, Trigger::At(3_000_000_000));
@@ -403,12 +406,16 @@ fn resizes_and_event_triggers_survive_normalization() {
          from = {{ after = \"lease.expired\", occurrence = 3 }}\n\
          [[fault]]\ndo = \"replace-member\"\nfrom = \"1s\"\n"
     );
-    let mut options = parse(&text).options(0);
+    let mut options = parse(&text).sample(0).options;
     crate::search::shrink::normalize(&mut options);
     let decode = |fault: &crate::case::plan::Fault| {
-        let after = crate::case::plan::extensions::AfterEvent::of(&fault.from);
-        let after = after.map(|it| (it.point.name, it.occurrence));
-        (fault.kind_name(), fault.resizes_to(), after)
+        let after = match fault.from {
+            Trigger::Event {
+                point, occurrence, ..
+            } => Some((point.name, occurrence)),
+            _ => None,
+        };
+        (fault.action.name(), fault.resizes_to(), after)
     };
     let expected = [
         ("resize", Some(6), Some(("lease.expired", 3))),
@@ -430,8 +437,8 @@ fn omitting_a_fault_omits_its_dependents() {
     );
     let scenario = parse(&text);
     let names = |seed| {
-        let plan = scenario.options(seed).plan;
-        let names = plan.iter().map(|fault| fault.name.as_str());
+        let plan = scenario.sample(seed).options.plan;
+        let names = plan.iter().map(|fault| fault.id.as_str());
         names.collect::<Vec<_>>().join(" ")
     };
     let all: std::collections::BTreeSet<_> = (0..50).map(names).collect();
@@ -446,7 +453,7 @@ fn editing_one_key_does_not_change_other_samples() {
             "{VALID}[network]\nloss = {loss}\ndelay = [\"1ms\", \"50ms\"]\n\
              [[fault]]\ndo = \"pause\"\nfrom = [\"1s\", \"9s\"]\n"
         );
-        let options = parse(&text).options(5);
+        let options = parse(&text).sample(5).options;
         (options.network.delay_ns, options.plan)
     };
     assert_eq!(with("0.1"), with("[0, 0.5]"));

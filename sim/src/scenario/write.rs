@@ -1,22 +1,21 @@
 //! Writes the configuration of a simulated run as a scenario file, for example to save a failing
 //! run after it has been minimized.
 //!
-//! Parsing that file gives back the same options, except for fault names and the end times of
+//! Parsing that file gives back the same options, except for fault IDs and the end times of
 //! instantaneous faults. Scenario files cannot express those two details, and neither affects the
 //! run.
 //!
 //! The file omits every setting that has its default value under `base = "plain"`.
 
-use super::fault::{ALTERATIONS, DIRECTIONS, ROT_TARGETS, SHAPES, ShapeSpec};
+use super::fault::{ALTERATIONS, DIRECTIONS, ROT_TARGETS, SHAPES, SPLIT};
 use super::load::{TARGETS, extra_field, extra_keys};
 use super::{FORMAT, settings, when};
 use crate::case::load::{Group, WatchStart, Work};
 use crate::case::options::{Case, Options};
-use crate::case::plan::extensions::{AfterEvent, FOREVER_NS};
-use crate::case::plan::kinds::FaultDuration;
-use crate::case::plan::{Direction, Fault, Kind, Shape, Target, Trigger};
-use crate::case::units::Unit;
+use crate::case::plan::{Action, Direction, FOREVER_NS, Fault, Shape, Target, Trigger};
+use crate::runtime::action::FaultDuration;
 use crate::runtime::decisions::RandomSources;
+use crate::runtime::units::Unit;
 
 const SECOND: i64 = 1_000_000_000;
 /// Maximum line width of the generated file's opening comment.
@@ -114,8 +113,8 @@ fn watch_start(start: WatchStart) -> String {
 /// `crash-1`, `crash-2` and so on if there are several faults of that kind.
 fn ids(plan: &[Fault]) -> Vec<String> {
     let id = |(number, fault): (usize, &Fault)| {
-        let kind = fault.kind_name();
-        let count = |faults: &[Fault]| faults.iter().filter(|it| it.kind_name() == kind).count();
+        let kind = fault.action.name();
+        let count = |faults: &[Fault]| faults.iter().filter(|it| it.action.name() == kind).count();
         match count(plan) {
             1 => kind.to_owned(),
             _ => format!("{kind}-{}", count(&plan[..=number])),
@@ -125,13 +124,13 @@ fn ids(plan: &[Fault]) -> Vec<String> {
 }
 
 fn fault(fault: &Fault, number: usize, ids: &[String], options: &Options) -> String {
-    let kind_spec = fault.spec();
+    let kind_spec = fault.action.spec();
     let kind = kind_spec.name;
     let mut text = format!("\n[[fault]]\nid = \"{}\"\ndo = \"{kind}\"\n", ids[number]);
-    for line in fault.action().parameter_lines() {
+    for line in fault.action.parameter_lines() {
         text += &format!("{line}\n");
     }
-    if fault.is_setting() {
+    if fault.action.is_setting() {
         return text;
     }
     let node = match &fault.target {
@@ -145,26 +144,23 @@ fn fault(fault: &Fault, number: usize, ids: &[String], options: &Options) -> Str
     if let Some(node) = node.filter(|_| !kind_spec.targets_all) {
         text += &format!("node = \"{node}\"\n");
     }
-    match &fault.kind {
-        Kind::Partition(shape, direction) | Kind::Flap(shape, direction, _) => {
-            let shape_spec = match shape {
-                Shape::Isolate => ShapeSpec::Isolate,
-                Shape::Split(_) => ShapeSpec::Split,
-                Shape::Halves => ShapeSpec::Halves,
-                Shape::Bridge => ShapeSpec::Bridge,
-                Shape::Shatter => ShapeSpec::Shatter,
+    match &fault.action {
+        Action::Partition(shape, direction) | Action::Flap(shape, direction, _) => {
+            let shape = match shape {
+                Shape::Split(_) => &SPLIT,
+                shape => shape,
             };
-            if shape_spec != ShapeSpec::Isolate {
-                text += &format!("shape = \"{}\"\n", name(SHAPES, &shape_spec));
+            if *shape != Shape::Isolate {
+                text += &format!("shape = \"{}\"\n", name(SHAPES, shape));
             }
             if *direction != Direction::Both {
                 text += &format!("way = \"{}\"\n", name(DIRECTIONS, direction));
             }
         }
-        Kind::Rot(rot_target) => {
+        Action::Rot(rot_target) => {
             text += &format!("place = \"{}\"\n", name(ROT_TARGETS, rot_target))
         }
-        Kind::Alter(change) => text += &format!("change = \"{}\"\n", name(ALTERATIONS, change)),
+        Action::Alter(change) => text += &format!("change = \"{}\"\n", name(ALTERATIONS, change)),
         _ => {}
     }
     text += &format!("from = {}\n", format_trigger(&fault.from, ids));
@@ -180,35 +176,26 @@ fn fault(fault: &Fault, number: usize, ids: &[String], options: &Options) -> Str
             return text;
         }
         (FaultDuration::Interval, Trigger::At(_)) => "for",
-        (_, Trigger::When { .. }) => "until",
+        (_, Trigger::When { .. } | Trigger::Event { .. }) => "until",
     };
     text + &format!("{key} = {}\n", format_trigger(&fault.until, ids))
 }
 
 fn format_trigger(trigger: &Trigger, ids: &[String]) -> String {
     let duration = |nanos: u64| Unit::Duration(0).format(nanos as i64);
-    match trigger {
-        Trigger::At(at_ns) => duration(*at_ns),
-        Trigger::When {
-            predicate,
-            at_most_ns,
-        } => {
-            let condition = match AfterEvent::of(trigger) {
-                None => format!("when = \"{}\"", when::write(predicate, ids)),
-                Some(AfterEvent {
-                    point,
-                    occurrence: 1,
-                }) => format!("after = \"{}\"", point.name),
-                Some(AfterEvent { point, occurrence }) => {
-                    format!("after = \"{}\", occurrence = {occurrence}", point.name)
-                }
-            };
-            let limit = match *at_most_ns {
-                FOREVER_NS => String::new(),
-                at_most_ns => format!(", at_most = {}", duration(at_most_ns)),
-            };
-            format!("{{ {condition}{limit} }}")
-        }
+    let condition = match trigger {
+        Trigger::At(at_ns) => return duration(*at_ns),
+        Trigger::When { predicate, .. } => format!("when = \"{}\"", when::write(predicate, ids)),
+        Trigger::Event {
+            point, occurrence, ..
+        } => match occurrence {
+            1 => format!("after = \"{}\"", point.name),
+            _ => format!("after = \"{}\", occurrence = {occurrence}", point.name),
+        },
+    };
+    match trigger.latest_ns() {
+        FOREVER_NS => format!("{{ {condition} }}"),
+        at_most_ns => format!("{{ {condition}, at_most = {} }}", duration(at_most_ns)),
     }
 }
 
@@ -223,7 +210,7 @@ mod tests {
         let text = write("x", "A round trip.", case);
         let scenario = Scenario::parse("x.toml", &text).unwrap_or_else(|it| panic!("{it}\n{text}"));
         assert_eq!(scenario.seed, Some(case.seed));
-        (scenario.case(case.seed), text)
+        (scenario.sample(case.seed), text)
     }
 
     #[test]
@@ -235,11 +222,8 @@ mod tests {
             }
             crate::search::shrink::normalize(&mut case.options);
             let (mut read, text) = round_trip(&case);
-            let names = case.options.plan.iter().map(|fault| fault.name.clone());
-            for (fault, name) in read.options.plan.iter_mut().zip(names) {
-                let action = fault.action();
-                fault.name = name;
-                assert_eq!(fault.action(), action);
+            for (fault, original) in read.options.plan.iter_mut().zip(&case.options.plan) {
+                fault.id.clone_from(&original.id);
             }
             let (read, case) = (format!("{read:#?}"), format!("{case:#?}"));
             assert_eq!(read, case, "seed {seed}\n{text}");
@@ -251,7 +235,7 @@ mod tests {
         let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../scenarios");
         for scenario in files::find(directory).unwrap() {
             for seed in 0..4 {
-                let mut case = scenario.case(seed);
+                let mut case = scenario.sample(seed);
                 crate::search::shrink::normalize(&mut case.options);
                 let (read, text) = round_trip(&case);
                 assert_eq!(read.options.plan.len(), case.options.plan.len(), "{text}");

@@ -19,7 +19,7 @@ use std::fmt;
 
 use crate::case::load::{Group, Load, SessionWork, Work};
 use crate::case::options::{CrashPoint, Options};
-use crate::case::plan::{Fault, Kind, RotTarget, Target, Trigger};
+use crate::case::plan::{Action, Fault, RotTarget, Target, Trigger};
 pub use crate::compat::crash_points::*;
 use crate::engine::run::{Failure, run_options};
 use crate::runtime::record::{Record, record};
@@ -220,22 +220,22 @@ fn workload() -> Load {
 fn bit_rot_plan(point: u64) -> Vec<Fault> {
     let rot_targets = [RotTarget::Log, RotTarget::Image, RotTarget::Anywhere];
     let at_ns = SECOND + point * 37 % 400 * SECOND / 100;
-    let fault = |name: &str, kind, target, at_ns| Fault {
-        name: name.to_owned(),
-        kind,
+    let fault = |id: &str, action, target, at_ns| Fault {
+        id: id.to_owned(),
+        action,
         target,
         from: Trigger::At(at_ns),
         until: Trigger::At(0),
     };
     let rot = |member: u64| {
         let rot_target = rot_targets[((point + member) % 3) as usize];
-        let kind = Kind::Rot(rot_target);
+        let kind = Action::Rot(rot_target);
         let target = Target::Member((point + member) % 3 + 1);
         fault("rot", kind, target, at_ns + member)
     };
     let restart = fault(
         "power",
-        Kind::PowerLossAll,
+        Action::PowerLossAll,
         Target::Any,
         at_ns + SECOND / 50,
     );

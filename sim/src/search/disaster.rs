@@ -70,10 +70,10 @@ impl Simulation {
 }
 
 fn run_suite(suite: Suite, seed: u64, is_verbose: bool) -> Report {
-    let report = run_at_most(suite.case(seed), is_verbose, u64::MAX);
+    let report = run_at_most(suite.sample(seed), is_verbose, u64::MAX);
     let mut recent_events = Vec::new();
     if report.failure.is_some() {
-        let (_, record) = record(|| run_at_most(suite.case(seed), false, u64::MAX));
+        let (_, record) = record(|| run_at_most(suite.sample(seed), false, u64::MAX));
         let recent = record.events.len().saturating_sub(RECENT_EVENTS_MAX)..record.events.len();
         recent_events.extend(recent.map(|index| record.describe(index)));
     }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_sim::check::Violation;
-use quorate_sim::plan::{Direction, Kind, Shape};
+use quorate_sim::internal::plan::{Action, Direction, Shape, engine_only};
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::partition::blocked_links;
 use quorate_sim_clients::plan::{ClusterView, FaultSchedule};
@@ -130,7 +130,7 @@ impl FaultInjector {
         mut work: impl Future<Output = Result<(), Violation>> + Unpin,
     ) -> Result<bool, Violation> {
         let start = *self.round_start.get_or_insert_with(|| {
-            self.plan = FaultSchedule::new(self.scenario.options.plan.clone());
+            self.plan = FaultSchedule::from_plan(self.scenario.options.plan.clone());
             let quality = self.scenario.quality();
             self.cluster.borrow_mut().set_base_quality(quality);
             Instant::now()
@@ -264,7 +264,7 @@ impl FaultInjector {
     }
 
     fn begin(&mut self, number: usize, now: Duration) -> Result<(), Violation> {
-        let fault = self.plan.fault(number).clone();
+        let fault = self.plan.planned(number).clone();
         let size = self.cluster.borrow().size();
         let leader = self.find(|_, view| view.leader());
         let target = self.plan.choose_target(number, size, leader, &mut self.rng);
@@ -274,15 +274,15 @@ impl FaultInjector {
             return Ok(());
         }
         let has_process = self.cluster.borrow().state(target) != State::Down;
-        if self.is_being_replaced(target) || (!has_process && needs_process(&fault.kind)) {
+        if self.is_being_replaced(target) || (!has_process && needs_process(&fault.action)) {
             return Ok(());
         }
         let duration = Duration::from_nanos(fault.until.latest_ns());
-        let kind = fault.kind.name();
+        let kind = fault.action.name();
         let name = self.cluster.borrow().name(target).to_owned();
         self.journal
             .record(Some(&name), JournalEvent::FaultStarted(number, kind));
-        if self.inject(number, &fault.kind, target, now, duration)? {
+        if self.inject(number, &fault.action, target, now, duration)? {
             *self.counts.entry(kind).or_default() += 1;
         }
         Ok(())
@@ -294,7 +294,7 @@ impl FaultInjector {
     fn inject(
         &mut self,
         number: usize,
-        kind: &Kind,
+        kind: &Action,
         target: usize,
         now: Duration,
         duration: Duration,
@@ -302,10 +302,10 @@ impl FaultInjector {
         let fail = |error| Violation::new("converge.live", error);
         let size = self.cluster.borrow().size();
         match kind {
-            Kind::Crash => self.kill(target),
-            Kind::PowerLoss => self.power_off(target),
-            Kind::PowerLossAll => self.power_off_all(now),
-            Kind::RollingRestart => {
+            Action::Crash => self.kill(target),
+            Action::PowerLoss => self.power_off(target),
+            Action::PowerLossAll => self.power_off_all(now),
+            Action::RollingRestart => {
                 for index in 0..size {
                     let at = now + duration * index as u32 / size as u32;
                     let restart_at = at + duration / (3 * size as u32);
@@ -314,15 +314,15 @@ impl FaultInjector {
                         .push((restart_at, ScheduledAction::Restart(index)));
                 }
             }
-            Kind::Pause => {
+            Action::Pause => {
                 self.cluster.borrow_mut().pause(target, true);
                 self.record_event(target, "is paused");
             }
-            Kind::Partition(shape, direction) => {
+            Action::Partition(shape, direction) => {
                 let links = self.partition_links(*shape, *direction, target);
                 self.cluster.borrow_mut().set_partition(number, Some(links));
             }
-            Kind::Flap(shape, direction, period_ns) => {
+            Action::Flap(shape, direction, period_ns) => {
                 let links = self.partition_links(*shape, *direction, target);
                 self.flaps.push(Flap {
                     number,
@@ -331,22 +331,24 @@ impl FaultInjector {
                     started_at: now,
                 });
             }
-            Kind::SlowLinks(factor) => self.degrade_links(number, target, LinkFault::Slow(*factor)),
-            Kind::LossyLinks(ppm) => self.degrade_links(number, target, LinkFault::Lossy(*ppm)),
-            Kind::NarrowLinks(bytes) => {
+            Action::SlowLinks(factor) => {
+                self.degrade_links(number, target, LinkFault::Slow(*factor))
+            }
+            Action::LossyLinks(ppm) => self.degrade_links(number, target, LinkFault::Lossy(*ppm)),
+            Action::NarrowLinks(bytes) => {
                 self.degrade_links(number, target, LinkFault::Narrow(*bytes))
             }
-            Kind::Reset => {
+            Action::Reset => {
                 let reset = self.cluster.borrow().reset_connections(target);
                 reset.map_err(fail)?;
             }
-            Kind::Transfer => self.transfer(target),
-            Kind::FullDisk(free_bytes) => {
+            Action::Transfer => self.transfer(target),
+            Action::FullDisk(free_bytes) => {
                 self.was_full.insert(target);
                 let filled = self.cluster.borrow().fill_disk(target, Some(*free_bytes));
                 filled.map_err(fail)?;
             }
-            Kind::LostDisk | Kind::ReplaceMember => {
+            Action::LostDisk | Action::ReplaceMember => {
                 // Replace at most a minority of the members in a run: one of three, or two of five.
                 let is_tolerable = self.replacement.is_none() && 2 * (self.replacements + 1) < size;
                 if !is_tolerable {
@@ -357,14 +359,28 @@ impl FaultInjector {
                     Rc::clone(&self.cluster),
                     Rc::clone(&self.journal),
                     target,
-                    *kind == Kind::LostDisk,
+                    *kind == Action::LostDisk,
                 );
                 self.replacement = Some(Replacement {
                     index: target,
                     task: tokio::task::spawn_local(task),
                 });
             }
-            other => unreachable!("{other:?} is rejected by `check_fault`"),
+            Action::Fuse(_)
+            | Action::SlowDisk(_)
+            | Action::StalledDisk
+            | Action::FailedSync
+            | Action::Rot(_)
+            | Action::LostWrite
+            | Action::MisdirectedWrite
+            | Action::Alter(_)
+            | Action::Suspend
+            | Action::ClockRate(_)
+            | Action::WallJump(_)
+            | Action::UpdateUrls
+            | Action::LoseQuorum
+            | Action::Resize { .. }
+            | engine_only!() => unreachable!("{kind:?} is rejected by `check_fault`"),
         }
         Ok(true)
     }
@@ -416,22 +432,22 @@ impl FaultInjector {
     }
 
     fn end(&mut self, number: usize) -> Result<(), Violation> {
-        let fault = self.plan.fault(number);
+        let fault = self.plan.planned(number);
         let (Some(target), Ok(())) = (self.plan.target_of(number), check_fault(fault)) else {
             return Ok(());
         };
-        match fault.kind {
-            Kind::Crash | Kind::PowerLoss => self.start(target)?,
-            Kind::Pause => self.cluster.borrow_mut().pause(target, false),
-            Kind::Partition(..) => self.cluster.borrow_mut().set_partition(number, None),
-            Kind::Flap(..) => {
+        match fault.action {
+            Action::Crash | Action::PowerLoss => self.start(target)?,
+            Action::Pause => self.cluster.borrow_mut().pause(target, false),
+            Action::Partition(..) => self.cluster.borrow_mut().set_partition(number, None),
+            Action::Flap(..) => {
                 self.flaps.retain(|flap| flap.number != number);
                 self.cluster.borrow_mut().set_partition(number, None);
             }
-            Kind::SlowLinks(_) | Kind::LossyLinks(_) | Kind::NarrowLinks(_) => {
+            Action::SlowLinks(_) | Action::LossyLinks(_) | Action::NarrowLinks(_) => {
                 self.cluster.borrow_mut().set_link_fault(number, None);
             }
-            Kind::FullDisk(_) => {
+            Action::FullDisk(_) => {
                 let emptied = self.cluster.borrow().fill_disk(target, None);
                 emptied.map_err(|error| Violation::new("converge.live", error))?;
             }
@@ -509,15 +525,15 @@ impl FaultInjector {
     }
 }
 
-fn needs_process(kind: &Kind) -> bool {
+fn needs_process(kind: &Action) -> bool {
     matches!(
         kind,
-        Kind::Crash
-            | Kind::PowerLoss
-            | Kind::Pause
-            | Kind::Reset
-            | Kind::Transfer
-            | Kind::FullDisk(_)
-            | Kind::ReplaceMember
+        Action::Crash
+            | Action::PowerLoss
+            | Action::Pause
+            | Action::Reset
+            | Action::Transfer
+            | Action::FullDisk(_)
+            | Action::ReplaceMember
     )
 }

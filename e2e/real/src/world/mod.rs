@@ -9,12 +9,12 @@ mod faults;
 mod journal;
 mod replacement;
 mod report;
-mod run;
+pub(crate) mod run;
 mod status_poller;
-mod supported;
-mod upgrade;
+pub(crate) mod supported;
+pub(crate) mod upgrade;
 
+pub use crate::compat::released_world::*;
 pub use crate::compat::world::*;
-pub use run::{RunConfig, RunResult, run, run_upgrade};
-pub use supported::{SupportedScenario, omissions, resolve_case, resolve_scenario};
-pub use upgrade::{UpgradeStats, check_upgrade};
+pub use run::RunResult;
+pub use upgrade::UpgradeStats;

@@ -14,6 +14,7 @@ use quorate_core::types::MemberId;
 use quorate_sim::check::ledger::Committed;
 use quorate_sim::check::{Facts, Violation};
 use quorate_sim::history::{CheckStats, History, HistoryError};
+use quorate_sim::internal::plan::Action;
 use quorate_sim_clients::checker::{CheckCounts, LogChecker};
 use quorate_sim_clients::convergence::{self, ConvergenceTimeouts, MemberClient};
 use quorate_sim_clients::history::Outcome;
@@ -54,7 +55,7 @@ pub struct RunConfig {
     /// The seed for the clients, faults and network.
     pub seed: u64,
     /// The scenario's options and workload, with all random choices already made from `seed`.
-    pub doable: SupportedScenario,
+    pub scenario: SupportedScenario,
     /// The path of the server binary.
     pub binary: PathBuf,
     /// An optional limit on the duration of the phase in which clients send requests and faults are
@@ -100,7 +101,7 @@ pub async fn run(config: &RunConfig) -> Result<RunResult, String> {
 /// Like [`run`], but starts the cluster on `old_binary`. During the faults, the members switch one
 /// at a time to the binary of `config`, and then back. The fault plan repeats until they are done.
 pub async fn run_upgrade(config: &RunConfig, old_binary: &Path) -> Result<RunResult, String> {
-    check_upgrade(&config.doable)?;
+    check_upgrade(&config.scenario)?;
     let old = Server::new(old_binary, &[])?;
     let phases = run_phases(config, Some(old.binary));
     LocalSet::new().run_until(phases).await
@@ -127,14 +128,14 @@ async fn start_cluster(
     network: &Network,
     old_binary: Option<PathBuf>,
 ) -> Result<Cluster, String> {
-    let options = &config.doable.options;
-    let server = Server::new(&config.binary, &config.doable.flags())?;
+    let options = &config.scenario.options;
+    let server = Server::new(&config.binary, &config.scenario.flags())?;
     let members = options.members as usize;
     // The scenario's latency and loss begin with its faults. They could prevent the first election.
     let quality = LinkQuality::default();
     let mut cluster = Cluster::new(network, server, &config.directory, members, quality)?;
-    let fills_disk = |fault: &quorate_sim::plan::Fault| fault.kind.name() == "full-disk";
-    if options.plan.iter().any(fills_disk) {
+    let mut faults = options.plan.iter();
+    if faults.any(|it| matches!(it.action, Action::FullDisk(_))) {
         cluster.limit_disks()?;
     }
     if let Some(binary) = old_binary {
@@ -215,11 +216,11 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
         let (poller, journal) = (Rc::clone(&poller), Rc::clone(&journal));
         tasks.start(poller.poll(Rc::clone(&cluster), journal, index));
     }
-    let clients = start_clients(&config.doable.crowd, &recorder, &mut tasks);
-    let duration = Duration::from_nanos(config.doable.options.safety_ns);
+    let clients = start_clients(&config.scenario.crowd, &recorder, &mut tasks);
+    let duration = Duration::from_nanos(config.scenario.options.safety_ns);
     let mut faults = FaultInjector::new(
         config.seed,
-        config.doable.clone(),
+        config.scenario.clone(),
         duration.min(config.safety_max.unwrap_or(duration)),
         Rc::clone(&cluster),
         Rc::clone(&journal),
@@ -355,7 +356,7 @@ fn read_logs(
             .copied()
             .filter(|_| has_events)
     };
-    let options = &config.doable.options;
+    let options = &config.scenario.options;
     let lease = lease::Config::new(options.tick, options.election_ticks, false);
     Ok(LogChecker::new(entries, appended_by, lease.ttl_min))
 }

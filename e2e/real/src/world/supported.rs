@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use quorate_core::policy::Policies;
+use quorate_sim::internal::options::{Case, ComparisonOptions, Options};
+use quorate_sim::internal::plan::{
+    Action, Comparison, Fault, Field, Subject, Trigger, engine_only,
+};
 use quorate_sim::load::Group;
-use quorate_sim::options::{Case, ComparisonOptions, Options};
-use quorate_sim::plan::{Comparison, Fault, Field, Kind, Subject, Trigger};
 use quorate_sim::scenario::Scenario;
 use quorate_sim_clients::workload::ClientWorkload;
 
@@ -34,7 +36,7 @@ pub struct SupportedScenario {
 /// Uses `seed` to choose the values that `scenario` leaves to chance. If the resulting scenario
 /// cannot run against real processes, returns an error that says why.
 pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Result<SupportedScenario, String> {
-    let case = scenario.case(seed);
+    let case = scenario.sample(seed);
     match omissions(&case).into_iter().next() {
         Some(reason) => Err(reason),
         None => resolve_options(case.options),
@@ -78,10 +80,12 @@ fn slow_down(options: &mut Options, factor: u32) {
         for trigger in [&mut fault.from, &mut fault.until] {
             match trigger {
                 Trigger::At(time_ns) => scale(time_ns),
-                Trigger::When { at_most_ns, .. } => scale(at_most_ns),
+                Trigger::When { at_most_ns, .. } | Trigger::Event { at_most_ns, .. } => {
+                    scale(at_most_ns)
+                }
             }
         }
-        if let Kind::Flap(.., period_ns) = &mut fault.kind {
+        if let Action::Flap(.., period_ns) = &mut fault.action {
             scale(period_ns);
         }
     }
@@ -93,7 +97,8 @@ fn resolve_options(mut options: Options) -> Result<SupportedScenario, String> {
     if workload.callers.is_empty() && workload.holders.is_empty() {
         return Err("the workload has no clients that read or write".to_owned());
     }
-    let loses_power = |fault: &Fault| matches!(fault.kind, Kind::PowerLoss | Kind::PowerLossAll);
+    let loses_power =
+        |fault: &Fault| matches!(fault.action, Action::PowerLoss | Action::PowerLossAll);
     let mut remarks = vec![
         "the servers use their own WAL, checkpoint, batching and request timeout settings, and real disks",
         "network faults affect TCP segments instead of Raft messages",
@@ -203,53 +208,55 @@ fn check_group(group: &Group) -> Result<(), String> {
 
 /// Fails with the reason if `fault` cannot be injected into real processes.
 pub(super) fn check_fault(fault: &Fault) -> Result<(), String> {
-    let reason = match fault.kind {
-        _ if fault.needs_engine() => "this fault requires the core simulator",
-        _ if fault.resizes_to().is_some() => "resizes require the core simulator",
-        Kind::Crash
-        | Kind::PowerLoss
-        | Kind::PowerLossAll
-        | Kind::RollingRestart
-        | Kind::FullDisk(_)
-        | Kind::Pause
-        | Kind::Partition(..)
-        | Kind::Flap(..)
-        | Kind::SlowLinks(_)
-        | Kind::LossyLinks(_)
-        | Kind::NarrowLinks(_)
-        | Kind::Reset
-        | Kind::Transfer
-        | Kind::LostDisk
-        | Kind::ReplaceMember => return check_triggers(fault),
-        Kind::Fuse(_) => "power loss during a disk operation requires a simulated disk",
-        Kind::SlowDisk(_) | Kind::StalledDisk => "disk latency faults require a simulated disk",
-        Kind::FailedSync
-        | Kind::Rot(_)
-        | Kind::LostWrite
-        | Kind::MisdirectedWrite
-        | Kind::Alter(_) => "disk errors and corruption require a simulated disk",
-        Kind::Suspend | Kind::ClockRate(_) | Kind::WallJump(_) => "real processes share one clock",
-        Kind::UpdateUrls => "peer URL changes require the core simulator",
-        Kind::LoseQuorum => "quorum recovery requires simulated disks",
+    let reason = match fault.action {
+        engine_only!() => "this fault requires the core simulator",
+        Action::Resize { .. } => "resizes require the core simulator",
+        Action::Crash
+        | Action::PowerLoss
+        | Action::PowerLossAll
+        | Action::RollingRestart
+        | Action::FullDisk(_)
+        | Action::Pause
+        | Action::Partition(..)
+        | Action::Flap(..)
+        | Action::SlowLinks(_)
+        | Action::LossyLinks(_)
+        | Action::NarrowLinks(_)
+        | Action::Reset
+        | Action::Transfer
+        | Action::LostDisk
+        | Action::ReplaceMember => return check_triggers(fault),
+        Action::Fuse(_) => "power loss during a disk operation requires a simulated disk",
+        Action::SlowDisk(_) | Action::StalledDisk => "disk latency faults require a simulated disk",
+        Action::FailedSync
+        | Action::Rot(_)
+        | Action::LostWrite
+        | Action::MisdirectedWrite
+        | Action::Alter(_) => "disk errors and corruption require a simulated disk",
+        Action::Suspend | Action::ClockRate(_) | Action::WallJump(_) => {
+            "real processes share one clock"
+        }
+        Action::UpdateUrls => "peer URL changes require the core simulator",
+        Action::LoseQuorum => "quorum recovery requires simulated disks",
     };
-    Err(format!("{}: {reason}", fault.kind_name()))
+    Err(format!("{}: {reason}", fault.action.name()))
 }
 
 fn check_triggers(fault: &Fault) -> Result<(), String> {
     for trigger in [&fault.from, &fault.until] {
-        let Trigger::When { predicate, .. } = trigger else {
-            continue;
+        let is_hidden = match trigger {
+            Trigger::At(_) => false,
+            Trigger::When { predicate, .. } => {
+                let terms = |it: &Comparison| [it.left.shown, it.right.shown];
+                let mut variables = predicate.comparisons.iter().flat_map(terms).flatten();
+                variables.any(|(subject, field)| !is_observable(subject, field))
+            }
+            Trigger::Event { .. } => true,
         };
-        let terms = |it: &Comparison| [it.left, it.right];
-        let mut operands = predicate.comparisons.iter().flat_map(terms);
-        if operands.any(|term| {
-            term.shown
-                .is_some_and(|(subject, field)| !is_observable(subject, field))
-        }) {
+        if let Some(condition) = trigger.condition().filter(|_| is_hidden) {
             return Err(format!(
-                "{}: real servers do not expose the state in the condition `{}`",
-                fault.kind_name(),
-                predicate.text
+                "{}: real servers do not expose the state in the condition `{condition}`",
+                fault.action.name()
             ));
         }
     }
@@ -305,7 +312,7 @@ mod tests {
             let ticks = |time_ns| time_ns / options.tick.as_nanos() as u64;
             let faults = options.plan.iter().map(|it| {
                 let times = [&it.from, &it.until].map(|trigger| ticks(trigger.latest_ns()));
-                (it.kind_name(), it.target.clone(), times)
+                (it.action.name(), it.target.clone(), times)
             });
             (ticks(options.safety_ns), faults.collect::<Vec<_>>())
         };
@@ -323,7 +330,7 @@ mod tests {
             let mut omissions = omissions(&case);
             for fault in &case.options.plan {
                 let is_timed = matches!(fault.from, Trigger::At(_));
-                let (class, is_omitted) = match (fault.kind_name(), is_timed) {
+                let (class, is_omitted) = match (fault.action.name(), is_timed) {
                     (kind @ ("crash" | "replace-member"), true) => (kind, false),
                     (kind @ ("fuse" | "resize"), true) => (kind, true),
                     (_, false) => ("after an event", true),
@@ -333,7 +340,7 @@ mod tests {
                 let reason = check_fault(fault).err();
                 assert_eq!(reason.is_some(), is_omitted, "{fault}");
                 if let Some(reason) = reason {
-                    assert!(reason.starts_with(fault.kind_name()), "{reason}");
+                    assert!(reason.starts_with(fault.action.name()), "{reason}");
                     omissions.remove(omissions.iter().position(|it| *it == reason).unwrap());
                 }
             }

@@ -3,8 +3,7 @@
 use super::themes::ISOLATE;
 use super::{MILLISECOND, Options};
 use crate::case::load::{self, Group, Work};
-use crate::case::plan::action::Action;
-use crate::case::plan::{Kind, Target, Trigger};
+use crate::case::plan::{Action, Target, Trigger};
 use crate::runtime::random::Stream;
 
 /// The election timeouts that the members get to settle before each single fault.
@@ -49,12 +48,12 @@ pub(super) fn single_faults(options: &mut Options, stream: &mut Stream) {
         let slow_ns = *stream.pick(&[election_ns / 12, 30 * MILLISECOND, 300 * MILLISECOND]);
         let factor = |typical_ns: u64| (slow_ns / typical_ns).clamp(2, 10_000);
         let actions = [
-            Kind::Crash.into(),
-            Kind::Pause.into(),
-            Kind::SlowDisk(factor(options.disk.sync_ns)).into(),
-            Kind::StalledDisk.into(),
-            Kind::SlowLinks(factor(options.network.delay_ns)).into(),
-            ISOLATE.into(),
+            Action::Crash,
+            Action::Pause,
+            Action::SlowDisk(factor(options.disk.sync_ns)),
+            Action::StalledDisk,
+            Action::SlowLinks(factor(options.network.delay_ns)),
+            ISOLATE,
             Action::CutLink,
         ];
         let targets = [Target::Leader, Target::Leader, Target::Follower];
@@ -79,7 +78,7 @@ pub(super) fn late_proposals(options: &mut Options, stream: &mut Stream) {
     options.add_fault(Action::LateProposals, Target::Any, from, length_ns);
     for _ in 0..stream.between(2, 6) {
         from_ns += stream.with_tail(election_ns);
-        let kinds = [Kind::Transfer, Kind::Transfer, Kind::Crash, ISOLATE];
+        let kinds = [Action::Transfer, Action::Transfer, Action::Crash, ISOLATE];
         let (kind, length_ns) = (stream.pick(&kinds).clone(), stream.with_tail(election_ns));
         options.add_fault(kind, Target::Leader, Trigger::At(from_ns), length_ns);
     }
@@ -101,16 +100,16 @@ pub(super) fn bypassed_disk(options: &mut Options, stream: &mut Stream) {
     let (disk, length_ns) = (options.plan.len(), options.safety_ns / 3);
     let from_ns = stream.between(length_ns, 2 * length_ns);
     options.add_fault(
-        Kind::StalledDisk,
+        Action::StalledDisk,
         Target::Any,
         Trigger::At(from_ns),
         length_ns,
     );
     let second = [
-        (Kind::PowerLoss.into(), Target::SameAs(disk)),
-        (Kind::Reset.into(), Target::SameAs(disk)),
-        (Kind::StalledDisk.into(), Target::NotSameAs(disk)),
-        (Kind::Crash.into(), Target::Leader),
+        (Action::PowerLoss, Target::SameAs(disk)),
+        (Action::Reset, Target::SameAs(disk)),
+        (Action::StalledDisk, Target::NotSameAs(disk)),
+        (Action::Crash, Target::Leader),
         (Action::CutLink, Target::Any),
     ];
     let (action, target) = stream.pick(&second).clone();

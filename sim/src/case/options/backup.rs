@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use super::themes::ISOLATE;
 use super::{Case, ComparisonOptions, MILLISECOND, Options, SECOND};
 use crate::case::load::Load;
-use crate::case::plan::action::{Action, BACKUP_SCRIPTS};
-use crate::case::plan::extensions::{AfterEvent, FOREVER_NS};
-use crate::case::plan::{Direction, Kind, Shape, Target, Trigger};
+use crate::case::plan::{Action, FOREVER_NS, Target, Trigger};
+use crate::runtime::action::BACKUP_SCRIPTS;
 use crate::runtime::random::{Purpose, Stream};
 
 /// The fraction of ordinary random runs with backups, in parts per million. Each lasts for minutes.
@@ -19,7 +19,6 @@ const FAULTY_NS: u64 = 120 * SECOND;
 const HEARTBEAT: Duration = Duration::from_millis(200);
 const FAULTS_MAX: u64 = 30;
 const FAULT_NS_MAX: u64 = 20 * SECOND;
-const ISOLATE: Kind = Kind::Partition(Shape::Isolate, Direction::Both);
 
 /// Returns a case of the backup suite. Consecutive seeds cycle through all scripts.
 pub(super) fn backup_case(seed: u64) -> Case {
@@ -58,7 +57,7 @@ pub(super) fn recover_case(seed: u64) -> Case {
     );
     for target in [isolated, Target::Any] {
         let from = Trigger::At(from_ns + stream.below(3 * election_ns));
-        options.add_fault(Kind::LoseQuorum, target, from, 0);
+        options.add_fault(Action::LoseQuorum, target, from, 0);
     }
     case
 }
@@ -120,22 +119,18 @@ impl Options {
         for _ in 0..stream.below(FAULTS_MAX).min(8 * families.len() as u64) {
             let (forced, takeover) = (stream.below(2), stream.below(3) / 2);
             let choices = match stream.pick(&families).0 {
-                0 => vec![Kind::Pause.into(), ISOLATE.into()],
-                1 => vec![
-                    Kind::PowerLoss.into(),
-                    Kind::PowerLossAll.into(),
-                    Action::FinalUpload,
-                ],
-                2 => vec![Kind::Transfer.into()],
+                0 => vec![Action::Pause, ISOLATE],
+                1 => vec![Action::PowerLoss, Action::PowerLossAll, Action::FinalUpload],
+                2 => vec![Action::Transfer],
                 3 => vec![
                     Action::StoreOutage,
                     Action::StalledUploads,
                     Action::StalledListings,
                 ],
                 4 => vec![Action::BackupGap],
-                5 => vec![
-                    Kind::WallJump(stream.between(0, 2 * skew_ms) as i64 - skew_ms as i64).into(),
-                ],
+                5 => vec![Action::WallJump(
+                    stream.between(0, 2 * skew_ms) as i64 - skew_ms as i64,
+                )],
                 6 => vec![
                     Action::RestoreBackup { takeover },
                     Action::CopyCluster { forced, takeover },
@@ -160,10 +155,10 @@ impl Options {
 
     /// Cuts off a new leader while it searches for its timeline, and delays its requests.
     fn depose_new_leader(&mut self, stream: &mut Stream) {
-        let from = AfterEvent::new("leader.elected", stream.between(1, 4)).trigger(FOREVER_NS);
+        let from = Trigger::after("leader.elected", stream.between(1, 4), FOREVER_NS);
         // A paused leader does not notice that it has lost its quorum, as a partitioned one does.
         let (kind, length_ns) = (
-            stream.pick(&[Kind::Pause, ISOLATE]).clone(),
+            stream.pick(&[Action::Pause, ISOLATE]).clone(),
             stream.below(FAULT_NS_MAX),
         );
         self.add_fault(kind, Target::Any, from.clone(), length_ns);

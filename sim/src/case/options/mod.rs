@@ -16,8 +16,7 @@ use quorate_core::boundary::APPEND_BYTES_MAX;
 use quorate_core::policy::Policies;
 
 use crate::case::load::Load;
-use crate::case::plan::action::Action;
-use crate::case::plan::{ALTERED, Alteration, Fault, Kind, Swarm, Target, Trigger};
+use crate::case::plan::{ALTERED, Action, Alteration, Fault, Swarm, Target, Trigger};
 use crate::runtime::decisions::RandomSources;
 use crate::runtime::network::NetworkOptions;
 use crate::runtime::random::{Purpose, Stream};
@@ -317,7 +316,7 @@ impl Options {
         }
         let swarm = Swarm::sample(stream, self.election().as_nanos() as u64);
         self.plan
-            .extend(swarm.plan(stream, self.members, self.safety_ns));
+            .extend(swarm.sample_faults(stream, self.members, self.safety_ns));
     }
 
     /// In some runs, isolates the leader until the other members have elected a new one.
@@ -355,8 +354,8 @@ impl Options {
         }
         let from_ns = stream.between(self.safety_ns / 3, self.safety_ns * 9 / 10);
         self.plan.push(Fault {
-            name: ALTERED.to_owned(),
-            kind: Kind::Alter(*stream.pick(&Alteration::ALL)),
+            id: ALTERED.to_owned(),
+            action: Action::Alter(*stream.pick(&Alteration::ALL)),
             target: stream
                 .pick(&[Target::Any, Target::Any, Target::Leader])
                 .clone(),
@@ -382,7 +381,7 @@ impl Options {
     /// Returns whether these options inject no faults. Leadership transfers do not count as faults.
     pub(crate) fn is_fault_free(&self) -> bool {
         let network = &self.network;
-        let is_transfer = |fault: &Fault| matches!(fault.kind, Kind::Transfer);
+        let is_transfer = |fault: &Fault| matches!(fault.action, Action::Transfer);
         (network.loss_ppm, network.hold, network.bandwidth) == (0, false, 0)
             && network.queue_max == u32::MAX
             && self.disk.stall_ppm == 0
@@ -393,7 +392,7 @@ impl Options {
 
     /// Returns the faults and settings in the plan.
     pub(crate) fn actions(&self) -> impl Iterator<Item = Action> {
-        self.plan.iter().map(Fault::action)
+        self.plan.iter().map(|fault| fault.action.clone())
     }
 
     /// Returns the election timeout.

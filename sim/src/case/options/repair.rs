@@ -5,9 +5,7 @@ use std::time::Duration;
 use super::themes::{ISOLATE, checkpoints};
 use super::{MILLISECOND, Options, SECOND};
 use crate::case::load::Work;
-use crate::case::plan::action::Action;
-use crate::case::plan::extensions::{AfterEvent, FOREVER_NS};
-use crate::case::plan::{Alteration, Kind, RotTarget, Target, Trigger};
+use crate::case::plan::{Action, Alteration, FOREVER_NS, RotTarget, Target, Trigger};
 use crate::runtime::random::{Purpose, Stream};
 
 /// The time that members with `--auto-rejoin` take to agree that their cluster is new.
@@ -15,11 +13,11 @@ const BOOTSTRAP_NS: u64 = 1_300 * MILLISECOND;
 
 /// The damage that any run can have, each kind repeated according to its weight.
 const DAMAGE: [Action; 15] = [
-    Action::Basic(Kind::Rot(RotTarget::Image)),
-    Action::Basic(Kind::Rot(RotTarget::Image)),
-    Action::Basic(Kind::Rot(RotTarget::Log)),
-    Action::Basic(Kind::LostWrite),
-    Action::Basic(Kind::MisdirectedWrite),
+    Action::Rot(RotTarget::Image),
+    Action::Rot(RotTarget::Image),
+    Action::Rot(RotTarget::Log),
+    Action::LostWrite,
+    Action::MisdirectedWrite,
     Action::DeleteFile,
     Action::TruncateFile,
     Action::WipeDisk,
@@ -43,16 +41,16 @@ const STEPS: [&str; 5] = [
 
 /// The faults that follow a step. `Any` is the member that took it.
 const INTERRUPTIONS: [(Action, Target); 10] = [
-    (Action::Basic(Kind::Fuse(0)), Target::Any),
-    (Action::Basic(Kind::Fuse(0)), Target::Any),
-    (Action::Basic(Kind::Crash), Target::Any),
-    (Action::Basic(ISOLATE), Target::Any),
-    (Action::Basic(Kind::Rot(RotTarget::Anywhere)), Target::Any),
+    (Action::Fuse(0), Target::Any),
+    (Action::Fuse(0), Target::Any),
+    (Action::Crash, Target::Any),
+    (ISOLATE, Target::Any),
+    (Action::Rot(RotTarget::Anywhere), Target::Any),
     (Action::WipeDisk, Target::Any),
     (Action::WipeDisk, Target::Follower),
-    (Action::Basic(Kind::PowerLoss), Target::Leader),
-    (Action::Basic(Kind::Rot(RotTarget::Image)), Target::Leader),
-    (Action::Basic(ISOLATE), Target::Leader),
+    (Action::PowerLoss, Target::Leader),
+    (Action::Rot(RotTarget::Image), Target::Leader),
+    (ISOLATE, Target::Leader),
 ];
 
 impl Options {
@@ -92,21 +90,20 @@ impl Options {
         }
         for _ in 0..stream.between(0, 3) {
             let (mut action, target) = stream.pick(&INTERRUPTIONS).clone();
-            if let Action::Basic(Kind::Fuse(operations)) = &mut action {
+            if let Action::Fuse(operations) = &mut action {
                 *operations = stream.below(16);
             }
-            let after = AfterEvent::new(stream.pick::<&str>(&STEPS), *stream.pick(&[1, 1, 2]));
-            self.add_fault(
-                action,
-                target,
-                after.trigger(FOREVER_NS),
-                stream.with_tail(self.election_ns()),
+            let after = Trigger::after(
+                stream.pick::<&str>(&STEPS),
+                *stream.pick(&[1, 1, 2]),
+                FOREVER_NS,
             );
+            self.add_fault(action, target, after, stream.with_tail(self.election_ns()));
         }
         // In the other runs, the faults also hit the bootstrap.
         let delay_ns = u64::from(stream.chance(850_000)) * BOOTSTRAP_NS;
         self.safety_ns += BOOTSTRAP_NS;
-        for fault in self.plan.iter_mut().filter(|it| !it.is_setting()) {
+        for fault in self.plan.iter_mut().filter(|it| !it.action.is_setting()) {
             if let Trigger::At(from_ns) = &mut fault.from {
                 *from_ns += delay_ns;
             }
@@ -128,7 +125,10 @@ fn random_damage(options: &mut Options, stream: &mut Stream) {
     for _ in 0..stream.between(1, 3) {
         let (damage, from_ns) = (stream.pick(&DAMAGE).clone(), options.sample_time(stream));
         // The page cache hides such damage from everything but the scrubber.
-        let loses_power = matches!(damage, Action::Basic(_)) && stream.chance(500_000);
+        let loses_power = matches!(
+            damage,
+            Action::Rot(_) | Action::LostWrite | Action::MisdirectedWrite
+        ) && stream.chance(500_000);
         let target =
             (*stream.pick(&[&usual, &usual, &usual, &Target::Any, &Target::Leader])).clone();
         let length_ns = stream.between(1, 8) * options.election_ns();
@@ -138,7 +138,7 @@ fn random_damage(options: &mut Options, stream: &mut Stream) {
                 Target::SameAs(options.plan.len() - 1),
                 Trigger::At(from_ns + stream.below(SECOND / 2)),
             );
-            options.add_fault(Kind::PowerLoss, same, from, options.restart_ns);
+            options.add_fault(Action::PowerLoss, same, from, options.restart_ns);
         }
     }
 }
@@ -153,11 +153,11 @@ pub(super) fn damaged_values(options: &mut Options, stream: &mut Stream) {
     options.add_client(Work::Put, 2_000, 80);
     for _ in 0..stream.between(2, 6) {
         let from = Trigger::At(options.sample_time(stream));
-        options.add_fault(Kind::Rot(RotTarget::Anywhere), Target::Any, from, 0);
+        options.add_fault(Action::Rot(RotTarget::Anywhere), Target::Any, from, 0);
     }
     if stream.chance(500_000) {
         let (kind, from_ns) = (
-            stream.pick(&[ISOLATE, Kind::Crash]).clone(),
+            stream.pick(&[ISOLATE, Action::Crash]).clone(),
             options.sample_time(stream),
         );
         options.add_fault(
@@ -177,7 +177,7 @@ fn altered_member(options: &mut Options, stream: &mut Stream) {
     if !options.alters_data() {
         // After a quick restart, the former leader usually wins the election.
         options.restart_ns = options.restart_ns.min(options.election_ns() / 4);
-        let kind = Kind::Alter(*stream.pick(&Alteration::ALL));
+        let kind = Action::Alter(*stream.pick(&Alteration::ALL));
         options.add_fault(kind, Target::Leader, Trigger::At(from_ns), 0);
     }
     if stream.chance(500_000) {

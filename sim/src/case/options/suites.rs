@@ -36,7 +36,8 @@ impl Suite {
     }
 
     /// Generates the test case of `seed`.
-    pub fn case(self, seed: u64) -> Case {
+    #[doc(hidden)]
+    pub fn sample(self, seed: u64) -> Case {
         match self {
             Self::Random => Case::sample(seed),
             Self::Repair => Case::sample_with(seed, true),

@@ -14,9 +14,7 @@ use quorate_core::policy::Policies;
 
 use super::{MILLISECOND, Options, SECOND, availability};
 use crate::case::load::{self, Group, SessionWork, WatchWork, Work};
-use crate::case::plan::action::Action;
-use crate::case::plan::extensions::{AfterEvent, FOREVER_NS};
-use crate::case::plan::{Direction, Fault, Kind, Shape, Target, Trigger, VOTERS_MAX, sample_kind};
+use crate::case::plan::{Action, Direction, FOREVER_NS, Fault, Shape, Target, Trigger, VOTERS_MAX};
 use crate::runtime::random::{Purpose, Stream};
 
 type Theme = fn(&mut Options, &mut Stream);
@@ -153,7 +151,7 @@ impl Options {
             policies.replace_members_after = *stream.pick(&[tick, 4 * election, 8 * election]);
             self.last_at_least(16);
             // The outage is shorter than the threshold in some runs, and longer in others.
-            let kind = stream.pick(&[Kind::LostDisk, Kind::LostDisk, Kind::Crash, ISOLATE]);
+            let kind = stream.pick(&[Action::LostDisk, Action::LostDisk, Action::Crash, ISOLATE]);
             let length_ns = stream.between(2, 12) * self.election_ns();
             self.add_early_fault(kind.clone(), Target::Any, length_ns, stream);
         }
@@ -161,7 +159,7 @@ impl Options {
             policies.leave_slow_disk_after = *stream.pick(&[tick, 3 * tick, election]);
             // A leader makes no automatic transfer during its first 30 election timeouts.
             let from_ns = stream.between(25, 36) * self.election_ns();
-            let kind = stream.pick(&[Kind::StalledDisk, Kind::SlowDisk(100)]);
+            let kind = stream.pick(&[Action::StalledDisk, Action::SlowDisk(100)]);
             let length_ns = stream.between(1, 8) * self.election_ns();
             self.add_fault(
                 kind.clone(),
@@ -181,7 +179,7 @@ impl Options {
 
     pub(super) fn alters_data(&self) -> bool {
         let mut faults = self.plan.iter();
-        faults.any(|fault| matches!(fault.kind, Kind::Alter(_)))
+        faults.any(|fault| matches!(fault.action, Action::Alter(_)))
     }
 
     pub(super) fn election_ns(&self) -> u64 {
@@ -219,7 +217,7 @@ impl Options {
                     *length_ns = (*length_ns * factor).min(safety_ns.saturating_sub(*from_ns));
                 }
             }
-            if let Kind::Flap(.., period_ns) = &mut fault.kind {
+            if let Action::Flap(.., period_ns) = &mut fault.action {
                 *period_ns = (*period_ns).max(10 * MILLISECOND) * factor;
             }
         }
@@ -227,29 +225,34 @@ impl Options {
 
     fn react_to(&mut self, event: &str, occurrence_max: u64, stream: &mut Stream) {
         for _ in 0..stream.between(1, 2) {
-            let after = AfterEvent::new(event, stream.between(1, occurrence_max));
+            let after = Trigger::after(event, stream.between(1, occurrence_max), FOREVER_NS);
             let length_ns = stream.with_tail(self.election_ns());
             let name = *stream.pick(REACTIONS);
-            let kind = sample_kind(stream, name, self.members, length_ns);
-            let target = match kind == Kind::Transfer || stream.chance(200_000) {
+            let kind = Action::sample(stream, name, self.members, length_ns);
+            let target = match kind == Action::Transfer || stream.chance(200_000) {
                 true => Target::Leader,
                 false => Target::Any,
             };
-            self.add_fault(kind, target, after.trigger(FOREVER_NS), length_ns);
+            self.add_fault(kind, target, after, length_ns);
         }
     }
 
     pub(super) fn add_fault(
         &mut self,
-        action: impl Into<Action>,
+        action: Action,
         target: Target,
         from: Trigger,
         length_ns: u64,
     ) {
-        let action = action.into();
-        let id = format!("{}-{}", action.spec().name, self.plan.len());
-        self.plan
-            .push(Fault::new(id, action, target, from, Trigger::At(length_ns)));
+        let id = format!("{}-{}", action.name(), self.plan.len());
+        let until = Trigger::At(length_ns);
+        self.plan.push(Fault {
+            id,
+            action,
+            target,
+            from,
+            until,
+        });
     }
 
     pub(super) fn add_setting(&mut self, setting: Action) {
@@ -257,7 +260,13 @@ impl Options {
     }
 
     /// Adds a fault that starts soon after the first election, which leaves time for its effects.
-    fn add_early_fault(&mut self, kind: Kind, target: Target, length_ns: u64, stream: &mut Stream) {
+    fn add_early_fault(
+        &mut self,
+        kind: Action,
+        target: Target,
+        length_ns: u64,
+        stream: &mut Stream,
+    ) {
         let from_ns = 2 * self.election_ns() + stream.below(self.safety_ns / 6);
         self.add_fault(kind, target, Trigger::At(from_ns), length_ns);
     }
@@ -273,7 +282,7 @@ impl Options {
     }
 }
 
-pub(super) const ISOLATE: Kind = Kind::Partition(Shape::Isolate, Direction::Both);
+pub(super) const ISOLATE: Action = Action::Partition(Shape::Isolate, Direction::Both);
 
 /// Members write checkpoints and purge their WALs often.
 pub(super) fn checkpoints(options: &mut Options, stream: &mut Stream) {
@@ -295,13 +304,13 @@ fn lagging_follower(options: &mut Options, stream: &mut Stream) {
     }
     // Held messages would let the follower catch up without a snapshot.
     options.network.hold = false;
-    let kind = stream.pick(&[ISOLATE, ISOLATE, Kind::Crash]).clone();
+    let kind = stream.pick(&[ISOLATE, ISOLATE, Action::Crash]).clone();
     options.add_early_fault(kind, Target::Follower, options.safety_ns / 3, stream);
     // With a slow disk, the follower is still installing one snapshot when the next one arrives.
     if stream.chance(400_000) {
         let outage = options.plan.len() - 1;
         let from = Trigger::At(options.plan[outage].from.latest_ns() + options.safety_ns * 2 / 5);
-        let kind = Kind::SlowDisk(*stream.pick(&[30, 300]));
+        let kind = Action::SlowDisk(*stream.pick(&[30, 300]));
         options.add_fault(kind, Target::SameAs(outage), from, options.safety_ns / 3);
     }
 }
@@ -323,7 +332,7 @@ fn sick_minority(options: &mut Options, stream: &mut Stream) {
         "lossy-links",
     ]);
     let length_ns = options.safety_ns / 2;
-    let kind = sample_kind(stream, name, options.members, length_ns);
+    let kind = Action::sample(stream, name, options.members, length_ns);
     options.add_early_fault(kind, Target::Follower, length_ns, stream);
 }
 
@@ -363,7 +372,7 @@ fn returning_leader(options: &mut Options, stream: &mut Stream) {
     options.add_client(Work::Lease(session), 8, 60);
     let mut from_ns = 2 * options.election_ns() + stream.below(options.safety_ns / 3);
     for _ in 0..5 {
-        options.add_fault(Kind::Transfer, Target::Leader, Trigger::At(from_ns), 0);
+        options.add_fault(Action::Transfer, Target::Leader, Trigger::At(from_ns), 0);
         from_ns += stream.between(0, options.safety_ns / 6);
     }
 }
@@ -439,7 +448,7 @@ fn large_values(options: &mut Options, _: &mut Stream) {
 /// The recovery from a quorum loss is tested on copies of the disks.
 fn quorum_loss(options: &mut Options, stream: &mut Stream) {
     let from_ns = stream.between(options.safety_ns / 3, options.safety_ns - 1);
-    options.add_fault(Kind::LoseQuorum, Target::Any, Trigger::At(from_ns), 0);
+    options.add_fault(Action::LoseQuorum, Target::Any, Trigger::At(from_ns), 0);
 }
 
 fn auth(options: &mut Options, stream: &mut Stream) {
@@ -457,12 +466,12 @@ pub(super) fn deposed_leader(options: &mut Options, stream: &mut Stream) {
     let from_ns = stream.between(options.safety_ns / 4, options.safety_ns * 3 / 4);
     let length_ns = stream.between(2, 5) * options.election_ns();
     let direction = *stream.pick(&[Direction::Both, Direction::Both, Direction::Out]);
-    let kind = Kind::Partition(Shape::Isolate, direction);
+    let kind = Action::Partition(Shape::Isolate, direction);
     options.add_fault(kind, Target::Leader, Trigger::At(from_ns), length_ns);
 }
 
 fn restart(options: &mut Options, stream: &mut Stream) {
-    let kind = stream.pick(&[Kind::Crash, Kind::PowerLoss]).clone();
+    let kind = stream.pick(&[Action::Crash, Action::PowerLoss]).clone();
     options.add_early_fault(kind, Target::Any, options.restart_ns, stream);
 }
 
@@ -500,8 +509,11 @@ mod tests {
         let resized: BTreeSet<_> = faults().filter_map(Fault::resizes_to).collect();
         assert_eq!((&initial, &resized), (&all_sizes, &all_sizes));
 
-        let events = faults().filter_map(|fault| AfterEvent::of(&fault.from));
-        let events: BTreeSet<_> = events.map(|after| after.point.name).collect();
+        let events = faults().filter_map(|fault| match fault.from {
+            Trigger::Event { point, .. } => Some(point.name),
+            _ => None,
+        });
+        let events: BTreeSet<_> = events.collect();
         let mut expected = EVENTS
             .iter()
             .map(|it| it.0)

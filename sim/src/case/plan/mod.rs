@@ -5,32 +5,57 @@
 //! random number stream for those choices. Removing one fault therefore does not change the choices
 //! of the others, so faults can be removed to minimize a failing run.
 
-pub(crate) mod action;
-pub(crate) mod extensions;
-pub(crate) mod kinds;
-
 use std::fmt;
 
-pub use kinds::{ALTERED, KINDS, LOST_QUORUM, is_recovery_test};
-
-pub use crate::compat::plan::*;
-use crate::runtime::labels::fault_label;
+use crate::case::points::{POINTS, Point};
+pub(crate) use crate::runtime::action::VOTERS_MAX;
+pub use crate::runtime::action::{Action, Alteration, Direction, RotTarget, Shape, engine_only};
+use crate::runtime::action::{Frequency, SPECS, Spec};
 use crate::runtime::random::Stream;
-use kinds::{Frequency, SampleContext};
 
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;
 
-/// The largest cluster that a run starts with or grows to.
-pub(crate) const VOTERS_MAX: u64 = 7;
+/// A deadline that is later than the end of any run, for a trigger without a time limit.
+pub(crate) const FOREVER_NS: u64 = 30 * 24 * 3600 * SECOND;
+
+/// The name of the silent data corruption fault. A run that injects this fault ends by checking
+/// that the cluster detects the corruption.
+pub const ALTERED: &str = "altered-data";
+
+/// The name of the quorum loss fault, which tests disaster recovery on copies of the disks.
+pub const LOST_QUORUM: &str = "lost-quorum";
+
+/// Returns whether `name`, the name of a fault or a property, belongs to the test that recovers a
+/// cluster after it has lost its quorum. Few random runs include that test.
+pub fn is_recovery_test(name: &str) -> bool {
+    name == LOST_QUORUM || name.starts_with("recover.")
+}
+
+/// The names of the fault kinds that can be chosen at random for a run. The names are spelled as in
+/// scenario files.
+pub const KINDS: &[&str] = {
+    const FOUND: ([&str; SPECS.len()], usize) = {
+        let (mut names, mut row, mut count) = ([""; SPECS.len()], 0, 0);
+        while row < SPECS.len() {
+            if !matches!(SPECS[row].frequency, Frequency::Never) {
+                names[count] = SPECS[row].name;
+                count += 1;
+            }
+            row += 1;
+        }
+        (names, count)
+    };
+    FOUND.0.split_at(FOUND.1).0
+};
 
 /// One planned fault.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fault {
-    /// The fault's [ID](Self::id), followed by its kind and parameters if [`Kind`] cannot hold them.
-    pub name: String,
+    /// The ID by which a scenario file and a report refer to this fault.
+    pub id: String,
     /// The type of fault, with its parameters.
-    pub kind: Kind,
+    pub action: Action,
     /// The member to inject the fault into.
     pub target: Target,
     /// The trigger that starts the fault.
@@ -40,7 +65,7 @@ pub struct Fault {
     pub until: Trigger,
 }
 
-/// The time or condition that starts or ends a fault.
+/// The time, condition or event that starts or ends a fault.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Trigger {
     /// Fires at this time, in nanoseconds.
@@ -50,6 +75,15 @@ pub enum Trigger {
         /// The condition to wait for.
         predicate: Predicate,
         /// The time at which the trigger fires even if the condition does not hold.
+        at_most_ns: u64,
+    },
+    /// Fires right after an event, such as a snapshot install, or at a deadline.
+    Event {
+        /// The event.
+        point: &'static Point,
+        /// The occurrence of the event to wait for, counting from 1.
+        occurrence: u64,
+        /// The time at which the trigger fires even if the event has not occurred.
         at_most_ns: u64,
     },
 }
@@ -70,131 +104,6 @@ pub enum Target {
     /// A random member, excluding the target of another fault. The field is that fault's index in
     /// the run's list of faults.
     NotSameAs(usize),
-}
-
-/// A type of fault, with its parameters.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// Kills the process, like `kill -9`. It restarts when the fault ends.
-    Crash,
-    /// Cuts power to the machine.
-    PowerLoss,
-    /// Cuts power to all machines.
-    PowerLossAll,
-    /// Restarts the members one at a time, with a pause between restarts.
-    RollingRestart,
-    /// Cuts power in the middle of a disk operation, after this many more operations have
-    /// completed.
-    Fuse(u64),
-    /// Makes the next fsync fail.
-    FailedSync,
-    /// Limits the disk's free space to this many bytes.
-    FullDisk(u64),
-    /// Multiplies disk latency by this factor.
-    SlowDisk(u64),
-    /// Blocks all disk operations until the fault ends.
-    StalledDisk,
-    /// Flips bits in one durable sector (bit rot).
-    Rot(RotTarget),
-    /// Silently corrupts one key in the member's checkpoint (its `db` file). The file's checksums
-    /// stay valid.
-    Alter(Alteration),
-    /// Tests disaster recovery after a permanent loss of quorum. The test uses copies of the
-    /// members' disks, so the simulated cluster is unaffected.
-    LoseQuorum,
-    /// Makes the next sync silently drop one sector. The loss becomes visible after a power loss.
-    LostWrite,
-    /// Makes the next sync store one sector at the wrong offset. The damage becomes visible after a
-    /// power loss.
-    MisdirectedWrite,
-    /// Pauses the process while its clock keeps running.
-    Pause,
-    /// Suspends the machine, which stops both the process and its monotonic clock.
-    Suspend,
-    /// Partitions the network.
-    Partition(Shape, Direction),
-    /// Alternates between partitioning and healing the network. The last field is the length of
-    /// each phase, in nanoseconds.
-    Flap(Shape, Direction, u64),
-    /// Multiplies the latency of the target's links by this factor.
-    SlowLinks(u64),
-    /// Drops messages on the target's links with this probability, in parts per million.
-    LossyLinks(u32),
-    /// Limits the target's links to this many bytes per second.
-    NarrowLinks(u64),
-    /// Resets the target's peer connections.
-    Reset,
-    /// Sets the rate of the monotonic clock. A rate of 1,000,000 means no drift.
-    ClockRate(u64),
-    /// Moves the wall clock by this many milliseconds, forward or backward.
-    WallJump(i64),
-    /// Transfers leadership to another member.
-    Transfer,
-    /// Destroys the machine and its disk. A simulated operator then replaces the member.
-    LostDisk,
-    /// Removes a healthy member and adds a new member to replace it.
-    ReplaceMember,
-    /// Changes the member's peer URLs.
-    UpdateUrls,
-}
-
-/// The files that a bit rot fault may corrupt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RotTarget {
-    /// Any file.
-    Anywhere,
-    /// The WAL segments.
-    Log,
-    /// The checkpoint file.
-    Image,
-}
-
-/// The way in which [`Kind::Alter`] corrupts one live key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Alteration {
-    /// Changes the key's value.
-    Value,
-    /// Changes the key's mod revision.
-    Revision,
-    /// Removes the key's latest version from the stored history.
-    Missing,
-    /// Inserts a spurious key next to the chosen key.
-    Extra,
-}
-
-impl Alteration {
-    /// All alterations.
-    pub const ALL: [Self; 4] = [Self::Value, Self::Revision, Self::Missing, Self::Extra];
-}
-
-/// The topology of a network partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
-    /// Isolates the fault's target member from all other members.
-    Isolate,
-    /// Splits off a group of this many members from the rest. The group includes the fault's target
-    /// member.
-    Split(u64),
-    /// Splits the members into two random groups.
-    Halves,
-    /// Splits the members into two groups that cannot reach each other. The fault's target member
-    /// belongs to neither group, and both groups can still reach it.
-    Bridge,
-    /// Isolates every member from all others.
-    Shatter,
-}
-
-/// The direction in which a partition blocks messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
-    /// Blocks both directions.
-    Both,
-    /// Blocks only outbound messages: those sent across the partition from the side that contains
-    /// the fault's target member.
-    Out,
-    /// Blocks only inbound messages: those sent across the partition to the side that contains the
-    /// fault's target member.
-    In,
 }
 
 /// A condition on the cluster's state, which holds when all of its comparisons hold.
@@ -311,7 +220,7 @@ impl Swarm {
                 true => 0,
                 false => stream.between(1, 10),
             };
-            let is_rare = kinds::spec_by_name(kind).frequency == Frequency::Rare;
+            let is_rare = Spec::named(kind).is_some_and(|it| it.frequency == Frequency::Rare);
             (*kind, if is_rare { weight.div_ceil(4) } else { weight })
         });
         let weights = weights.collect();
@@ -325,15 +234,16 @@ impl Swarm {
     }
 
     /// Generates a random schedule of faults, all of which start before `end_ns`.
-    pub fn plan(&self, stream: &mut Stream, members: u64, end_ns: u64) -> Vec<Fault> {
+    #[doc(hidden)]
+    pub fn sample_faults(&self, stream: &mut Stream, members: u64, end_ns: u64) -> Vec<Fault> {
         let mut faults = Vec::new();
         let mut at_ns = stream.with_tail(self.interval_ns);
         while at_ns < end_ns {
             if let Some(name) = self.sample_kind(stream) {
-                let kind = sample_kind(stream, name, members, self.length_ns);
+                let action = Action::sample(stream, name, members, self.length_ns);
                 faults.push(Fault {
-                    name: format!("{name}-{}", faults.len()),
-                    kind,
+                    id: format!("{name}-{}", faults.len()),
+                    action,
                     target: match stream.chance(LEADER_PPM) {
                         true => Target::Leader,
                         false => Target::Any,
@@ -360,22 +270,48 @@ impl Swarm {
     }
 }
 
-/// Returns a fault of the kind `name`, with random parameters.
-pub fn sample_kind(stream: &mut Stream, name: &str, members: u64, length_ns: u64) -> Kind {
-    (kinds::spec_by_name(name).sample)(&mut SampleContext {
-        stream,
-        members,
-        length_ns,
-    })
+impl Fault {
+    /// Returns the number of voters that this fault resizes the cluster to, if it is a resize.
+    pub fn resizes_to(&self) -> Option<u64> {
+        match self.action {
+            Action::Resize { voters } => Some(voters),
+            _ => None,
+        }
+    }
 }
 
 impl Trigger {
+    /// Creates a trigger for the coverage point `name`. Panics if there is no such point.
+    pub(crate) fn after(name: &str, occurrence: u64, at_most_ns: u64) -> Self {
+        let point = POINTS.iter().find(|point| point.name == name);
+        let point = point.unwrap_or_else(|| panic!("unknown coverage point {name}"));
+        Self::Event {
+            point,
+            occurrence,
+            at_most_ns,
+        }
+    }
+
+    /// Describes what the trigger waits for. Returns `None` for a fixed time.
+    pub fn condition(&self) -> Option<String> {
+        match self {
+            Self::At(_) => None,
+            Self::When { predicate, .. } => Some(predicate.text.clone()),
+            Self::Event {
+                point, occurrence, ..
+            } => Some(match occurrence {
+                1 => format!("{} occurs", point.name),
+                times => format!("{} has occurred {times} times", point.name),
+            }),
+        }
+    }
+
     /// Returns the time by which the trigger is certain to have fired. A trigger with a condition
     /// can fire earlier.
     pub fn latest_ns(&self) -> u64 {
         match self {
             Self::At(at_ns) => *at_ns,
-            Self::When { at_most_ns, .. } => *at_most_ns,
+            Self::When { at_most_ns, .. } | Self::Event { at_most_ns, .. } => *at_most_ns,
         }
     }
 }
@@ -417,15 +353,10 @@ impl Relation {
 
 impl fmt::Display for Trigger {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::At(at_ns) => write!(f, "{:.3} s", *at_ns as f64 / 1e9),
-            Self::When {
-                predicate,
-                at_most_ns,
-            } => {
-                let at_most = *at_most_ns as f64 / 1e9;
-                write!(f, "when {} (within {at_most:.3} s)", predicate.text)
-            }
+        let latest = self.latest_ns() as f64 / 1e9;
+        match self.condition() {
+            None => write!(f, "{latest:.3} s"),
+            Some(condition) => write!(f, "when {condition} (within {latest:.3} s)"),
         }
     }
 }
@@ -433,13 +364,13 @@ impl fmt::Display for Trigger {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (from, until) = (&self.from, &self.until);
-        write!(f, "{:<20} {}", self.id(), fault_label(self.kind_name()))?;
-        if let Some(parameters) = self.details() {
+        write!(f, "{:<20} {}", self.id, self.action.spec().label.0)?;
+        if let Some(parameters) = self.action.details() {
             write!(f, " ({parameters})")?;
         }
         match self.target {
-            _ if self.is_setting() => return Ok(()),
-            _ if self.spec().targets_all => Ok(()),
+            _ if self.action.is_setting() => return Ok(()),
+            _ if self.action.spec().targets_all => Ok(()),
             Target::Any => f.write_str(" on a random member"),
             Target::Leader => f.write_str(" on the leader"),
             Target::Follower => f.write_str(" on a follower"),
@@ -449,54 +380,13 @@ impl fmt::Display for Fault {
         }?;
         match from {
             Trigger::At(_) => write!(f, ", starts at {from}"),
-            Trigger::When { .. } => write!(f, ", starts {from}"),
+            _ => write!(f, ", starts {from}"),
         }?;
         match until {
-            _ if self.is_momentary() => Ok(()),
+            _ if self.action.is_momentary() => Ok(()),
             Trigger::At(_) => write!(f, ", lasts {until}"),
-            Trigger::When { .. } => write!(f, ", ends {until}"),
+            _ => write!(f, ", ends {until}"),
         }
-    }
-}
-
-/// Describes the parameters of a fault, if its kind has any.
-fn parameters(kind: &Kind) -> Option<String> {
-    Some(match kind {
-        Kind::Fuse(operations) => format!("after {operations} more disk operations"),
-        Kind::FullDisk(bytes) => format!("{bytes} bytes free"),
-        Kind::SlowDisk(factor) | Kind::SlowLinks(factor) => format!("{factor} times slower"),
-        Kind::Rot(RotTarget::Anywhere) => "any file".to_owned(),
-        Kind::Rot(RotTarget::Log) => "WAL".to_owned(),
-        Kind::Rot(RotTarget::Image) => "checkpoint".to_owned(),
-        Kind::Alter(Alteration::Value) => "wrong value".to_owned(),
-        Kind::Alter(Alteration::Revision) => "wrong revision".to_owned(),
-        Kind::Alter(Alteration::Missing) => "missing key".to_owned(),
-        Kind::Alter(Alteration::Extra) => "extra key".to_owned(),
-        Kind::Partition(shape, direction) => partition(*shape, *direction),
-        Kind::Flap(shape, direction, period_ns) => {
-            let (partition, period_ms) = (partition(*shape, *direction), period_ns / MILLISECOND);
-            format!("{partition}, toggles every {period_ms} ms")
-        }
-        Kind::LossyLinks(ppm) => format!("{:.1}%", f64::from(*ppm) / 1e4),
-        Kind::NarrowLinks(bytes) => format!("{bytes} bytes/s"),
-        Kind::ClockRate(ppm) => format!("rate {}", *ppm as f64 / 1e6),
-        Kind::WallJump(ms) => format!("{ms:+} ms"),
-        _ => return None,
-    })
-}
-
-fn partition(shape: Shape, direction: Direction) -> String {
-    let shape = match shape {
-        Shape::Isolate => "one member isolated".to_owned(),
-        Shape::Split(size) => format!("a group of {size} isolated"),
-        Shape::Halves => "two halves".to_owned(),
-        Shape::Bridge => "two halves with a bridge member".to_owned(),
-        Shape::Shatter => "all members isolated".to_owned(),
-    };
-    match direction {
-        Direction::Both => shape,
-        Direction::Out => format!("{shape}, outbound only"),
-        Direction::In => format!("{shape}, inbound only"),
     }
 }
 
@@ -509,15 +399,15 @@ mod tests {
     fn sampled_kind_matches_its_name() {
         let stream = &mut Stream::new(1, Purpose::Options, 0);
         for name in KINDS {
-            assert_eq!(sample_kind(stream, name, 3, SECOND).name(), *name);
+            assert_eq!(Action::sample(stream, name, 3, SECOND).name(), *name);
         }
     }
 
     #[test]
     fn display_shows_parameters_target_and_times() {
         let fault = Fault {
-            name: "cut".to_owned(),
-            kind: Kind::Partition(Shape::Isolate, Direction::Out),
+            id: "cut".to_owned(),
+            action: Action::Partition(Shape::Isolate, Direction::Out),
             target: Target::Leader,
             from: Trigger::At(2 * SECOND),
             until: Trigger::At(SECOND / 2),
@@ -537,9 +427,9 @@ mod tests {
         for (kind, weight) in &mut swarm.weights {
             *weight = u64::from(*kind == "pause" || *kind == "reset");
         }
-        let plan = swarm.plan(stream, 3, 60 * SECOND);
+        let plan = swarm.sample_faults(stream, 3, 60 * SECOND);
         assert!(plan.len() > 100);
-        let is_wanted = |fault: &Fault| matches!(fault.kind, Kind::Pause | Kind::Reset);
+        let is_wanted = |fault: &Fault| matches!(fault.action, Action::Pause | Action::Reset);
         assert!(plan.iter().all(is_wanted));
         assert!(plan.iter().all(|it| it.from.latest_ns() < 60 * SECOND));
     }

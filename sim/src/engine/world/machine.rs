@@ -19,7 +19,7 @@ use super::setup::progress_interval;
 use super::workload::call::Call;
 use super::workload::client::PROBE;
 use crate::case::options::Options;
-use crate::case::plan::action::Action;
+use crate::case::plan::Action;
 use crate::engine::machine::{self, Settings};
 use crate::runtime::member_map::MemberMap;
 use crate::runtime::random::{Purpose, Stream};

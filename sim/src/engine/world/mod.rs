@@ -122,7 +122,7 @@ pub struct Outcome {
 
 impl World {
     /// Creates the run for `seed` and `options`, without processing any event.
-    pub fn new(seed: u64, options: Options, verbose: bool) -> Self {
+    pub(crate) fn create(seed: u64, options: Options, verbose: bool) -> Self {
         // Keep this line first, although its value is used only by `Setup::new` below. The
         // simulator's debugger numbers a run's random choices in the order in which they are made,
         // so moving this line would renumber them.
@@ -263,8 +263,14 @@ impl World {
         for (number, at_ns) in self.faults.start_times().into_iter().enumerate() {
             self.schedule(at_ns, Event::FaultBegins(number));
         }
-        for setting in self.setup.options.plan.iter().filter(|it| it.is_setting()) {
-            self.checks.coverage.count(setting.kind_name());
+        for setting in self
+            .setup
+            .options
+            .plan
+            .iter()
+            .filter(|it| it.action.is_setting())
+        {
+            self.checks.coverage.count(setting.action.name());
         }
         if self.setup.has_quota() {
             self.schedule(election_ns, Event::OperatorStep);

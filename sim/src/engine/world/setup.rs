@@ -12,7 +12,7 @@ use quorate_core::{lease, sizes, wal};
 
 use super::machine::Machine;
 use crate::case::options::Options;
-use crate::case::plan::action::Action;
+use crate::case::plan::Action;
 use crate::check::rejected_changes::LEARNERS_MAX;
 use crate::runtime::random::{Purpose, Stream, mix};
 

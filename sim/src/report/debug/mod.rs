@@ -62,7 +62,7 @@ pub struct Session {
 
 impl Session {
     /// Runs and records `case`, and positions the session at the last event.
-    pub fn new(case: Case) -> Self {
+    pub fn start(case: Case) -> Self {
         let mut session = Self {
             case,
             runs: Vec::new(),

@@ -5,7 +5,7 @@ use crate::case::options::Options;
 use crate::runtime::random::Purpose;
 
 fn session() -> Session {
-    Session::new(Case::new(3, Options::sample_standard(3)))
+    Session::start(Case::new(3, Options::sample_standard(3)))
 }
 
 #[test]

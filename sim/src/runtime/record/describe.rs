@@ -5,7 +5,7 @@ use quorate_proto::raftpb::MessageType;
 
 use super::notes::note;
 use super::{Entries, EventIndex, EventKind, Message, Record, summary};
-use crate::runtime::labels::fault_label;
+use crate::runtime::action::fault_label;
 
 /// Maximum number of Raft entries that one event's description lists individually.
 const ENTRIES_MAX: usize = 8;

@@ -6,8 +6,8 @@
 
 use quorate_core::types::MemberId;
 
+use crate::runtime::action::{fault_label, is_fault};
 use crate::runtime::initial_members::name;
-use crate::runtime::labels::{fault_label, is_fault};
 
 /// Returns two strings to display for an event: its description and its details. The details can be
 /// empty. If `kind` is not recognized, the description is `kind` itself.

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::case::units::Unit;
+use crate::runtime::units::Unit;
 
 /// One fault with all of its random choices resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use super::sampler::{Choice, Sampler};
 use super::source::{Parsed, Source};
 use super::table::{Table, Value};
 use super::{ScenarioError, read_header, read_seed};
-use crate::case::units::{Number, Unit};
+use crate::runtime::units::{Number, Unit};
 
 const OCCURRENCES: Unit = Unit::Count(1, 1_000_000);
 

@@ -185,7 +185,7 @@ impl Experiments<'_> {
             let is_needed = without.is_far_below(with);
             needs.push(Necessity {
                 fault: super::describe(fault),
-                kind: fault.kind_name(),
+                kind: fault.action.name(),
                 need: if is_needed {
                     Need::Needed
                 } else {

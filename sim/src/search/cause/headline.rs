@@ -63,7 +63,7 @@ impl Headline {
     /// failure, and the debugging hint. `cause` must be the root-cause analysis of `minimized`, the
     /// failing run after shrinking.
     #[must_use]
-    pub fn with_cause(mut self, cause: &Cause, minimized: &Failing) -> Self {
+    pub fn with_analysis(mut self, cause: &Cause, minimized: &Failing) -> Self {
         let names = |verdict| -> Vec<_> {
             let faults = cause.faults.iter().filter(|it| it.verdict() == verdict);
             faults.map(|it| it.fault.as_str()).collect()

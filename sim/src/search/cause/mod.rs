@@ -45,7 +45,7 @@ use crate::runtime::budget::Budget;
 use crate::runtime::decisions::{self, Edits, Log, Resample};
 use crate::search::shrink::{Failing, Trial, run_case};
 
-pub use crate::runtime::labels::fault_label;
+pub use crate::runtime::action::fault_label;
 pub use ablation::{Necessity, Need, Share, needs};
 pub use attribution::Attribution;
 pub use difference::{Difference, State, compare};
@@ -91,7 +91,7 @@ impl Cause {
     /// Like [`Self::find`], but takes the result of [`needs`] as `faults` instead of computing it.
     pub(crate) fn with_faults(failing: &Failing, faults: Vec<Necessity>, jobs: usize) -> Self {
         let origin =
-            Origin::find(&failing.case).expect("a failing case fails again when it is replayed");
+            Origin::of_case(&failing.case).expect("a failing case fails again when it is replayed");
         Self::with_origin(failing, origin, faults, jobs, Budget::UNLIMITED)
     }
 
@@ -127,12 +127,16 @@ impl Cause {
     /// adjacent points of [`Self::curve`] that enclose this part, or `None` if the rise is less
     /// than 20 percentage points.
     pub fn deciding(&self) -> Option<(&Likelihood, &Likelihood)> {
-        let steps = self.curve.windows(2).map(|pair| (&pair[0], &pair[1]));
-        let rise = |(before, after): &(&Likelihood, &Likelihood)| {
-            after.share.percent().saturating_sub(before.share.percent())
-        };
-        steps.rev().max_by_key(rise).filter(|step| rise(step) >= 20)
+        steepest_rise(&self.curve)
     }
+}
+
+pub(crate) fn steepest_rise(curve: &[Likelihood]) -> Option<(&Likelihood, &Likelihood)> {
+    let steps = curve.windows(2).map(|pair| (&pair[0], &pair[1]));
+    let rise = |(before, after): &(&Likelihood, &Likelihood)| {
+        after.share.percent().saturating_sub(before.share.percent())
+    };
+    steps.rev().max_by_key(rise).filter(|step| rise(step) >= 20)
 }
 
 /// Formats a simulated time in seconds, such as "0.900 s".

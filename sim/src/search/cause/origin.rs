@@ -62,7 +62,7 @@ impl Origin {
     /// Replays `case` to find the simulation step that first made a member's state invalid. If
     /// there is no such step, returns the point at which the failure was detected. Returns `None`
     /// if the run passes.
-    pub fn find(case: &Case) -> Option<Self> {
+    pub fn of_case(case: &Case) -> Option<Self> {
         locate(case, Budget::UNLIMITED).map(|it| it.origin)
     }
 
@@ -197,7 +197,7 @@ pub(super) fn run_while(
 ) -> (Option<Failure>, Option<World>) {
     let mut world = None;
     let run = || {
-        let new = World::new(case.seed, case.options.clone(), false);
+        let new = World::create(case.seed, case.options.clone(), false);
         world
             .insert(new.with_policies(case.policies))
             .run_while(should_continue)
@@ -217,7 +217,7 @@ mod tests {
     fn panic_during_setup_has_origin_at_event_zero() {
         let mut options = Options::sample(0);
         options.tick = std::time::Duration::MAX;
-        let origin = Origin::find(&Case::new(0, options)).unwrap();
+        let origin = Origin::of_case(&Case::new(0, options)).unwrap();
         assert_eq!((origin.event, &*origin.damage.checker), (0, "panic"));
     }
 
@@ -225,7 +225,7 @@ mod tests {
     fn inspections_of_correct_runs_find_no_damage_and_keep_the_trace() {
         for seed in 0..20 {
             let case = Case::sample(seed);
-            let world = World::new(seed, case.options.clone(), false);
+            let world = World::create(seed, case.options.clone(), false);
             let mut world = world.with_policies(case.policies);
             let mut steps = 0_u64;
             let violation = world.run_while(|world| {

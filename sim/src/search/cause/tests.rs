@@ -2,7 +2,7 @@
 //! comparison of two runs.
 
 use super::*;
-use crate::case::plan::Kind;
+use crate::case::plan::Action;
 use crate::engine::run::Failure;
 use crate::scenario::Scenario;
 
@@ -27,7 +27,7 @@ from = "1500ms"
 
 fn case() -> Case {
     let scenario = Scenario::parse("x.toml", SCENARIO);
-    scenario.unwrap().case(1)
+    scenario.unwrap().sample(1)
 }
 
 #[test]
@@ -62,7 +62,10 @@ fn reseeding_changes_only_later_events() {
 fn compare_finds_the_first_diverging_event() {
     let case = case();
     let mut other = case.clone();
-    other.options.plan.retain(|fault| fault.kind != Kind::Crash);
+    other
+        .options
+        .plan
+        .retain(|fault| fault.action != Action::Crash);
     let failing = Failing {
         events: run_case(&case, u64::MAX).events,
         case,

@@ -13,7 +13,7 @@ use crate::search::shrink::{Failing, Shrinker, run_case};
 
 /// The cause analysis of a failure that an injected bug produced. It also records when the bug
 /// really triggered, so that the analysis can be verified.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Diagnosis {
     /// The size of the run before it was minimized: (number of faults, number of events).
     pub before: (usize, u64),
@@ -37,7 +37,7 @@ impl BugTarget {
     /// Shrinks a failing run and analyzes the cause of the failure. The bug is injected on the
     /// current thread during both steps. Shrinking has a budget of `events_max` simulated events.
     /// Returns `None` if the failure cannot be reproduced.
-    pub fn diagnose(&self, detection: &Detection, events_max: u64) -> Option<Diagnosis> {
+    pub fn analyze(&self, detection: &Detection, events_max: u64) -> Option<Diagnosis> {
         self.with_bug(|| self.diagnose_injected(detection, events_max))
     }
 
@@ -45,10 +45,10 @@ impl BugTarget {
     /// `events_max` simulated events. Returns `None` if the failure cannot be reproduced.
     pub fn attribute(&self, detection: &Detection, events_max: u64) -> Option<[Attribution; 2]> {
         self.with_bug(|| {
-            let case = self.case(detection.seed);
-            let original = Attribution::find(&case)?;
+            let case = self.sample(detection.seed);
+            let original = Attribution::of_case(&case)?;
             let failing = Failing::find(case, &self.run(detection.seed).failure?)?;
-            let minimized = Attribution::find(&shrink(failing, events_max).case)?;
+            let minimized = Attribution::of_case(&shrink(failing, events_max).case)?;
             Some([original, minimized])
         })
     }
@@ -63,7 +63,7 @@ impl BugTarget {
 
     fn diagnose_injected(&self, detection: &Detection, events_max: u64) -> Option<Diagnosis> {
         let report = self.run(detection.seed);
-        let failing = Failing::find(self.case(detection.seed), &report.failure?)?;
+        let failing = Failing::find(self.sample(detection.seed), &report.failure?)?;
         let before = (failing.case.options.plan.len(), failing.events);
         let start = Instant::now();
         let small = shrink(failing, events_max);

@@ -14,7 +14,6 @@ mod written;
 
 use quorate_core::museum::{self, Bug};
 
-pub use crate::compat::museum::*;
 pub use crate::search::parallel::parallel_for_each;
 pub use diagnosis::Diagnosis;
 pub use grouping::Grouping;

@@ -109,15 +109,15 @@ impl BugTarget {
     }
 
     /// Returns the test case for `seed`.
-    pub fn case(&self, seed: u64) -> Case {
+    pub fn sample(&self, seed: u64) -> Case {
         match &self.scenario {
-            Some(scenario) => scenario.case(seed),
+            Some(scenario) => scenario.sample(seed),
             None => Case::sample(seed),
         }
     }
 
     pub(super) fn run(&self, seed: u64) -> SeedReport {
-        run_at_most(self.case(seed), false, u64::MAX)
+        run_at_most(self.sample(seed), false, u64::MAX)
     }
 
     /// Runs up to `seeds_max` seeds with the bug injected, starting at `from`, and returns the

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::passes::SAFETY_NS_MIN;
 use crate::case::load::Work;
 use crate::case::options::Options;
-use crate::case::plan::{Kind, Trigger};
+use crate::case::plan::{Action, Trigger};
 
 const MILLISECOND: u64 = 1_000_000;
 
@@ -53,7 +53,7 @@ impl Knob {
     pub(super) fn get(self, options: &Options) -> Option<u64> {
         let time = |trigger: &Trigger| match trigger {
             Trigger::At(at_ns) => Some(*at_ns).filter(|it| *it > 0),
-            Trigger::When { .. } => None,
+            Trigger::When { .. } | Trigger::Event { .. } => None,
         };
         Some(match self {
             Self::Heartbeat => options.tick.as_nanos() as u64,
@@ -70,8 +70,10 @@ impl Knob {
             Self::ThinkTime(group) => options.load.groups[group].think_ns,
             Self::FaultStart(fault) => return time(&options.plan[fault].from),
             Self::FaultDuration(fault) => return time(&options.plan[fault].until),
-            Self::FaultSize(fault) => match options.plan[fault].kind {
-                Kind::Fuse(number) | Kind::SlowDisk(number) | Kind::SlowLinks(number) => number,
+            Self::FaultSize(fault) => match options.plan[fault].action {
+                Action::Fuse(number) | Action::SlowDisk(number) | Action::SlowLinks(number) => {
+                    number
+                }
                 _ => return None,
             },
         })
@@ -95,8 +97,10 @@ impl Knob {
             Self::ThinkTime(group) => options.load.groups[group].think_ns = number,
             Self::FaultStart(fault) => options.plan[fault].from = Trigger::At(number),
             Self::FaultDuration(fault) => options.plan[fault].until = Trigger::At(number),
-            Self::FaultSize(fault) => match &mut options.plan[fault].kind {
-                Kind::Fuse(size) | Kind::SlowDisk(size) | Kind::SlowLinks(size) => *size = number,
+            Self::FaultSize(fault) => match &mut options.plan[fault].action {
+                Action::Fuse(size) | Action::SlowDisk(size) | Action::SlowLinks(size) => {
+                    *size = number
+                }
                 _ => {}
             },
         }

@@ -17,7 +17,6 @@
 mod knobs;
 mod passes;
 mod speedups;
-pub use crate::compat::shrink::*;
 #[cfg(test)]
 mod tests;
 
@@ -27,7 +26,7 @@ use crate::case::options::Case;
 use crate::engine::run::{Failure, run_at_most};
 use crate::runtime::budget::Budget;
 use crate::runtime::decisions::RandomSources;
-use crate::scenario;
+use crate::scenario::write::write;
 
 pub use crate::search::parallel::parallel_map;
 pub use passes::{normalize, without_faults};
@@ -164,7 +163,7 @@ fn text_bytes(case: &Case) -> usize {
         _ => 0,
     };
     // Zero the seed, so that its number of digits does not affect the length.
-    scenario::write("", "", &case.with_seed(0)).len() + penalty
+    write("", "", &case.with_seed(0)).len() + penalty
 }
 
 impl Shrinker<'_> {

@@ -10,8 +10,7 @@ use super::knobs::Knob;
 use super::{Failing, speedups};
 use crate::case::load::{Group, SessionWork, Target as ClientTarget, Work};
 use crate::case::options::{Case, Options};
-use crate::case::plan::extensions::AfterEvent;
-use crate::case::plan::{Direction, Fault, Kind, Shape, Subject, Target, Trigger};
+use crate::case::plan::{Action, Direction, Fault, Shape, Subject, Target, Trigger};
 use crate::runtime::decisions::{RandomSources, SOURCES};
 use crate::scenario::plain;
 
@@ -54,8 +53,8 @@ pub fn normalize(options: &mut Options) {
     }
     let (members, safety_ns) = (options.members, options.safety_ns);
     let is_valid = |fault: &Fault| {
-        let shape = match fault.kind {
-            Kind::Partition(shape, _) | Kind::Flap(shape, ..) => shape,
+        let shape = match fault.action {
+            Action::Partition(shape, _) | Action::Flap(shape, ..) => shape,
             _ => Shape::Isolate,
         };
         let fits = match shape {
@@ -69,13 +68,13 @@ pub fn normalize(options: &mut Options) {
     let keeps: Vec<_> = options.plan.iter().map(is_valid).collect();
     options.plan = without_faults(&options.plan, |index| !keeps[index]);
     for fault in &mut options.plan {
-        if fault.spec().targets_all {
+        if fault.action.spec().targets_all {
             fault.target = Target::Any;
         }
-        if fault.is_setting() {
+        if fault.action.is_setting() {
             fault.from = Trigger::At(0);
         }
-        if !fault.spec().duration.is_configurable() {
+        if !fault.action.spec().duration.is_configurable() {
             fault.until = Trigger::At(0);
         } else if fault.until == Trigger::At(0) {
             fault.until = Trigger::At(1);
@@ -175,17 +174,19 @@ fn fewer_faults(failing: &Failing) -> Vec<Case> {
 /// All of them keep the settings, such as `--auto-rejoin`, without which many faults do nothing.
 pub(super) fn aggressive_candidates(failing: &Failing) -> Vec<Case> {
     let plan = &failing.case.options.plan;
-    let faults = plan.iter().filter(|it| !it.is_setting());
-    let mut kinds: Vec<_> = faults.map(Fault::kind_name).collect();
+    let faults = plan.iter().filter(|it| !it.action.is_setting());
+    let mut kinds: Vec<_> = faults.map(|it| it.action.name()).collect();
     kinds.sort_unstable();
     kinds.dedup();
     let only = kinds.into_iter().filter_map(|kind| {
         candidate(failing, |options| {
-            let is_other = |it: &Fault| !it.is_setting() && it.kind_name() != kind;
+            let is_other = |it: &Fault| !it.action.is_setting() && it.action.name() != kind;
             options.plan = without_faults(plan, |index| is_other(&plan[index]));
         })
     });
-    let none = candidate(failing, |options| options.plan.retain(Fault::is_setting));
+    let none = candidate(failing, |options| {
+        options.plan.retain(|it| it.action.is_setting())
+    });
     let all = [failing.case.clone()].into_iter();
     all.chain(none).chain(only).collect()
 }
@@ -347,14 +348,14 @@ fn simpler_work(failing: &Failing) -> Vec<Case> {
 }
 
 /// Returns the less disruptive kinds of fault to try in place of `kind`.
-fn milder_faults(kind: &Kind) -> Vec<Kind> {
+fn milder_faults(kind: &Action) -> Vec<Action> {
     match kind {
-        Kind::PowerLossAll => vec![Kind::Crash, Kind::PowerLoss],
-        Kind::PowerLoss | Kind::RollingRestart | Kind::Fuse(_) => vec![Kind::Crash],
-        Kind::Suspend => vec![Kind::Pause],
-        Kind::Partition(Shape::Isolate, Direction::Both) => vec![],
-        Kind::Flap(..) | Kind::Partition(..) => {
-            vec![Kind::Partition(Shape::Isolate, Direction::Both)]
+        Action::PowerLossAll => vec![Action::Crash, Action::PowerLoss],
+        Action::PowerLoss | Action::RollingRestart | Action::Fuse(_) => vec![Action::Crash],
+        Action::Suspend => vec![Action::Pause],
+        Action::Partition(Shape::Isolate, Direction::Both) => vec![],
+        Action::Flap(..) | Action::Partition(..) => {
+            vec![Action::Partition(Shape::Isolate, Direction::Both)]
         }
         _ => vec![],
     }
@@ -364,13 +365,18 @@ fn simpler_faults(failing: &Failing) -> Vec<Case> {
     let options = &failing.case.options;
     let mut simpler = Vec::new();
     for (index, fault) in options.plan.iter().enumerate() {
-        for kind in milder_faults(&fault.kind) {
+        for kind in milder_faults(&fault.action) {
             simpler.extend(candidate(failing, |options| {
-                options.plan[index].kind = kind;
+                options.plan[index].action = kind;
             }));
         }
-        if let Some(after) = AfterEvent::of(&fault.from).filter(|it| it.occurrence > 1) {
-            let first = AfterEvent::new(after.point.name, 1).trigger(fault.from.latest_ns());
+        if let Trigger::Event {
+            point,
+            occurrence: 2..,
+            at_most_ns,
+        } = fault.from
+        {
+            let first = Trigger::after(point.name, 1, at_most_ns);
             simpler.extend(candidate(failing, |options| {
                 options.plan[index].from = first
             }));

@@ -82,7 +82,7 @@ pub(super) fn shift_faults_earlier(failing: &Failing) -> Vec<Case> {
     let plan = &failing.case.options.plan;
     let starts = plan.iter().filter_map(|fault| match fault.from {
         Trigger::At(at_ns) => Some(at_ns),
-        Trigger::When { .. } => None,
+        Trigger::When { .. } | Trigger::Event { .. } => None,
     });
     let Some(first_ns) = starts.min() else {
         return Vec::new();

@@ -3,8 +3,9 @@
 use super::*;
 use crate::case::load::{Group, Work};
 use crate::case::options::Options;
-use crate::case::plan::{Fault, Kind, Target, Trigger};
+use crate::case::plan::{Action, Fault, Target, Trigger};
 use crate::runtime::budget;
+use crate::scenario;
 
 /// Returns a case that fails under `fake_run`. The case adds three faults to the random options of
 /// `seed`. The failure needs two of them, a crash and a leadership transfer. It does not need the
@@ -12,12 +13,12 @@ use crate::runtime::budget;
 fn failing(seed: u64) -> Failing {
     let mut options = Options::sample(seed);
     options.members = 5;
-    let is_needed = |fault: &Fault| matches!(fault.kind, Kind::Crash | Kind::Transfer);
+    let is_needed = |fault: &Fault| matches!(fault.action, Action::Crash | Action::Transfer);
     options.plan.retain(|fault| !is_needed(fault));
-    for (index, kind) in (0..).zip([Kind::Crash, Kind::Transfer, Kind::Reset]) {
+    for (index, action) in (0..).zip([Action::Crash, Action::Transfer, Action::Reset]) {
         options.plan.push(Fault {
-            name: format!("added-{index}"),
-            kind,
+            id: format!("added-{index}"),
+            action,
             target: Target::Leader,
             from: Trigger::At(100_000_000 * (index + 1)),
             until: Trigger::At(50_000_000),
@@ -34,9 +35,9 @@ fn failing(seed: u64) -> Failing {
 /// member adds to the event count.
 fn fake_run(case: &Case, events_max: u64) -> Trial {
     let options = &case.options;
-    let position = |kind: &Kind| options.plan.iter().position(|fault| fault.kind == *kind);
-    let in_order =
-        position(&Kind::Crash) < position(&Kind::Transfer) && position(&Kind::Crash).is_some();
+    let position = |kind: &Action| options.plan.iter().position(|fault| fault.action == *kind);
+    let in_order = position(&Action::Crash) < position(&Action::Transfer)
+        && position(&Action::Crash).is_some();
     let clients: u64 = options.load.groups.iter().map(|group| group.clients).sum();
     let events = 100 * options.plan.len() as u64 + 10 * clients + options.members;
     let fails = in_order && clients >= 2 && options.members >= 3 && events <= events_max;
@@ -68,8 +69,8 @@ fn shrinking_keeps_only_what_the_failure_requires() {
     for seed in 0..10 {
         let minimized = shrink(&fake_run, 1, u64::MAX, failing(seed));
         let options = &minimized.case.options;
-        let kinds: Vec<_> = options.plan.iter().map(|fault| &fault.kind).collect();
-        assert_eq!(kinds, [&Kind::Crash, &Kind::Transfer], "seed {seed}");
+        let kinds: Vec<_> = options.plan.iter().map(|fault| &fault.action).collect();
+        assert_eq!(kinds, [&Action::Crash, &Action::Transfer], "seed {seed}");
         assert_eq!(options.members, 3);
         let clients = options.load.groups.iter().map(|group| group.clients);
         assert_eq!(clients.sum::<u64>(), 2, "{:?}", options.load.groups);
@@ -82,7 +83,7 @@ fn shrinking_keeps_only_what_the_failure_requires() {
 fn result_is_independent_of_thread_count() {
     let text = |jobs| {
         let minimized = shrink(&fake_run, jobs, u64::MAX, failing(3));
-        scenario::write("x", "", &minimized.case)
+        write("x", "", &minimized.case)
     };
     assert_eq!(text(1), text(4));
 }
@@ -98,7 +99,7 @@ fn shrink_within(events_max: u64, spins: u64, jobs: usize) -> String {
         budget::on_run(trial.events);
         trial
     };
-    scenario::write("x", "", &shrink(&run, jobs, events_max, failing(3)).case)
+    write("x", "", &shrink(&run, jobs, events_max, failing(3)).case)
 }
 
 #[test]
@@ -135,8 +136,8 @@ fn candidates_with_a_different_failure_are_rejected() {
 #[test]
 fn removing_a_fault_rewrites_targets_that_refer_to_it() {
     let fault = |target| Fault {
-        name: String::new(),
-        kind: Kind::Crash,
+        id: String::new(),
+        action: Action::Crash,
         target,
         from: Trigger::At(1),
         until: Trigger::At(1),

@@ -6,7 +6,7 @@ use super::clones;
 use super::site::Command;
 use super::state::Backups;
 use super::writes::{put, sample_write};
-use crate::case::plan::action::Action;
+use crate::case::plan::Action;
 use crate::check::outcome::Checked;
 use crate::runtime::random::Stream;
 

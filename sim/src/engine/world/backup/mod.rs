@@ -40,7 +40,7 @@ use super::event::Event;
 use super::healing::state::Phase;
 use super::workload::call::Call;
 use super::workload::client::OPERATOR;
-use crate::case::plan::action::Action;
+use crate::case::plan::Action;
 use crate::check::outcome::Checked;
 use crate::runtime::network::LinkFault;
 use crate::runtime::random::Stream;

@@ -11,7 +11,7 @@ use quorate_core::offline::{Backup, RestorePlan};
 use quorate_core::types::MemberId;
 use quorate_core::wal::Metadata;
 
-use crate::case::plan::action::Action;
+use crate::case::plan::Action;
 use crate::check::Violation;
 use crate::engine::world::World;
 use crate::engine::world::offline::{Observer, empty_disk};
@@ -84,7 +84,7 @@ impl World {
         else {
             return;
         };
-        if self.faults.states[number].action != Action::OldDisk {
+        if self.faults.states[number].plan.action != Action::OldDisk {
             self.note(member, "volume mounted again", "");
             self.replace_disk(member, disk, Data::InUse);
         } else if epoch == self.epoch(member) && self.is_redundant(member) {

@@ -6,7 +6,7 @@
 use quorate_core::types::MemberId;
 
 use super::state::FaultStage;
-use crate::case::plan::Target;
+use crate::case::plan::{Target, Trigger};
 use crate::check::Violation;
 use crate::engine::world::World;
 use crate::engine::world::event::Event;
@@ -45,9 +45,12 @@ impl World {
             return Ok(());
         }
         let coverage = &self.checks.coverage;
-        let waiting = &mut self.faults.awaiting_events;
-        let due = waiting.extract_if(.., |(_, it)| coverage.get(it.point.count) >= it.occurrence);
-        for (number, _) in due.collect::<Vec<_>>() {
+        let states = &self.faults.states;
+        let due = self.faults.awaiting_events.extract_if(.., |number| {
+            matches!(states[*number].plan.from, Trigger::Event { point, occurrence, .. }
+                if coverage.get(point.count) >= occurrence)
+        });
+        for number in due.collect::<Vec<_>>() {
             self.trigger_after_event(number, source);
         }
         Ok(())

@@ -20,8 +20,7 @@ use super::World;
 use super::event::Event;
 use super::requests::PROBES_PASS;
 use super::workload::call::Call;
-use crate::case::plan::action::Action;
-use crate::case::plan::{Alteration, Direction, Kind, RotTarget, Shape};
+use crate::case::plan::{Action, Alteration, Direction, RotTarget, Shape};
 use crate::check::Violation;
 use crate::runtime::initial_members::name;
 use crate::runtime::network::LinkFault;
@@ -47,17 +46,15 @@ impl World {
             return Ok(());
         };
         let fault = &mut self.faults.states[number];
-        let (action, spec) = (fault.action.clone(), fault.action.spec());
+        let (action, spec) = (fault.plan.action.clone(), fault.plan.action.spec());
         let hits_joiner = self.machines[&member].joiner.is_some()
             && matches!(
                 action,
-                Action::Basic(
-                    Kind::Crash
-                        | Kind::PowerLoss
-                        | Kind::Fuse(_)
-                        | Kind::FailedSync
-                        | Kind::FullDisk(_)
-                )
+                Action::Crash
+                    | Action::PowerLoss
+                    | Action::Fuse(_)
+                    | Action::FailedSync
+                    | Action::FullDisk(_)
             );
         if !self.machines.is_running(member) && spec.needs_process && !hits_joiner {
             return Ok(()); // The target is down, so skip the fault.
@@ -65,7 +62,7 @@ impl World {
         fault.target = Some(member);
         fault.incarnation = self.machines[&member].incarnation;
         self.recorder.member_event(spec.name, member, number as u64);
-        if !fault.plan.is_momentary() {
+        if !fault.plan.action.is_momentary() {
             let duration_ns = self.faults.activate(number);
             self.schedule_after(duration_ns, Event::FaultEnds(number));
         }
@@ -74,9 +71,9 @@ impl World {
         self.observe_fault((number, &action), member, steady_leader);
         if has_effect {
             self.count(spec.name);
-        } else if matches!(action, Action::Basic(Kind::Alter(_))) {
-            // `Kind::Alter` corrupts a live (undeleted) key in the member's checkpoint. The member
-            // has no checkpoint with such a key yet, so retry the fault later.
+        } else if matches!(action, Action::Alter(_)) {
+            // `Action::Alter` corrupts a live (undeleted) key in the member's checkpoint. The
+            // member has no checkpoint with such a key yet, so retry the fault later.
             self.faults.states[number].stage = FaultStage::Pending;
             self.schedule_after(CORRUPTION_RETRY_NS, Event::FaultBegins(number));
         }
@@ -90,7 +87,61 @@ impl World {
         member: MemberId,
         action: &Action,
     ) -> Result<bool, Violation> {
+        let (fault, machine) = (&mut self.faults.states[number], &mut self.machines[&member]);
         match *action {
+            Action::Crash | Action::PowerLoss => {
+                match action {
+                    Action::Crash => self.crash(member),
+                    _ => self.power_off(member),
+                }
+                self.faults.states[number].incarnation = self.machines[&member].incarnation;
+            }
+            Action::PowerLossAll => self.lose_all_power()?,
+            Action::RollingRestart | Action::Flap(..) => self.step_fault(number),
+            Action::Pause => self.pause(member),
+            Action::Suspend => {
+                machine.clock.freeze(self.now_ns);
+                self.pause(member);
+            }
+            Action::Transfer => {
+                self.count("leader transfer");
+                self.probe(member, Call::Transfer).expect(PROBES_PASS);
+            }
+            Action::LostDisk => return Ok(self.begin_replacement(member, true)),
+            Action::ReplaceMember => return Ok(self.begin_replacement(member, false)),
+            // Joiners find their peers by URL, and this fault moves no machine.
+            Action::UpdateUrls if self.setup.auto_rejoin => return Ok(false),
+            Action::UpdateUrls => self.change_urls(member)?,
+            Action::Alter(alteration) => {
+                return self.corrupt_checkpoint(number, member, alteration);
+            }
+            Action::LoseQuorum => {
+                let stream = fault.stream.clone();
+                return self.test_recovery(member, stream);
+            }
+            Action::ClockRate(rate) => {
+                machine.clock.set_rate(self.now_ns, rate);
+                // Report the new clock rate to the lease checker immediately. The member may be
+                // paused, and then runs no code, but its leases still age at the new rate.
+                self.checks.leases.on_rate(rate);
+                self.wake(member); // Waking the member reschedules its timers for the new clock rate.
+            }
+            Action::WallJump(by_ms) => machine.clock.jump_wall(by_ms),
+            Action::Partition(shape, direction) => {
+                return Ok(self.partition(number, shape, direction));
+            }
+            Action::SlowLinks(factor) => return Ok(self.degrade(number, LinkFault::Slow(factor))),
+            Action::LossyLinks(ppm) => return Ok(self.degrade(number, LinkFault::Lossy(ppm))),
+            Action::NarrowLinks(bytes) => return Ok(self.degrade(number, LinkFault::Narrow(bytes))),
+            Action::Reset => return Ok(self.reset_connections(number, member)),
+            Action::Fuse(_)
+            | Action::FailedSync
+            | Action::FullDisk(_)
+            | Action::SlowDisk(_)
+            | Action::StalledDisk
+            | Action::LostWrite
+            | Action::MisdirectedWrite
+            | Action::Rot(_) => return Ok(self.inject_disk_fault(number, member, action)),
             Action::FlakyStore
             | Action::StoreOutage
             | Action::StalledUploads
@@ -103,12 +154,11 @@ impl World {
             | Action::RestoreBackup { .. }
             | Action::CopyCluster { .. }
             | Action::CloneFault => {
-                let fault = &self.faults.states[number];
                 let target = (member, fault.plan.until.latest_ns());
-                return self.inject_backup_fault(action, target, fault.stream.clone());
+                let stream = fault.stream.clone();
+                return self.inject_backup_fault(action, target, stream);
             }
             Action::Backups { .. } | Action::BackupScript { .. } | Action::SmallBatches => {}
-            Action::Basic(ref kind) => return self.inject_basic(number, member, kind),
             Action::CutLink => return Ok(self.cut_link(number, member)),
             Action::FalseSuspicion => return Ok(self.report_false_exit(member)),
             // `delay_proposal` acts while the fault is active.
@@ -143,78 +193,22 @@ impl World {
         }
     }
 
-    fn inject_basic(
-        &mut self,
-        number: usize,
-        member: MemberId,
-        kind: &Kind,
-    ) -> Result<bool, Violation> {
-        let (fault, machine) = (&mut self.faults.states[number], &mut self.machines[&member]);
-        match *kind {
-            Kind::Crash | Kind::PowerLoss => {
-                match kind {
-                    Kind::Crash => self.crash(member),
-                    _ => self.power_off(member),
-                }
-                self.faults.states[number].incarnation = self.machines[&member].incarnation;
-            }
-            Kind::PowerLossAll => self.lose_all_power()?,
-            Kind::RollingRestart | Kind::Flap(..) => self.step_fault(number),
-            Kind::Pause => self.pause(member),
-            Kind::Suspend => {
-                machine.clock.freeze(self.now_ns);
-                self.pause(member);
-            }
-            Kind::Transfer => {
-                self.count("leader transfer");
-                self.probe(member, Call::Transfer).expect(PROBES_PASS);
-            }
-            Kind::LostDisk => return Ok(self.begin_replacement(member, true)),
-            Kind::ReplaceMember => return Ok(self.begin_replacement(member, false)),
-            // Joiners find their peers by URL, and this fault moves no machine.
-            Kind::UpdateUrls if self.setup.auto_rejoin => return Ok(false),
-            Kind::UpdateUrls => self.change_urls(member)?,
-            Kind::Alter(alteration) => return self.corrupt_checkpoint(number, member, alteration),
-            Kind::LoseQuorum => {
-                let stream = fault.stream.clone();
-                return self.test_recovery(member, stream);
-            }
-            Kind::ClockRate(rate) => {
-                machine.clock.set_rate(self.now_ns, rate);
-                // Report the new clock rate to the lease checker immediately. The member may be
-                // paused, and then runs no code, but its leases still age at the new rate.
-                self.checks.leases.on_rate(rate);
-                self.wake(member); // Waking the member reschedules its timers for the new clock rate.
-            }
-            Kind::WallJump(by_ms) => machine.clock.jump_wall(by_ms),
-            Kind::Partition(shape, direction) => {
-                return Ok(self.partition(number, shape, direction));
-            }
-            Kind::SlowLinks(factor) => return Ok(self.degrade(number, LinkFault::Slow(factor))),
-            Kind::LossyLinks(ppm) => return Ok(self.degrade(number, LinkFault::Lossy(ppm))),
-            Kind::NarrowLinks(bytes) => return Ok(self.degrade(number, LinkFault::Narrow(bytes))),
-            Kind::Reset => return Ok(self.reset_connections(number, member)),
-            _ => return Ok(self.inject_disk_fault(number, member, kind)),
-        }
-        Ok(true)
-    }
-
     /// Injects a disk fault. Returns `false` if the fault had no effect.
-    fn inject_disk_fault(&mut self, number: usize, member: MemberId, kind: &Kind) -> bool {
+    fn inject_disk_fault(&mut self, number: usize, member: MemberId, action: &Action) -> bool {
         let machine = &mut self.machines[&member];
         let disk = &machine.disk;
-        match kind {
-            Kind::Fuse(operations) => disk.set_crash_point(*operations),
-            Kind::FailedSync => disk.fail_next_sync(),
-            Kind::FullDisk(free_bytes) => disk.set_capacity(Some(disk.bytes_used() + free_bytes)),
-            Kind::SlowDisk(factor) => machine.disk_delay_factor = *factor,
-            Kind::StalledDisk => {
+        match action {
+            Action::Fuse(operations) => disk.set_crash_point(*operations),
+            Action::FailedSync => disk.fail_next_sync(),
+            Action::FullDisk(free_bytes) => disk.set_capacity(Some(disk.bytes_used() + free_bytes)),
+            Action::SlowDisk(factor) => machine.disk_delay_factor = *factor,
+            Action::StalledDisk => {
                 let length_ns = self.faults.states[number].plan.until.latest_ns();
                 machine.stalled_until_ns = self.now_ns + length_ns;
             }
-            Kind::LostWrite => disk.lose_next_write(),
-            Kind::MisdirectedWrite => disk.misdirect_next_write(),
-            Kind::Rot(rot_target) => {
+            Action::LostWrite => disk.lose_next_write(),
+            Action::MisdirectedWrite => disk.misdirect_next_write(),
+            Action::Rot(rot_target) => {
                 let sector = disk.rot(|path| match rot_target {
                     RotTarget::Anywhere => true,
                     RotTarget::Log => path.starts_with("member/wal/"),
@@ -348,8 +342,8 @@ impl World {
         }
         let step = fault.steps;
         fault.steps += 1;
-        match fault.plan.kind {
-            Kind::Flap(shape, direction, period_ns) => {
+        match fault.plan.action {
+            Action::Flap(shape, direction, period_ns) => {
                 if step.is_multiple_of(2) {
                     self.partition(number, shape, direction);
                     self.drop_unhealthy_voters();
@@ -358,7 +352,7 @@ impl World {
                 }
                 self.schedule_after(period_ns, Event::FaultSteps(number));
             }
-            Kind::RollingRestart => {
+            Action::RollingRestart => {
                 let members = self.machines.members();
                 let count = members.len() as u64;
                 let period_ns = fault.plan.until.latest_ns() / count;
@@ -392,40 +386,36 @@ impl World {
             .member_event("is rid of", member, number as u64);
         let now_ns = self.now_ns;
         let machine = &mut self.machines[&member];
-        let kind = match &fault.action {
-            Action::Basic(kind) => kind,
+        match fault.plan.action {
             Action::OldDisk | Action::PartialRestore | Action::Unmount => {
-                return self.restore_disk(number, member);
+                self.restore_disk(number, member)
             }
-            Action::CutLink => return self.heal_links(number),
-            Action::OtherFlags => return self.set_other_flags(member, false),
+            Action::OtherFlags => self.set_other_flags(member, false),
             Action::OldVersion if self.setup.auto_rejoin => {
-                return self.site_mut(member).lacks_protocol = false;
+                self.site_mut(member).lacks_protocol = false
             }
-            _ => return,
-        };
-        match kind {
-            Kind::Crash | Kind::PowerLoss => {
+            Action::Crash | Action::PowerLoss => {
                 self.schedule(now_ns, Event::Boot(member, incarnation))
             }
-            Kind::Pause | Kind::Suspend => {
+            Action::Pause | Action::Suspend => {
                 machine.clock.thaw(now_ns);
                 if machine.incarnation == incarnation && machine.is_paused {
                     self.resume(member);
                 }
             }
-            Kind::ClockRate(_) => {
+            Action::ClockRate(_) => {
                 machine.clock.set_rate(now_ns, 1_000_000);
                 self.wake(member);
             }
-            Kind::SlowDisk(_) => machine.disk_delay_factor = 1,
-            Kind::StalledDisk => machine.stalled_until_ns = now_ns,
-            Kind::FullDisk(_) => machine.disk.set_capacity(None),
-            Kind::Partition(..)
-            | Kind::Flap(..)
-            | Kind::SlowLinks(_)
-            | Kind::LossyLinks(_)
-            | Kind::NarrowLinks(_) => self.heal_links(number),
+            Action::SlowDisk(_) => machine.disk_delay_factor = 1,
+            Action::StalledDisk => machine.stalled_until_ns = now_ns,
+            Action::FullDisk(_) => machine.disk.set_capacity(None),
+            Action::Partition(..)
+            | Action::Flap(..)
+            | Action::SlowLinks(_)
+            | Action::LossyLinks(_)
+            | Action::NarrowLinks(_)
+            | Action::CutLink => self.heal_links(number),
             _ => {}
         }
     }

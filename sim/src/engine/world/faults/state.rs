@@ -3,9 +3,7 @@
 
 use quorate_core::types::MemberId;
 
-use crate::case::plan::action::Action;
-use crate::case::plan::extensions::AfterEvent;
-use crate::case::plan::{Fault, Target, Trigger};
+use crate::case::plan::{Action, Fault, Target, Trigger};
 use crate::engine::world::machine::Machines;
 use crate::runtime::random::{Purpose, Stream};
 
@@ -15,14 +13,13 @@ pub(crate) struct Faults {
     /// The indexes in `states` of the faults that will start or end when a condition on the
     /// cluster's state becomes true.
     pub(super) conditional: Vec<usize>,
-    /// The faults that will start after an event, each with its index in `states`.
-    pub(super) awaiting_events: Vec<(usize, AfterEvent)>,
+    /// The indexes in `states` of the faults that will start after an event.
+    pub(super) awaiting_events: Vec<usize>,
 }
 
 /// The runtime state of one planned fault.
 pub(crate) struct FaultState {
     pub(super) plan: Fault,
-    pub(super) action: Action,
     /// Randomness for choices that are made when the fault is injected.
     pub(super) stream: Stream,
     /// The member that the fault was injected into.
@@ -55,25 +52,25 @@ impl Faults {
     pub(crate) fn new(seed: u64, plan: &[Fault]) -> Self {
         let state = |(number, fault): (usize, &Fault)| FaultState {
             plan: fault.clone(),
-            action: fault.action(),
             stream: Stream::new(seed, Purpose::Faults, number as u64 + 1),
             target: None,
             incarnation: 0,
-            stage: match fault.is_setting() {
+            stage: match fault.action.is_setting() {
                 true => FaultStage::Ended,
                 false => FaultStage::Pending,
             },
             steps: 0,
             saved_disk: None,
         };
-        let event = |number: usize| Some((number, AfterEvent::of(&plan[number].from)?));
-        let is_conditional = |number: &usize| {
-            matches!(plan[*number].from, Trigger::When { .. }) && event(*number).is_none()
+        let waiting = |waits: fn(&Trigger) -> bool| {
+            (0..plan.len())
+                .filter(|it| waits(&plan[*it].from))
+                .collect()
         };
         Self {
             states: plan.iter().enumerate().map(state).collect(),
-            conditional: (0..plan.len()).filter(is_conditional).collect(),
-            awaiting_events: (0..plan.len()).filter_map(event).collect(),
+            conditional: waiting(|it| matches!(it, Trigger::When { .. })),
+            awaiting_events: waiting(|it| matches!(it, Trigger::Event { .. })),
         }
     }
 
@@ -87,7 +84,7 @@ impl Faults {
     /// Returns whether at least one fault other than a membership change has started.
     pub(crate) fn has_injected_failure(&self) -> bool {
         let mut faults = self.states.iter();
-        let is_failure = |it: &Fault| !it.is_setting() && !it.spec().changes_members;
+        let is_failure = |it: &Fault| !it.action.is_setting() && !it.action.spec().changes_members;
         faults.any(|it| it.stage != FaultStage::Pending && is_failure(&it.plan))
     }
 
@@ -102,7 +99,9 @@ impl Faults {
             .states
             .iter_mut()
             .filter(|it| it.stage == FaultStage::Active);
-        let stream = &mut active.find(|it| it.action == Action::LateProposals)?.stream;
+        let stream = &mut active
+            .find(|it| it.plan.action == Action::LateProposals)?
+            .stream;
         (!stream.chance(500_000)).then(|| stream.with_tail(typical_ns))
     }
 

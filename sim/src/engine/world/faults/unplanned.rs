@@ -4,7 +4,7 @@
 use quorate_core::types::MemberId;
 
 use super::state::{FaultStage, Faults};
-use crate::case::plan::{Fault, Kind, Target, Trigger};
+use crate::case::plan::{Action, Fault, Target, Trigger};
 use crate::check::Violation;
 use crate::engine::world::World;
 
@@ -13,7 +13,7 @@ impl World {
     /// Returns whether the fault was injected.
     pub(crate) fn inject_unplanned(
         &mut self,
-        kind: Kind,
+        action: Action,
         member: MemberId,
         duration_ns: u64,
     ) -> Result<bool, Violation> {
@@ -25,8 +25,8 @@ impl World {
             return Ok(false);
         }
         let fault = Fault {
-            name: kind.name().to_owned(),
-            kind,
+            id: action.name().to_owned(),
+            action,
             target: Target::Member(self.machines[&member].number),
             from: Trigger::At(self.now_ns),
             until: Trigger::At(duration_ns),

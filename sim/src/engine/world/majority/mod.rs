@@ -15,8 +15,7 @@ use quorate_proto::raftpb::{Message, MessageType};
 
 use super::World;
 use super::event::Event;
-use crate::case::plan::Kind;
-use crate::case::plan::action::Action;
+use crate::case::plan::Action;
 use crate::check::{Violation, show};
 use single_fault::Episode;
 
@@ -163,23 +162,21 @@ impl World {
             Action::OtherFlags | Action::LateProposals => self.majority.is_checked = false,
             Action::CutLink
             | Action::FalseSuspicion
-            | Action::Basic(
-                Kind::Crash
-                | Kind::PowerLoss
-                | Kind::PowerLossAll
-                | Kind::RollingRestart
-                | Kind::Pause
-                | Kind::Partition(..)
-                | Kind::Flap(..)
-                | Kind::Transfer
-                | Kind::WallJump(_),
-            ) => {}
+            | Action::Crash
+            | Action::PowerLoss
+            | Action::PowerLossAll
+            | Action::RollingRestart
+            | Action::Pause
+            | Action::Partition(..)
+            | Action::Flap(..)
+            | Action::Transfer
+            | Action::WallJump(_) => {}
             _ => {
                 let sickness = Sickness {
                     machine: self.machines[&target].number,
                     only_delays: matches!(
                         action,
-                        Action::Basic(Kind::SlowDisk(_) | Kind::StalledDisk | Kind::SlowLinks(_))
+                        Action::SlowDisk(_) | Action::StalledDisk | Action::SlowLinks(_)
                     ),
                     is_active: true,
                 };

@@ -19,13 +19,12 @@
 use quorate_core::types::MemberId;
 
 use super::OUTLIER_DELAYS;
-use crate::case::plan::action::Action;
-use crate::case::plan::{Direction, Kind, Shape};
+use crate::case::plan::{Action, Direction, Shape};
 use crate::check::timely::health::DELAYS_PER_OPERATION;
 use crate::check::{Violation, show};
 use crate::engine::world::World;
 use crate::engine::world::machine::PendingRequest;
-use crate::runtime::labels::label_and_preposition;
+use crate::runtime::action::label_and_preposition;
 
 /// The election timeouts in which a silent leader must be replaced. A follower campaigns within
 /// two, but needs a second attempt if a peer with a slower clock still trusts the leader.
@@ -106,18 +105,16 @@ impl World {
         let may_be_paused = self.now_ns < self.majority.moves.1;
         let (failure, member) = match action {
             Action::CutLink => (Failure::Link(*members.iter().find(is_cut)?), leader),
-            Action::Basic(Kind::SlowDisk(_) | Kind::StalledDisk) => (Failure::Disk, target),
-            Action::Basic(Kind::Crash) if !may_be_paused => (Failure::Killed, target),
-            Action::Basic(Kind::Crash | Kind::Pause | Kind::PowerLoss) => (Failure::Frozen, target),
+            Action::SlowDisk(_) | Action::StalledDisk => (Failure::Disk, target),
+            Action::Crash if !may_be_paused => (Failure::Killed, target),
+            Action::Crash | Action::Pause | Action::PowerLoss => (Failure::Frozen, target),
             // With longer outliers, each link acts as a separate partition that comes and goes.
-            Action::Basic(Kind::SlowLinks(factor))
+            Action::SlowLinks(factor)
                 if factor * outlier_ns <= self.setup.election_ns() * 2 / 3 =>
             {
                 (Failure::SlowLinks, target)
             }
-            Action::Basic(Kind::Partition(Shape::Isolate, Direction::Both)) => {
-                (Failure::Isolated, target)
-            }
+            Action::Partition(Shape::Isolate, Direction::Both) => (Failure::Isolated, target),
             _ => return None,
         };
         let awaits_leader = member == leader && failure != Failure::Disk;

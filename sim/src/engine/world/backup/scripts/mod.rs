@@ -11,8 +11,8 @@ use std::pin::Pin;
 use super::safety;
 use super::site::Schedule;
 use super::state::Backups;
-use crate::case::plan::action::BACKUP_SCRIPTS;
 use crate::check::outcome::Checked;
+use crate::runtime::action::BACKUP_SCRIPTS;
 
 const FOREVER: u64 = u64::MAX;
 

@@ -1,7 +1,64 @@
-//! Aliases that keep the public names of earlier releases working.
+//! Aliases and adapters that keep the public items of earlier releases working.
 //!
-//! Each module here is glob-imported by the public module of the same name. Code in this workspace
-//! uses only the current names. `ci/semver.sh` checks that no released name is missing.
+//! Each module of aliases is glob-imported by the public module of the same name. The modules in
+//! separate files are the public modules themselves: they adapt everything that exposes a fault
+//! plan to [`crate::internal`]. `ci/semver.sh` checks that no released item is missing.
+
+/// Declares a released struct that has the same fields as an internal one, and the conversions
+/// between the two. `=> function` converts a field whose types differ.
+macro_rules! mirror {
+    ($(#[$meta:meta])* $name:ident = $internal:ty {
+        $($(#[$doc:meta])* $field:ident: $type:ty $(=> $convert:path)?,)+
+    }) => {
+        $(#[$meta])*
+        pub struct $name {
+            $($(#[$doc])* pub $field: $type,)+
+        }
+        mirror!($name => $internal: $($field $($convert)?),+);
+        mirror!($internal => $name: $($field $($convert)?),+);
+    };
+    ($from:ty => $to:ty: $($field:ident $($convert:path)?),+) => {
+        impl From<$from> for $to {
+            fn from(it: $from) -> Self {
+                Self { $($field: $($convert)?(it.$field),)+ }
+            }
+        }
+    };
+}
+
+pub mod options;
+pub mod plan;
+mod resolved;
+pub(crate) mod search;
+
+fn each<T: Into<U>, U>(items: Vec<T>) -> Vec<U> {
+    items.into_iter().map(Into::into).collect()
+}
+
+fn copy<T: Clone + Into<U>, U>(item: &T) -> U {
+    item.clone().into()
+}
+
+/// Runs one seed on a new simulated cluster and reports the result. A panic is caught and reported
+/// as a failure of that seed.
+pub mod run {
+    use super::options::{Case, Options};
+    use crate::engine::run;
+    pub use crate::engine::run::{
+        ASSERTED, Failure, PANICKED, SeedReport, catch_panics, run_scenario, run_seed,
+    };
+
+    /// Runs `seed` with the given options. With `verbose`, prints the trace.
+    pub fn run_options(seed: u64, options: Options, verbose: bool) -> SeedReport {
+        run::run_options(seed, options.into(), verbose)
+    }
+
+    /// Runs `case` for at most `events_max` events. A run that reaches the limit without a
+    /// violation counts as passed.
+    pub fn run_at_most(case: Case, verbose: bool, events_max: u64) -> SeedReport {
+        run::run_at_most(case.into(), verbose, events_max)
+    }
+}
 
 #[rustfmt::skip]
 pub(crate) mod root {
@@ -153,19 +210,6 @@ pub(crate) mod model {
     #[doc(hidden)] pub use crate::oracle::model::AuthCaller as Who;
 }
 
-#[cfg(feature = "museum")]
-#[rustfmt::skip]
-pub(crate) mod museum {
-    #[doc(hidden)] pub use crate::search::museum::Detection as Catch;
-    #[doc(hidden)] pub use crate::search::museum::BugTarget as Hunt;
-    #[doc(hidden)] pub use crate::search::museum::SEARCH_SEED_STRIDE as TRAIL_SEEDS;
-    #[doc(hidden)] pub use crate::search::museum::SearchResult as Trail;
-    #[doc(hidden)] pub use crate::search::museum::parallel_for_each as each;
-    #[doc(hidden)] pub use crate::search::museum::Grouping as Sorted;
-    #[doc(hidden)] pub use crate::search::museum::Diagnosis as Explained;
-    #[doc(hidden)] pub fn argument() -> String { quorate_core::museum::active_bug().map_or_else(String::new, |it| format!(" --inject-bug {}", it.id)) }
-}
-
 #[rustfmt::skip]
 pub(crate) mod network {
     #[doc(hidden)] pub use crate::runtime::network::LinkFault as Ill;
@@ -177,14 +221,6 @@ pub(crate) mod page {
     #[doc(hidden)] pub use crate::report::page::HtmlReport as Page;
     #[doc(hidden)] pub use crate::report::page::FaultRole as Need;
     #[doc(hidden)] pub use crate::report::page::PassingRun as Other;
-}
-
-#[rustfmt::skip]
-pub(crate) mod plan {
-    #[doc(hidden)] pub use crate::case::plan::is_recovery_test as is_drill;
-    #[doc(hidden)] pub use crate::case::plan::RotTarget as RotPlace;
-    #[doc(hidden)] pub use crate::case::plan::Direction as Way;
-    #[doc(hidden)] pub use crate::case::plan::sample_kind as draw_kind;
 }
 
 #[rustfmt::skip]
@@ -214,13 +250,8 @@ pub(crate) mod record_summary {
 #[rustfmt::skip]
 pub(crate) mod scenario {
     #[doc(hidden)] pub use crate::scenario::ObservedCoverage as Gathered;
-    #[doc(hidden)] pub use crate::scenario::ResolvedScenario as Concrete;
-}
-
-#[rustfmt::skip]
-pub(crate) mod shrink {
-    #[doc(hidden)] pub use crate::search::shrink::normalize as make_sayable;
-    #[doc(hidden)] pub use crate::search::shrink::parallel_map as map;
+    #[doc(hidden)] pub use super::resolved::ResolvedScenario as Concrete;
+    pub use super::resolved::{ResolvedScenario, write};
 }
 
 #[rustfmt::skip]
@@ -371,7 +402,7 @@ impl crate::oracle::model::Auth {
 #[cfg(feature = "museum")] impl crate::search::museum::BugTarget {
     #[doc(hidden)] pub fn follow(&self, from: u64, seeds_max: u64) -> Option<crate::search::museum::Detection> { self.find_failure(from, seeds_max) }
     #[doc(hidden)] pub fn ground(&self) -> &str { self.scenario_name() }
-    #[doc(hidden)] pub fn explain(&self, detection: &crate::search::museum::Detection, events_max: u64) -> Option<crate::search::museum::Diagnosis> { self.diagnose(detection, events_max) }
+    #[doc(hidden)] pub fn explain(&self, detection: &crate::search::museum::Detection, events_max: u64) -> Option<search::museum::Diagnosis> { self.diagnose(detection, events_max) }
 }
 
 #[rustfmt::skip]
@@ -380,7 +411,7 @@ impl crate::oracle::model::Auth {
 }
 
 #[rustfmt::skip]
-#[cfg(feature = "museum")] impl crate::search::museum::Diagnosis {
+#[cfg(feature = "museum")] impl search::museum::Diagnosis {
     #[doc(hidden)] pub fn is_right(&self, bug_info: &quorate_core::museum::BugInfo) -> bool { self.has_expected_faults(bug_info) }
     #[doc(hidden)] pub fn named(&self) -> u64 { self.reported_event() }
 }
@@ -393,7 +424,7 @@ impl crate::runtime::network::Network {
 }
 
 #[rustfmt::skip]
-impl crate::case::options::Options {
+impl options::Options {
     #[doc(hidden)] pub fn draw(seed: u64) -> Self { Self::sample(seed) }
     #[doc(hidden)] pub fn draw_calm(seed: u64) -> Self { Self::sample_without_faults(seed) }
     #[doc(hidden)] pub fn draw_standard(seed: u64) -> Self { Self::sample_standard(seed) }
