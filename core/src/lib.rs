@@ -1,7 +1,7 @@
 //! The sans-IO core of Quorate: Raft, the WAL, the MVCC store, watches, leases and auth.
 //!
 //! Each member is one deterministic state machine, [`node::Node`], which consumes
-//! [`boundary::Input`]s and emits [`boundary::Output`]s. The core never reads a clock, opens a file
+//! [`internal::Input`]s and emits [`internal::Output`]s. The core never reads a clock, opens a file
 //! or socket, spawns a thread or reads entropy: time and seeds are passed in. The server drives it
 //! with real disks and sockets, and the simulator with faulty, simulated ones.
 //!
@@ -16,8 +16,9 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use quorate_core::boundary::{APPEND_BYTES_MAX, Config, Input, Output, RequestIds};
+//! use quorate_core::boundary::{APPEND_BYTES_MAX, Config, RequestIds};
 //! use quorate_core::checkpoint::MemberRecord;
+//! use quorate_core::internal::{Input, Output};
 //! use quorate_core::node::{Node, Recovered};
 //! use quorate_core::{ClusterId, MemberId, Time, lease};
 //!
@@ -48,14 +49,14 @@
 //! let recovered = Recovered::fresh(&members, lease::Config::default());
 //! let mut node = Node::new(config, recovered, Time(0));
 //! let mut outputs = Vec::new();
-//! node.flush(&mut outputs);
+//! node.flush_outputs(&mut outputs);
 //! while !outputs.is_empty() {
 //!     for output in outputs.drain(..) {
 //!         if let Output::Write(write) = output {
-//!             node.handle(Time(0), Input::Written(write.number));
+//!             node.handle_input(Time(0), Input::Written(write.number));
 //!         }
 //!     }
-//!     node.flush(&mut outputs);
+//!     node.flush_outputs(&mut outputs);
 //! }
 //! assert!(node.is_leader());
 //! assert_eq!(node.status().members[0].name, "m1");
@@ -81,7 +82,7 @@ pub mod corruption;
 #[cfg_attr(doc, doc(hidden))]
 pub mod disk;
 pub mod error;
-#[cfg_attr(doc, doc(hidden))]
+#[cfg_attr(doc, doc(hidden))] // Internal.
 pub mod internal;
 #[cfg_attr(doc, doc(hidden))]
 pub mod lease;

@@ -2,9 +2,9 @@
 //! both call these functions, so that the simulator tests the server's policy and not a copy.
 
 use crate::boundary::Config;
+pub use crate::compat::lifecycle::*;
 use crate::node::{Node, Recovered, Status};
-use crate::repair::{Cause, REMEDY};
-use crate::replica::OpenError;
+use crate::repair::Cause;
 use crate::types::{Term, Time};
 
 /// Creates the node of a starting member. `advances_ticks` is `--initial-election-tick-advance`,
@@ -16,13 +16,6 @@ pub fn start_node(config: Config, recovered: Recovered, now: Time, advances_tick
     let mut node = Node::new(config, recovered, now);
     node.campaign_on_restart();
     node
-}
-
-/// Returns why a failure to open the data directory calls for a rejoin, if it does.
-pub fn cause_of_error(error: &OpenError) -> Option<Cause> {
-    let text = error.is_damage().then(|| error.to_string())?;
-    let damage = text.trim_end_matches(REMEDY).trim_end_matches(". ");
-    Some(Cause::Damaged(damage.to_owned()))
 }
 
 /// Returns whether only an operator may discard the member's data, even with `--auto-rejoin`.

@@ -25,7 +25,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["Content::new", "Content::release", "Content::with_prefetch"],
     ),
     (
-        "`replica::open` calls these too. The server calls them earlier to check `--wal-dir`.",
+        "`replica::open_directory` calls these too. The server calls them earlier to check `--wal-dir`.",
         &["replica::prepare", "wal::exists"],
     ),
     (
@@ -39,10 +39,6 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     (
         "The server only calls another type's method with this name.",
         &["Listing::into_response", "Wal::append"],
-    ),
-    (
-        "The simulator reaches it through `lifecycle::cause_of_error`.",
-        &["OpenError::is_damage"],
     ),
     (
         "These decide when a member waits for an operator. Only the server's lifecycle has that state.",

@@ -8,23 +8,22 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use http::StatusCode;
-use quorate_core::boundary::{GatheredHashes, Input};
+use quorate_core::boundary::GatheredHashes;
 use quorate_core::corruption::{
     Finding, FindingKind, MemberHash, PeerHash, PeerHashError, compare_at_start, find_divergence,
 };
 use quorate_core::error::RequestError;
+use quorate_core::internal::CoreError;
 use quorate_core::mvcc::View;
 use quorate_core::node::Recovered;
 use quorate_core::repair::Cause;
 use quorate_core::types::{ClusterId, MemberId, Revision};
 use quorate_core::wal::Metadata;
 use quorate_net::peer::{CallError, Endpoint, PeerClient, Transport, TransportConfig};
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
 use crate::config::Config;
-use crate::queue::Queue;
 use crate::state::ServerState;
 
 /// The slowest rate at which a peer is expected to hash values that it reads from disk.
@@ -53,65 +52,52 @@ pub(crate) struct HashQuery {
     pub(crate) peers: Vec<MemberId>,
 }
 
-/// Fetches the hashes that each of `queries` asks for, and sends them to the consensus thread
-/// through `inbox`. Returns when the channel closes.
-pub(crate) async fn serve_queries(
-    mut queries: mpsc::UnboundedReceiver<HashQuery>,
-    transport: Arc<Transport>,
-    state: Arc<ServerState>,
-    inbox: Arc<Queue<Input>>,
-) {
-    while let Some(HashQuery {
+/// Fetches the hashes that `query` asks for.
+pub(crate) async fn gather(
+    transport: &Transport,
+    state: &Arc<ServerState>,
+    query: HashQuery,
+) -> GatheredHashes {
+    let HashQuery {
         number,
         revision,
         peers,
-    }) = queries.recv().await
-    {
-        let local = match revision {
-            Some(_) => None,
-            None => Some(hash_local(&state, Revision(0)).await),
-        };
-        let at = match &local {
-            Some(Ok(local)) => Some(local.hash.hash_revision),
-            Some(Err(_)) => None,
-            None => revision,
-        };
-        let fetches = peers.into_iter().map(|member| {
-            let (transport, state) = (&transport, &state);
-            async move {
-                let no_revision =
-                    PeerHashError::NoAnswer("no revision is available to compare".to_owned());
-                let response = match at {
-                    Some(revision) => {
-                        let endpoints = transport.endpoints(member);
-                        let hashing =
-                            Duration::from_secs(state.size_bytes() / HASH_BYTES_PER_SECOND);
-                        let request_timeout = state.limits.request_timeout + hashing;
-                        let client = transport.client();
-                        fetch_peer_hash(
-                            client,
-                            &endpoints,
-                            state.cluster,
-                            revision,
-                            request_timeout,
-                        )
-                        .await
-                    }
-                    None => Err(no_revision),
-                };
-                PeerHash {
-                    member,
-                    answer: response,
-                }
+    } = query;
+    let local = match revision {
+        Some(_) => None,
+        None => Some(
+            hash_local(state, Revision(0))
+                .await
+                .map_err(CoreError::into_client_error),
+        ),
+    };
+    let at = match &local {
+        Some(Ok(local)) => Some(local.hash.hash_revision),
+        Some(Err(_)) => None,
+        None => revision,
+    };
+    let fetches = peers.into_iter().map(|member| async move {
+        let no_revision = PeerHashError::NoAnswer("no revision is available to compare".to_owned());
+        let response = match at {
+            Some(revision) => {
+                let endpoints = transport.endpoints(member);
+                let hashing = Duration::from_secs(state.size_bytes() / HASH_BYTES_PER_SECOND);
+                let request_timeout = state.limits.request_timeout + hashing;
+                let client = transport.client();
+                fetch_peer_hash(client, &endpoints, state.cluster, revision, request_timeout).await
             }
-        });
-        let peers = join_all(fetches).await;
-        let gathered = GatheredHashes {
-            number,
-            own: local,
-            peers,
+            None => Err(no_revision),
         };
-        inbox.push(Input::HashesGathered(gathered));
+        PeerHash {
+            member,
+            answer: response,
+        }
+    });
+    let peers = join_all(fetches).await;
+    GatheredHashes {
+        number,
+        own: local,
+        peers,
     }
 }
 
@@ -119,7 +105,7 @@ pub(crate) async fn serve_queries(
 pub(crate) async fn hash_local(
     state: &ServerState,
     revision: Revision,
-) -> Result<MemberHash, RequestError> {
+) -> Result<MemberHash, CoreError> {
     let view = state.view.clone();
     let started = std::time::Instant::now();
     let hashed = tokio::task::spawn_blocking(move || hash(&view, revision)).await;
@@ -128,9 +114,9 @@ pub(crate) async fn hash_local(
     Ok(hashed)
 }
 
-fn hash(view: &View, revision: Revision) -> Result<MemberHash, RequestError> {
+fn hash(view: &View, revision: Revision) -> Result<MemberHash, CoreError> {
     let newest = view.revision();
-    let hash = view.hash_kv(revision)?;
+    let hash = view.compute_hash_kv(revision)?;
     let newest = newest.max(hash.hash_revision);
     Ok(MemberHash { hash, newest })
 }

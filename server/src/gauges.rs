@@ -105,7 +105,7 @@ pub(crate) fn key_count(state: &ServerState) -> Option<u64> {
         count_only: true,
         ..pb::RangeRequest::default()
     };
-    let counted = state.view.range(&everything).ok()?;
+    let counted = state.view.read_range(&everything).ok()?;
     u64::try_from(counted.count).ok()
 }
 

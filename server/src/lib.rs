@@ -61,8 +61,6 @@ pub mod io;
 mod lifecycle;
 #[doc(hidden)]
 pub mod log;
-#[doc(hidden)]
-pub mod mailbox;
 mod member;
 #[cfg(not(madsim))]
 #[doc(hidden)]
@@ -78,6 +76,7 @@ mod process;
 pub mod program;
 #[doc(hidden)]
 pub mod queue;
+mod rejoin_requests;
 mod retention;
 mod rpc;
 #[cfg_attr(doc, doc(hidden))]
@@ -106,3 +105,6 @@ pub mod vitals;
 #[cfg(not(madsim))]
 #[cfg_attr(doc, doc(hidden))]
 pub use quorate_proxy as proxy;
+
+#[doc(hidden)]
+pub use compat::event_loop::mailbox;

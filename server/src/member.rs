@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use quorate_core::boundary::{self, RequestIds};
 use quorate_core::checkpoint;
+use quorate_core::internal::{Input, StopReason};
 use quorate_core::lease;
 use quorate_core::lifecycle::start_node;
 use quorate_core::node::Node;
@@ -34,7 +35,6 @@ use crate::bootstrap::{self, BootstrapState};
 use crate::clock::Clock;
 use crate::compactor;
 use crate::config::{Config, MemberConfig, texts};
-use crate::corruption_check::HashQuery;
 use crate::driver::consensus::{Consensus, OutputSinks};
 use crate::driver::eviction::EvictionWorker;
 use crate::driver::incremental_sync::{CancelFlag, IncrementalSyncDisk};
@@ -42,14 +42,14 @@ use crate::driver::peers::PeerOutbox;
 use crate::driver::scrubber::ScrubWorker;
 use crate::driver::snapshots::SnapshotReceiver;
 use crate::driver::{checkpointer, snapshots, wal_writer};
+use crate::event_loop::mailbox::Mailbox;
 use crate::event_loop::{EventLoop, LoopParts};
 use crate::host::{self, SharedDisk, Thread};
 use crate::http::HttpEndpoints;
 use crate::io::IoThread;
 use crate::log::lines;
-use crate::mailbox::Mailbox;
 use crate::metrics::{self, Metrics};
-use crate::peer::{PeerParts, PeerThread};
+use crate::peer::{PeerParts, PeerTask, PeerThread};
 use crate::queue::Queue;
 #[cfg(not(madsim))]
 use crate::spans::CallTracer;
@@ -104,7 +104,7 @@ pub(crate) struct Member {
 
 /// The consensus thread and the storage threads, with their queues.
 struct Driver {
-    inbox: Arc<Queue<boundary::Input>>,
+    inbox: Arc<Queue<Input>>,
     wal_queue: Arc<Queue<replica::Work>>,
     checkpoint_queue: Arc<Queue<checkpointer::Work>>,
     snapshot_queue: Arc<Queue<snapshots::Work>>,
@@ -129,9 +129,7 @@ struct DriverLinks {
     transport: Arc<Transport>,
     /// The queue of the thread that stores incoming snapshots.
     snapshot_queue: Arc<Queue<snapshots::Work>>,
-    /// A channel from the consensus thread to the peer thread. Each message asks the peer thread to
-    /// fetch KV hashes for a corruption check.
-    hash_queries: mpsc::UnboundedSender<HashQuery>,
+    peer_tasks: mpsc::UnboundedSender<PeerTask>,
     /// Carries Raft entries from the WAL thread to the thread that uploads automatic backups.
     copies: mpsc::UnboundedSender<Copied>,
     lease: lease::Config,
@@ -177,7 +175,7 @@ impl Member {
         disk: D,
         bootstrapped: BootstrapState<D>,
         peer_network: PeerNetwork,
-        stop_sender: &mpsc::UnboundedSender<String>,
+        stop_sender: &mpsc::UnboundedSender<StopReason>,
     ) -> Result<Self, StartError> {
         let config = launch.config;
         let BootstrapState {
@@ -206,7 +204,7 @@ impl Member {
             node.pre_vote_at_bootstrap();
         }
         if let Some(peer) = mismatched_peer {
-            node.on_hash_mismatch(peer);
+            node.handle_input(clock.now(), Input::HashMismatch(peer));
         }
         let authenticator = Authenticator::for_member(config, node.auth(), clock)?;
         let state = Arc::new(server_state(launch, metadata, &node, authenticator)?);
@@ -216,19 +214,19 @@ impl Member {
         host::spawn(event_loop.clone().tick_forever());
         host::spawn(compactor::run(config.retention, event_loop.clone()));
         let snapshot_queue = Arc::new(Queue::default());
-        let (hash_queries, query_receiver) = mpsc::unbounded_channel();
+        let (peer_tasks, tasks) = mpsc::unbounded_channel();
         let peers = start_peers(
             config,
             metadata,
             factory.next_parts(),
             peer_network,
             SnapshotReceiver::new(Arc::clone(&snapshot_queue)),
-            query_receiver,
+            tasks,
             stop_sender,
         )?;
         factory.parts.peers = Some(Arc::clone(&peers.transport));
         let io = (0..io_count)
-            .map(|number| IoThread::start(number, factory.next_parts()))
+            .map(|number| IoThread::spawn(number, factory.next_parts()))
             .collect::<std::io::Result<Vec<_>>>()?;
         let (copies, copied) = mpsc::unbounded_channel();
         let driver = Driver::start(
@@ -239,7 +237,7 @@ impl Member {
             DriverLinks {
                 transport: Arc::clone(&peers.transport),
                 snapshot_queue,
-                hash_queries,
+                peer_tasks,
                 copies,
                 lease: bootstrap::lease_config(config),
                 scrub_interval: config.repair.scrub_interval,
@@ -351,7 +349,7 @@ impl Driver {
         disk: D,
         factory: &LoopPartsFactory,
         links: DriverLinks,
-        stop_sender: &mpsc::UnboundedSender<String>,
+        stop_sender: &mpsc::UnboundedSender<StopReason>,
     ) -> Result<Self, StartError> {
         let (inbox, state) = (
             Arc::clone(&factory.parts.inbox),
@@ -364,7 +362,7 @@ impl Driver {
             wal: Arc::clone(&log),
             checkpoints: Arc::clone(&checkpoints),
             peers: PeerOutbox::new(Arc::clone(&links.transport)),
-            hash_queries: links.hash_queries,
+            peer_tasks: links.peer_tasks,
             stop: stop_sender.clone(),
         };
         let eviction_queue = Arc::new(Queue::default());
@@ -374,7 +372,7 @@ impl Driver {
             replica.wal_options().clone(),
             links.value_cache_bytes,
         );
-        let scrub_queue = Arc::clone(&state.repair.findings);
+        let scrub_queue = Arc::clone(&state.damage_reports);
         let scrubber = |pause| Scrubber::new(disk.clone(), replica.wal_options().clone(), pause);
         let scrubber = ScrubWorker::new(
             links.scrub_interval.map(scrubber),
@@ -406,7 +404,7 @@ impl Driver {
         let consensus = host::start_worker("consensus", Arc::clone(&inbox), consensus)?;
         // Wake the Raft node immediately, so that a sole voter elects itself without waiting for
         // the first Raft tick.
-        inbox.push(boundary::Input::Wake);
+        inbox.push(Input::Wake);
         Ok(Self {
             inbox,
             wal_queue: log,
@@ -479,8 +477,8 @@ fn start_peers(
     event_loop: LoopParts,
     peers: PeerNetwork,
     snapshots: SnapshotReceiver,
-    query_receiver: mpsc::UnboundedReceiver<HashQuery>,
-    stop_sender: &mpsc::UnboundedSender<String>,
+    tasks: mpsc::UnboundedReceiver<PeerTask>,
+    stop_sender: &mpsc::UnboundedSender<StopReason>,
 ) -> Result<PeerThread, StartError> {
     for (listener, _) in &peers.listeners {
         lines::serving_peers(&listener.local_address()?);
@@ -498,7 +496,7 @@ fn start_peers(
         connections_max: peers.connections_max,
         event_loop,
         snapshots,
-        hash_queries: query_receiver,
+        tasks,
         stop_sender: stop_sender.clone(),
     })?)
 }

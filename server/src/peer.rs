@@ -10,11 +10,11 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::HeaderValue;
 use hyper::body::Body;
-use quorate_core::boundary::{Input, Request, Response};
+use quorate_core::boundary::{Request, Response};
 use quorate_core::error::RequestError;
-use quorate_core::node::REMOVED;
-use quorate_core::repair::{PeerState, RejoinRequest, ValueCopy, ValueId};
-use quorate_core::types::{LeaseId, MemberId, Revision};
+use quorate_core::internal::{CoreError, Input, StopReason};
+use quorate_core::repair::{PeerState, RejoinRequest, ValueCopy, ValueId, ValueQuery};
+use quorate_core::types::{LeaseId, MemberId, Revision, Ticket};
 use quorate_net::peer::{
     CallError, Endpoint, Identity, IncomingSnapshot, LocalNode, PeerClient, PeerEvent, PeerStatus,
     PeerTls, Service, Transport, TransportConfig, Versions,
@@ -22,7 +22,7 @@ use quorate_net::peer::{
 use quorate_net::rt::{Bound, JoinSet, Listener};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 
@@ -33,8 +33,9 @@ use crate::event_loop::{EventLoop, LoopParts};
 use crate::host::{self, Runtime, Thread};
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
+use crate::rejoin_requests::RejoinRequests;
 use crate::services;
-use crate::state::{Command, ServerState};
+use crate::state::ServerState;
 use crate::value_fetch;
 
 /// How often the leader polls the versions of its peers. etcd uses a similar interval.
@@ -74,11 +75,18 @@ pub(crate) struct PeerParts {
     pub(crate) event_loop: LoopParts,
     /// Receives incoming snapshots.
     pub(crate) snapshots: SnapshotReceiver,
-    /// The consensus thread's requests for the KV hashes of peers, for corruption checks.
-    pub(crate) hash_queries: mpsc::UnboundedReceiver<HashQuery>,
+    pub(crate) tasks: mpsc::UnboundedReceiver<PeerTask>,
     /// Asks the main thread to shut down when a peer reports that this member has been removed from
     /// the cluster.
-    pub(crate) stop_sender: mpsc::UnboundedSender<String>,
+    pub(crate) stop_sender: mpsc::UnboundedSender<StopReason>,
+}
+
+/// An output of the node that the peer thread executes. The node limits how many are unfinished.
+#[derive(Debug)]
+pub(crate) enum PeerTask {
+    GatherHashes(HashQuery),
+    FetchValue(Box<ValueQuery>),
+    RejoinReply(Ticket, Box<PeerState>),
 }
 
 /// The peer listeners and their settings.
@@ -108,23 +116,13 @@ impl PeerThread {
             runtime.handle(),
             events,
         ));
-        let state = Arc::clone(&parts.event_loop.state);
         let inbox = Arc::clone(&parts.event_loop.inbox);
-        transport.on_peer_down(move |peer| state.repair.send(&inbox, Command::PeerDown(peer)));
+        transport.on_peer_down(move |peer| inbox.push(Input::PeerDown(peer)));
         let (stop, stopped) = watch::channel(false);
         let thread = runtime.start("peers", ThreadPriority::Normal, {
             let transport = Arc::clone(&transport);
-            move || {
-                let (snapshots, hash_queries) = (parts.snapshots, parts.hash_queries);
-                serve(
-                    transport,
-                    listeners,
-                    parts.event_loop,
-                    snapshots,
-                    hash_queries,
-                    stopped,
-                )
-            }
+            let (event_loop, snapshots, tasks) = (parts.event_loop, parts.snapshots, parts.tasks);
+            move || serve(transport, listeners, event_loop, snapshots, tasks, stopped)
         })?;
         Ok(Self {
             transport,
@@ -145,7 +143,7 @@ impl PeerThread {
 fn deliver(
     inbox: &Queue<Input>,
     state: &ServerState,
-    stop_sender: &mpsc::UnboundedSender<String>,
+    stop_sender: &mpsc::UnboundedSender<StopReason>,
     events: Vec<PeerEvent>,
 ) {
     let mut inputs = Vec::with_capacity(events.len());
@@ -154,10 +152,10 @@ fn deliver(
             PeerEvent::Received { from, message } => inputs.push(Input::Receive { from, message }),
             PeerEvent::Unreachable(member) => inputs.push(Input::Unreachable(member)),
             PeerEvent::Removed { by } => {
-                warn!(by = %format_args!("{:x}", by.0), "{REMOVED}");
+                warn!(by = %format_args!("{:x}", by.0), "{}", StopReason::Removed);
                 state.is_removed.send_replace(true);
                 // The send fails if the main thread is already shutting down.
-                let _ = stop_sender.send(REMOVED.to_owned());
+                let _ = stop_sender.send(StopReason::Removed);
             }
         }
     }
@@ -169,7 +167,7 @@ async fn serve(
     listeners: PeerListeners,
     parts: LoopParts,
     snapshots: SnapshotReceiver,
-    hash_queries: mpsc::UnboundedReceiver<HashQuery>,
+    peer_tasks: mpsc::UnboundedReceiver<PeerTask>,
     mut stopped: watch::Receiver<bool>,
 ) {
     let (state, inbox) = (Arc::clone(&parts.state), Arc::clone(&parts.inbox));
@@ -181,21 +179,19 @@ async fn serve(
         Arc::clone(&inbox),
     ));
     host::spawn(poll_activity(Arc::clone(&transport), Arc::clone(&inbox)));
-    host::spawn(value_fetch::serve_queries(
-        Arc::clone(&transport),
-        Arc::clone(&state),
-        Arc::clone(&inbox),
-    ));
-    host::spawn(corruption_check::serve_queries(
-        hash_queries,
+    let rejoins = Arc::new(RejoinRequests::default());
+    host::spawn(run_tasks(
+        peer_tasks,
         Arc::clone(&transport),
         state,
         Arc::clone(&inbox),
+        Arc::clone(&rejoins),
     ));
     let local = LocalPeerNode {
         event_loop,
         snapshots,
         inbox,
+        rejoins,
         client: transport.client().clone(),
     };
     let service = Service::new(transport, Arc::new(local));
@@ -219,6 +215,30 @@ async fn serve(
     while tasks.join_next().await.is_some() {}
     // An embedded member may have no listener.
     let _ = stopped.wait_for(|stopped| *stopped).await;
+}
+
+/// Executes the node's outputs concurrently, and sends it their results.
+async fn run_tasks(
+    mut tasks: mpsc::UnboundedReceiver<PeerTask>,
+    transport: Arc<Transport>,
+    state: Arc<ServerState>,
+    inbox: Arc<Queue<Input>>,
+    rejoins: Arc<RejoinRequests>,
+) {
+    while let Some(task) = tasks.recv().await {
+        let (transport, state, inbox) = (transport.clone(), state.clone(), inbox.clone());
+        match task {
+            PeerTask::GatherHashes(query) => drop(host::spawn(async move {
+                let hashes = corruption_check::gather(&transport, &state, query).await;
+                inbox.push(Input::HashesGathered(hashes));
+            })),
+            PeerTask::FetchValue(query) => drop(host::spawn(async move {
+                let copies = value_fetch::fetch(&transport, &state, &query).await;
+                inbox.push(Input::ValueFetched(query.id, copies));
+            })),
+            PeerTask::RejoinReply(ticket, response) => rejoins.complete(ticket, *response, &state),
+        }
+    }
 }
 
 /// While this member is the leader, reports each peer's server version to the consensus thread,
@@ -286,6 +306,7 @@ struct LocalPeerNode {
     event_loop: EventLoop,
     snapshots: SnapshotReceiver,
     inbox: Arc<Queue<Input>>,
+    rejoins: Arc<RejoinRequests>,
     client: PeerClient,
 }
 
@@ -330,7 +351,7 @@ impl LocalNode for LocalPeerNode {
     }
 
     async fn lease_renew(&self, id: LeaseId) -> Result<i64, RequestError> {
-        match self.event_loop.request(Request::LeaseRenew(id)).await? {
+        match self.event_loop.query(Request::LeaseRenew(id)).await? {
             Response::LeaseRenewed { ttl: 0 } => Err(RequestError::LeaseNotFound),
             Response::LeaseRenewed { ttl } => Ok(ttl),
             _ => Err(RequestError::Other(
@@ -346,7 +367,7 @@ impl LocalNode for LocalPeerNode {
     ) -> Result<pb::LeaseTimeToLiveResponse, RequestError> {
         match self
             .event_loop
-            .request(Request::LeaseTimeToLive { id, keys })
+            .query(Request::LeaseTimeToLive { id, keys })
             .await?
         {
             Response::LeaseTimeToLive(mut response) => {
@@ -384,7 +405,8 @@ impl LocalNode for LocalPeerNode {
     }
 
     async fn hash_kv(&self, revision: Revision) -> Result<pb::HashKvResponse, RequestError> {
-        let hashed = corruption_check::hash_local(self.state(), revision).await?;
+        let hashed = corruption_check::hash_local(self.state(), revision).await;
+        let hashed = hashed.map_err(CoreError::into_client_error)?;
         Ok(pb::HashKvResponse {
             header: Some(self.state().header(hashed.newest.0)),
             hash: hashed.hash.hash,
@@ -396,13 +418,9 @@ impl LocalNode for LocalPeerNode {
     async fn rejoin(&self, request: RejoinRequest) -> Option<PeerState> {
         let is_leader = self.state().leader() == Some(self.state().member);
         let is_at_address = is_leader && self.is_at_address(&request).await;
-        let (reply, response) = oneshot::channel();
-        let command = Command::Rejoin {
-            request,
-            is_at_address,
-            reply,
-        };
-        self.state().repair.send(&self.inbox, command);
+        let ticket = self.event_loop.take_ticket();
+        let (input, response) = self.rejoins.open(ticket, request, is_at_address);
+        self.inbox.push(input);
         response.await.ok()
     }
 
@@ -411,7 +429,7 @@ impl LocalNode for LocalPeerNode {
     }
 
     async fn downgrade_enabled(&self) -> Result<bool, RequestError> {
-        self.event_loop.request(Request::ReadIndex).await?;
+        self.event_loop.query(Request::ReadIndex).await?;
         let status = self.state().status();
         Ok(status.downgrade.as_ref().is_some_and(|it| it.enabled))
     }

@@ -90,6 +90,13 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
+    /// Creates a queue without a consumer thread. `worker` must accept every batch inline.
+    pub(crate) fn inline_only(worker: Box<dyn InlineWorker<T>>) -> Self {
+        let queue = Self::default();
+        queue.lock().parked_worker = Some(worker);
+        queue
+    }
+
     /// Adds one item.
     pub fn push(&self, item: T) {
         let mut state = self.lock();

@@ -45,5 +45,5 @@ where
         // A real member drops its runtimes. Only a restart of the machine ends madsim's tasks.
         host::exit(0);
     }
-    result.map(drop)
+    result?.into_result()
 }

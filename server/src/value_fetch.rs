@@ -1,40 +1,16 @@
 //! Fetches copies of damaged values from the members. The node decides what to fetch, and when.
 
-use std::sync::Arc;
-
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use quorate_core::boundary::Input;
 use quorate_core::repair::{ValueCopy, ValueId, ValueQuery};
 use quorate_core::types::MemberId;
 use quorate_net::peer::Transport;
 use tracing::{error, info};
 
-use crate::host;
-use crate::queue::Queue;
-use crate::state::{Command, ServerState};
-
-/// Runs the node's queries on the peer thread, and sends it the results through `inbox`.
-pub(crate) async fn serve_queries(
-    transport: Arc<Transport>,
-    state: Arc<ServerState>,
-    inbox: Arc<Queue<Input>>,
-) {
-    loop {
-        for query in state.repair.next_value_queries().await {
-            let (transport, state, inbox) = (transport.clone(), state.clone(), inbox.clone());
-            host::spawn(async move {
-                let copies = fetch(&transport, &state, &query).await;
-                state
-                    .repair
-                    .send(&inbox, Command::ValueCopies(query.id, copies));
-            });
-        }
-    }
-}
+use crate::state::ServerState;
 
 /// Queries all members at once and returns at the first intact copy, so that a frozen member does
 /// not delay the repair.
-async fn fetch(
+pub(crate) async fn fetch(
     transport: &Transport,
     state: &ServerState,
     query: &ValueQuery,

@@ -49,7 +49,7 @@ pub(crate) fn hash_database(database: Bytes, revision: Revision) -> Result<HashK
     while store.is_compacting() {
         store.compact_step(usize::MAX);
     }
-    store.view().hash_kv(revision).map_err(|error| {
+    store.view().compute_hash_kv(revision).map_err(|error| {
         let text = error.to_string();
         let reason = text.strip_prefix("etcdserver: ").unwrap_or(&text);
         Failure::general(reason)

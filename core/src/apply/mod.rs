@@ -26,6 +26,7 @@ use crate::apply::kv::{Progress, ResponseMode, Step};
 use crate::auth::{self, Auth, Identity};
 use crate::checkpoint::{Contents, Downgrade, Job, STORAGE_VERSION};
 use crate::error::RequestError;
+use crate::internal::CoreError;
 use crate::lease::Lessor;
 use crate::member::Membership;
 use crate::member::version::major_minor;
@@ -40,7 +41,7 @@ pub use restore::{ReceivedSnapshot, RecoverError};
 pub(crate) use restore::{load_state, load_state_unchecked};
 
 /// The result of applying an entry, which is returned to the client that proposed it.
-pub(crate) type ApplyResult = Result<Response, RequestError>;
+pub(crate) type ApplyResult = Result<Response, CoreError>;
 
 /// The replicated state of a member, built by applying the Raft log.
 #[derive(Debug)]
@@ -177,7 +178,7 @@ impl State {
                 return Poll::Ready(Err(entry::apply_error(index, entry::PLAIN_PASSWORD)));
             }
             if let Err(error) = self.authorize(request) {
-                return Poll::Ready(Ok(Err(error)));
+                return Poll::Ready(Ok(Err(error.into())));
             }
             let (size, cost) = (self.store.size_bytes(), quota_cost(request));
             applying.fits_quota = Some(request::fits_quota(size, cost, quota_bytes));
@@ -190,7 +191,7 @@ impl State {
         // members might skip it while others apply it.
         Poll::Ready(Ok(match applying.fits_quota {
             Some(true) => applied,
-            _ => applied.and(Err(RequestError::NoSpace)),
+            _ => applied.and(Err(RequestError::NoSpace.into())),
         }))
     }
 
@@ -233,7 +234,8 @@ impl State {
         } else if let Some(delete) = &request.delete_range {
             kv::poll_delete_range(store, step, delete).map_ok(Response::DeleteRange)
         } else if let Some(compaction) = &request.compaction {
-            Poll::Ready(kv::compact(store, compaction).map(Response::Compact))
+            let compacted = kv::compact(store, compaction).map_err(CoreError::Request);
+            Poll::Ready(compacted.map(Response::Compact))
         } else if let Some(grant) = &request.lease_grant {
             Poll::Ready(self.grant_lease(now, grant))
         } else if let Some(revoke) = &request.lease_revoke {
@@ -261,6 +263,7 @@ impl State {
         let header = self.header();
         self.auth
             .apply(self.index, header, request)
+            .map(|applied| applied.map_err(CoreError::Request))
             .or_else(|| self.dispatch_cluster(request))
     }
 

@@ -18,7 +18,8 @@ use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::log::entry_bytes;
 use super::{Consensus, conf_change_payload, convert, is_conf_change, send};
-use crate::boundary::{Output, SnapshotRecord, Write};
+use crate::boundary::{SnapshotRecord, Write};
+use crate::internal::Output;
 use crate::museum::failpoint;
 use crate::types::{Index, Time, WriteNumber};
 

@@ -54,7 +54,8 @@ use snapshot::{AcceptedSnapshot, RestoringSnapshot};
 use transfer::TransferState;
 
 use crate::availability::Extension;
-use crate::boundary::{Config, Output};
+use crate::boundary::Config;
+use crate::internal::Output;
 use crate::museum::failpoint;
 use crate::sizes::Size;
 use crate::types::{Index, MemberId, Term, Time};

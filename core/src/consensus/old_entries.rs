@@ -4,7 +4,7 @@
 use quorate_proto::raftpb;
 
 use super::{Consensus, convert};
-use crate::boundary::Output;
+use crate::internal::Output;
 use crate::types::Index;
 
 impl Consensus {

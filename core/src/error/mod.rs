@@ -39,17 +39,6 @@ pub enum Code {
     Unauthenticated = 16,
 }
 
-/// The start of the error for a damaged value. `RequestError` is released and cannot gain a variant.
-pub(crate) const DAMAGED_VALUE: &str = "quorate: this member cannot read a value";
-
-impl RequestError {
-    /// Returns whether the request needs a value that is damaged on this member. It had no effect,
-    /// and can succeed on another member or after the repair.
-    pub fn is_damaged_value(&self) -> bool {
-        matches!(self, Self::Other(text) if text.starts_with(DAMAGED_VALUE))
-    }
-}
-
 /// Generates `RequestError` from lines of the form `Name: Code, "message";`.
 macro_rules! errors {
     ($($(#[$doc:meta])+ $name:ident: $code:ident, $text:literal;)+) => {
@@ -60,8 +49,8 @@ macro_rules! errors {
             /// The server does not support the requested RPC. Holds the error message, which names
             /// the RPC.
             Unimplemented(Cow<'static, str>),
-            /// An error that is not in etcd's `rpctypes` table. Its code is `Unknown`, unless it
-            /// [reports a damaged value](Self::is_damaged_value).
+            /// An error that is not in etcd's `rpctypes` table. Its code is `Unknown`, unless a
+            /// released function reports a damaged value with it.
             Other(Cow<'static, str>),
         }
 

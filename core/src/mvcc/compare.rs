@@ -16,6 +16,7 @@ use super::scan::{Locked, Scan};
 use super::state::{KeyRange, Shared};
 use super::stored_record::StoredRecord;
 use crate::error::RequestError;
+use crate::internal::CoreError;
 
 /// An unfinished comparison of a key range. Every call must pass the same comparison.
 #[derive(Debug)]
@@ -31,7 +32,7 @@ pub(super) fn all_hold(
     shared: &Arc<Shared>,
     revision: i64,
     compares: &[pb::Compare],
-) -> Result<bool, RequestError> {
+) -> Result<bool, CoreError> {
     for compare in compares {
         if !Budget::unlimited(|budget| poll_compare(shared, revision, compare, &mut None, budget))?
         {
@@ -49,7 +50,7 @@ pub(super) fn poll_compare(
     compare: &pb::Compare,
     paused: &mut Option<PausedCompare>,
     budget: &mut Budget,
-) -> Poll<Result<bool, RequestError>> {
+) -> Poll<Result<bool, CoreError>> {
     let keys = KeyRange::new(&compare.key, &compare.range_end);
     let by_value = is_target(compare, CompareTarget::Value);
     let decode = |record: StoredRecord| match by_value {
@@ -140,11 +141,11 @@ pub(super) fn check_range(
     shared: &Shared,
     current: i64,
     request: &pb::RangeRequest,
-) -> Result<(), RequestError> {
+) -> Result<(), CoreError> {
     match request.revision {
         0 => Ok(()),
-        requested if requested > current => Err(RequestError::FutureRev),
-        requested if requested < shared.read().compacted => Err(RequestError::Compacted),
+        requested if requested > current => Err(RequestError::FutureRev.into()),
+        requested if requested < shared.read().compacted => Err(RequestError::Compacted.into()),
         _ => Ok(()),
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use crate::error::{DAMAGED_VALUE, RequestError};
+use crate::internal::CoreError;
 use crate::repair::{FileDamage, ValueId};
 use crate::sync::RwLock;
 
@@ -23,9 +23,8 @@ pub(crate) struct DamagedValue {
 }
 
 impl DamagedValue {
-    /// Returns the error for clients. It omits the key, which they may not be allowed to see.
-    pub(crate) fn to_error(&self) -> RequestError {
-        RequestError::Other(format!("{DAMAGED_VALUE}: {}", self.damage).into())
+    pub(crate) fn to_error(&self) -> CoreError {
+        CoreError::DamagedValue(Box::new(self.damage.clone()))
     }
 }
 
@@ -50,7 +49,7 @@ struct Entries {
 
 impl DamageList {
     /// Lists the value if `read` has failed.
-    pub(super) fn check<T>(&self, read: Verified<T>) -> Result<T, RequestError> {
+    pub(super) fn check<T>(&self, read: Verified<T>) -> Result<T, CoreError> {
         read.map_err(|value| {
             self.add(&value);
             value.to_error()

@@ -19,10 +19,11 @@ use super::hasher::Hasher;
 use super::state::State;
 use super::view::{PIN_BATCH_ROWS, Pin, View};
 use crate::error::RequestError;
+use crate::internal::CoreError;
 use crate::types::Revision;
 
 /// Computes `HashKV` at `revision`, or returns the hash cached by a compaction to that revision.
-pub(super) fn hash_kv(view: &View, revision: i64) -> Result<HashKv, RequestError> {
+pub(super) fn hash_kv(view: &View, revision: i64) -> Result<HashKv, CoreError> {
     loop {
         if let Some(hash) = cached_hash(&view.shared.read(), revision) {
             return Ok(hash);
@@ -30,10 +31,10 @@ pub(super) fn hash_kv(view: &View, revision: i64) -> Result<HashKv, RequestError
         let pin = view.pin();
         let compacted = pin.compact_revision.0;
         if revision > 0 && revision < compacted {
-            return Err(RequestError::Compacted);
+            return Err(RequestError::Compacted.into());
         }
         if revision > pin.revision.0 {
-            return Err(RequestError::FutureRev);
+            return Err(RequestError::FutureRev.into());
         }
         let at = if revision == 0 {
             pin.revision.0
@@ -63,7 +64,7 @@ fn hash_pinned(
     pin: &Pin,
     revision: i64,
     compacted: i64,
-) -> Option<Result<u32, RequestError>> {
+) -> Option<Result<u32, CoreError>> {
     // If no key exists at `revision`, etcd hashes every row that it still stores, including the
     // superseded rows that compaction kept.
     let mut superseded = Vec::new();

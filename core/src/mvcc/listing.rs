@@ -19,7 +19,7 @@ use super::budget::Budget;
 use super::damage::{DamageList, Verified, expect_intact};
 use super::stored_record::{Access, StoredRecord};
 use super::{header, record};
-use crate::error::RequestError;
+use crate::internal::CoreError;
 
 /// The protobuf tag of `RangeResponse.kvs`.
 const TAG_KVS: u8 = 0x12;
@@ -122,22 +122,18 @@ impl Listing {
     /// Stops when `out` is at least `bytes` long or no pairs are left.
     ///
     /// Fails on a damaged value. The caller must then discard `out`.
-    pub fn try_write(&mut self, out: &mut Vec<u8>, bytes: usize) -> Result<(), RequestError> {
+    pub fn encode_into(&mut self, out: &mut Vec<u8>, bytes: usize) -> Result<(), CoreError> {
         let written = self.encode(out, bytes, true);
         self.damage.get_or_insert_default().check(written)
     }
 
-    /// Like [`Self::try_write`], but also stops before a value that must be read from the disk.
-    pub fn try_write_cached(
-        &mut self,
-        out: &mut Vec<u8>,
-        bytes: usize,
-    ) -> Result<(), RequestError> {
+    /// Like [`Self::encode_into`], but also stops before a value that must be read from the disk.
+    pub fn encode_cached_into(&mut self, out: &mut Vec<u8>, bytes: usize) -> Result<(), CoreError> {
         let written = self.encode(out, bytes, false);
         self.damage.get_or_insert_default().check(written)
     }
 
-    /// Like [`Self::try_write`], but panics on a damaged value.
+    /// Like [`Self::encode_into`], but panics on a damaged value.
     pub fn write(&mut self, out: &mut Vec<u8>, bytes: usize) {
         expect_intact(self.encode(out, bytes, true));
     }
@@ -213,11 +209,11 @@ impl Listing {
     }
 
     /// Decodes all remaining rows into a complete `RangeResponse`. Fails on a damaged value.
-    pub fn try_into_response(mut self) -> Result<pb::RangeResponse, RequestError> {
+    pub fn decode_all(mut self) -> Result<pb::RangeResponse, CoreError> {
         self.damage.take().unwrap_or_default().check(self.decode())
     }
 
-    /// Like [`Self::try_into_response`], but panics on a damaged value.
+    /// Like [`Self::decode_all`], but panics on a damaged value.
     pub fn into_response(self) -> pb::RangeResponse {
         expect_intact(self.decode())
     }

@@ -16,7 +16,7 @@ use super::scan::{Locked, Scan};
 use super::selection::{Selection, is_in_order};
 use super::state::{KeyRange, Shared, State};
 use super::stored_record::StoredRecord;
-use crate::error::RequestError;
+use crate::internal::CoreError;
 
 /// Whether a range read must count all keys in the range, including those beyond the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(super) fn range(
     shared: &Arc<Shared>,
     current: Option<i64>,
     request: &pb::RangeRequest,
-) -> Result<pb::RangeResponse, RequestError> {
+) -> Result<pb::RangeResponse, CoreError> {
     let listing = list(shared, current, request, TotalCount::Exact)?;
     shared.damage.check(listing.decode())
 }
@@ -43,7 +43,7 @@ pub(super) fn list(
     current: Option<i64>,
     request: &pb::RangeRequest,
     total: TotalCount,
-) -> Result<Listing, RequestError> {
+) -> Result<Listing, CoreError> {
     let mut budget = Budget::UNLIMITED;
     let mut read = RangeRead::start(shared, current, request, total, &mut budget)?;
     loop {
@@ -75,7 +75,7 @@ pub(super) fn poll_range(
     request: &pb::RangeRequest,
     paused: &mut Option<PausedRange>,
     budget: &mut Budget,
-) -> Poll<Result<pb::RangeResponse, RequestError>> {
+) -> Poll<Result<pb::RangeResponse, CoreError>> {
     while !budget.is_spent() {
         let read = match paused.take().map(|it| it.0) {
             None => RangeRead::start(shared, Some(current), request, TotalCount::Exact, budget)?,
@@ -130,7 +130,7 @@ impl RangeRead {
         request: &pb::RangeRequest,
         total: TotalCount,
         budget: &mut Budget,
-    ) -> Result<Self, RequestError> {
+    ) -> Result<Self, CoreError> {
         let state = shared.read();
         let current = current.unwrap_or(state.revision);
         let revision = state.resolve_revision(request.revision, current)?;
@@ -172,7 +172,7 @@ impl RangeScan {
         state: RwLockReadGuard<'_, State>,
         request: &pb::RangeRequest,
         budget: &mut Budget,
-    ) -> Result<RangeRead, RequestError> {
+    ) -> Result<RangeRead, CoreError> {
         let keys = KeyRange::new(&request.key, &request.range_end);
         let store = Locked {
             shared,

@@ -21,6 +21,7 @@ use super::stored_record::StoredRecord;
 use super::view::View;
 use super::{compare, record};
 use crate::error::RequestError;
+use crate::internal::CoreError;
 use crate::sizes::Size;
 use crate::sync::{SMALL_SIZES, race};
 use crate::types::{Index, LeaseId, Revision};
@@ -176,13 +177,13 @@ impl Store {
         compare: &pb::Compare,
         paused: &mut Option<PausedCompare>,
         budget: &mut Budget,
-    ) -> Poll<Result<bool, RequestError>> {
+    ) -> Poll<Result<bool, CoreError>> {
         let revision = self.shared.revision();
         compare::poll_compare(&self.shared, revision, compare, paused, budget)
     }
 
     /// Validates the revision of `request`, a range request that is part of a transaction.
-    pub(crate) fn check_txn_range(&self, request: &pb::RangeRequest) -> Result<(), RequestError> {
+    pub(crate) fn check_txn_range(&self, request: &pb::RangeRequest) -> Result<(), CoreError> {
         compare::check_range(&self.shared, self.shared.revision(), request)
     }
 
@@ -269,7 +270,7 @@ impl<'a> WriteTxn<'a> {
         key: &[u8],
         needs_value: bool,
         budget: &mut Budget,
-    ) -> Poll<Result<Option<KeyValue>, RequestError>> {
+    ) -> Poll<Result<Option<KeyValue>, CoreError>> {
         let record = match self.find(key) {
             Some(record) if needs_value => record,
             found => return Poll::Ready(Ok(found.map(StoredRecord::decode_without_value))),
@@ -293,6 +294,7 @@ impl<'a> WriteTxn<'a> {
         self.guard = None;
         self.txn_counts.ranges += 1;
         range::range(self.shared, Some(self.revision().0), request)
+            .map_err(CoreError::into_client_error)
     }
 
     /// Like [`Self::range`], but pauses once `budget` is spent, and leaves the progress in `paused`.
@@ -301,7 +303,7 @@ impl<'a> WriteTxn<'a> {
         request: &pb::RangeRequest,
         paused: &mut Option<PausedRange>,
         budget: &mut Budget,
-    ) -> Poll<Result<pb::RangeResponse, RequestError>> {
+    ) -> Poll<Result<pb::RangeResponse, CoreError>> {
         self.guard = None;
         let result = range::poll_range(self.shared, self.revision().0, request, paused, budget);
         self.txn_counts.ranges += u64::from(result.is_ready());

@@ -18,7 +18,7 @@ use super::state::{KeyRange, Shared, State};
 use super::stored_record::{Access, StoredRecord};
 use super::usage::ValueUsage;
 use super::{HashKv, Row, compare, hash};
-use crate::error::RequestError;
+use crate::internal::CoreError;
 use crate::repair::FileDamage;
 use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
@@ -69,7 +69,7 @@ impl View {
         &self,
         key: &[u8],
         revision: Revision,
-    ) -> Result<Option<KeyValue>, RequestError> {
+    ) -> Result<Option<KeyValue>, CoreError> {
         let read = self
             .find_before(key, revision)
             .map(StoredRecord::try_decode);
@@ -89,21 +89,21 @@ impl View {
     }
 
     /// Reads the value of a row of this store.
-    pub(crate) fn load(&self, row: StoredRow) -> Result<Row, RequestError> {
+    pub(crate) fn load(&self, row: StoredRow) -> Result<Row, CoreError> {
         self.shared.damage.check(row.load())
     }
 
     /// Executes a range request, with all of etcd's options. The response header contains only the
     /// revision.
-    pub fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, RequestError> {
+    pub fn read_range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, CoreError> {
         range::range(&self.shared, None, request)
     }
 
-    /// Like [`Self::range`], but returns `None` if the read might have to wait for the disk.
-    pub fn range_if_cached(
+    /// Like [`Self::read_range`], but returns `None` if the read might have to wait for the disk.
+    pub fn read_range_if_cached(
         &self,
         request: &pb::RangeRequest,
-    ) -> Result<Option<pb::RangeResponse>, RequestError> {
+    ) -> Result<Option<pb::RangeResponse>, CoreError> {
         if request.sort_target() == pb::range_request::SortTarget::Value
             && self.has_out_of_line_values()
         {
@@ -113,23 +113,23 @@ impl View {
         self.shared.damage.check(listing.decode_cached())
     }
 
-    /// Executes a range request like [`Self::range`], but defers reading and encoding the values.
-    pub fn list(&self, request: &pb::RangeRequest) -> Result<Listing, RequestError> {
+    /// Executes a range request like [`Self::read_range`], but defers reading and encoding the values.
+    pub fn list_range(&self, request: &pb::RangeRequest) -> Result<Listing, CoreError> {
         range::list(&self.shared, None, request, TotalCount::Exact)
             .map(|listing| listing.deferred(&self.shared.damage))
     }
 
-    /// Like [`Self::list`], but the result's `count` can be lower than the number of keys in the
+    /// Like [`Self::list_range`], but the result's `count` can be lower than the number of keys in the
     /// range. Use this method to read a range in pages, because counting all keys at a past
     /// revision takes longer than reading one page.
-    pub fn list_uncounted(&self, request: &pb::RangeRequest) -> Result<Listing, RequestError> {
+    pub fn list_range_uncounted(&self, request: &pb::RangeRequest) -> Result<Listing, CoreError> {
         range::list(&self.shared, None, request, TotalCount::Optional)
             .map(|listing| listing.deferred(&self.shared.damage))
     }
 
     /// Executes a read-only transaction, whose operations must all be ranges. The response header
     /// contains only the revision.
-    pub fn read_txn(&self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, RequestError> {
+    pub fn read_transaction(&self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, CoreError> {
         loop {
             let pin = self.pin_current();
             let result = self.read_txn_at(pin.revision.0, request);
@@ -145,7 +145,7 @@ impl View {
         &self,
         revision: i64,
         request: &pb::TxnRequest,
-    ) -> Result<pb::TxnResponse, RequestError> {
+    ) -> Result<pb::TxnResponse, CoreError> {
         let succeeded = compare::all_hold(&self.shared, revision, &request.compare)?;
         let operations = if succeeded {
             &request.success
@@ -177,8 +177,8 @@ impl View {
     }
 
     /// Computes `HashKV` at `revision`, or at the current revision if it is 0. Fails with
-    /// [`RequestError::Other`] if a file-backed value is damaged.
-    pub fn hash_kv(&self, revision: Revision) -> Result<HashKv, RequestError> {
+    /// [`CoreError::DamagedValue`] if a file-backed value is damaged.
+    pub fn compute_hash_kv(&self, revision: Revision) -> Result<HashKv, CoreError> {
         hash::hash_kv(self, revision.0)
     }
 
@@ -439,6 +439,14 @@ impl Pin {
     /// Returns `false` if a snapshot has replaced the store's `state` since this `Pin` was created.
     pub(super) fn matches_epoch(&self, state: &State) -> bool {
         state.epoch == self.epoch
+    }
+}
+
+impl Clone for Pin {
+    fn clone(&self) -> Self {
+        self.view.shared.pin(self.pinned);
+        let view = self.view.clone();
+        Self { view, ..*self }
     }
 }
 

@@ -12,9 +12,10 @@ use super::backlog::PausedRequest;
 use super::{Node, measure, versions};
 use crate::apply::kv::ResponseMode;
 use crate::apply::{ApplyError, ApplyResult, Applying, entry};
-use crate::boundary::{Output, Response};
+use crate::boundary::Response;
 use crate::consensus::{self, JOINT_CONSENSUS_UNSUPPORTED};
 use crate::error::RequestError;
+use crate::internal::{Output, StopReason};
 use crate::member::is_removal_of;
 use crate::member::version::major_minor;
 use crate::mvcc::PREFETCHED_KEYS;
@@ -63,7 +64,8 @@ impl Node {
             match self.apply_or_skip(entry) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(error)) => {
-                    return self.cx.lifecycle.stop(error.to_string(), &mut self.cx.out);
+                    let reason = StopReason::CannotApply(error);
+                    return self.cx.lifecycle.stop(reason, &mut self.cx.out);
                 }
                 Poll::Pending => {
                     if let Some(applied) = entries.drain(..number).next_back() {
@@ -216,14 +218,14 @@ impl Node {
         };
         let operation = measure::operation(request);
         cx.metrics.applied(paused.started_at, operation, &applied);
-        if applied == Err(RequestError::NoSpace) && !had_no_space {
+        if applied == Err(RequestError::NoSpace.into()) && !had_no_space {
             self.upkeep.on_quota_exceeded();
         }
         self.announce_effects(ticket, request);
         let is_physical = request.compaction.is_some_and(|it| it.physical);
         // The response is incomplete. Clients take a timeout to mean that the outcome is unknown.
         let applied = match (mode, paused.applying.mode) {
-            (ResponseMode::Wanted, ResponseMode::Unwanted) => Err(RequestError::Timeout),
+            (ResponseMode::Wanted, ResponseMode::Unwanted) => Err(RequestError::Timeout.into()),
             _ => applied,
         };
         self.reply_to_proposal(ticket, applied, is_physical);
@@ -263,7 +265,7 @@ impl Node {
                 self.upkeep
                     .reply_after_compaction(revision, ticket, response);
             }
-            applied => self.cx.reply(ticket, applied),
+            applied => self.cx.respond(ticket, applied),
         }
     }
 

@@ -7,7 +7,7 @@ use quorate_proto::raftpb::Message;
 use super::Node;
 use super::context::Context;
 use crate::availability::{Availability, Condition, Extension};
-use crate::boundary::Output;
+use crate::internal::Output;
 use crate::policy::health::{HealthMonitor, LocalSample, Report, is_hung};
 use crate::types::{MemberId, Term};
 
@@ -58,9 +58,8 @@ impl Node {
         self.cx.consensus.enable_adaptive_availability();
     }
 
-    /// Reports that the process of `peer` seems to be dead: its stream broke, and a new connection
-    /// failed. The report may be wrong or repeated. The caller must flush the node afterward.
-    pub fn on_peer_down(&mut self, peer: MemberId) {
+    /// Starts an early election if `peer` is the leader.
+    pub(super) fn suspect_peer(&mut self, peer: MemberId) {
         if let Some(adaptive) = &mut self.adaptive
             && self.cx.consensus.leader() == Some(peer)
             && !self.cx.lifecycle.is_stopped()

@@ -9,7 +9,8 @@
 use std::time::Duration;
 
 use super::Status;
-use crate::boundary::{Input, Request};
+use crate::boundary::Request;
+use crate::internal::Input;
 use crate::types::Time;
 
 /// New proposals are held back for batching only while at least this many earlier proposals are in
@@ -45,7 +46,7 @@ impl ProposalBatcher {
         }
     }
 
-    /// Returns the `in_flight` argument of [`Self::hold_or_release`] for a node with `status`.
+    /// Returns the `in_flight` argument of [`Self::batch`] for a node with `status`.
     ///
     /// Batching saves replication rounds, but a single-member cluster does not replicate, and the
     /// WAL's group commit already batches its disk writes. Such a cluster counts as idle.
@@ -56,7 +57,7 @@ impl ProposalBatcher {
         }
     }
 
-    /// Returns the time by which [`Self::hold_or_release`] must be called again.
+    /// Returns the time by which [`Self::batch`] must be called again.
     pub fn deadline(&self) -> Time {
         self.due
     }
@@ -71,7 +72,7 @@ impl ProposalBatcher {
     /// - `in_flight` is below the threshold.
     /// - The batch's deadline has been reached.
     /// - `inputs` contains a request that must not overtake the held proposals.
-    pub fn hold_or_release(&mut self, now: Time, in_flight: usize, inputs: &mut Vec<Input>) {
+    pub fn batch(&mut self, now: Time, in_flight: usize, inputs: &mut Vec<Input>) {
         let is_busy = in_flight >= self.in_flight_min;
         if is_busy && now < self.due && !inputs.iter().any(must_follow_proposals) {
             self.held
@@ -132,7 +133,7 @@ mod tests {
         in_flight: usize,
         mut inputs: Vec<Input>,
     ) -> Vec<u64> {
-        batcher.hold_or_release(now, in_flight, &mut inputs);
+        batcher.batch(now, in_flight, &mut inputs);
         let ticket = |input| match input {
             Input::Request { ticket, .. } => ticket.0,
             _ => unreachable!("the tests use only requests"),

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use super::context::Context;
 use crate::apply::{Reconciliation, State};
-use crate::boundary::{Output, Response, SnapshotRecord};
+use crate::boundary::{Response, SnapshotRecord};
 use crate::checkpoint::SharedJob;
 use crate::error::RequestError;
+use crate::internal::Output;
 use crate::repair::{DamagedData, FileDamage};
 use crate::types::{Index, Ticket, Time};
 

@@ -11,9 +11,10 @@ use super::proposals::Proposals;
 use super::reads::Reads;
 use super::recover::Recovered;
 use crate::apply::State;
-use crate::boundary::{Config, Output, RequestIds, Response};
+use crate::boundary::{Config, RequestIds, Response};
 use crate::consensus::{Consensus, Proposal};
 use crate::error::RequestError;
+use crate::internal::{CoreError, Output};
 use crate::types::{Index, MemberId, Term, Ticket, Time};
 
 /// The data that the node passes to each of its components: the Raft instance, the replicated
@@ -86,6 +87,10 @@ impl Context {
     }
 
     pub(super) fn reply(&mut self, ticket: Ticket, result: Result<Response, RequestError>) {
+        self.respond(ticket, result.map_err(CoreError::Request));
+    }
+
+    pub(super) fn respond(&mut self, ticket: Ticket, result: Result<Response, CoreError>) {
         self.out.push(Output::Reply { ticket, result });
     }
 

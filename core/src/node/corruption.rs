@@ -23,11 +23,12 @@ use quorate_proto::etcdserverpb as pb;
 use super::agreement::Agreement;
 use super::context::Context;
 use super::reads::ReadPurpose;
-use crate::boundary::{GatheredHashes, Output};
+use crate::boundary::GatheredHashes;
 use crate::corruption::{
     CompactionAgreement, Finding, InitialHash, MemberHash, PeerHash, PeerHashError,
     compare_compaction, compare_with_leader, find_divergence,
 };
+use crate::internal::{Output, StopReason};
 use crate::mvcc::HashKv;
 use crate::types::{MemberId, Revision, Term, Ticket, Time};
 
@@ -322,7 +323,7 @@ fn finish_self_check(cx: &mut Context, own: MemberHash, peers: &[PeerHash]) {
     if view.is_hash_comparable_at(own.hash.hash_revision)
         && let Some(cause) = find_divergence(own.hash, peers, &voters)
     {
-        return cx.lifecycle.on_lost_state(cause, &mut cx.out);
+        return cx.lifecycle.stop(StopReason::LostState(cause), &mut cx.out);
     }
     if cx.consensus.is_leader() && peers.iter().all(|peer| peer.answer == Ok(own)) {
         for member in corrupt_members(cx) {

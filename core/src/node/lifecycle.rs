@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use crate::boundary::Output;
-use crate::repair::Cause;
+use crate::internal::{Output, StopReason};
 use crate::types::Time;
 
 /// How long a member keeps running after it has been removed from the cluster. The delay lets its
 /// peers learn that the removal is committed. etcd waits for the same time.
 const EXIT_DELAY: Duration = Duration::from_secs(1);
-/// The stop reason of a removed member, in etcd's wording. Any other stop reason indicates a
-/// failure.
+/// The message of a removed member, in etcd's wording.
 pub const REMOVED: &str = "the member has been permanently removed from the cluster";
 
 /// Whether the node is running, about to exit or stopped.
@@ -18,8 +16,7 @@ pub const REMOVED: &str = "the member has been permanently removed from the clus
 pub(super) struct Lifecycle {
     /// When this member will exit, if it was removed.
     exit_at: Option<Time>,
-    is_stopped: bool,
-    lost_state: Option<Cause>,
+    stop_reason: Option<StopReason>,
 }
 
 impl Lifecycle {
@@ -31,7 +28,7 @@ impl Lifecycle {
 
     /// Whether the node has stopped for good and ignores all input.
     pub(super) fn is_stopped(&self) -> bool {
-        self.is_stopped
+        self.stop_reason.is_some()
     }
 
     pub(super) fn deadline(&self) -> Time {
@@ -44,23 +41,17 @@ impl Lifecycle {
 
     /// Stops a removed member once its exit delay has passed.
     pub(super) fn exit_when_due(&mut self, now: Time, out: &mut Vec<Output>) {
-        if !self.is_stopped && self.exit_at.is_some_and(|end| end <= now) {
-            self.stop(REMOVED.to_owned(), out);
+        if !self.is_stopped() && self.exit_at.is_some_and(|end| end <= now) {
+            self.stop(StopReason::Removed, out);
         }
     }
 
-    /// Stops the node because this member must not run under its ID again.
-    pub(super) fn on_lost_state(&mut self, cause: Cause, out: &mut Vec<Output>) {
-        self.stop(cause.with_remedy(), out);
-        self.lost_state = Some(cause);
+    pub(super) fn stop_reason(&self) -> Option<&StopReason> {
+        self.stop_reason.as_ref()
     }
 
-    pub(super) fn lost_state(&self) -> Option<&Cause> {
-        self.lost_state.as_ref()
-    }
-
-    pub(super) fn stop(&mut self, reason: String, out: &mut Vec<Output>) {
-        self.is_stopped = true;
-        out.push(Output::Stop(reason));
+    pub(super) fn stop(&mut self, reason: StopReason, out: &mut Vec<Output>) {
+        out.push(Output::Stop(reason.clone()));
+        self.stop_reason = Some(reason);
     }
 }

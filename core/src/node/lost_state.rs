@@ -3,7 +3,8 @@
 use quorate_proto::raftpb::{Message, MessageType};
 
 use super::context::Context;
-use crate::repair::{Cause, PARTIAL_RESTORE};
+use crate::internal::StopReason;
+use crate::repair::Cause;
 use crate::types::{MemberId, Term};
 
 /// Stops the node if `message` is such a proof.
@@ -19,11 +20,11 @@ pub(super) fn stop_if_proven(cx: &mut Context, message: &Message) {
             true => Cause::Conflict(problem),
             false => Cause::Damaged(problem),
         };
-        cx.lifecycle.on_lost_state(cause, &mut cx.out);
+        cx.lifecycle.stop(StopReason::LostState(cause), &mut cx.out);
     } else if let Some(commit) = cx.consensus.lost_commit_index(message) {
         // Only a restore creates data without an election. A rejoin would undo it.
         if has_data && cx.consensus.last_term() == Term(1) {
-            return cx.lifecycle.stop(PARTIAL_RESTORE.to_owned(), &mut cx.out);
+            return cx.lifecycle.stop(StopReason::PartialRestore, &mut cx.out);
         }
         let cause = Cause::Damaged(format!(
             "this member acknowledged the entries up to index {}, but its WAL ends at index {}; \
@@ -31,7 +32,7 @@ pub(super) fn stop_if_proven(cx: &mut Context, message: &Message) {
             commit.0,
             cx.consensus.last_index().0
         ));
-        cx.lifecycle.on_lost_state(cause, &mut cx.out);
+        cx.lifecycle.stop(StopReason::LostState(cause), &mut cx.out);
     }
 }
 

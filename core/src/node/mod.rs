@@ -2,8 +2,8 @@
 //! *driver*, performs the I/O.
 //!
 //! [`Node`] ties together Raft, the applied state and the pending requests, and decides the order
-//! of all work. [`Node::handle`] queues proposals and reads, and passes peer messages to Raft.
-//! [`Node::flush`] then repeats these steps until Raft has no more work:
+//! of all work. [`Node::handle_input`] queues proposals and reads, and passes peer messages to Raft.
+//! [`Node::flush_outputs`] then repeats these steps until Raft has no more work:
 //!
 //! - Run background work, such as timeouts, compaction and checkpoints.
 //! - Submit the queued proposals, and start a ReadIndex round for the queued reads.
@@ -12,16 +12,16 @@
 //! - Apply the committed entries and reply to their requests. A request that scans or deletes many
 //!   keys continues in later flushes (see `backlog`).
 //!
-//! Only `flush` releases outputs. Safety does not depend on how quickly the driver executes them.
+//! Only `flush_outputs` releases outputs. Safety does not depend on how quickly the driver executes them.
 //!
 //! The node delegates most work to its fields. Each field is a component that keeps its own state
-//! private, and whose methods receive the shared `Context`. Five other files implement parts of
+//! private, and whose methods receive the shared `Context`. Six other files implement parts of
 //! `Node`: `applying.rs` passes committed entries to the components, `repair.rs` passes on damage
-//! reports and rejoin requests, `availability.rs` exchanges health reports, and `status.rs` and
-//! `check.rs` only read the node's state.
+//! reports and rejoin requests, `availability.rs` exchanges health reports, `status.rs` and
+//! `check.rs` only read the node's state, and `compat.rs` holds the methods of earlier releases.
 //!
-//! Invariant: the node's only clock is the `now` passed to `handle`. After the driver stalls, the
-//! node catches up on the missed Raft ticks, but on no more than one election timeout's worth.
+//! Invariant: the node's only clock is the `now` passed to `handle_input`. After the driver stalls,
+//! the node catches up on the missed Raft ticks, but on no more than one election timeout's worth.
 
 mod agreement;
 mod announcer;
@@ -31,6 +31,7 @@ mod backlog;
 mod batching;
 mod check;
 mod checkpoints;
+mod compat;
 mod context;
 mod corruption;
 mod force_new_cluster;
@@ -40,7 +41,7 @@ mod lifecycle;
 mod lost_state;
 mod measure;
 mod membership;
-mod phases;
+pub(crate) mod phases;
 mod policies;
 mod promotion;
 mod proposals;
@@ -65,7 +66,7 @@ pub use batching::ProposalBatcher;
 pub use force_new_cluster::ForcedNewCluster;
 pub use lifecycle::REMOVED;
 pub use measure::{Applied, Counts, LEASE_TTL_BOUNDS};
-pub use phases::{Phase, PhaseStart};
+pub use phases::Phase;
 pub use recover::Recovered;
 pub use status::Status;
 
@@ -73,13 +74,14 @@ use crate::apply::State;
 pub use crate::apply::{ReceivedSnapshot, RecoverError};
 use crate::auth;
 use crate::availability::Extension;
-use crate::boundary::{Config, Input, MembersChange, Output, Request, Response};
+use crate::boundary::{Config, MembersChange, Request, Response};
 pub use crate::compat::node::*;
 pub use crate::consensus::LogContents;
 use crate::consensus::Proposal;
 use crate::error::RequestError;
+use crate::internal::{Input, Output};
 use crate::museum::failpoint;
-use crate::policy::{Decision, Policies};
+use crate::policy::Policies;
 use crate::types::{MemberId, Ticket, Time};
 use announcer::Announcer;
 use availability::Adaptive;
@@ -118,7 +120,7 @@ pub struct Node {
     corruption_checks: CorruptionChecks,
     leadership: Leadership,
     leases: Leases,
-    observer: Option<fn(&Self, PhaseStart<'_>)>,
+    observer: Option<phases::Observer>,
     promotion: Promotion,
     queries: Queries,
     reconfiguration: Reconfiguration,
@@ -191,38 +193,26 @@ impl Node {
         self.automation.set_policies(policies, &self.cx.config);
     }
 
-    /// Returns and clears the record of the automatic actions, such as learner promotions, that
-    /// this member has taken as leader since the last call. Its [`Policies`] determine these
-    /// actions. Each action comes with its reason.
-    pub fn take_decisions(&mut self) -> impl Iterator<Item = Decision> + '_ {
-        self.automation.take_decisions()
-    }
-
-    /// Sets how many keys one [`Self::flush`] may scan or delete while it applies requests. The
+    /// Sets how many keys one [`Self::flush_outputs`] may scan or delete while it applies requests. The
     /// default suits production. A small number lets tests interrupt small requests.
     pub fn set_rows_per_flush(&mut self, rows: NonZeroUsize) {
         self.backlog.set_rows_per_flush(rows.get());
     }
 
-    /// Returns whether committed entries are waiting for later calls to [`Self::flush`], because a
+    /// Returns whether committed entries are waiting for later calls to [`Self::flush_outputs`], because a
     /// request needs more work than one call may do.
     pub fn has_apply_backlog(&self) -> bool {
         !self.backlog.is_empty()
     }
 
-    /// Sets a monotonic clock for measuring apply latency. Once a clock is set, the caller must
-    /// drain the latency samples with [`Self::take_applied`] after each call to `flush`.
+    /// Sets a monotonic clock for measuring apply latency. The node reports the samples in
+    /// [`Output::Measured`].
     pub fn set_stopwatch(&mut self, stopwatch: fn() -> Duration) {
         self.cx.metrics.set_stopwatch(stopwatch);
     }
 
-    /// Drains the latency samples of the requests applied since the last call.
-    pub fn take_applied(&mut self) -> impl Iterator<Item = Applied> + '_ {
-        self.cx.metrics.take_applied()
-    }
-
-    /// Handles one input. Any resulting outputs are buffered until [`Node::flush`].
-    pub fn handle(&mut self, now: Time, input: Input) {
+    /// Handles one input. Any resulting outputs are buffered until [`Node::flush_outputs`].
+    pub fn handle_input(&mut self, now: Time, input: Input) {
         self.enter_input(&input);
         let cx = &mut self.cx;
         cx.now = cx.now.max(now);
@@ -257,22 +247,38 @@ impl Node {
             Input::PeerVersion { member, version } => {
                 self.versions.on_peer_version(member, version.as_deref());
             }
+            Input::PeerDown(member) => self.suspect_peer(member),
+            Input::Canceled(ticket) => cx.proposals.cancel(cx.now, ticket),
+            Input::FileDamaged(damage) => self.repair_file(damage),
+            Input::ValueFetched(id, copies) => self.repair_value(id, &copies),
+            Input::HashMismatch(member) => self.corruption_checks.on_dispute(member),
+            Input::RejoinRequest {
+                ticket,
+                request,
+                is_at_address,
+            } => {
+                let state = Box::new(self.serve_rejoin(&request, is_at_address));
+                self.cx.out.push(Output::RejoinReply(ticket, state));
+            }
         }
         if !self.cx.lifecycle.is_stopped() {
             self.run_ticks();
         }
     }
 
-    /// Reports that no client waits for the proposal or membership change `ticket` any longer. The
-    /// node does not submit it from now on, but a copy that Raft already has may still commit. The
-    /// request still gets one reply. The caller must flush the node afterward.
-    pub fn on_canceled(&mut self, ticket: Ticket) {
-        self.cx.proposals.cancel(self.cx.now, ticket);
-    }
-
     /// Runs the pending work and appends the outputs to `out`, in order. Call once per batch of
     /// inputs. If a large request is left unfinished, [`Self::deadline`] is due immediately.
-    pub fn flush(&mut self, out: &mut Vec<Output>) {
+    pub fn flush_outputs(&mut self, out: &mut Vec<Output>) {
+        self.run_pending_work();
+        out.extend(self.automation.take_decisions().map(Output::Decided));
+        let queries = self.value_repairs.take_queries(&self.cx).into_iter();
+        out.extend(queries.map(Box::new).map(Output::FetchValue));
+        let samples: Vec<_> = self.cx.metrics.take_applied().collect();
+        out.extend((!samples.is_empty()).then_some(Output::Measured(samples)));
+        out.append(&mut self.cx.out);
+    }
+
+    fn run_pending_work(&mut self) {
         if !self.cx.lifecycle.is_stopped() {
             self.apply_backlog();
         }
@@ -328,7 +334,6 @@ impl Node {
         self.snapshots.track_outgoing(&cx.out);
         cx.lifecycle.exit_when_due(cx.now, &mut cx.out);
         self.enter(Phase::Idle);
-        out.append(&mut self.cx.out);
     }
 
     /// Returns the time by which the caller must send [`Input::Wake`] to this node. This deadline
@@ -399,7 +404,7 @@ impl Node {
         match request {
             Request::Propose(data) => match self.value_repairs.check_proposal(cx, &data) {
                 Ok(()) => cx.proposals.open(cx.now, ticket, Proposal::Request(data)),
-                Err(error) => cx.reply(ticket, Err(error)),
+                Err(error) => cx.respond(ticket, Err(error)),
             },
             Request::ReadIndex => cx.reads.enqueue(cx.now, ticket, ReadPurpose::Read),
             Request::ChangeMembers(MembersChange::Promote(id)) => query(Query::Promotion(id)),

@@ -5,9 +5,9 @@ use quorate_proto::raftpb;
 use raft::eraftpb;
 
 use super::Node;
-use crate::boundary::{Input, Output};
 use crate::checkpoint::AuthContents;
 use crate::consensus::convert;
+use crate::internal::{Input, Output};
 use crate::types::{LeaseId, MemberId, Time};
 
 /// A part of the node's work.
@@ -40,9 +40,8 @@ pub enum Phase {
     Idle,
 }
 
-/// The start of a phase, as reported to the function passed to [`Node::set_observer`].
+/// The start of a phase, as reported to the function passed to [`Node::observe_phases`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct PhaseStart<'a> {
     /// The member that the node belongs to.
     pub member: MemberId,
@@ -54,10 +53,16 @@ pub struct PhaseStart<'a> {
     pub outputs: &'a [Output],
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Observer {
+    Current(fn(&Node, PhaseStart<'_>)),
+    Released(fn(&Node, super::PhaseStart<'_>)),
+}
+
 impl Node {
     /// Makes the node call `observer` at the start of each phase.
-    pub fn set_observer(&mut self, observer: fn(&Self, PhaseStart<'_>)) {
-        self.observer = Some(observer);
+    pub fn observe_phases(&mut self, observer: fn(&Self, PhaseStart<'_>)) {
+        self.observer = Some(Observer::Current(observer));
     }
 
     /// Returns whether a request is partly applied. The lease table is then ahead of the applied
@@ -84,14 +89,14 @@ impl Node {
     #[inline]
     pub(super) fn enter(&self, phase: Phase) {
         if let Some(observer) = self.observer {
-            observer(self, self.start_of(phase, None));
+            self.notify(observer, phase, None);
         }
     }
 
     #[inline]
     pub(super) fn enter_apply(&self, entry: &eraftpb::Entry) {
         if let Some(observer) = self.observer {
-            observer(self, self.start_of(Phase::Apply, Some(entry)));
+            self.notify(observer, Phase::Apply, Some(entry));
         }
     }
 
@@ -108,12 +113,16 @@ impl Node {
     }
 
     #[cold]
-    fn start_of(&self, phase: Phase, entry: Option<&eraftpb::Entry>) -> PhaseStart<'_> {
-        PhaseStart {
+    fn notify(&self, observer: Observer, phase: Phase, entry: Option<&eraftpb::Entry>) {
+        let start = PhaseStart {
             member: self.cx.config.member,
             phase,
             entry: entry.map(convert::entry_out),
             outputs: &self.cx.out,
+        };
+        match observer {
+            Observer::Current(observer) => observer(self, start),
+            Observer::Released(observer) => self.notify_released(observer, start),
         }
     }
 }

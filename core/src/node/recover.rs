@@ -3,15 +3,15 @@
 use quorate_proto::raftpb;
 
 use crate::apply::reconcile::BaseSnapshot;
-use crate::apply::{self, Reconciliation, RecoverError, State};
+use crate::apply::{self, Reconciliation, State};
 use crate::checkpoint::MemberRecord;
 use crate::consensus::LogContents;
 use crate::disk::Content;
+use crate::internal::OpenFailure;
 use crate::lease::{self, Lessor};
 use crate::member::bootstrap_change;
 use crate::museum::failpoint;
 use crate::mvcc::{BackingFile, View};
-use crate::repair::REMEDY;
 use crate::request_ids;
 use crate::types::{Index, MemberId};
 
@@ -40,25 +40,23 @@ impl LogContents {
 
     /// Checks that this log is consistent with a checkpoint at index `applied`: no entries are
     /// missing between the two, and the commit index lies within the log.
-    pub(crate) fn check_against(&self, applied: Index) -> Result<(), RecoverError> {
+    pub(crate) fn check_against(&self, applied: Index) -> Result<(), OpenFailure> {
         if applied < self.snapshot_index {
-            return Err(RecoverError::Mismatch(format!(
-                "the WAL starts after index {}, but snap/db ends at index {}. {REMEDY}",
+            return Err(OpenFailure::MissingEntries(format!(
+                "the WAL starts after index {}, but snap/db ends at index {}",
                 self.snapshot_index.0, applied.0
             )));
         }
         let last = self.last_index().0;
         let commit = self.hard_state.commit;
         if commit > last {
-            return Err(RecoverError::Mismatch(format!(
-                "entries up to index {commit} are committed, but the WAL ends at index {last}. \
-                 {REMEDY}"
+            return Err(OpenFailure::MissingEntries(format!(
+                "entries up to index {commit} are committed, but the WAL ends at index {last}"
             )));
         }
         if commit < self.snapshot_index.0 {
-            return Err(RecoverError::Mismatch(format!(
-                "the WAL records a snapshot at index {}, but its commit index is only {commit}. \
-                 {REMEDY}",
+            return Err(OpenFailure::MissingEntries(format!(
+                "the WAL records a snapshot at index {}, but its commit index is only {commit}",
                 self.snapshot_index.0
             )));
         }
@@ -150,15 +148,15 @@ impl Recovered {
 
     /// Recovers a restarted member's state from disk. `checkpoint` is the content of the file
     /// `snap/db`, or `None` if that file does not exist.
-    pub fn from_disk(
+    pub fn from_checkpoint(
         checkpoint: Option<Content>,
         log: LogContents,
         lease: lease::Config,
-    ) -> Result<Self, RecoverError> {
+    ) -> Result<Self, OpenFailure> {
         Self::from_files(checkpoint, log, None, lease)
     }
 
-    /// Like [`Self::from_disk`], but also takes `base`, the Raft snapshot that precedes the WAL's
+    /// Like [`Self::from_checkpoint`], but also takes `base`, the Raft snapshot that precedes the WAL's
     /// entries. If etcd wrote the `db` file, `base` is needed to verify the membership in that
     /// file.
     pub(crate) fn from_files(
@@ -166,7 +164,7 @@ impl Recovered {
         log: LogContents,
         base: Option<BaseSnapshot>,
         lease: lease::Config,
-    ) -> Result<Self, RecoverError> {
+    ) -> Result<Self, OpenFailure> {
         let state = match checkpoint {
             Some(checkpoint) => apply::load_state(checkpoint, lease)?,
             None => State::new(Lessor::new(lease)),
@@ -179,7 +177,7 @@ impl Recovered {
         mut state: State,
         log: LogContents,
         base: Option<BaseSnapshot>,
-    ) -> Result<Self, RecoverError> {
+    ) -> Result<Self, OpenFailure> {
         log.check_against(state.index)?;
         let unknown = raftpb::ConfState::default();
         let base = base

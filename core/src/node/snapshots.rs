@@ -19,8 +19,8 @@ use super::checkpoints::snapshot_record;
 use super::context::Context;
 use crate::apply::{ReceivedSnapshot, State};
 use crate::auth::TokenChange;
-use crate::boundary::Output;
 use crate::consensus::convert::sorted;
+use crate::internal::Output;
 use crate::museum::failpoint;
 use crate::types::{Index, MemberId, Term, Time};
 

@@ -13,7 +13,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use super::context::Context;
 use crate::apply::entry;
 use crate::checkpoint::DATABASE;
-use crate::error::RequestError;
+use crate::internal::{CoreError, StopReason};
 use crate::member::quorum;
 use crate::mvcc::DamagedValue;
 use crate::repair::{Cause, DamagedData, FileDamage, ValueCopy, ValueId, ValueQuery};
@@ -95,7 +95,7 @@ impl ValueRepairs {
 
     /// Rejects a proposal that needs a value which no member could supply. Once committed, it would
     /// stall all later entries, or lose its response.
-    pub(super) fn check_proposal(&self, cx: &Context, data: &Bytes) -> Result<(), RequestError> {
+    pub(super) fn check_proposal(&self, cx: &Context, data: &Bytes) -> Result<(), CoreError> {
         if self.missing.is_empty() {
             return Ok(());
         }
@@ -126,7 +126,7 @@ pub(super) fn give_up_if_gone(cx: &mut Context, id: ValueId, copies: &[(MemberId
     {
         let cause = format!("{}, and no other member can supply it", value.damage);
         cx.lifecycle
-            .on_lost_state(Cause::Damaged(cause), &mut cx.out);
+            .stop(StopReason::LostState(Cause::Damaged(cause)), &mut cx.out);
     } else if let Some(successor) = ahead.first().filter(|_| cx.consensus.is_leader()) {
         // A stalled leader renews no leases.
         cx.consensus.transfer_leader(**successor);

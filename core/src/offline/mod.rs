@@ -32,6 +32,7 @@ use crate::apply::{self, ApplyError, Reconciliation, RecoverError};
 use crate::boundary::{SnapshotRecord, Write};
 use crate::checkpoint::bolt::{Bucket, Database, Item, Writer};
 use crate::checkpoint::{self, Contents, DATABASE, DIRECTORY, DatabaseError, Loaded, MemberRecord};
+use crate::compat::open_error;
 use crate::disk::{Disk, DiskError, DiskFile, remove_on_error};
 use crate::member::bootstrap_change;
 use crate::mvcc::{self, Row};
@@ -431,7 +432,10 @@ pub fn reconcile_membership<D: Disk + Clone>(
     disk: &mut D,
     log: &wal::Options,
 ) -> Result<Option<Reconciliation>, OfflineError> {
-    let Some(reconciled) = replica::preflight(disk, log)?.and_then(|it| it.reconciled) else {
+    let Some(reconciled) = replica::preflight(disk, log)
+        .map_err(open_error)?
+        .and_then(|it| it.reconciled)
+    else {
         return Ok(None);
     };
     if reconciled.report.is_file_stale {

@@ -10,6 +10,7 @@ use quorate_proto::raftpb::{Entry, EntryType};
 
 use super::{OfflineError, Replay, RestoreObserver, RestorePlan};
 use crate::checkpoint::{Job, MemberRecord};
+use crate::compat::open_error;
 use crate::disk::Disk;
 use crate::lease;
 use crate::replica::{self, Opened};
@@ -63,11 +64,11 @@ impl Survivor {
         learners_max: usize,
         mut should_apply: impl FnMut(&Replay, &Entry) -> bool,
     ) -> Result<Self, OfflineError> {
-        let Opened::Ready(found) = replica::open(disk, log)? else {
+        let Opened::Ready(found) = replica::open_directory(disk, log).map_err(open_error)? else {
             return Err(OfflineError::NoMember);
         };
         let identity = found.replica.metadata();
-        let (recovered, _) = found.recover(lease)?;
+        let (recovered, _) = found.load(lease, None).map_err(open_error)?;
         let (hard_state, entries, state) = recovered.into_parts();
         let mut replay = Replay::from_state(state, learners_max);
         let record = |replay: &Replay| replay.state.membership.member(identity.member).cloned();

@@ -395,7 +395,8 @@ impl Joiner {
         cluster: ClusterId,
         member: MemberId,
     ) -> Result<Step<D>, OpenError> {
-        let Opened::Empty(empty) = replica::open(disk.clone(), self.settings.wal.clone())? else {
+        let opened = replica::open_directory(disk.clone(), self.settings.wal.clone());
+        let Opened::Empty(empty) = opened.map_err(crate::compat::open_error)? else {
             let reason = "another process has written a WAL to the data directory";
             return Ok(Step::Stop(reason.to_owned()));
         };

@@ -16,11 +16,6 @@ pub const PARTIAL_RESTORE: &str = "this member was restored from a snapshot, but
     any, or restore with a new --initial-cluster-token. To replace only this member, empty its data \
     directory and start it with --auto-rejoin";
 
-/// Returns whether an error or panic message reports that the member has lost state.
-pub fn is_damage_report(message: &str) -> bool {
-    message.ends_with(REMEDY)
-}
-
 /// Damage in one of a member's files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

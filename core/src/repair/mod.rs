@@ -16,7 +16,8 @@ mod damage;
 mod protocol;
 mod values;
 
-pub use damage::{DamagedData, FileDamage, PARTIAL_RESTORE, REMEDY, is_damage_report};
+pub use crate::compat::repair::*;
+pub use damage::{DamagedData, FileDamage, PARTIAL_RESTORE, REMEDY};
 pub use protocol::{Cause, PeerState, RejoinRequest, RunningPeer, Verdict, is_rejoining_voter};
 pub(crate) use protocol::{ListedMember, rejoining_voter_id};
 pub use values::{ValueCopy, ValueId, ValueQuery};

@@ -24,6 +24,11 @@ pub enum Cause {
 }
 
 impl Cause {
+    /// Describes the damage that `error` reports, without the remedy that some errors include.
+    pub(crate) fn of_damage(error: &impl fmt::Display) -> Self {
+        Self::Damaged(error.to_string().replace(&format!(". {REMEDY}"), ""))
+    }
+
     /// Returns the error message of a member that stops for this reason.
     pub fn with_remedy(&self) -> String {
         match self {

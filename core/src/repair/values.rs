@@ -39,7 +39,7 @@ pub enum ValueCopy {
     Unavailable,
 }
 
-/// A value that the driver must request; see [`crate::node::Node::take_value_queries`].
+/// A value that the driver must request; see [`crate::internal::Output::FetchValue`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ValueQuery {

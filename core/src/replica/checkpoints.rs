@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use quorate_proto::raftpb::Message;
 
-use crate::boundary::Input;
 use crate::checkpoint::{self, CheckpointDone, CheckpointError, Job};
 use crate::disk::{Content, Disk, DiskError, DiskErrorKind};
+use crate::internal::Input;
 use crate::lease;
 use crate::node::{ReceivedSnapshot, RecoverError};
 use crate::repair::FileDamage;
@@ -15,7 +15,7 @@ use crate::types::{Index, Term};
 /// Writes a checkpoint. Returns the result, and an [`Input::Checkpointed`] that the caller must
 /// pass to the node. After a success, the node records the checkpoint and purges the WAL. A failure
 /// is not fatal: the WAL is still complete, and the node retries later.
-pub fn write_checkpoint<D: Disk>(
+pub fn run_checkpoint<D: Disk>(
     disk: &mut D,
     job: Job,
 ) -> (Result<CheckpointDone, CheckpointError>, Input) {

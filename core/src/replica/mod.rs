@@ -9,9 +9,9 @@
 //!   installation and reads the checkpoint.
 //! - [`Replica::append`] writes a batch to the WAL file, installing any received snapshot before
 //!   the write that refers to it. The batch is not durable yet.
-//! - [`Replica::finish`] fsyncs the WAL and reports [`Input::Written`]. It then purges old
+//! - [`Replica::finish_batch`] fsyncs the WAL and reports [`Input::Written`]. It then purges old
 //!   segments, reads the requested entries and deletes discarded snapshots.
-//! - [`write_checkpoint`] writes `db.tmp`, fsyncs it and renames it. The node then records the
+//! - [`run_checkpoint`] writes `db.tmp`, fsyncs it and renames it. The node then records the
 //!   checkpoint in the WAL, which allows the next purge.
 //!
 //! Failures are permanent: after a failed write or fsync the state of the files is unknown, and
@@ -32,20 +32,21 @@ use bytes::Bytes;
 use quorate_proto::raftpb::Entry;
 
 pub use checkpoints::{
-    load_received_snapshot, snapshot_to_send, verify_checkpoint, write_checkpoint,
+    load_received_snapshot, run_checkpoint, snapshot_to_send, verify_checkpoint,
 };
 pub use dry_run::{DryRun, DryRunFile, ReadDisk};
 pub use offload::{CacheBudget, Offloader};
 pub use open::{
-    EmptyDisk, ExistingData, OpenError, Opened, PreloadedCheckpoint, open, preload_checkpoint,
-    prepare,
+    EmptyDisk, ExistingData, OpenError, Opened, PreloadedCheckpoint, open_directory,
+    preload_checkpoint, prepare,
 };
 pub(crate) use preflight::preflight;
 
 use crate::apply::reconcile::BaseSnapshot;
-use crate::boundary::{Input, Write};
+use crate::boundary::Write;
 use crate::checkpoint::Install;
 use crate::disk::{Disk, DiskError, DiskFile as _, remove_on_error};
+use crate::internal::Input;
 use crate::repair::FileDamage;
 use crate::types::{Index, WriteNumber};
 use crate::wal::{Metadata, Options, Purge, SegmentRequest, Wal, WalError};
@@ -126,7 +127,7 @@ pub struct Batch {
 }
 
 /// A member's storage: its open WAL and the directory that holds its checkpoint. To perform a batch
-/// of disk work, call [`Replica::append`] and then [`Replica::finish`].
+/// of disk work, call [`Replica::append`] and then [`Replica::finish_batch`].
 pub struct Replica<D: Disk> {
     /// The disk handle for installing and discarding received snapshots.
     disk: D,
@@ -202,7 +203,7 @@ impl<D: Disk> Replica<D> {
 
     /// Finishes a batch of WAL writes: makes the writes durable, and purges old WAL segments.
     /// Appends to `results` the inputs that tell the Raft node what has completed.
-    pub fn finish(&mut self, results: &mut Vec<Input>) -> Result<(), WalError> {
+    pub fn finish_batch(&mut self, results: &mut Vec<Input>) -> Result<(), WalError> {
         let finished = self.try_finish(results);
         self.latch_failure(finished)
     }

@@ -8,9 +8,9 @@ use crate::apply::{self, State};
 use crate::boundary::SnapshotRecord;
 use crate::checkpoint::{self, DATABASE, DIRECTORY, DatabaseError, SnapshotRecoveryError};
 use crate::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile as _};
+use crate::internal::OpenFailure;
 use crate::lease;
 use crate::node::{LogContents, RecoverError, Recovered};
-use crate::repair::is_damage_report;
 use crate::wal::{self, Metadata, Repair, Wal, WalError};
 
 /// The state of a member's disk.
@@ -49,7 +49,7 @@ pub struct PreloadedCheckpoint(pub(super) State);
 /// parallel.
 ///
 /// Returns `None` if the checkpoint is missing or unreadable, or if recovery might still replace it
-/// with a snapshot received from the leader. [`ExistingData::recover`] then loads the checkpoint or
+/// with a snapshot received from the leader. [`ExistingData::load`] then loads the checkpoint or
 /// reports the error.
 ///
 /// `join` must run the two closures that it receives, in parallel if possible. The first closure
@@ -101,15 +101,13 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Whether the member's own data is damaged or missing, so that a copy from its peers would
-    /// help. Data that only this version cannot use does not count.
-    pub fn is_damage(&self) -> bool {
+    /// Whether a file is damaged or missing, as opposed to unusable for this version.
+    pub(crate) fn is_file_damage(&self) -> bool {
         match self {
             Self::Recover(RecoverError::Image(error))
             | Self::Settle(SnapshotRecoveryError::Image(error)) => {
                 !matches!(error, DatabaseError::Version(_))
             }
-            Self::Recover(RecoverError::Mismatch(message)) => is_damage_report(message),
             Self::Log(WalError::Damaged(_))
             | Self::Recover(RecoverError::Rows(_))
             | Self::ImageWithoutLog => true,
@@ -141,11 +139,14 @@ pub fn prepare<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
 
 /// Opens a member's disk: recovers the WAL, truncates any torn tail, and finishes installing the
 /// snapshot that the WAL refers to.
-pub fn open<D: Disk + Clone>(mut disk: D, log: wal::Options) -> Result<Opened<D>, OpenError> {
+pub fn open_directory<D: Disk + Clone>(
+    mut disk: D,
+    log: wal::Options,
+) -> Result<Opened<D>, OpenFailure> {
     prepare(&mut disk)?;
     if !wal::exists(&disk, &log)? {
         return match read_checkpoint(&mut disk)? {
-            Some(_) => Err(OpenError::ImageWithoutLog),
+            Some(_) => Err(OpenError::ImageWithoutLog.into()),
             None => Ok(Opened::Empty(EmptyDisk { disk, log })),
         };
     }
@@ -183,21 +184,18 @@ impl<D: Disk + Clone> EmptyDisk<D> {
 }
 
 impl<D: Disk> ExistingData<D> {
-    /// Loads the checkpoint. Returns the initial state of the Raft node, and the member's storage,
-    /// which is open for appends.
-    pub fn recover(mut self, lease: lease::Config) -> Result<(Recovered, Replica<D>), OpenError> {
-        let recovered =
-            Recovered::from_files(self.image, self.log, self.replica.base.take(), lease)?;
-        let recovered = recovered.with_segments(self.replica.wal.mapped_segments());
-        Ok((recovered, self.replica))
-    }
-
-    /// Like [`Self::recover`], with a checkpoint from [`preload_checkpoint`].
-    pub fn recover_preloaded(
+    /// Loads the checkpoint, unless [`preload_checkpoint`] has done so. Returns the initial state of
+    /// the Raft node, and the member's storage, which is open for appends.
+    pub fn load(
         mut self,
-        preloaded: PreloadedCheckpoint,
-    ) -> Result<(Recovered, Replica<D>), OpenError> {
-        let recovered = Recovered::from_state(preloaded.0, self.log, self.replica.base.take())?;
+        lease: lease::Config,
+        preloaded: Option<PreloadedCheckpoint>,
+    ) -> Result<(Recovered, Replica<D>), OpenFailure> {
+        let base = self.replica.base.take();
+        let recovered = match preloaded {
+            Some(preloaded) => Recovered::from_state(preloaded.0, self.log, base)?,
+            None => Recovered::from_files(self.image, self.log, base, lease)?,
+        };
         let recovered = recovered.with_segments(self.replica.wal.mapped_segments());
         Ok((recovered, self.replica))
     }

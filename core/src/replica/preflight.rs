@@ -16,6 +16,7 @@ use crate::apply::{RecoverError, entry};
 use crate::boundary::SnapshotRecord;
 use crate::checkpoint::{self, Contents, DATABASE, DIRECTORY, DatabaseError, snap};
 use crate::disk::{Disk, DiskError};
+use crate::internal::OpenFailure;
 use crate::types::Index;
 use crate::wal;
 
@@ -36,7 +37,7 @@ pub(crate) struct Preflight {
 pub(crate) fn preflight<D: Disk + Clone>(
     disk: &mut D,
     options: &wal::Options,
-) -> Result<Option<Preflight>, OpenError> {
+) -> Result<Option<Preflight>, OpenFailure> {
     let Some(mut contents) = read_contents(disk, DATABASE)? else {
         return Ok(None);
     };

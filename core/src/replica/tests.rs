@@ -7,6 +7,7 @@ use super::*;
 use crate::apply;
 use crate::boundary::SnapshotRecord;
 use crate::checkpoint::{DATABASE, DIRECTORY, SnapshotFileWriter, load, write_checkpoint};
+use crate::internal::OpenFailure;
 use crate::lease;
 use crate::testing::{Random, TestDisk, contents};
 use crate::types::{ClusterId, MemberId, Term};
@@ -18,12 +19,12 @@ const METADATA: Metadata = Metadata {
     cluster: ClusterId(7),
 };
 
-fn opened(disk: &TestDisk) -> Result<Opened<TestDisk>, OpenError> {
+fn opened(disk: &TestDisk) -> Result<Opened<TestDisk>, OpenFailure> {
     let log = Options {
         segment_bytes: 2048,
         ..Options::default()
     };
-    open(disk.clone(), log)
+    open_directory(disk.clone(), log)
 }
 
 fn new_replica() -> (TestDisk, Replica<TestDisk>) {
@@ -99,18 +100,18 @@ fn received(disk: &TestDisk, index: u64) -> Result<Install, DiskError> {
 fn run_batch(replica: &mut Replica<TestDisk>, mut work: Vec<Work>) -> Result<Vec<Input>, WalError> {
     let mut results = Vec::new();
     replica.append(&mut work)?;
-    replica.finish(&mut results)?;
+    replica.finish_batch(&mut results)?;
     Ok(results)
 }
 
 /// Writes several WAL segments, takes a checkpoint, purges old segments, installs a snapshot and
 /// then writes more entries. Sets `acknowledged` to the last index that was reported as durable.
-fn run_workload(disk: &TestDisk, acknowledged: &mut u64) -> Result<(), OpenError> {
+fn run_workload(disk: &TestDisk, acknowledged: &mut u64) -> Result<(), OpenFailure> {
     let Opened::Empty(empty) = opened(disk)? else {
         panic!("a new disk must be empty");
     };
     let mut replica = empty.begin(METADATA)?;
-    let mut append = |write: Write| -> Result<(), OpenError> {
+    let mut append = |write: Write| -> Result<(), OpenFailure> {
         let results = run_batch(&mut replica, vec![Work::Append(write)])?;
         let [Input::Written(WriteNumber(last))] = results[..] else {
             panic!("expected exactly one Written: {results:?}");
@@ -201,7 +202,7 @@ fn acknowledged_writes_survive_power_loss_at_any_point() {
                 );
                 preloads += 1;
             }
-            let recovered = found.recover(lease::Config::default());
+            let recovered = found.load(lease::Config::default(), None);
             let (_, mut replica) = recovered.unwrap_or_else(|error| panic!("{context}: {error}"));
             let next = Work::Append(write(last + 2));
             run_batch(&mut replica, vec![next]).unwrap();
@@ -221,7 +222,7 @@ fn failed_sync_is_permanent_and_acknowledges_nothing() {
     let mut results = Vec::new();
     replica.append(&mut vec![Work::Append(write(2))]).unwrap();
     disk.fail_sync(Random(1));
-    let error = replica.finish(&mut results).unwrap_err();
+    let error = replica.finish_batch(&mut results).unwrap_err();
     assert!(results.is_empty());
     let later = run_batch(&mut replica, vec![Work::Append(write(4))]);
     assert_eq!(later.unwrap_err(), error);
@@ -319,7 +320,10 @@ fn checkpoint_without_a_wal_is_rejected() {
     let disk = TestDisk::default();
     checkpoint_at(&disk, 9).unwrap();
     let error = opened(&disk).err();
-    assert!(matches!(error, Some(OpenError::ImageWithoutLog)));
+    assert!(matches!(
+        error,
+        Some(OpenFailure::Unusable(OpenError::ImageWithoutLog))
+    ));
 }
 
 #[test]
@@ -340,7 +344,7 @@ fn read_of_a_damaged_entry_returns_nothing_and_closes_its_segment() {
     let run = |replica: &mut Replica<TestDisk>, work| {
         let mut results = Vec::new();
         replica.append(&mut vec![work]).unwrap();
-        replica.finish(&mut results).unwrap();
+        replica.finish_batch(&mut results).unwrap();
         results
     };
     run(&mut replica, Work::Append(write(2)));

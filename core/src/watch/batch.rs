@@ -3,7 +3,7 @@
 use quorate_proto::mvccpb;
 
 use super::RESPONSE_REVISIONS_MAX;
-use crate::error::RequestError;
+use crate::internal::CoreError;
 
 /// The events of one response. A batch is limited in size, but never splits a revision.
 pub(super) struct Batch {
@@ -11,7 +11,7 @@ pub(super) struct Batch {
     /// The revision of the last event.
     pub(super) last_revision: i64,
     /// The reason why an event is missing. The batch must then not be sent.
-    pub(super) error: Option<RequestError>,
+    pub(super) error: Option<CoreError>,
     /// Whether the batch ends before a value that is still being read from the disk.
     pub(super) awaits_disk: bool,
     revisions: usize,

@@ -2,9 +2,30 @@
 //! have caught up (etcd calls them "synced"). A watch response is built only when the server calls
 //! [`Hub::next`].
 
+use crate::internal::CoreError;
 use quorate_proto::{etcdserverpb as pb, mvccpb};
 
 use super::*;
+
+/// The next message of a watch stream.
+#[derive(Clone, Debug, PartialEq)]
+pub struct WatchReply {
+    /// The response for the client.
+    pub response: pb::WatchResponse,
+    /// Whether the response cancels a watch because its next event needs a damaged value. The watch
+    /// can resume on another member, or after the repair.
+    pub is_damaged: bool,
+}
+
+impl WatchReply {
+    fn new(response: pb::WatchResponse) -> Self {
+        let is_damaged = false;
+        Self {
+            response,
+            is_damaged,
+        }
+    }
+}
 
 impl Hub {
     /// Returns the stream's next response, if any. Call this only while the client can accept more
@@ -13,16 +34,18 @@ impl Hub {
     /// One call scans only a limited part of the MVCC history, so it can return `None` while events
     /// remain. In that case, [`Hub::ready`] reports the stream as ready again, possibly only after
     /// the calls to [`Hub::advance`] that [`Hub::deadline`] requests.
-    pub fn next(&mut self, id: StreamId, view: &View) -> Option<pb::WatchResponse> {
+    pub fn next_reply(&mut self, id: StreamId, view: &View) -> Option<WatchReply> {
         let mut rows_left = PULL_ROWS_MAX.get();
         loop {
             let stream = self.streams.get_mut(&id)?;
             if let Some(fragment) = stream.fragments.pop_front() {
-                return Some(fragment);
+                return Some(WatchReply::new(fragment));
             }
             let response = match stream.pop()? {
-                QueueItem::Control(response) => Some(*response),
-                QueueItem::Progress { watcher, revision } => self.progress(watcher, revision),
+                QueueItem::Control(response) => Some(WatchReply::new(*response)),
+                QueueItem::Progress { watcher, revision } => {
+                    self.progress(watcher, revision).map(WatchReply::new)
+                }
                 QueueItem::JoinScan => {
                     self.join_scan(id);
                     None
@@ -291,7 +314,7 @@ impl Hub {
         key: WatcherKey,
         view: &View,
         rows_left: &mut usize,
-    ) -> Option<pb::WatchResponse> {
+    ) -> Option<WatchReply> {
         #[cfg(test)]
         steps::count(|steps| steps.visits += 1);
         let barrier = self.streams[&id].barrier();
@@ -303,7 +326,7 @@ impl Hub {
         }
         let is_due = watcher.is_servable(self.revision)
             && watcher.next_revision().is_some_and(|next| next <= barrier);
-        let response = match watcher.state {
+        let reply = match watcher.state {
             _ if !is_due => None,
             WatchState::Live(_) => self.take_pending(key, barrier, view, rows_left),
             _ => self.catch_up(key, barrier, view, rows_left),
@@ -318,13 +341,13 @@ impl Hub {
                 self.held.insert(key);
             }
         }
-        let response = response?;
-        watcher.idle &= response.events.is_empty();
-        if !watcher.fragment {
-            return Some(response);
+        let mut reply = reply?;
+        watcher.idle &= reply.response.events.is_empty();
+        if watcher.fragment {
+            stream.fragments = stream::fragments(reply.response, self.config.response_bytes_max);
+            reply.response = stream.fragments.pop_front()?;
         }
-        stream.fragments = stream::fragments(response, self.config.response_bytes_max);
-        stream.fragments.pop_front()
+        Some(reply)
     }
 
     /// Builds a response for a watcher that has caught up with the store. The response holds the
@@ -336,7 +359,7 @@ impl Hub {
         barrier: i64,
         view: &View,
         rows_left: &mut usize,
-    ) -> Option<pb::WatchResponse> {
+    ) -> Option<WatchReply> {
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         let WatchState::Live(pending) = &mut watcher.state else {
             panic!("only a live watcher has pending events")
@@ -366,10 +389,10 @@ impl Hub {
             self.pending -= 1;
         }
 
-        Some(pb::WatchResponse {
+        Some(WatchReply::new(pb::WatchResponse {
             events: batch.events,
             ..watch_response(watcher.id, batch.last_revision)
-        })
+        }))
     }
 
     /// Builds a response from the MVCC history for a watcher that is behind (unsynced). The
@@ -383,7 +406,7 @@ impl Hub {
         barrier: i64,
         view: &View,
         rows_left: &mut usize,
-    ) -> Option<pb::WatchResponse> {
+    ) -> Option<WatchReply> {
         let (horizon, is_alone) = (self.horizon(), self.watchers().1 == 1);
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         let state = std::mem::replace(&mut watcher.state, WatchState::Compacted);
@@ -411,17 +434,21 @@ impl Hub {
         let compacted = view.compact_revision().0;
         failpoint!(SlowWatchSkips if first < compacted => let compacted = first);
         if first < compacted || batch.error.is_some() {
-            let (compact_revision, cancel_reason) = match batch.error {
-                Some(error) if first >= compacted => (0, error.message().to_owned()),
-                _ => (compacted, String::new()),
-            };
+            let error = batch.error.filter(|_| first >= compacted);
+            let is_damaged = matches!(error, Some(CoreError::DamagedValue(_)));
+            let (compact_revision, cancel_reason) =
+                error.map_or((compacted, String::new()), |it| (0, it.to_string()));
             self.scan.remove(key, &watcher.keys, &backlog);
             self.compacted += 1;
-            return Some(pb::WatchResponse {
+            let response = pb::WatchResponse {
                 canceled: true,
                 compact_revision,
                 cancel_reason,
                 ..watch_response(watcher.id, 0)
+            };
+            return Some(WatchReply {
+                response,
+                is_damaged,
             });
         }
         let (next, id, watch_id) = (backlog.next(), watcher.stream, watcher.id);
@@ -444,7 +471,7 @@ impl Hub {
             events: batch.events,
             ..watch_response(watch_id, last.min(next - 1))
         };
-        (!response.events.is_empty()).then_some(response)
+        (!response.events.is_empty()).then(|| WatchReply::new(response))
     }
 }
 

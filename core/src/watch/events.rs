@@ -7,7 +7,7 @@ use prost::Message as _;
 use quorate_proto::mvccpb;
 use quorate_proto::mvccpb::event::EventType;
 
-use crate::error::RequestError;
+use crate::internal::CoreError;
 use crate::mvcc::{StoredRow, View};
 use crate::types::Revision;
 
@@ -16,7 +16,7 @@ pub(super) fn to_event(
     view: &View,
     row: StoredRow,
     with_prev_kv: bool,
-) -> Result<mvccpb::Event, RequestError> {
+) -> Result<mvccpb::Event, CoreError> {
     #[cfg(test)]
     super::steps::count(|steps| steps.decoded += 1);
     let row = view.load(row)?;

@@ -4,7 +4,7 @@
 //! [`Hub`] owns the streams and watches of one server thread, or of one simulated node. It never
 //! blocks, invokes no callbacks and never drops an event. Its caller, the *driver*, dispatches new
 //! revisions with [`Hub::advance`], finds streams with output with [`Hub::ready`], and pulls
-//! responses with [`Hub::next`] only while the client can accept more.
+//! responses with [`Hub::next_reply`] only while the client can accept more.
 //!
 //! A watcher is either *live* or *behind*, which correspond to etcd's synced and unsynced watchers:
 //!
@@ -28,7 +28,7 @@
 
 mod backlog;
 mod batch;
-mod deliver;
+pub(crate) mod deliver;
 mod events;
 #[cfg(test)]
 mod model;
@@ -47,7 +47,7 @@ use std::time::Duration;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
-use crate::error::{DAMAGED_VALUE, RequestError};
+use crate::error::RequestError;
 use crate::museum::failpoint;
 use crate::mvcc::{Pin, StoredRow, View, header};
 use crate::sizes::Size;
@@ -87,7 +87,7 @@ const CACHE_RESPONSES: usize = 8;
 const ADVANCE_ROWS_MAX: Size =
     Size::new("watch advance rows", if SMALL_SIZES { 8 } else { 16_384 });
 /// The maximum number of MVCC rows (versions of keys) that are scanned to build the next response
-/// of a watch stream ([`Hub::next`]). At this limit, the call returns so that other work can run.
+/// of a watch stream ([`Hub::next_reply`]). At this limit, the call returns so that other work can run.
 const PULL_ROWS_MAX: Size = Size::new("watch pull rows", if SMALL_SIZES { 3 } else { 2048 });
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -206,7 +206,7 @@ impl Hub {
     /// [`QUEUED_RESPONSES_MAX`] queued responses.
     ///
     /// To apply backpressure, the caller should stop reading the stream's requests while this
-    /// returns `false`. The caller should also take as many responses as it can with [`Hub::next`].
+    /// returns `false`. The caller should also take as many responses as it can with [`Hub::next_reply`].
     pub fn accepts(&self, id: StreamId) -> bool {
         self.streams
             .get(&id)
@@ -261,7 +261,7 @@ impl Hub {
 
     /// Returns the watch streams that may have new responses to send. A returned stream is not
     /// returned again for the same responses. If a stream's client cannot accept the responses now,
-    /// the caller must therefore remember the stream and call [`Hub::next`] for it later.
+    /// the caller must therefore remember the stream and call [`Hub::next_reply`] for it later.
     pub fn ready(&mut self) -> Vec<StreamId> {
         let mut ready = std::mem::take(&mut self.ready);
         ready.retain(|id| {
@@ -301,7 +301,7 @@ impl Hub {
         (self.watchers.len(), behind)
     }
 
-    /// Returns the number of events that are waiting for [`Hub::next`] to send them. Watches that
+    /// Returns the number of events that are waiting for [`Hub::next_reply`] to send them. Watches that
     /// are behind (unsynced) are excluded, because their events have not been read from the store
     /// yet.
     pub fn events_pending(&self) -> usize {
@@ -542,12 +542,6 @@ impl Hub {
     pub(crate) fn stream_mut(&mut self, id: StreamId) -> &mut Stream {
         self.streams.get_mut(&id).expect("the stream is open")
     }
-}
-
-/// Returns whether `response` cancels a watch because its next event needs a damaged value. The
-/// watch can resume on another member, or after the repair.
-pub fn is_canceled_by_damage(response: &pb::WatchResponse) -> bool {
-    response.cancel_reason.starts_with(DAMAGED_VALUE)
 }
 
 /// Returns a watch response without events or flags. Unless the caller sets more fields, clients

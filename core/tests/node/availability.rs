@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use quorate_core::availability::{Condition, Extension};
-use quorate_core::boundary::{Input, Request, Response};
+use quorate_core::boundary::{Request, Response};
+use quorate_core::internal::Input;
 use quorate_core::node::Recovered;
 use quorate_core::{MemberId, RequestError, Revision, Ticket};
 
@@ -72,7 +73,7 @@ fn dead_leader_is_replaced_in_one_round_in_any_order_of_detection() {
             let put = cluster.start_put(2, "lost", "once");
             cluster.step();
             for id in order {
-                cluster.node(*id).on_peer_down(MemberId(1));
+                cluster.handle(*id, Input::PeerDown(MemberId(1)));
                 cluster.run_steps(steps);
             }
             cluster.run_for(2 * TICK);
@@ -91,7 +92,7 @@ fn one_members_suspicion_does_not_depose_the_leader() {
     let mut cluster = cluster(3);
     let term = cluster.status(1).term;
     for _ in 0..300 {
-        cluster.node(3).on_peer_down(MemberId(1));
+        cluster.handle(3, Input::PeerDown(MemberId(1)));
         cluster.step();
     }
     assert!(cluster.node(3).availability().early_elections > 1);
@@ -125,7 +126,7 @@ fn canceled_write_is_not_retried() {
     cluster.delays.insert((2, 1), CUT);
     let put = cluster.start_put(2, "key", "old");
     cluster.step();
-    cluster.node(2).on_canceled(Ticket(put));
+    cluster.handle(2, Input::Canceled(Ticket(put)));
     cluster.assert_transfers(1, 3);
     assert_eq!(cluster.response(put), Err(RequestError::Canceled));
     cluster.heal_links();
@@ -159,7 +160,7 @@ fn write_that_is_canceled_while_it_waits_for_a_leader_is_never_proposed() {
         cluster.run_until("the leader is lost", |it| it.status(2).leader.is_none());
         let put = cluster.start_put(2, "key", "old");
         cluster.step();
-        cluster.node(2).on_canceled(Ticket(put));
+        cluster.handle(2, Input::Canceled(Ticket(put)));
         cluster.put(1, "key", "new").unwrap();
         cluster.partitioned.clear();
         assert_eq!(cluster.response(put), Err(RequestError::Canceled));
@@ -175,7 +176,7 @@ fn writes_keep_their_order_when_a_transfer_is_aborted() {
     cluster.request(1, Request::TransferLeader(Some(MemberId(3))));
     let old = cluster.start_put(2, "key", "old");
     cluster.run_for(3 * TICK);
-    cluster.node(2).on_canceled(Ticket(old));
+    cluster.handle(2, Input::Canceled(Ticket(old)));
     cluster.put(1, "key", "new").unwrap();
     assert_eq!(cluster.read(1, "key").as_deref(), Some("new"));
 }

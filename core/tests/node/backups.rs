@@ -137,8 +137,10 @@ fn restart_from_wal_files(cluster: &mut Cluster) {
     log.append(&write).unwrap();
     log.flush().unwrap();
     drop(log);
-    let replica::Opened::Ready(found) = replica::open(disk.files.clone(), options).unwrap() else {
+    let replica::Opened::Ready(found) =
+        replica::open_directory(disk.files.clone(), options).unwrap()
+    else {
         panic!("the WAL is empty");
     };
-    cluster.start(1, found.recover(Default::default()).unwrap().0);
+    cluster.start(1, found.load(Default::default(), None).unwrap().0);
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::boundary::{Input, MembersChange, Request, Response};
+use quorate_core::boundary::{MembersChange, Request, Response};
+use quorate_core::internal::{Input, StopReason};
 use quorate_core::node::{Node, Status};
 use quorate_core::{Index, MemberId, RequestError, Ticket};
 use quorate_proto::etcdserverpb as pb;
@@ -84,7 +85,7 @@ impl Cluster {
     }
 
     /// Waits until member `id` has stopped itself, and returns the reason that it gave.
-    pub(crate) fn wait_for_exit(&mut self, id: u64) -> String {
+    pub(crate) fn wait_for_exit(&mut self, id: u64) -> StopReason {
         self.run_until("an exit", |it| it.stopped.contains_key(&id));
         self.stopped[&id].clone()
     }
@@ -236,7 +237,12 @@ impl Cluster {
             key: key.to_owned().into(),
             ..Default::default()
         };
-        let found = self.nodes[&id].view().range(&request).unwrap().kvs.pop()?;
+        let found = self.nodes[&id]
+            .view()
+            .read_range(&request)
+            .unwrap()
+            .kvs
+            .pop()?;
         Some(String::from_utf8(found.value.to_vec()).unwrap())
     }
 }

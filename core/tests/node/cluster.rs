@@ -7,16 +7,18 @@ use std::time::Duration;
 use prost::Message as _;
 use quorate_core::auth::TokenChange;
 use quorate_core::boundary::{
-    APPEND_BYTES_MAX, Config, GatheredHashes, Input, Output, RequestIds, Response, SnapshotRecord,
-    Write,
+    APPEND_BYTES_MAX, Config, GatheredHashes, RequestIds, Response, SnapshotRecord, Write,
 };
 use quorate_core::checkpoint::{self, DATABASE, MemberRecord, SnapshotFileWriter};
 use quorate_core::corruption::{Finding, MemberHash, PeerHash, PeerHashError};
 use quorate_core::disk::{Disk as _, DiskFile as _};
+use quorate_core::internal::{CoreError, Input, Output, StopReason};
 use quorate_core::lease;
 use quorate_core::node::{
-    ForcedNewCluster, LogContents, Node, ReceivedSnapshot, RecoverError, Recovered,
+    Applied, ForcedNewCluster, LogContents, Node, ReceivedSnapshot, RecoverError, Recovered,
 };
+use quorate_core::policy::Decision;
+use quorate_core::repair::{PeerState, ValueQuery};
 use quorate_core::testing::TestDisk;
 use quorate_core::{ClusterId, Index, MemberId, RequestError, Revision, Term, Time, WriteNumber};
 use quorate_proto::raftpb;
@@ -65,7 +67,12 @@ pub(crate) struct Cluster {
     /// The members that start with adaptive availability.
     pub(crate) adaptive: Vec<u64>,
     /// The exit reason of each member that has stopped.
-    pub(crate) stopped: BTreeMap<u64, String>,
+    pub(crate) stopped: BTreeMap<u64, StopReason>,
+    /// The value queries that have no response yet, by member.
+    pub(crate) value_queries: Vec<(u64, Box<ValueQuery>)>,
+    pub(crate) rejoin_reply: Option<PeerState>,
+    pub(crate) decisions: Vec<Decision>,
+    pub(crate) latencies: Vec<Applied>,
     /// For each member, the peer IDs in its most recent `Output::Peers`.
     pub(crate) peers: BTreeMap<u64, Vec<u64>>,
     /// The number of upcoming snapshot transfers that will fail.
@@ -199,7 +206,7 @@ impl Cluster {
         checkpoint::recover_snapshots(&mut disk.files, index).unwrap();
         let db_file = disk.files.open(DATABASE).ok();
         let db_file = db_file.map(|file| file.content().unwrap());
-        Recovered::from_disk(db_file, log, lease::Config::default()).unwrap()
+        Recovered::from_checkpoint(db_file, log, lease::Config::default()).unwrap()
     }
 
     pub(crate) fn step(&mut self) {
@@ -215,13 +222,13 @@ impl Cluster {
                 // Encode and decode each message, as the real transport does.
                 let message = raftpb::Message::decode(&message.encode_to_vec()[..]).unwrap();
                 let from = MemberId(from);
-                node.handle(self.now, Input::Receive { from, message });
+                node.handle_input(self.now, Input::Receive { from, message });
             }
         }
         for id in self.ids() {
             let node = self.nodes.get_mut(&id).unwrap();
             if node.deadline() <= self.now {
-                node.handle(self.now, Input::Wake);
+                node.handle_input(self.now, Input::Wake);
             }
             self.flush(id);
             self.fetch_values(id);
@@ -232,7 +239,7 @@ impl Cluster {
         loop {
             let mut out = Vec::new();
             let node = self.node(id);
-            node.flush(&mut out);
+            node.flush_outputs(&mut out);
             node.check();
             if out.is_empty() {
                 return;
@@ -250,7 +257,9 @@ impl Cluster {
                 None => self.network.push_back((id, to.0, message)),
             },
             Output::Reply { ticket, result } => {
-                let previous = self.responses.insert(ticket.0, result);
+                let previous = self
+                    .responses
+                    .insert(ticket.0, result.map_err(CoreError::into_client_error));
                 assert!(previous.is_none(), "a ticket received two responses");
             }
             Output::Write(write) => self.write(id, write),
@@ -293,6 +302,10 @@ impl Cluster {
             },
             Output::Compared(findings) => self.findings.extend(findings),
             Output::Token(change) => self.token_changes.push((id, change)),
+            Output::FetchValue(query) => self.value_queries.push((id, query)),
+            Output::RejoinReply(_, state) => self.rejoin_reply = Some(*state),
+            Output::Decided(decision) => self.decisions.push(decision),
+            Output::Measured(samples) => self.latencies.extend(samples),
             Output::StoreAdvanced => {}
         }
     }
@@ -307,8 +320,10 @@ impl Cluster {
         let hashed = |cluster: &Self, id: u64, revision| {
             let view = cluster.nodes[&id].view();
             let newest = view.revision();
-            view.hash_kv(revision)
-                .map(|hash| MemberHash { hash, newest })
+            let hash = view
+                .compute_hash_kv(revision)
+                .map_err(CoreError::into_client_error)?;
+            Ok(MemberHash { hash, newest })
         };
         let own = revision.is_none().then(|| hashed(self, id, Revision(0)));
         let own_hash = own.as_ref().and_then(|own| own.as_ref().ok());
@@ -333,7 +348,7 @@ impl Cluster {
 
     pub(crate) fn handle(&mut self, id: u64, input: Input) {
         let now = self.now;
-        self.node(id).handle(now, input);
+        self.node(id).handle_input(now, input);
     }
 
     pub(crate) fn node(&mut self, id: u64) -> &mut Node {

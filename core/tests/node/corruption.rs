@@ -6,9 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_core::RequestError;
-use quorate_core::boundary::{GatheredHashes, Input, Request};
+use quorate_core::boundary::{GatheredHashes, Request};
 use quorate_core::checkpoint::{self, DATABASE, Job};
 use quorate_core::disk::{Disk as _, DiskFile as _};
+use quorate_core::internal::Input;
 use quorate_core::mvcc::{Row, Store};
 use quorate_core::types::Revision;
 use quorate_proto::etcdserverpb as pb;
@@ -179,7 +180,7 @@ fn only_the_outvoted_member_stops_even_if_the_alarm_names_another() {
         cluster.assert_transfers(leader, 3);
     }
     (1..=3).for_each(|id| cluster.node(id).stop_if_diverged());
-    let reason = cluster.wait_for_exit(3);
+    let reason = cluster.wait_for_exit(3).to_string();
     assert!(reason.contains("a quorum of voters has"), "{reason}");
     cluster.run_for(Duration::from_secs(10));
     assert_eq!(cluster.stopped.len(), 1);

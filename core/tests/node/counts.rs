@@ -92,14 +92,12 @@ fn apply_latency_is_reported_only_with_a_stopwatch() {
     }
     let mut cluster = Cluster::new(1);
     cluster.put(1, "a", "1").unwrap();
-    let untimed = cluster.node(1).take_applied().count();
-    assert_eq!(untimed, 0);
+    assert_eq!(cluster.latencies, []);
     cluster.node(1).set_stopwatch(ticks);
     cluster.put(1, "a", "2").unwrap();
-    let node = cluster.node(1);
-    let applied: Vec<_> = node.take_applied().collect();
+    cluster.flush(1);
+    let applied = cluster.latencies;
     assert_eq!(applied.len(), 1);
     assert_eq!((applied[0].operation, applied[0].succeeded), ("Put", true));
     assert!(applied[0].took >= Duration::from_millis(1));
-    assert_eq!(node.take_applied().count(), 0, "samples are drained");
 }

@@ -5,8 +5,9 @@ use std::time::Duration;
 use quorate_core::boundary::{Request, Response};
 use quorate_core::checkpoint::DATABASE;
 use quorate_core::error::Code;
+use quorate_core::internal::{CoreError, Input};
 use quorate_core::repair::ValueCopy;
-use quorate_core::watch::{Hub, HubConfig, is_canceled_by_damage};
+use quorate_core::watch::{Hub, HubConfig};
 use quorate_core::{MemberId, RequestError, Revision};
 use quorate_proto::etcdserverpb as pb;
 
@@ -19,7 +20,8 @@ fn large() -> String {
 
 impl Cluster {
     pub(crate) fn fetch_values(&mut self, id: u64) {
-        for query in self.node(id).take_value_queries() {
+        let queries: Vec<_> = self.value_queries.extract_if(.., |it| it.0 == id).collect();
+        for (_, query) in queries {
             let respond = |member: &MemberId| {
                 let copy = self
                     .nodes
@@ -28,12 +30,12 @@ impl Cluster {
                 (*member, copy.unwrap_or(ValueCopy::Unavailable))
             };
             let copies: Vec<_> = query.members.iter().map(respond).collect();
-            self.node(id).on_value_copies(query.id, &copies);
+            self.handle(id, Input::ValueFetched(query.id, copies));
         }
     }
 
     /// Returns a cluster whose members read `key0` to `key2` from their checkpoints.
-    fn with_file_backed_values(size: u64) -> Self {
+    pub(crate) fn with_file_backed_values(size: u64) -> Self {
         let mut cluster = Self::new(size);
         cluster.put_keys(3, &large());
         for id in 1..=size {
@@ -44,7 +46,7 @@ impl Cluster {
         cluster
     }
 
-    fn damage(&mut self, id: u64, key: usize) {
+    pub(crate) fn damage(&mut self, id: u64, key: usize) {
         assert!(
             self.node(id)
                 .view()
@@ -52,9 +54,9 @@ impl Cluster {
         );
     }
 
-    fn try_read(&self, id: u64, key: &str) -> Result<pb::RangeResponse, RequestError> {
+    fn try_read(&self, id: u64, key: &str) -> Result<pb::RangeResponse, CoreError> {
         let key = key.to_owned().into();
-        self.nodes[&id].view().range(&pb::RangeRequest {
+        self.nodes[&id].view().read_range(&pb::RangeRequest {
             key,
             ..Default::default()
         })
@@ -94,7 +96,7 @@ impl Cluster {
 fn members_with_different_damaged_values_repair_each_other_and_their_files() {
     let mut cluster = Cluster::with_file_backed_values(3);
     let (hash, checkpoints) = (
-        cluster.node(1).view().hash_kv(Revision(0)),
+        cluster.node(1).view().compute_hash_kv(Revision(0)),
         cluster.checkpoints.len(),
     );
     for id in 1..=3 {
@@ -108,7 +110,7 @@ fn members_with_different_damaged_values_repair_each_other_and_their_files() {
         cluster
             .nodes
             .values()
-            .all(|it| it.view().hash_kv(Revision(0)) == hash)
+            .all(|it| it.view().compute_hash_kv(Revision(0)) == hash)
     );
     assert_eq!(cluster.checkpoints.len(), checkpoints + 3);
 }
@@ -118,9 +120,10 @@ fn a_wrong_copy_is_rejected() {
     let mut cluster = Cluster::with_file_backed_values(1);
     cluster.damage(1, 0);
     cluster.try_read(1, "key0").unwrap_err();
-    let id = cluster.node(1).take_value_queries()[0].id;
+    cluster.flush(1);
+    let id = cluster.value_queries[0].1.id;
     let copy = ValueCopy::Found(vec![0; id.length].into());
-    cluster.node(1).on_value_copies(id, &[(MemberId(2), copy)]);
+    cluster.handle(1, Input::ValueFetched(id, vec![(MemberId(2), copy)]));
     assert_eq!(cluster.node(1).damaged_values(), 1);
 }
 
@@ -180,7 +183,7 @@ fn a_stalled_member_stops_only_once_a_quorum_without_it_has_compacted_the_value(
     cluster.put(leader, "other", "value").unwrap();
     assert_eq!(cluster.status(stalled).revision, Revision(4));
     cluster.restart(other);
-    let reason = cluster.wait_for_exit(stalled);
+    let reason = cluster.wait_for_exit(stalled).to_string();
     assert!(reason.contains("no other member can supply it"), "{reason}");
 }
 
@@ -202,13 +205,13 @@ fn only_the_watch_that_needs_a_damaged_value_is_canceled() {
         let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
         let stream = hub.open(now);
         hub.handle(now, stream, pb::WatchRequest { request_union }, &view);
-        assert!(hub.next(stream, &view).unwrap().created);
+        assert!(hub.next_reply(stream, &view).unwrap().response.created);
         stream
     });
     cluster.damage(1, 0);
     cluster.put(1, "key0", "new").unwrap();
     hub.advance(now, &view);
-    let [plain, with_prev_kv] = streams.map(|it| hub.next(it, &view).unwrap());
-    assert_eq!(plain.events.len(), 1);
-    assert!(is_canceled_by_damage(&with_prev_kv) && with_prev_kv.events.is_empty());
+    let [plain, with_prev_kv] = streams.map(|it| hub.next_reply(it, &view).unwrap());
+    assert!(!plain.is_damaged && plain.response.events.len() == 1);
+    assert!(with_prev_kv.is_damaged && with_prev_kv.response.events.is_empty());
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::{Config, Input, Output};
+use quorate_core::boundary::Config;
+use quorate_core::internal::{Input, Output};
 use quorate_core::node::{Node, Recovered};
 use quorate_core::{MemberId, Time};
 use quorate_proto::raftpb::MessageType;
@@ -21,8 +22,8 @@ fn ticks_until_pre_vote(new_node: fn(Config, Recovered, Time) -> Node) -> u32 {
     let mut outputs = Vec::new();
     let is_pre_vote = |output: &Output| matches!(output, Output::Send { message, .. } if message.r#type() == MessageType::MsgPreVote);
     for tick in 0..100 {
-        node.handle(now, Input::Wake);
-        node.flush(&mut outputs);
+        node.handle_input(now, Input::Wake);
+        node.flush_outputs(&mut outputs);
         if outputs.iter().any(is_pre_vote) {
             return tick;
         }

@@ -6,6 +6,7 @@ use quorate_core::MemberId;
 use quorate_core::availability::Condition;
 use quorate_core::boundary::{MembersChange, Request};
 use quorate_core::checkpoint::MemberRecord;
+use quorate_core::internal::Input;
 
 use crate::availability::{CUT, SECOND, cluster, mixed_cluster};
 use crate::cluster::{Cluster, TICK, member};
@@ -113,7 +114,7 @@ fn moves_back_off_while_a_fault_follows_the_leader_and_recover_afterward() {
 fn is_replaced_early(cluster: &mut Cluster, leader: u64) -> bool {
     let followers = || (1..=3).filter(|id| *id != leader);
     cluster.partitioned = vec![leader];
-    followers().for_each(|id| cluster.node(id).on_peer_down(MemberId(leader)));
+    followers().for_each(|id| cluster.handle(id, Input::PeerDown(MemberId(leader))));
     cluster.run_for(TICK);
     cluster.partitioned.clear();
     followers().any(|id| cluster.nodes[&id].is_leader())

@@ -23,13 +23,15 @@ mod policies;
 mod quota;
 mod reads;
 mod rejoin;
+mod released;
 mod restarts;
 mod snapshots;
 mod v2;
 
 use std::time::Duration;
 
-use quorate_core::boundary::{Input, Request, Response};
+use quorate_core::boundary::{Request, Response};
+use quorate_core::internal::Input;
 use quorate_core::lease;
 use quorate_core::node::{LogContents, Recovered};
 use quorate_core::{Index, MemberId, RequestError, Term};
@@ -245,7 +247,7 @@ fn a_request_without_a_quorum_times_out_with_etcds_error() {
 
 #[test]
 fn inconsistent_wal_and_checkpoint_are_rejected() {
-    let error = |log| Recovered::from_disk(None, log, lease::Config::default()).unwrap_err();
+    let error = |log| Recovered::from_checkpoint(None, log, lease::Config::default()).unwrap_err();
     let mut log = LogContents::default();
     (log.snapshot_index, log.snapshot_term) = (Index(10), Term(1));
     let message = error(log).to_string();

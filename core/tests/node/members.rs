@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::{Input, MembersChange, Request, Response};
+use quorate_core::boundary::{MembersChange, Request, Response};
 use quorate_core::checkpoint::MemberRecord;
+use quorate_core::internal::Input;
 use quorate_core::node::Recovered;
 use quorate_core::{MemberId, RequestError, lease};
 use quorate_proto::etcdserverpb as pb;
@@ -222,7 +223,7 @@ fn removed_leader_notifies_followers_and_exits() {
         let read = cluster.call(leader, Request::ReadIndex);
         assert_eq!(read, Err(RequestError::Stopped));
         let reason = "the member has been permanently removed from the cluster";
-        assert_eq!(cluster.wait_for_exit(leader), reason);
+        assert_eq!(cluster.wait_for_exit(leader).to_string(), reason);
         let exit_delay = cluster.now.since(removed_at);
         assert!(exit_delay >= Duration::from_secs(1) && exit_delay < Duration::from_secs(2));
         cluster.nodes.remove(&leader);

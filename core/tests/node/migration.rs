@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 
 use quorate_core::apply::Correction;
-use quorate_core::boundary::{Input, Write};
+use quorate_core::boundary::Write;
 use quorate_core::checkpoint::{
     self, Contents, DATABASE, DIRECTORY, MemberRecord, SnapshotFileWriter,
 };
 use quorate_core::disk::{Disk as _, DiskFile as _};
+use quorate_core::internal::{Input, OpenFailure};
 use quorate_core::node::{LogContents, Recovered};
 use quorate_core::offline::{self, Survivor};
-use quorate_core::replica::{self, OpenError, Opened, Replica, Work};
+use quorate_core::replica::{self, Opened, Replica, Work};
 use quorate_core::testing::TestDisk;
 use quorate_core::{Index, MemberId, Term, lease, wal};
 use quorate_proto::raftpb::{self, ConfChange, ConfChangeType, ConfState, Entry, HardState};
@@ -145,9 +146,9 @@ fn options() -> wal::Options {
     }
 }
 
-fn open(disk: &TestDisk) -> Result<(Recovered, Replica<TestDisk>), OpenError> {
-    match replica::open(disk.clone(), options())? {
-        Opened::Ready(found) => found.recover(lease::Config::default()),
+fn open(disk: &TestDisk) -> Result<(Recovered, Replica<TestDisk>), OpenFailure> {
+    match replica::open_directory(disk.clone(), options())? {
+        Opened::Ready(found) => found.load(lease::Config::default(), None),
         _ => panic!("the directory must contain an initialized member"),
     }
 }
@@ -155,7 +156,7 @@ fn open(disk: &TestDisk) -> Result<(Recovered, Replica<TestDisk>), OpenError> {
 fn append(replica: &mut Replica<TestDisk>, writes: Vec<Write>) {
     let mut work = writes.into_iter().map(Work::Append).collect();
     replica.append(&mut work).unwrap();
-    replica.finish(&mut Vec::new()).unwrap();
+    replica.finish_batch(&mut Vec::new()).unwrap();
 }
 
 /// Runs one member, whose peers are down, for several election timeouts.
@@ -338,7 +339,7 @@ fn an_offline_upgrade_writes_the_corrected_membership() {
         let mut disk = fixture.disk();
         let hash = |disk: &TestDisk| {
             let view = open(disk).unwrap().0.view();
-            view.hash_kv(view.revision()).unwrap().hash
+            view.compute_hash_kv(view.revision()).unwrap().hash
         };
         let before = hash(&disk);
         offline::reconcile_membership(&mut disk, &options()).unwrap();
@@ -456,7 +457,7 @@ fn recover(members: Vec<MemberRecord>, index: u64, log: LogContents) -> Result<R
     };
     let file = checkpoint::bolt::MemoryFile::default();
     let (file, _) = checkpoint::write_database(file, &contents, std::iter::empty()).unwrap();
-    Recovered::from_disk(file.content().ok(), log, lease::Config::default())
+    Recovered::from_checkpoint(file.content().ok(), log, lease::Config::default())
         .map_err(|error| error.to_string())
 }
 

@@ -33,9 +33,8 @@ impl Cluster {
     }
 
     fn take_steps(&mut self) -> Vec<Step> {
-        let nodes = self.nodes.values_mut();
-        nodes
-            .flat_map(|node| node.take_decisions().collect::<Vec<_>>())
+        self.decisions
+            .drain(..)
             .inspect(|decision| assert!(decision.reason.ends_with(|last: char| last != ' ')))
             .map(|decision| decision.step)
             .collect()

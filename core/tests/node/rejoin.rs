@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use quorate_core::checkpoint::{DATABASE, DIRECTORY};
 use quorate_core::disk::{Disk as _, DiskFile as _};
+use quorate_core::internal::{Input, StopReason};
 use quorate_core::node::{LogContents, Recovered};
 use quorate_core::policy::Policies;
 use quorate_core::rejoin::{Joiner, Journal, Settings, Step};
-use quorate_core::repair::{Cause, PARTIAL_RESTORE, is_damage_report};
+use quorate_core::repair::Cause;
 use quorate_core::testing::TestDisk;
 use quorate_core::{Term, lease};
 use quorate_proto::etcdserverpb as pb;
@@ -45,9 +46,22 @@ impl Cluster {
         self.run_steps(10);
         let (request, now) = (waiting.joiner.request(), self.now);
         let respond = |urls: &Vec<String>| {
-            let mut nodes = self.nodes.iter_mut();
-            let (_, node) = nodes.find(|(id, _)| member(**id).peer_urls == *urls)?;
-            Some(node.on_rejoin_request(now, &request, waiting.is_at_address))
+            let id = self
+                .ids()
+                .into_iter()
+                .find(|id| member(*id).peer_urls == *urls)?;
+            let (ticket, request) = (quorate_core::Ticket(0), Box::new(request.clone()));
+            let is_at_address = waiting.is_at_address;
+            self.handle(
+                id,
+                Input::RejoinRequest {
+                    ticket,
+                    request,
+                    is_at_address,
+                },
+            );
+            self.flush(id);
+            self.rejoin_reply.take()
         };
         let responses = waiting.joiner.peers().iter().map(respond).collect();
         let step = (waiting.joiner).on_responses(now, responses, &mut waiting.disk);
@@ -87,7 +101,7 @@ impl Cluster {
         (log.snapshot_index, log.snapshot_term) = (self.checkpoint(id), Term(1));
         (log.hard_state.term, log.hard_state.commit) = (1, log.snapshot_index.0);
         let file = self.disk(id).files.open(DATABASE).unwrap().content();
-        Recovered::from_disk(file.ok(), log, lease::Config::default()).unwrap()
+        Recovered::from_checkpoint(file.ok(), log, lease::Config::default()).unwrap()
     }
 
     /// Returns three members. The first leads and has a wrong value.
@@ -215,8 +229,7 @@ fn a_member_stops_if_a_heartbeat_shows_that_it_has_lost_entries() {
     cluster.disks.insert(3, old_copy);
     cluster.restart(3);
     let reason = cluster.wait_for_exit(3);
-    assert!(is_damage_report(&reason), "{reason}");
-    let cause = cluster.node(3).lost_state();
+    let cause = reason.damage();
     assert!(matches!(cause, Some(Cause::Damaged(_))), "{cause:?}");
 }
 
@@ -302,8 +315,7 @@ fn a_restored_member_keeps_its_data_if_the_old_leader_reaches_it() {
     cluster.put(3, "key", "unwanted").unwrap();
     cluster.run_steps(10);
     cluster.start(3, restored);
-    assert_eq!(cluster.wait_for_exit(3), PARTIAL_RESTORE);
-    assert_eq!(cluster.node(3).lost_state(), None);
+    assert_eq!(cluster.wait_for_exit(3), StopReason::PartialRestore);
 }
 
 #[test]
@@ -324,8 +336,10 @@ fn a_first_member_that_bootstrapped_again_stops_and_keeps_any_new_writes() {
             cluster.put(1, "key", "value").unwrap();
         }
         cluster.partitioned.clear();
-        assert!(cluster.wait_for_exit(1).starts_with("split brain"));
-        let cause = cluster.node(1).lost_state().unwrap();
+        let StopReason::LostState(cause) = &cluster.wait_for_exit(1) else {
+            panic!("the member has not lost its state")
+        };
+        assert!(cause.to_string().starts_with("split brain"));
         assert_eq!(matches!(cause, Cause::Conflict(_)), has_writes);
         assert_eq!(cluster.stopped.len(), 1);
     }

@@ -2,8 +2,9 @@
 //! been purged.
 
 use quorate_core::auth::Identity;
-use quorate_core::boundary::{Input, Request};
+use quorate_core::boundary::Request;
 use quorate_core::checkpoint::DATABASE;
+use quorate_core::internal::Input;
 use quorate_core::lease;
 use quorate_core::node::Recovered;
 use quorate_core::replica::verify_checkpoint;
@@ -42,7 +43,13 @@ impl Cluster {
     fn catch_up(&mut self, id: u64) {
         let leader = self.leader();
         self.wait_until_caught_up(id);
-        let hash = |id| self.nodes[&id].view().hash_kv(Revision(0)).unwrap().hash;
+        let hash = |id| {
+            self.nodes[&id]
+                .view()
+                .compute_hash_kv(Revision(0))
+                .unwrap()
+                .hash
+        };
         assert_eq!(hash(id), hash(leader));
     }
 }
@@ -247,7 +254,7 @@ fn watches_continue_across_a_snapshot_without_gaps() {
     let view = cluster.nodes[&follower].view();
     hub.advance(cluster.now, &view);
     let mut revisions = Vec::new();
-    while let Some(response) = hub.next(stream, &view) {
+    while let Some(response) = hub.next_reply(stream, &view).map(|it| it.response) {
         assert!(!response.canceled, "{response:?}");
         let events = response.events.iter();
         revisions.extend(events.map(|event| event.kv.as_ref().unwrap().mod_revision));
@@ -339,7 +346,7 @@ fn an_idle_member_rewrites_a_damaged_checkpoint_at_the_same_index() {
     *bytes.last_mut().unwrap() ^= 1;
     files.put(DATABASE, &bytes);
     let damage = verify_checkpoint(files).unwrap_err();
-    cluster.node(1).on_damage(damage.clone());
+    cluster.handle(1, Input::FileDamaged(damage.clone()));
     assert_eq!(cluster.node(1).damage(), [damage]);
     cluster.step();
     assert_eq!(cluster.node(1).damage(), []);

@@ -66,7 +66,7 @@ fn v2_write_stops_the_member_before_later_entries_are_applied() {
     ] {
         let (mut cluster, index) = restarted_with(data);
         let before = cluster.disks[&1].clone();
-        let reason = cluster.wait_for_exit(1);
+        let reason = cluster.wait_for_exit(1).to_string();
         for part in [
             format!("cannot apply the Raft log entry at index {index}"),
             expected.to_owned(),

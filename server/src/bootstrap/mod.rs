@@ -31,11 +31,12 @@ use quorate_core::apply::Reconciliation;
 use quorate_core::boundary::Write;
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::disk::{Disk, DiskError};
+use quorate_core::internal::OpenFailure;
 use quorate_core::lease;
-use quorate_core::lifecycle::{cause_of_error, needs_operator};
+use quorate_core::lifecycle::needs_operator;
 use quorate_core::node::{RecoverError, Recovered};
 use quorate_core::rejoin::{JOURNAL, Journal, cause_of_opened};
-use quorate_core::repair::REMEDY;
+use quorate_core::repair::{Cause, REMEDY};
 use quorate_core::replica::{
     self, EmptyDisk, ExistingData, OpenError, Opened, PreloadedCheckpoint, Replica, Work,
 };
@@ -102,7 +103,13 @@ pub enum BootstrapError {
     Recover(#[from] RecoverError),
     /// The existing data directory cannot be opened.
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(#[from] OpenFailure),
+    /// The rejoin journal forbids using the data, and `--auto-rejoin` is not set.
+    #[error(
+        "this member has stopped using its data: {0}. To salvage that data if no other copy is \
+         left, delete {JOURNAL}. {REMEDY}"
+    )]
+    Condemned(Cause),
     /// The data directory is empty, but the cluster reports that this member has run before, so it
     /// has lost its data.
     #[error(
@@ -144,11 +151,9 @@ pub enum BootstrapError {
     Incompatible,
 }
 
-#[cfg(not(madsim))]
-impl BootstrapError {
-    /// Returns whether the member's own data is damaged.
-    pub(crate) fn is_damage(&self) -> bool {
-        matches!(self, Self::Open(error) if error.is_damage())
+impl From<OpenError> for BootstrapError {
+    fn from(error: OpenError) -> Self {
+        Self::Open(error.into())
     }
 }
 
@@ -175,18 +180,12 @@ pub(crate) async fn open_or_create<D: SharedDisk>(
             return Err(ConfigError(journal.cause().with_remedy()).into());
         }
         Some(journal) if auto_rejoin => return Ok(Outcome::Rejoin(journal)),
-        Some(journal) => {
-            return Err(BootstrapError::Config(ConfigError(format!(
-                "this member has stopped using its data: {}. To salvage that data if no other copy \
-                 is left, delete {JOURNAL}. {REMEDY}",
-                journal.cause()
-            ))));
-        }
+        Some(journal) => return Err(BootstrapError::Condemned(journal.cause().clone())),
         None => {}
     }
     match open(config, transport, disk, log, progress).await {
         Err(BootstrapError::Open(error)) if auto_rejoin => {
-            let cause = cause_of_error(&error).ok_or(BootstrapError::Open(error))?;
+            let cause = error.damage().ok_or(BootstrapError::Open(error))?;
             Ok(Outcome::Rejoin(Journal::new(cause)))
         }
         outcome => outcome,
@@ -203,7 +202,7 @@ async fn open<D: SharedDisk>(
     progress.enter(Phase::Log);
     #[cfg(not(madsim))]
     let prefetched = prefetch::spawn(disk.clone(), lease_config(config));
-    let opened = replica::open(disk, log)?;
+    let opened = replica::open_directory(disk, log)?;
     progress.enter(match opened {
         Opened::Ready(_) => Phase::Checkpoint,
         Opened::Empty(_) | Opened::Begun(_) => Phase::Others,
@@ -303,10 +302,7 @@ fn restart<D: Disk>(
     prefetched: Option<PreloadedCheckpoint>,
     request_ids_start_ms: u64,
 ) -> Result<BootstrapState<D>, BootstrapError> {
-    let (mut recovered, mut replica) = match prefetched {
-        Some(prefetched) => existing.recover_preloaded(prefetched)?,
-        None => existing.recover(lease_config(config))?,
-    };
+    let (mut recovered, mut replica) = existing.load(lease_config(config), prefetched)?;
     if let Some(reconciliation) = recovered.reconciliation() {
         log_reconciliation(reconciliation);
     }
@@ -344,7 +340,7 @@ fn append_durably<D: Disk>(
     writes: Vec<Write>,
 ) -> Result<(), BootstrapError> {
     replica.append(&mut writes.into_iter().map(Work::Append).collect())?;
-    replica.finish(&mut Vec::new())?;
+    replica.finish_batch(&mut Vec::new())?;
     Ok(())
 }
 

@@ -23,6 +23,8 @@ pub(crate) mod driver {
     #[doc(hidden)] pub use crate::{clock, queue};
 }
 
+pub(crate) mod event_loop;
+
 #[rustfmt::skip]
 pub(crate) mod http {
     #[doc(hidden)] pub use crate::http::ListenerKind as Surface;
@@ -33,8 +35,8 @@ pub(crate) mod http {
 pub(crate) mod io {
     #[doc(hidden)] #[deprecated = "use `IoThreadSender`"] pub type Entry = crate::io::IoThreadSender;
     #[doc(hidden)] #[deprecated = "use `IoThread`"] pub type IoCore = crate::io::IoThread;
-    #[doc(hidden)] #[deprecated = "use `LoopParts`"] pub type CoreParts = crate::io::LoopParts;
-    #[doc(hidden)] pub use crate::mailbox;
+    #[doc(hidden)] #[deprecated = "use `LoopParts`"] pub type CoreParts = LoopParts;
+    #[doc(hidden)] pub use super::event_loop::{LoopParts, mailbox};
 }
 
 #[cfg(not(madsim))]

@@ -415,7 +415,7 @@ fn recovered_wal_pages_are_released_after_the_next_batch() {
             segment_bytes: 4 << 20,
             ..Options::default()
         };
-        replica::open(disk, options).unwrap()
+        replica::open_directory(disk, options).unwrap()
     };
     let append = |replica: &mut Replica<MmapDisk>, index: u64| {
         let payload = Bytes::from(vec![7; PAYLOAD_BYTES]);
@@ -427,7 +427,7 @@ fn recovered_wal_pages_are_released_after_the_next_batch() {
         };
         let mut inputs = Vec::new();
         replica.append(&mut vec![Work::Append(write)]).unwrap();
-        replica.finish(&mut inputs).unwrap();
+        replica.finish_batch(&mut inputs).unwrap();
     };
     let Opened::Empty(vacant) = open() else {
         panic!("the directory is new")
@@ -460,7 +460,7 @@ fn recover_with_value(disk: &mut MmapDisk, value: &[u8]) -> quorate_core::mvcc::
     let (file, _) = checkpoint::write_database(file, &Contents::default(), rows).unwrap();
     let checkpoint_data = Some(file.content().unwrap());
     let recovered =
-        Recovered::from_disk(checkpoint_data, LogContents::default(), Default::default());
+        Recovered::from_checkpoint(checkpoint_data, LogContents::default(), Default::default());
     recovered.unwrap().view()
 }
 
@@ -486,9 +486,9 @@ fn corrupt_file_backed_value_fails_the_hash_and_panics_its_reader() {
     file.write_at(at.unwrap() as u64 + 50, &[8]).unwrap();
     let damage = view.find_damaged_value().unwrap();
     assert_eq!(damage.offset, at.map(|at| at as u64));
-    let hashed = view.hash_kv(quorate_core::Revision(0));
+    let hashed = view.compute_hash_kv(quorate_core::Revision(0));
     assert_eq!(
-        hashed.map_err(|it| it.message().ends_with(&damage.to_string())),
+        hashed.map_err(|it| it.to_string().ends_with(&damage.to_string())),
         Err(true)
     );
     view.get(b"key");

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorate_core::boundary::Input;
 use quorate_core::checkpoint::Job;
+use quorate_core::internal::Input;
 use quorate_core::replica;
 use quorate_core::types::MemberId;
 use quorate_net::peer::Transport;
@@ -80,7 +80,7 @@ impl<D: SharedDisk> Checkpointer<D> {
             inbox.push(Input::SnapshotSent { to, done });
         };
         if let Err(damage) = replica::verify_checkpoint(&mut self.disk) {
-            self.state.repair.findings.push(damage);
+            self.state.damage_reports.push(damage);
             return on_sent(false);
         }
         match replica::snapshot_to_send(&mut self.disk, &mut message) {
@@ -102,7 +102,7 @@ impl<D: SharedDisk> Checkpointer<D> {
     fn write(&mut self, job: Job) {
         let index = job.index();
         let started = Instant::now();
-        let (written, input) = replica::write_checkpoint(&mut self.disk, job);
+        let (written, input) = replica::run_checkpoint(&mut self.disk, job);
         match written {
             Ok(done) => {
                 self.state.metrics.checkpoint.observe(started.elapsed());

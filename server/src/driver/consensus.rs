@@ -1,9 +1,9 @@
 //! The consensus thread: owns the `Node`, feeds it batches of inputs and routes its outputs.
 //!
 //! ```text
-//! inputs ─► node.handle (each) ─► node.flush ─┬► writes, to the WAL thread
-//!                                             └► publish status ─┬► messages, to peers
-//!                                                                └► replies, to event loops
+//! inputs ─► handle_input (each) ─► flush_outputs ─┬► writes, to the WAL thread
+//!                                                 └► publish status ─┬► messages, to peers
+//!                                                                    └► replies, to event loops
 //! ```
 //!
 //! The outputs of one batch are grouped by destination, so each destination is woken at most once
@@ -16,9 +16,9 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorate_core::boundary::{Input, Output};
+use quorate_core::internal::{Input, Output, StopReason};
 use quorate_core::member::version::major_minor;
-use quorate_core::node::{Node, ProposalBatcher, Status};
+use quorate_core::node::{Applied, Node, ProposalBatcher, Status};
 use quorate_core::policy::Decision;
 use quorate_core::repair::{FileDamage, is_rejoining_voter};
 use quorate_core::replica;
@@ -33,9 +33,10 @@ use super::{checkpointer, repair};
 use crate::clock::{Clock, stopwatch};
 use crate::config::ETCD_VERSION;
 use crate::corruption_check::{self, HashQuery};
+use crate::event_loop::mailbox::{Mailbox, Reply};
 use crate::host::Worker;
 use crate::log::lines;
-use crate::mailbox::{Mailbox, Reply};
+use crate::peer::PeerTask;
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
 use crate::state::ServerState;
@@ -49,11 +50,9 @@ pub(crate) struct OutputSinks {
     pub(crate) wal: Arc<Queue<replica::Work>>,
     pub(crate) checkpoints: Arc<Queue<checkpointer::Work>>,
     pub(crate) peers: PeerOutbox,
-    /// A channel to the thread that communicates with peers. Each query makes that thread fetch
-    /// `HashKV` results for a corruption check.
-    pub(crate) hash_queries: tokio::sync::mpsc::UnboundedSender<HashQuery>,
+    pub(crate) peer_tasks: tokio::sync::mpsc::UnboundedSender<PeerTask>,
     /// Reports to the main thread why the Raft node has stopped itself.
-    pub(crate) stop: tokio::sync::mpsc::UnboundedSender<String>,
+    pub(crate) stop: tokio::sync::mpsc::UnboundedSender<StopReason>,
 }
 
 /// The state of the consensus thread.
@@ -157,35 +156,33 @@ impl Consensus {
 
     fn batch_proposals(&mut self, now: Time, inputs: &mut Vec<Input>) {
         let in_flight = ProposalBatcher::in_flight(&self.published);
-        self.batcher.hold_or_release(now, in_flight, inputs);
+        self.batcher.batch(now, in_flight, inputs);
     }
 
     /// Passes a batch of inputs to the node and routes the resulting outputs.
     fn step(&mut self, now: Time, is_timer_due: bool, inputs: &mut Vec<Input>) {
         // Handle the timer first, so that a continuous stream of inputs cannot starve it.
         if is_timer_due {
-            self.node.handle(now, Input::Wake);
+            self.node.handle_input(now, Input::Wake);
         }
-        for input in inputs.drain(..) {
-            #[cfg(madsim)]
-            crate::director::with(|it| it.on_input(&input));
-            self.node.handle(now, input);
-        }
-        repair::run_commands(&mut self.node, now, &self.state);
-        let mut outputs = std::mem::take(&mut self.outputs);
-        self.node.flush(&mut outputs);
         #[cfg(madsim)]
-        crate::director::with(|it| it.on_step(self.state.member, self.node.status(), &outputs));
-        self.state
-            .repair
-            .fetch_values(self.node.take_value_queries());
+        crate::director::with(|it| inputs.iter_mut().for_each(|input| it.before_input(input)));
+        for input in inputs.drain(..) {
+            self.node.handle_input(now, input);
+        }
+        let mut outputs = std::mem::take(&mut self.outputs);
+        self.node.flush_outputs(&mut outputs);
+        #[cfg(madsim)]
+        crate::director::with(|it| it.after_step(self.state.member, self.node.status(), &outputs));
         repair::report_damage(&self.node, &mut self.damage, &self.state);
         self.apply_token_changes(&mut outputs);
         self.submit_wal_work(&mut outputs);
         self.publish();
         self.availability
             .publish(now, self.node.availability(), &self.state);
-        self.record_metrics();
+        if let Some(took) = self.state.metrics.work.publish(self.node.counts()) {
+            lines::finished_compaction(self.state.view.compact_revision(), took);
+        }
         for output in outputs.drain(..) {
             self.route(output);
         }
@@ -239,25 +236,14 @@ impl Consensus {
         }
     }
 
-    /// Updates the metrics after the Raft node has processed a batch of inputs. Also logs requests
-    /// that were slow to apply, decisions made by automatic cluster management, and finished
-    /// compactions.
-    fn record_metrics(&mut self) {
+    /// Updates the latency metrics, and logs the requests that were slow to apply.
+    fn record_latencies(&self, samples: &[Applied]) {
         let (work, slow) = (&self.state.metrics.work, self.state.limits.slow_apply);
-        for applied in self.node.take_applied() {
-            work.request_applied(&applied, slow);
+        for applied in samples {
+            work.request_applied(applied, slow);
             if applied.took > slow {
-                lines::slow_apply(&applied, slow);
+                lines::slow_apply(applied, slow);
             }
-        }
-        for Decision { step, reason } in self.node.take_decisions() {
-            warn!(
-                reason,
-                "automatic cluster management: the leader decided to {step}"
-            );
-        }
-        if let Some(took) = work.publish(self.node.counts()) {
-            lines::finished_compaction(self.state.view.compact_revision(), took);
         }
     }
 
@@ -297,9 +283,17 @@ impl Consensus {
                     revision,
                     peers,
                 };
-                // The send fails during shutdown, because the peer thread exits before this one.
-                let _ = self.sinks.hash_queries.send(query);
+                self.send_to_peer_thread(PeerTask::GatherHashes(query));
             }
+            Output::FetchValue(query) => self.send_to_peer_thread(PeerTask::FetchValue(query)),
+            Output::RejoinReply(ticket, state) => {
+                self.send_to_peer_thread(PeerTask::RejoinReply(ticket, state))
+            }
+            Output::Decided(Decision { step, reason }) => warn!(
+                reason,
+                "automatic cluster management: the leader decided to {step}"
+            ),
+            Output::Measured(samples) => self.record_latencies(&samples),
             Output::Compared(findings) => {
                 corruption_check::log_findings(self.state.member, &findings)
             }
@@ -308,9 +302,6 @@ impl Consensus {
             Output::Peers(peers) => self.sinks.peers.update(peers),
             Output::Stop(reason) => {
                 error!(reason = %reason, "stopping the member");
-                if let Some(cause) = self.node.lost_state() {
-                    self.state.repair.lost_state.get_or_init(|| cause.clone());
-                }
                 // The send fails only if the main thread is gone, in which case the process is
                 // already exiting.
                 let _ = self.sinks.stop.send(reason);
@@ -318,12 +309,17 @@ impl Consensus {
         }
     }
 
+    fn send_to_peer_thread(&self, task: PeerTask) {
+        // The send fails during shutdown, because the peer thread exits before this one.
+        let _ = self.sinks.peer_tasks.send(task);
+    }
+
     /// Delivers the buffered outputs to the peers and the event loops.
     fn flush_outputs(&mut self) {
         self.sinks.peers.flush();
         let advanced = std::mem::take(&mut self.store_advanced);
         for (mailbox, replies) in self.sinks.mailboxes.iter().zip(&mut self.replies) {
-            mailbox.deliver(replies, advanced);
+            mailbox.post(replies, advanced);
         }
     }
 }

@@ -5,7 +5,8 @@
 //! read latency of a lightly loaded member. Writes would gain too little, so they are always
 //! proposed and applied on the consensus thread.
 
-use quorate_core::boundary::{Input, Request};
+use quorate_core::boundary::Request;
+use quorate_core::internal::Input;
 
 /// Decides whether an event loop is allowed to process a batch of Raft inputs on its own thread
 /// ("inline"), instead of waking the consensus thread. Holds the part of the Raft node's state that

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use quorate_core::boundary::Input;
+use quorate_core::internal::Input;
 use quorate_core::repair::FileDamage;
 use quorate_core::scrub::Scrubber;
 
 use crate::host::{SharedDisk, Worker};
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
-use crate::state::{Command, ServerState};
+use crate::state::ServerState;
 
 /// The state of the scrubber thread.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl<D: SharedDisk> Worker for ScrubWorker<D> {
         // The node must fetch the damaged values before it can write a new checkpoint.
         self.state.view.find_damaged_value();
         for damage in findings.drain(..) {
-            self.state.repair.send(&self.inbox, Command::Repair(damage));
+            self.inbox.push(Input::FileDamaged(damage));
         }
     }
 

@@ -16,8 +16,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use hyper::body::Body;
-use quorate_core::boundary::Input;
 use quorate_core::checkpoint::SnapshotFileWriter;
+use quorate_core::internal::Input;
 use quorate_core::lease;
 use quorate_core::replica;
 use quorate_core::types::{Index, MemberId};

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::boundary::{Input, Request, RequestIds};
+use quorate_core::boundary::{Request, RequestIds};
 use quorate_core::checkpoint::MemberRecord;
+use quorate_core::internal::Input;
 use quorate_core::node::{Node, Recovered};
 use quorate_core::replica::Work;
 use quorate_core::types::{ClusterId, MemberId, Ticket};
@@ -65,7 +66,7 @@ fn follower(state: &Arc<ServerState>) -> Consensus {
         wal: Arc::default(),
         checkpoints: Arc::default(),
         peers: PeerOutbox::new(Arc::new(transport)),
-        hash_queries: unbounded_channel().0,
+        peer_tasks: unbounded_channel().0,
         stop: unbounded_channel().0,
     };
     let wal_queue = Arc::clone(&sinks.wal);

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::boundary::Input;
+use quorate_core::internal::Input;
 use quorate_core::replica::{Copied, Replica, Work};
 use quorate_core::wal::WalError;
 use tokio::sync::mpsc::UnboundedSender;
@@ -101,7 +101,7 @@ impl<D: SharedDisk> WalWriter<D> {
         syncs.inspect(|syncs| syncs.begin(stopwatch()));
         self.replica.append(batch)?;
         installing.add(-installs);
-        self.replica.finish(&mut self.completions)?;
+        self.replica.finish_batch(&mut self.completions)?;
         syncs.inspect(|syncs| syncs.end(stopwatch()));
         self.report_batch();
         self.inbox.append(&mut self.completions);
@@ -164,7 +164,7 @@ impl<D: SharedDisk> WalWriter<D> {
 
 fn report_damage<D: SharedDisk>(replica: &mut Replica<D>, state: &ServerState) {
     for damage in replica.take_damage() {
-        state.repair.findings.push(damage);
+        state.damage_reports.push(damage);
     }
 }
 
@@ -197,7 +197,7 @@ mod tests {
                 segment_bytes: 16 << 10,
                 ..Options::default()
             };
-            let Ok(Opened::Empty(vacant)) = replica::open(disk.clone(), options) else {
+            let Ok(Opened::Empty(vacant)) = replica::open_directory(disk.clone(), options) else {
                 panic!("the directory is new")
             };
             let replica = vacant.begin(METADATA).unwrap();

@@ -1,8 +1,7 @@
 //! The error type of an embedded member.
 
 use quorate_core::disk::{DiskError, DiskErrorKind};
-use quorate_core::node::REMOVED;
-use quorate_core::repair::{REMEDY, is_damage_report};
+use quorate_core::internal::{OpenFailure, StopReason};
 use quorate_core::replica::OpenError;
 use quorate_core::wal::WalError;
 
@@ -61,8 +60,15 @@ impl Error {
         }
     }
 
-    pub(super) fn removed() -> Self {
-        Self::new(ErrorKind::Removed, REMOVED)
+    pub(super) fn from_stop(reason: &StopReason) -> Self {
+        let kind = match reason {
+            StopReason::Removed => ErrorKind::Removed,
+            StopReason::LostState(_) if reason.damage().is_some() => ErrorKind::Damaged,
+            StopReason::LostState(_) | StopReason::PartialRestore | StopReason::CannotApply(_) => {
+                ErrorKind::Other
+            }
+        };
+        Self::new(kind, reason)
     }
 
     pub(super) fn from_failure(failure: &Failure) -> Self {
@@ -75,13 +81,14 @@ impl Error {
 
     pub(super) fn from_start(error: &StartError, config: &Config) -> Self {
         let mut message = error.to_string();
-        if matches!(error, StartError::Bootstrap(error) if error.is_damage()) {
-            let report = message.trim_end_matches(REMEDY).trim_end_matches(". ");
+        if let StartError::Bootstrap(error) = error
+            && let BootstrapError::Open(failure) = &**error
+            && let Some(cause) = failure.damage()
+        {
             let directory = config.data_dir.display();
-            message = format!("data directory {directory}: {report}. {REMEDY}");
+            message = format!("data directory {directory}: {}", cause.with_remedy());
         }
         let kind = match error {
-            _ if is_damage_report(&message) => ErrorKind::Damaged,
             StartError::Inconsistent(_) => ErrorKind::Damaged,
             StartError::Listen { .. } => ErrorKind::Listen,
             StartError::DataDirectory { .. } => ErrorKind::DataDirectory,
@@ -105,8 +112,14 @@ impl Error {
 fn bootstrap_kind(error: &BootstrapError) -> ErrorKind {
     match error {
         BootstrapError::Config(_) => ErrorKind::Config,
-        BootstrapError::Log(error) | BootstrapError::Open(OpenError::Log(error)) => wal_kind(error),
-        BootstrapError::Disk(error) | BootstrapError::Open(OpenError::Disk(error)) => {
+        BootstrapError::Open(failure) if failure.damage().is_some() => ErrorKind::Damaged,
+        BootstrapError::AlreadyBootstrapped(_)
+        | BootstrapError::Condemned(_)
+        | BootstrapError::Log(WalError::Damaged(_)) => ErrorKind::Damaged,
+        BootstrapError::Log(error)
+        | BootstrapError::Open(OpenFailure::Unusable(OpenError::Log(error))) => wal_kind(error),
+        BootstrapError::Disk(error)
+        | BootstrapError::Open(OpenFailure::Unusable(OpenError::Disk(error))) => {
             full_or(error, ErrorKind::DataDirectory)
         }
         _ => ErrorKind::Other,

@@ -47,11 +47,11 @@ impl Supervisor {
         };
         let _ = self.outcome.set(match &result {
             Ok(Exit::Requested) => Ok(()),
-            Ok(Exit::Removed) => Err(Error::removed()),
+            Ok(Exit::Stopped(reason)) => Err(Error::from_stop(reason)),
             Err(error) => Err(Error::from_start(error, config)),
         });
         let _ = self.released.set(self.release());
-        result.map(drop)
+        result?.into_result()
     }
 
     /// Waits until the member serves clients, and returns the threads that do so.

@@ -15,6 +15,7 @@
 //! Connections and services access the loop through an [`EventLoop`] handle, which works only on
 //! the loop's own thread.
 
+pub(crate) mod mailbox;
 mod requests;
 pub(crate) mod scheduler;
 mod session;
@@ -34,12 +35,14 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use fragile::Fragile;
-use quorate_core::boundary::{Input, Request, RequestIds, Response};
+use quorate_core::boundary::{Request, RequestIds, Response};
 use quorate_core::error::RequestError;
+use quorate_core::internal::{CoreError, Input};
 use quorate_core::types::{Ticket, Time};
 use quorate_core::watch::HubConfig;
 use quorate_net::peer::Transport;
 
+use self::mailbox::{Delivery, Mailbox};
 use self::requests::OpenRequests;
 use self::scheduler::Scheduler;
 pub(crate) use self::session::TlsSession;
@@ -48,31 +51,30 @@ pub(crate) use self::socket::{CoalescingStream, LastRead};
 pub(crate) use self::teardown::Teardown;
 use self::watches::Watches;
 use crate::clock::{Clock, stopwatch};
-use crate::mailbox::{Delivery, Mailbox};
 use crate::queue::Queue;
-use crate::state::{Command, ServerState};
+use crate::state::ServerState;
 
 /// How often the watch lag and per-client metrics are refreshed.
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The resources that an event loop is created from.
 #[derive(Clone, Debug)]
-pub struct LoopParts {
+pub(crate) struct LoopParts {
     /// The consensus thread's inbox, which receives this event loop's requests.
-    pub inbox: Arc<Queue<Input>>,
+    pub(crate) inbox: Arc<Queue<Input>>,
     /// The mailbox in which the consensus thread's replies arrive.
-    pub mailbox: Arc<Mailbox>,
+    pub(crate) mailbox: Arc<Mailbox>,
     /// The state shared by all threads of the member.
-    pub state: Arc<ServerState>,
+    pub(crate) state: Arc<ServerState>,
     /// This event loop's generator of tickets (request IDs).
-    pub ids: RequestIds,
+    pub(crate) ids: RequestIds,
     /// The server's clock.
-    pub clock: Clock,
+    pub(crate) clock: Clock,
     /// The seed of this event loop's random number generator.
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// The peer transport, used to forward requests that only the leader can serve. `None` on
     /// threads that never forward requests.
-    pub peers: Option<Arc<Transport>>,
+    pub(crate) peers: Option<Arc<Transport>>,
 }
 
 /// A handle to the current thread's event loop. It is `Send` because the service traits require
@@ -170,6 +172,13 @@ impl EventLoop {
     /// write that Raft does not have yet.
     pub(crate) fn request(&self, request: Request) -> ResponseFuture<'_> {
         self.request_with_ticket(self.take_ticket(), request)
+    }
+
+    /// Like [`Self::request`], for a request that reads no value and so has only etcd's errors.
+    pub(crate) async fn query(&self, request: Request) -> Result<Response, RequestError> {
+        self.request(request)
+            .await
+            .map_err(CoreError::into_client_error)
     }
 
     /// Allocates a ticket (a request ID) for [`EventLoop::request_with_ticket`]. A proposal needs
@@ -294,13 +303,13 @@ impl ResponseFuture<'_> {
 }
 
 impl Future for ResponseFuture<'_> {
-    type Output = Result<Response, RequestError>;
+    type Output = Result<Response, CoreError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         assert!(self.open, "polled after completion");
         if let Some(rejection) = self.rejection.take() {
             self.open = false;
-            return Poll::Ready(Err(rejection));
+            return Poll::Ready(Err(rejection.into()));
         }
         let mut requests = self.event_loop.local().requests.borrow_mut();
         let response = requests.poll(self.ticket, context.waker());
@@ -379,13 +388,6 @@ impl LoopState {
     fn send_requests(&self) {
         self.scheduled.set(false);
         let mut requests = self.requests.borrow_mut();
-        // Cancellations go first, so that a write that is still in the outbox is never proposed.
-        let canceled = requests.take_canceled();
-        if !canceled.is_empty() {
-            self.state
-                .repair
-                .send(&self.inbox, Command::Cancel(canceled));
-        }
         self.inbox.append_or_run_inline(requests.outbox());
     }
 

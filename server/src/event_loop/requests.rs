@@ -9,13 +9,14 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::task::{Poll, Waker};
 
-use quorate_core::boundary::{Input, Request, RequestIds, Response};
+use quorate_core::boundary::{Request, RequestIds, Response};
 use quorate_core::error::RequestError;
+use quorate_core::internal::{CoreError, Input};
 use quorate_core::types::Ticket;
 
-use crate::mailbox::Reply;
+use super::mailbox::Reply;
 
-type RequestResult = Result<Response, RequestError>;
+type RequestResult = Result<Response, CoreError>;
 
 /// The requests of one event loop that are queued or waiting for a reply.
 #[derive(Debug)]
@@ -101,8 +102,13 @@ impl OpenRequests {
         Ok(())
     }
 
-    /// Returns the queued requests for the caller to drain.
+    /// Returns the queued inputs for the caller to drain.
     pub(super) fn outbox(&mut self) -> &mut Vec<Input> {
+        // Cancellations go first, so that a write that is still in the outbox is never proposed.
+        if !self.canceled.is_empty() {
+            self.outbox
+                .splice(..0, self.canceled.drain(..).map(Input::Canceled));
+        }
         &mut self.outbox
     }
 
@@ -155,10 +161,6 @@ impl OpenRequests {
         }
     }
 
-    pub(super) fn take_canceled(&mut self) -> Vec<Ticket> {
-        std::mem::take(&mut self.canceled)
-    }
-
     /// Drains `replies` and stores each result in the open request that it belongs to. Adds the
     /// wakers of the futures that wait for those results to `wakers`.
     pub(super) fn complete(&mut self, replies: &mut Vec<Reply>, wakers: &mut Vec<Waker>) {
@@ -186,7 +188,7 @@ impl OpenRequests {
         for open in self.open.values_mut() {
             if let RequestState::Waiting(waker) = &mut open.state {
                 wakers.extend(waker.take());
-                open.state = RequestState::Completed(Err(RequestError::Stopped));
+                open.state = RequestState::Completed(Err(RequestError::Stopped.into()));
             }
         }
     }
@@ -302,7 +304,7 @@ mod tests {
         requests.stop(&mut Vec::new());
         assert_eq!(
             requests.poll(ticket, Waker::noop()),
-            Poll::Ready(Err(RequestError::Stopped))
+            Poll::Ready(Err(RequestError::Stopped.into()))
         );
         let late = requests.take_ticket();
         assert_eq!(

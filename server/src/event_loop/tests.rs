@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_core::auth::Auth;
 use quorate_core::boundary::{Request, RequestIds};
+use quorate_core::internal::Input;
 use quorate_core::mvcc::{Store, View};
 use quorate_core::node::Status;
 use quorate_core::types::{ClusterId, Index, MemberId, Revision, Term};
@@ -15,7 +16,7 @@ use crate::clock::Clock;
 use crate::config::{Outcome, parse};
 use crate::http::HttpEndpoints;
 use crate::metrics::{Identity, Metrics};
-use crate::state::{Command, Limits, ServerState};
+use crate::state::{Limits, ServerState};
 
 pub(crate) const MEMBER: MemberId = MemberId(0x77);
 
@@ -94,6 +95,9 @@ fn dropped_write_is_canceled_unless_it_was_detached() {
     event_loop.request(write()).detach();
     drop(event_loop.request(Request::ReadIndex));
     event_loop.local().send_requests();
-    let commands = event_loop.state().repair.take_commands();
-    assert!(matches!(&commands[..], [Command::Cancel(it)] if *it == [ticket]));
+    let mut inputs = Vec::new();
+    event_loop.local().inbox.take(&mut inputs, None);
+    let is_request = |it: &Input| matches!(it, Input::Request { .. });
+    assert!(matches!(inputs[0], Input::Canceled(it) if it == ticket));
+    assert!(inputs[1..].iter().all(is_request));
 }

@@ -7,13 +7,14 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use quorate_core::error::RequestError;
+use quorate_core::internal::WatchReply;
 use quorate_core::mvcc::View;
 use quorate_core::types::Time;
 use quorate_core::watch::{Hub, HubConfig, StreamId};
 use quorate_proto::etcdserverpb as pb;
 
+use super::mailbox::Mailbox;
 use crate::clock::Clock;
-use crate::mailbox::Mailbox;
 use crate::state::WatchGauges;
 
 /// The watch streams of one event loop.
@@ -96,8 +97,8 @@ impl Watches {
 
     /// Returns the next response of stream `id`. If there is none, registers `waker` to be woken
     /// when there may be one.
-    pub(crate) fn next(&mut self, id: StreamId, waker: &Waker) -> Option<pb::WatchResponse> {
-        let response = self.hub.next(id, &self.view);
+    pub(crate) fn next(&mut self, id: StreamId, waker: &Waker) -> Option<WatchReply> {
+        let response = self.hub.next_reply(id, &self.view);
         self.publish_counts();
         if response.is_none() {
             self.wakers

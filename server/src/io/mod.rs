@@ -26,8 +26,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
 use crate::accounting;
-pub use crate::event_loop::LoopParts;
-use crate::event_loop::{EventLoop, TlsSession, scheduler};
+use crate::event_loop::{self, EventLoop, TlsSession, scheduler};
 use crate::host::{self, Runtime, Thread};
 use crate::priority::ThreadPriority;
 use crate::services::Services;
@@ -101,7 +100,7 @@ pub struct IoThread {
 
 impl IoThread {
     /// Starts the IO thread with the given number.
-    pub fn start(number: usize, parts: LoopParts) -> std::io::Result<Self> {
+    pub(crate) fn spawn(number: usize, parts: event_loop::LoopParts) -> std::io::Result<Self> {
         let (connections, accepted) = mpsc::channel(ACCEPT_QUEUE_MAX);
         let (closing, closing_receiver) = watch::channel(false);
         let live = Arc::new(AtomicUsize::new(0));
@@ -174,7 +173,7 @@ async fn dispatch(
 }
 
 async fn run(
-    parts: LoopParts,
+    parts: event_loop::LoopParts,
     accepted: mpsc::Receiver<AcceptedConnection>,
     live: Arc<AtomicUsize>,
     closing: watch::Receiver<bool>,

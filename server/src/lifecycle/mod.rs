@@ -20,10 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::checkpoint::MemberRecord;
+use quorate_core::internal::StopReason;
 use quorate_core::lifecycle::{is_freshly_restored, must_condemn};
-use quorate_core::node::REMOVED;
 use quorate_core::rejoin::Journal;
-use quorate_core::repair::{Cause, PARTIAL_RESTORE, REMEDY, is_damage_report};
 use quorate_core::types::MemberId;
 use quorate_core::wal;
 use quorate_net::peer::TransportConfig;
@@ -60,11 +59,21 @@ use crate::{certificates, client_security};
 /// The minimum time between two starts, so that a failing disk cannot cause a busy loop.
 const UPTIME_MIN: Duration = Duration::from_secs(3);
 
-/// The reason why a member stopped without an error.
-#[derive(Clone, Copy, Debug)]
+/// The reason why a member shut down in order.
+#[derive(Clone, Debug)]
 pub(crate) enum Exit {
     Requested,
-    Removed,
+    Stopped(StopReason),
+}
+
+impl Exit {
+    /// Returns an error unless the member's process should exit successfully.
+    pub(crate) fn into_result(self) -> Result<(), StartError> {
+        match self {
+            Self::Requested | Self::Stopped(StopReason::Removed) => Ok(()),
+            Self::Stopped(reason) => Err(StartError::Stopped(reason.to_string())),
+        }
+    }
 }
 
 /// Runs a member until `control` requests a stop or the member stops itself.
@@ -118,14 +127,12 @@ pub(crate) fn restart_delay(
     result: &Result<Exit, StartError>,
     uptime: Duration,
 ) -> Option<Duration> {
-    let Err(StartError::Stopped(report)) = result else {
+    let Ok(Exit::Stopped(reason)) = result else {
         return None;
     };
-    if !config.repair.auto_rejoin || !is_damage_report(report) {
-        return None;
-    }
+    let damage = reason.damage().filter(|_| config.repair.auto_rejoin)?;
     error!(
-        error = report.trim_end_matches(REMEDY).trim_end(),
+        error = %damage,
         "this member's data is damaged; restarting to repair it or rejoin"
     );
     Some(UPTIME_MIN.saturating_sub(uptime))
@@ -182,7 +189,7 @@ async fn run_on<D: SharedDisk>(
             }
             if let Some(cause) = failed.divergence {
                 Journal::condemn(&mut disk, cause.clone()).map_err(BootstrapError::from)?;
-                return Err(StartError::Stopped(cause.with_remedy()));
+                return Ok(Exit::Stopped(StopReason::LostState(cause)));
             }
             // If one diverged peer could keep this member down, no quorum would ever outvote it.
             warn!("no quorum outvotes this member; starting, and raising a CORRUPT alarm");
@@ -239,20 +246,17 @@ async fn run_on<D: SharedDisk>(
         // The accept loops run until shutdown cancels this future.
         std::future::pending::<Result<Infallible, StartError>>().await
     };
-    let mut failure = None;
-    let is_requested = tokio::select! {
+    let mut exit = tokio::select! {
         served = serving => match served? {},
-        () = control.stop_requested() => true,
-        reason = stop_receiver.recv() => {
-            let reason = reason.unwrap_or_default();
-            warn!(reason, "the member has stopped");
-            failure = (reason != REMOVED).then_some(StartError::Stopped(reason));
-            false
+        () = control.stop_requested() => Exit::Requested,
+        Some(reason) = stop_receiver.recv() => {
+            warn!(%reason, "the member has stopped");
+            Exit::Stopped(reason)
         }
     };
     control.enter(Stage::Stopping);
     lines::closing(config);
-    if is_requested {
+    if matches!(exit, Exit::Requested) {
         member.flush_backup().await;
         shutdown::prepare_to_stop(&member.event_loop).await;
     }
@@ -264,28 +268,26 @@ async fn run_on<D: SharedDisk>(
     }
     lines::closed(config);
     let auto_rejoin = config.repair.auto_rejoin;
-    let mut lost_state = state.repair.lost_state.get().cloned();
-    if auto_rejoin && !is_requested && failure.is_none() {
-        lost_state = cause_of_removal(&transport, &state).await?;
-        failure = lost_state
-            .as_ref()
-            .map(|cause| StartError::Stopped(cause.with_remedy()));
+    if auto_rejoin && matches!(exit, Exit::Stopped(StopReason::Removed)) {
+        exit = Exit::Stopped(explain_removal(&transport, &state).await);
     }
+    // The node may have found that it lost state after the shutdown had begun for another reason.
+    let late = std::iter::from_fn(|| stop_receiver.try_recv().ok().map(Exit::Stopped));
+    let lost_state = [exit.clone()]
+        .into_iter()
+        .chain(late)
+        .find_map(|it| match it {
+            Exit::Stopped(StopReason::LostState(cause)) => Some(cause),
+            _ => None,
+        });
     if let Some(cause) = lost_state.filter(|it| must_condemn(it, auto_rejoin)) {
         Journal::condemn(&mut disk, cause).map_err(BootstrapError::from)?;
     }
-    match failure {
-        Some(error) => Err(error),
-        None if is_requested => Ok(Exit::Requested),
-        None => Ok(Exit::Removed),
-    }
+    Ok(exit)
 }
 
-/// Returns the reason to rejoin for a member that has learned of its removal, if there is one.
-async fn cause_of_removal(
-    transport: &TransportConfig,
-    state: &ServerState,
-) -> Result<Option<Cause>, StartError> {
+/// Asks the peers whether a rejoin has replaced this member, rather than an operator removed it.
+async fn explain_removal(transport: &TransportConfig, state: &ServerState) -> StopReason {
     let status = state.status().clone();
     let members = status.members.iter().map(|it| MemberRecord {
         id: MemberId(it.id),
@@ -297,12 +299,12 @@ async fn cause_of_removal(
         cluster: state.cluster,
     };
     let members: Vec<_> = members.collect();
-    let cause = bootstrap::peer_checks::find_successor(transport, &members, own).await;
-    // A restore with the original token brings back the original IDs.
-    if cause.is_some() && is_freshly_restored(&status) {
-        return Err(StartError::Stopped(PARTIAL_RESTORE.to_owned()));
+    match bootstrap::peer_checks::find_successor(transport, &members, own).await {
+        // A restore with the original token brings back the original IDs.
+        Some(_) if is_freshly_restored(&status) => StopReason::PartialRestore,
+        Some(cause) => StopReason::LostState(cause),
+        None => StopReason::Removed,
     }
-    Ok(cause)
 }
 
 /// Recovers the member, bootstraps it, or lets it rejoin its cluster.

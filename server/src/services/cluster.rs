@@ -150,7 +150,7 @@ async fn change(
 ) -> Result<Vec<pb::Member>, RequestError> {
     let description = format!("{change:?}");
     let request = NodeRequest::ChangeMembers(change);
-    let NodeResponse::Members(members) = event_loop.request(request).await? else {
+    let NodeResponse::Members(members) = event_loop.query(request).await? else {
         return Err(mismatch_error());
     };
     info!(change = description, "applied a configuration change");

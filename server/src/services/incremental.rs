@@ -19,7 +19,7 @@ use futures_util::stream::{Stream, StreamExt as _};
 use http::Response;
 use http_body::Frame;
 use prost::Message as _;
-use quorate_core::error::RequestError;
+use quorate_core::internal::CoreError;
 use quorate_core::mvcc::{Listing, StreamedListing};
 use quorate_net::rt::tunable;
 use quorate_proto::etcdserverpb as pb;
@@ -54,10 +54,10 @@ pub(super) struct LazyRangeResponse {
 
 impl LazyRangeResponse {
     /// Reads all rows and builds the complete protobuf message.
-    pub(super) fn materialize(self) -> Result<pb::RangeResponse, RequestError> {
+    pub(super) fn materialize(self) -> Result<pb::RangeResponse, CoreError> {
         Ok(pb::RangeResponse {
             header: self.header,
-            ..self.rows.try_into_response()?
+            ..self.rows.decode_all()?
         })
     }
 }
@@ -122,9 +122,9 @@ impl MessageEncoder {
             let mut chunk = Vec::with_capacity(remaining.min(CHUNK_BYTES + LAST_ROW_BYTES));
             chunk.append(&mut self.head);
             let write = if may_block {
-                Listing::try_write
+                Listing::encode_into
             } else {
-                Listing::try_write_cached
+                Listing::encode_cached_into
             };
             write(rows, &mut chunk, tunable("range chunk", CHUNK_BYTES, 1)).or_status()?;
             if rows.is_empty() {
@@ -287,7 +287,7 @@ mod tests {
             range_end: b"\0"[..].into(),
             ..Default::default()
         };
-        let whole = store.view().range(&all).unwrap();
+        let whole = store.view().read_range(&all).unwrap();
         let stream = pb::RangeStreamResponse {
             range_response: Some(whole.clone()),
         };
@@ -295,7 +295,7 @@ mod tests {
             (ResponseKind::Range, whole.encode_to_vec()),
             (ResponseKind::RangeStream, stream.encode_to_vec()),
         ] {
-            let rows = store.view().list(&all).unwrap();
+            let rows = store.view().list_range(&all).unwrap();
             let header = Some(rows.header());
             let mut message =
                 MessageEncoder::new(LazyRangeResponse { header, rows }, kind).unwrap();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::stream::{self, StreamExt as _};
 use quorate_core::auth::{Identity, Rules, permit_read_txn};
 use quorate_core::error::RequestError;
+use quorate_core::internal::CoreError;
 use quorate_core::mvcc::{Listing, is_in_order};
 use quorate_core::request;
 use quorate_net::grpc::compression;
@@ -17,7 +18,7 @@ use tonic::{Request, Response, Status, async_trait};
 use super::caller::Caller;
 use super::incremental::{LazyRangeResponse, ResponseKind};
 use super::leader_watch::ResponseStream;
-use super::propose::{propose, read_index};
+use super::propose::{propose, propose_unless, read_index};
 use super::{Api, OrStatus as _, incremental, large, quota, range_stream, status};
 use crate::accounting::charge_to_current_client;
 use crate::event_loop::EventLoop;
@@ -257,7 +258,7 @@ pub(super) async fn txn_as(
     // Never run this read on the IO thread, because a transaction can contain many ranges of any
     // size.
     let view = state.view.clone();
-    let mut response = run_blocking(move || view.read_txn(&txn)).await?;
+    let mut response = run_blocking(move || view.read_transaction(&txn)).await?;
     permit.revalidate(state)?;
     let ranges = sum_of_ranges(&response, |_| 1);
     state.metrics.thread().ranges.add(ranges as u64);
@@ -287,10 +288,8 @@ pub(crate) async fn compact_internal(event_loop: &EventLoop, revision: i64) -> R
         physical: false,
     };
     let fill = |internal: &mut pb::InternalRaftRequest| internal.compaction = Some(compaction);
-    match propose(&Caller::internal(event_loop), fill).await {
-        Err(error) if error.message() == RequestError::Compacted.message() => Ok(()),
-        result => result,
-    }
+    propose_unless(RequestError::Compacted, &Caller::internal(event_loop), fill).await?;
+    Ok(())
 }
 
 /// Reads a range directly on the IO thread if it is small enough not to stall the thread's other
@@ -308,9 +307,9 @@ fn try_read_inline(
         return Ok(Err(NotInline::Large));
     }
     if is_lazy {
-        return Ok(Ok(lazy_result(state.view.list(range).or_status()?)));
+        return Ok(Ok(lazy_result(state.view.list_range(range).or_status()?)));
     }
-    let response = state.view.range_if_cached(range).or_status()?;
+    let response = state.view.read_range_if_cached(range).or_status()?;
     Ok(response
         .map(|it| RangeResult::Materialized(it, None))
         .ok_or(NotInline::Cold))
@@ -329,14 +328,16 @@ async fn read_on_blocking_pool(
 ) -> Result<RangeResult, Status> {
     let view = caller.state().view.clone();
     if reason == NotInline::Cold {
-        let response = read_cold(caller.state(), move || view.range(&range)).await?;
+        let response = read_cold(caller.state(), move || view.read_range(&range)).await?;
         return Ok(RangeResult::Materialized(response, None));
     }
     let encode_permit = scheduler::acquire_encoding_permit(caller.event_loop()).await;
     if allow_lazy {
-        return Ok(lazy_result(run_blocking(move || view.list(&range)).await?));
+        return Ok(lazy_result(
+            run_blocking(move || view.list_range(&range)).await?,
+        ));
     }
-    let response = run_blocking(move || view.range(&range)).await?;
+    let response = run_blocking(move || view.read_range(&range)).await?;
     Ok(RangeResult::Materialized(response, Some(encode_permit)))
 }
 
@@ -359,7 +360,7 @@ fn keys_max(range: &pb::RangeRequest, state: &ServerState) -> Result<i64, Status
         count_only: true,
         ..range.clone()
     };
-    let counted = state.view.range(&count).or_status()?;
+    let counted = state.view.read_range(&count).or_status()?;
     Ok(counted.count)
 }
 
@@ -373,7 +374,7 @@ fn is_compressed<T>(request: &Request<T>) -> bool {
 /// Runs a read that waits for the disk on the blocking thread pool.
 pub(super) async fn read_cold<T: Send + 'static>(
     state: &ServerState,
-    read: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
+    read: impl FnOnce() -> Result<T, CoreError> + Send + 'static,
 ) -> Result<T, Status> {
     let permit = Arc::clone(&state.cold_reads).acquire_owned().await;
     run_blocking(move || {
@@ -386,7 +387,7 @@ pub(super) async fn read_cold<T: Send + 'static>(
 /// Runs a long read on the blocking thread pool, so that it does not stall the IO thread's other
 /// connections.
 pub(super) async fn run_blocking<T: Send + 'static>(
-    read: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
+    read: impl FnOnce() -> Result<T, CoreError> + Send + 'static,
 ) -> Result<T, Status> {
     match tokio::task::spawn_blocking(charge_to_current_client(read)).await {
         Ok(read) => read.or_status(),

@@ -39,6 +39,7 @@ use std::task::{Context, Poll, ready};
 
 use http::{Request, Response};
 use quorate_core::error::RequestError;
+use quorate_core::internal::CoreError;
 use quorate_net::grpc::compression;
 use quorate_net::grpc::etcdserverpb::auth_server::AuthServer;
 use quorate_net::grpc::etcdserverpb::cluster_server::ClusterServer;
@@ -249,8 +250,9 @@ impl Future for ResponseFuture {
 }
 
 /// Converts a request error to a gRPC status.
-fn status(error: &RequestError) -> Status {
-    Status::new(Code::from(error.code() as i32), error.message())
+fn status(error: &(impl Clone + Into<CoreError>)) -> Status {
+    let error = error.clone().into();
+    Status::new(Code::from(error.code() as i32), error.to_string())
 }
 
 /// Converts the error of a result to a gRPC status.
@@ -258,7 +260,7 @@ trait OrStatus<T> {
     fn or_status(self) -> Result<T, Status>;
 }
 
-impl<T> OrStatus<T> for Result<T, RequestError> {
+impl<T, E: Clone + Into<CoreError>> OrStatus<T> for Result<T, E> {
     fn or_status(self) -> Result<T, Status> {
         self.map_err(|error| status(&error))
     }

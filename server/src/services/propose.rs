@@ -6,6 +6,7 @@ use quorate_core::apply::entry;
 use quorate_core::auth::Identity;
 use quorate_core::boundary::{Request, Response};
 use quorate_core::error::RequestError;
+use quorate_core::internal::CoreError;
 use quorate_core::types::Ticket;
 use quorate_proto::{encode_entry, etcdserverpb as pb};
 use tonic::Status;
@@ -88,16 +89,37 @@ pub(super) async fn propose_with_ticket<R: FromApplied>(
     caller: &Caller,
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
 ) -> Result<R, Status> {
+    let applied = submit(ticket, caller, fill).await.or_status()?;
+    R::from_applied(applied, caller.state()).ok_or_else(mismatch)
+}
+
+/// Like [`propose`], for a request of the member itself. Returns `false` if it fails with `benign`.
+pub(super) async fn propose_unless(
+    benign: RequestError,
+    caller: &Caller,
+    fill: impl FnOnce(&mut pb::InternalRaftRequest),
+) -> Result<bool, Status> {
+    match submit(caller.event_loop().take_ticket(), caller, fill).await {
+        Err(CoreError::Request(error)) if error == benign => Ok(false),
+        applied => applied.map(|_| true).or_status(),
+    }
+}
+
+async fn submit(
+    ticket: Ticket,
+    caller: &Caller,
+    fill: impl FnOnce(&mut pb::InternalRaftRequest),
+) -> Result<Response, CoreError> {
     let (event_loop, state) = (caller.event_loop(), caller.state());
-    let identity = caller.identity().await.or_status()?;
+    let identity = caller.identity().await?;
     let entry = encode(state, ticket, identity.unwrap_or_default(), fill)?;
     let applied = event_loop
         .request_with_ticket(ticket, Request::Propose(entry))
         .await;
-    if matches!(applied, Err(RequestError::Timeout)) {
+    if matches!(applied, Err(CoreError::Request(RequestError::Timeout))) {
         state.metrics.proposals_failed.increment();
     }
-    R::from_applied(applied.or_status()?, state).ok_or_else(mismatch)
+    applied
 }
 
 /// Proposes a request without waiting for the result, and ignores any error.
@@ -122,7 +144,7 @@ fn encode(
     ticket: Ticket,
     identity: Identity,
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
-) -> Result<Bytes, Status> {
+) -> Result<Bytes, RequestError> {
     let mut internal = pb::InternalRaftRequest {
         header: Some(pb::RequestHeader {
             id: ticket.0,
@@ -138,13 +160,13 @@ fn encode(
         false => encode_entry(internal),
     });
     if entry.len() > state.limits.request_bytes_max {
-        return Err(status(&RequestError::RequestTooLarge));
+        return Err(RequestError::RequestTooLarge);
     }
     // Check that every member will be able to apply the entry. This check has to decode the entry
     // again, so skip it for puts. A put has no nested messages whose depth could be a problem, and
     // nearly all entries are puts.
     if !is_put {
-        entry::check(&entry).or_status()?;
+        entry::check(&entry)?;
     }
     Ok(entry)
 }
@@ -157,7 +179,7 @@ pub(super) async fn read_index(event_loop: &EventLoop) -> Result<(), Status> {
         Err(error) => {
             let metrics = &event_loop.state().metrics;
             let counter = match error {
-                RequestError::Timeout => &metrics.read_indexes_slow,
+                CoreError::Request(RequestError::Timeout) => &metrics.read_indexes_slow,
                 _ => &metrics.read_indexes_failed,
             };
             counter.increment();

@@ -34,10 +34,10 @@ pub(super) fn chunks(
             }
             let ((header, rows), cursor) =
                 if cursor.is_next_within(state.limits.inline_range_keys_max) {
-                    (cursor.next_chunk(&state.view).or_status()?, cursor)
+                    (cursor.read_chunk(&state.view).or_status()?, cursor)
                 } else {
                     let view = state.view.clone();
-                    kv::run_blocking(move || Ok((cursor.next_chunk(&view)?, cursor))).await?
+                    kv::run_blocking(move || Ok((cursor.read_chunk(&view)?, cursor))).await?
                 };
             let mut chunk = LazyRangeResponse { header, rows };
             permit.revalidate(&state)?;

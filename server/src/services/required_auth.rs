@@ -12,7 +12,7 @@ use tonic::Status;
 use tracing::{info, warn};
 
 use super::caller::Caller;
-use super::propose::propose;
+use super::propose::{propose, propose_unless};
 use crate::config::MemberConfig;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
@@ -100,26 +100,22 @@ async fn enable(caller: &Caller, hash: &str) -> Result<(), Status> {
         options: Some(UserAddOptions { no_password: false }),
         ..Default::default()
     };
-    match propose::<()>(caller, |entry| entry.auth_user_add = Some(user)).await {
+    let add = |entry: &mut pb::InternalRaftRequest| entry.auth_user_add = Some(user);
+    if !propose_unless(RequestError::UserAlreadyExist, caller, add).await? {
         // Anyone could have chosen the existing password.
-        Err(error) if error.message() == RequestError::UserAlreadyExist.message() => {
-            let change = pb::AuthUserChangePasswordRequest {
-                name: ROOT.into(),
-                hashed_password: hash.into(),
-                ..Default::default()
-            };
-            propose::<()>(caller, |entry| {
-                entry.auth_user_change_password = Some(change)
-            })
-            .await?;
-        }
-        result => result?,
+        let change = pb::AuthUserChangePasswordRequest {
+            name: ROOT.into(),
+            hashed_password: hash.into(),
+            ..Default::default()
+        };
+        propose::<()>(caller, |entry| {
+            entry.auth_user_change_password = Some(change)
+        })
+        .await?;
     }
     let role = pb::AuthRoleAddRequest { name: ROOT.into() };
-    match propose::<()>(caller, |entry| entry.auth_role_add = Some(role)).await {
-        Err(error) if error.message() == RequestError::RoleAlreadyExist.message() => {}
-        result => result?,
-    }
+    let add = |entry: &mut pb::InternalRaftRequest| entry.auth_role_add = Some(role);
+    propose_unless(RequestError::RoleAlreadyExist, caller, add).await?;
     let grant = pb::AuthUserGrantRoleRequest {
         user: ROOT.into(),
         role: ROOT.into(),

@@ -16,7 +16,8 @@ use std::time::Instant;
 use futures_util::Stream;
 use quorate_core::auth::permit_watch;
 use quorate_core::error::RequestError;
-use quorate_core::watch::{StreamId, is_canceled_by_damage};
+use quorate_core::internal::WatchReply;
+use quorate_core::watch::StreamId;
 use quorate_net::grpc::etcdserverpb::watch_server;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -160,10 +161,11 @@ impl WatchSession {
 
     /// Returns the next response for any watch on this stream. If there is none, registers the
     /// waker and returns `None`.
-    fn next_response(&self, context: &Context<'_>) -> Option<pb::WatchResponse> {
+    fn next_response(&self, context: &Context<'_>) -> Option<WatchReply> {
         let event_loop = self.caller.event_loop();
         let start = Instant::now();
-        let mut response = event_loop.watches(|watches| watches.next(self.id, context.waker()))?;
+        let mut reply = event_loop.watches(|watches| watches.next(self.id, context.waker()))?;
+        let response = &mut reply.response;
         let (events, is_control) = (response.events.len(), response.created || response.canceled);
         let state = event_loop.state();
         let metrics = state.metrics.thread();
@@ -175,7 +177,7 @@ impl WatchSession {
                 ..filled
             };
         }
-        Some(response)
+        Some(reply)
     }
 
     fn handle_request(&mut self, request: pb::WatchRequest) {
@@ -210,11 +212,15 @@ impl Stream for WatchSession {
         if let Err(error) = self.poll_requests(context) {
             return Poll::Ready(Some(Err(error)));
         }
-        let Some(response) = self.next_response(context) else {
+        let Some(WatchReply {
+            response,
+            is_damaged,
+        }) = self.next_response(context)
+        else {
             return Poll::Pending;
         };
         // Clients resume the watches of a broken stream, but not a canceled watch.
-        if is_canceled_by_damage(&response) && self.caller.state().status().members.len() > 1 {
+        if is_damaged && self.caller.state().status().members.len() > 1 {
             return Poll::Ready(Some(Err(Status::unavailable(response.cancel_reason))));
         }
         self.spans.on_response(&response);

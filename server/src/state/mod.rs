@@ -7,7 +7,6 @@
 
 mod headers;
 mod limits;
-mod repair;
 pub(crate) mod transfers;
 mod watch_counts;
 
@@ -17,14 +16,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_core::mvcc::View;
 use quorate_core::node::Status;
+use quorate_core::repair::FileDamage;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::wal::Metadata;
 use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::headers::{is_v38_client, with_client_version};
 pub use self::limits::Limits;
-pub(crate) use self::repair::Command;
-use self::repair::RepairChannels;
 use self::transfers::{SnapshotStream, Transfers};
 pub use self::watch_counts::WatchCounts;
 pub(crate) use self::watch_counts::WatchGauges;
@@ -32,6 +30,7 @@ use crate::auth::Authenticator;
 pub use crate::compat::state::*;
 use crate::http::HttpEndpoints;
 use crate::metrics::Metrics;
+use crate::queue::Queue;
 use crate::spans::CallTracer;
 use crate::vitals::SharedAvailability;
 
@@ -67,7 +66,8 @@ pub struct ServerState {
     /// Whether a peer has reported that this member was removed from the cluster. The report can
     /// arrive before the removal appears in the local Raft log.
     pub(crate) is_removed: watch::Sender<bool>,
-    pub(crate) repair: RepairChannels,
+    /// The scrubber thread's queue. Any thread reports the damage that it runs into here.
+    pub(crate) damage_reports: Arc<Queue<FileDamage>>,
     /// The exporter of RPC trace spans, if distributed tracing is enabled.
     pub spans: Option<CallTracer>,
     status: watch::Sender<Arc<Status>>,
@@ -123,7 +123,7 @@ impl ServerState {
             cold_reads: Arc::new(Semaphore::new(COLD_READS_MAX)),
             snapshot_transfers: Transfers::default(),
             is_removed: watch::Sender::new(false),
-            repair: RepairChannels::default(),
+            damage_reports: Arc::default(),
             spans: None,
             status: watch::Sender::new(Arc::new(status.clone())),
             leader_sender: watch::Sender::new(status.leader),

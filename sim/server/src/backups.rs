@@ -68,7 +68,7 @@ async fn restore(revision: i64) -> Result<Replay, Box<dyn Error>> {
 
 fn compare(restored: &Replay, model: &Model, revision: i64) -> Result<(), Violation> {
     world::with(|world| world.count("backup.restore"));
-    let found = restored.view().range(&all_keys());
+    let found = restored.view().read_range(&all_keys());
     if found.is_ok_and(|it| it.kvs.iter().eq(model.keys_at(revision))) {
         return Ok(());
     }

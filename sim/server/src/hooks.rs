@@ -4,7 +4,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_core::boundary::{Input, Output, Write};
+use quorate_core::boundary::Write;
+use quorate_core::internal::{Input, Output};
 use quorate_core::node::{LogContents, Status};
 use quorate_core::types::MemberId;
 use quorate_net::rt::simulated::{End, Events, Observed};
@@ -113,7 +114,7 @@ impl Director for Hooks {
         );
     }
 
-    fn on_input(&mut self, input: &Input) {
+    fn before_input(&mut self, input: &mut Input) {
         let machine = machine();
         let occasion = world::with(|world| {
             let member = &mut world.members[machine];
@@ -137,7 +138,7 @@ impl Director for Hooks {
         }
     }
 
-    fn on_step(&mut self, id: MemberId, status: Status, outputs: &[Output]) {
+    fn after_step(&mut self, id: MemberId, status: Status, outputs: &[Output]) {
         let machine = machine();
         if status
             .alarms

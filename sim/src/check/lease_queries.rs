@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use quorate_core::boundary::Response;
+use quorate_core::internal::CoreError;
 use quorate_core::mvcc::View;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
@@ -61,8 +62,8 @@ pub fn check_attached(
     response: &pb::LeaseTimeToLiveResponse,
     view: &View,
 ) -> Result<(), Violation> {
-    let stored = match view.range(&everything()) {
-        Err(error) if error.is_damaged_value() => return Ok(()),
+    let stored = match view.read_range(&everything()) {
+        Err(CoreError::DamagedValue(_)) => return Ok(()),
         read => read.map_or(Vec::new(), |all| all.kvs),
     };
     let attached = stored.into_iter().filter(|kv| kv.lease == response.id);

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_core::error::RequestError;
+use quorate_core::internal::CoreError;
 use quorate_core::mvcc::{HashKv, Row, View};
 use quorate_core::types::{MemberId, Revision};
 use quorate_proto::etcdserverpb as pb;
@@ -57,7 +58,9 @@ pub fn check_content(
     view: &View,
 ) -> Result<(), Violation> {
     let (revision, compacted) = (view.revision().0, view.compact_revision().0);
-    let found = view.range(&everything());
+    let found = view
+        .read_range(&everything())
+        .map_err(CoreError::into_client_error);
     let expected = ledger.model().range(&everything(), revision, compacted);
     facts.expect("state.content", found == expected, || {
         let difference = show::result_difference(&found, &expected, show::range_difference);
@@ -151,7 +154,9 @@ impl Hashes {
         view: &View,
         revision: i64,
     ) -> Result<Option<HashKv>, Violation> {
-        let found = view.hash_kv(Revision(revision));
+        let found = view
+            .compute_hash_kv(Revision(revision))
+            .map_err(CoreError::into_client_error);
         let is_available = found != Err(RequestError::FutureRev) || revision > view.revision().0;
         facts.expect("state.content", is_available, || {
             format!(

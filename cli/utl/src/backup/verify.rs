@@ -58,7 +58,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         print_warnings(&rebuilt.warnings);
         let summary = describe_state(&rebuilt);
         let revision = rebuilt.replay.revision();
-        let expected = rebuilt.replay.view().hash_kv(revision);
+        let expected = rebuilt.replay.view().compute_hash_kv(revision);
         let expected = expected.map_err(Failure::general)?;
         let members = member_names(&rebuilt.replay.members());
         write_data_dir(rebuilt, scratch.path(), &placeholder_cluster())?;

@@ -24,6 +24,7 @@ use quorate_proto::etcdserverpb as pb;
 
 pub use crate::compat::apply_kv::*;
 use crate::error::RequestError;
+use crate::internal::CoreError;
 use crate::lease::Lessor;
 use crate::mvcc::{Budget, Store, header};
 use crate::types::{LeaseId, Revision};
@@ -49,7 +50,7 @@ pub(crate) fn poll_put(
     store: &mut Store,
     step: &mut Step<'_>,
     request: &pb::PutRequest,
-) -> Poll<Result<pb::PutResponse, RequestError>> {
+) -> Poll<Result<pb::PutResponse, CoreError>> {
     operations::check_put(store, step.lessor, request)?;
     operations::put_in_txn(&mut store.begin(), step, request)
 }
@@ -71,7 +72,7 @@ pub(crate) fn poll_delete_range(
     store: &mut Store,
     step: &mut Step<'_>,
     request: &pb::DeleteRangeRequest,
-) -> Poll<Result<pb::DeleteRangeResponse, RequestError>> {
+) -> Poll<Result<pb::DeleteRangeResponse, CoreError>> {
     let polled = step.write(store, |step, txn| step.delete_range(txn, request));
     polled.map_ok(|(response, _)| response)
 }
@@ -121,7 +122,7 @@ pub(crate) fn poll_revoke(
     store: &mut Store,
     step: &mut Step<'_>,
     id: LeaseId,
-) -> Poll<Result<pb::LeaseRevokeResponse, RequestError>> {
+) -> Poll<Result<pb::LeaseRevokeResponse, CoreError>> {
     let polled = step.write(store, |step, txn| step.revoke(txn, id));
     polled.map_ok(|((), revision)| pb::LeaseRevokeResponse {
         header: Some(header(revision.0)),
@@ -131,14 +132,15 @@ pub(crate) fn poll_revoke(
 fn in_one_step<T>(
     lessor: &mut Lessor,
     mode: ResponseMode,
-    poll: impl FnOnce(&mut Step<'_>) -> Poll<T>,
-) -> T {
-    Budget::unlimited(|budget| {
+    poll: impl FnOnce(&mut Step<'_>) -> Poll<Result<T, CoreError>>,
+) -> Result<T, RequestError> {
+    let result = Budget::unlimited(|budget| {
         poll(&mut Step {
             lessor,
             mode,
             progress: &mut Progress::default(),
             budget,
         })
-    })
+    });
+    result.map_err(CoreError::into_client_error)
 }

@@ -7,6 +7,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::error::RequestError;
+use crate::internal::CoreError;
 use crate::lease::Lessor;
 use crate::museum::failpoint;
 use crate::mvcc::{
@@ -46,9 +47,9 @@ impl Progress {
     /// the read. Failing instead would fork the data, because the other members apply the request.
     pub(super) fn stall_on_damage<T>(
         &mut self,
-        read: Result<T, RequestError>,
-    ) -> Poll<Result<T, RequestError>> {
-        self.is_stalled = read.as_ref().is_err_and(RequestError::is_damaged_value);
+        read: Result<T, CoreError>,
+    ) -> Poll<Result<T, CoreError>> {
+        self.is_stalled = matches!(read, Err(CoreError::DamagedValue(_)));
         match self.is_stalled {
             true => Poll::Pending,
             false => Poll::Ready(read),
@@ -71,8 +72,8 @@ impl Step<'_> {
     pub(super) fn write<T>(
         &mut self,
         store: &mut Store,
-        body: impl FnOnce(&mut Self, &mut WriteTxn<'_>) -> Poll<Result<T, RequestError>>,
-    ) -> Poll<Result<(T, Revision), RequestError>> {
+        body: impl FnOnce(&mut Self, &mut WriteTxn<'_>) -> Poll<Result<T, CoreError>>,
+    ) -> Poll<Result<(T, Revision), CoreError>> {
         let mut txn = store.resume(std::mem::take(&mut self.progress.txn));
         let Poll::Ready(result) = body(self, &mut txn)? else {
             self.progress.txn = txn.pause();
@@ -85,7 +86,7 @@ impl Step<'_> {
         &mut self,
         txn: &mut WriteTxn<'_>,
         request: &pb::DeleteRangeRequest,
-    ) -> Poll<Result<pb::DeleteRangeResponse, RequestError>> {
+    ) -> Poll<Result<pb::DeleteRangeResponse, CoreError>> {
         let (progress, budget) = (&mut *self.progress, &mut *self.budget);
         if request.prev_kv && self.mode == ResponseMode::Wanted && progress.prev_kvs.is_none() {
             let range = pb::RangeRequest {
@@ -112,11 +113,12 @@ impl Step<'_> {
         &mut self,
         txn: &mut WriteTxn<'_>,
         id: LeaseId,
-    ) -> Poll<Result<(), RequestError>> {
+    ) -> Poll<Result<(), CoreError>> {
         while !self.budget.is_spent() {
             let keys = self.lessor.detach_first(id, self.budget.batch_rows());
             if keys.is_empty() {
-                return Poll::Ready(self.lessor.revoke(id).map(drop));
+                self.lessor.revoke(id)?;
+                return Poll::Ready(Ok(()));
             }
             self.budget.spend(keys.len());
             delete_keys(txn, self.lessor, keys, Some(id));
@@ -147,12 +149,12 @@ pub(super) fn check_put(
     store: &Store,
     lessor: &Lessor,
     request: &pb::PutRequest,
-) -> Result<(), RequestError> {
+) -> Result<(), CoreError> {
     if request.lease != 0 && !lessor.contains(LeaseId(request.lease)) {
-        return Err(RequestError::LeaseNotFound);
+        return Err(RequestError::LeaseNotFound.into());
     }
     if (request.ignore_value || request.ignore_lease) && !store.contains(&request.key) {
-        return Err(RequestError::KeyNotFound);
+        return Err(RequestError::KeyNotFound.into());
     }
     Ok(())
 }
@@ -163,7 +165,7 @@ pub(super) fn put_in_txn(
     txn: &mut WriteTxn<'_>,
     step: &mut Step<'_>,
     request: &pb::PutRequest,
-) -> Poll<Result<pb::PutResponse, RequestError>> {
+) -> Poll<Result<pb::PutResponse, CoreError>> {
     let (lessor, budget) = (&mut *step.lessor, &mut *step.budget);
     let mut previous = None;
     if request.ignore_value || request.ignore_lease || request.prev_kv {

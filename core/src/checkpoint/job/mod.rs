@@ -44,7 +44,7 @@ const SNAPS_KEPT: usize = 5;
 const BATCH_ROWS: Size = Size::new("job batch rows", if SMALL_SIZES { 5 } else { 1024 });
 
 /// A checkpoint to be written: a consistent view of all state at one applied index.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Job {
     contents: Contents,
     /// A guard that keeps the checkpoint's MVCC rows readable while writes continue: later

@@ -168,8 +168,14 @@ impl Harness {
                 };
                 // The store and the model both sort stably, so even ties have the same order.
                 let expected = self.model.range(&request);
-                assert_eq!(self.store.view().range(&request), expected, "{request:?}");
-                if let (Ok(listing), Ok(expected)) = (self.store.view().list(&request), expected) {
+                assert_eq!(
+                    self.store.view().read_range(&request),
+                    expected.clone().map_err(Into::into),
+                    "{request:?}"
+                );
+                if let (Ok(listing), Ok(expected)) =
+                    (self.store.view().list_range(&request), expected)
+                {
                     let encoded = encode_incrementally(listing);
                     assert_eq!(encoded, expected.encode_to_vec(), "{request:?}");
                 }
@@ -187,8 +193,8 @@ impl Harness {
                         .as_ref()
                         .is_ok_and(|it| it.compact_revision == compacted)
                 {
-                    let actual = self.store.view().hash_kv(Revision(revision));
-                    assert_eq!(actual, expected, "hash at {revision}");
+                    let actual = self.store.view().compute_hash_kv(Revision(revision));
+                    assert_eq!(actual, expected.map_err(Into::into), "hash at {revision}");
                 }
             }
             Step::Evict => crate::testing::evict_all(&self.store.view()),
@@ -332,7 +338,7 @@ proptest! {
         harness.check();
         for revision in 1..=harness.model.revision {
             let request = pb::RangeRequest { revision, ..super::range("\0", "\0") };
-            prop_assert_eq!(harness.store.view().range(&request), harness.model.range(&request));
+            prop_assert_eq!(harness.store.view().read_range(&request), harness.model.range(&request).map_err(Into::into));
         }
     }
 }

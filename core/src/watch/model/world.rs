@@ -197,7 +197,11 @@ impl World {
     /// Pulls one response or fragment from `stream`, and checks the response once it is complete.
     /// Returns false if there was nothing to pull.
     pub(super) fn pull(&mut self, stream: StreamId) -> bool {
-        let Some(response) = self.hub.next(stream, &self.store.view()) else {
+        let Some(response) = self
+            .hub
+            .next_reply(stream, &self.store.view())
+            .map(|it| it.response)
+        else {
             return false;
         };
         self.hub.check();
@@ -287,7 +291,7 @@ impl World {
         if self.partial.contains_key(&stream) || !self.hub.streams[&stream].fragments.is_empty() {
             return self.pull(stream);
         }
-        let Some(response) = self.hub.next(stream, &view) else {
+        let Some(response) = self.hub.next_reply(stream, &view).map(|it| it.response) else {
             return true;
         };
         if is_cancel_response(&response) {
@@ -296,7 +300,7 @@ impl World {
         }
         let mut response = response;
         while response.fragment {
-            let part = self.hub.next(stream, &view).unwrap();
+            let part = self.hub.next_reply(stream, &view).unwrap().response;
             assert_eq!(part.watch_id, response.watch_id);
             response.events.extend(part.events);
             response.fragment = part.fragment;

@@ -68,7 +68,7 @@ impl Driver {
         self.readable.extend(self.world.hub.ready());
         for id in &self.readable - &self.stalled {
             for _ in 0..self.responses_per_turn {
-                let response = self.world.hub.next(id, &view);
+                let response = self.world.hub.next_reply(id, &view).map(|it| it.response);
                 self.count_call();
                 let Some(response) = response else {
                     self.readable.remove(&id);

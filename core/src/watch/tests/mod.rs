@@ -133,7 +133,10 @@ impl World {
     fn pull(&mut self) -> Option<pb::WatchResponse> {
         let view = self.store.view();
         loop {
-            let response = self.hub.next(self.stream, &view);
+            let response = self
+                .hub
+                .next_reply(self.stream, &view)
+                .map(|it| it.response);
             self.hub.check();
             if response.is_some() {
                 return response;

@@ -10,18 +10,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::boundary::{Input, Request, RequestIds, Response};
+use quorate_core::boundary::{Request, RequestIds, Response};
+use quorate_core::internal::Input;
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::rt::{Detached, Remote};
 use quorate_proto::etcdserverpb as pb;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use super::{IoThread, LoopParts, Traffic, assign};
+use super::{IoThread, Traffic, assign};
 use crate::clock::Clock;
 use crate::driver::tickets::slot_of;
+use crate::event_loop::LoopParts;
+use crate::event_loop::mailbox::{Mailbox, Reply};
 use crate::event_loop::tests::{MEMBER, state};
-use crate::mailbox::{Mailbox, Reply};
 use crate::queue::Queue;
 use crate::state::{Limits, ServerState};
 
@@ -61,7 +63,7 @@ fn run_fake_node(inbox: &Queue<Input>, mailboxes: &[Arc<Mailbox>]) {
             });
         }
         for (mailbox, replies) in mailboxes.iter().zip(&mut replies) {
-            mailbox.deliver(replies, false);
+            mailbox.post(replies, false);
         }
     }
     for mailbox in mailboxes {
@@ -103,7 +105,7 @@ impl EchoServer {
                     seed: 1,
                     peers: None,
                 };
-                IoThread::start(number, parts).unwrap()
+                IoThread::spawn(number, parts).unwrap()
             })
             .collect();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -84,7 +84,7 @@ impl InternalWatch {
             let next = self
                 .event_loop
                 .watches(|watches| watches.next(self.id, context.waker()));
-            next.map_or(Poll::Pending, Poll::Ready)
+            next.map_or(Poll::Pending, |it| Poll::Ready(it.response))
         })
         .await
     }

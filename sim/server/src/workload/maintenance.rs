@@ -59,6 +59,6 @@ fn read_keys(mut file: Bytes) -> Result<pb::RangeResponse, String> {
     state
         .map_err(|it| it.to_string())?
         .view()
-        .range(&all_keys())
+        .read_range(&all_keys())
         .map_err(|it| it.to_string())
 }

@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::{Input, Request};
+use quorate_core::boundary::Request;
+use quorate_core::internal::Input;
 use quorate_core::types::Time;
 
 use super::NodeStep;

@@ -225,7 +225,7 @@ impl<S, E> Machine<S, E> {
     /// stopped by itself closes its WAL first, as the server does at shutdown.
     pub(crate) fn end_process(&mut self, exit: Exit) -> Option<S> {
         let state = self.process.take().map(|process| {
-            if process.has_stopped {
+            if process.stop_reason.is_some() {
                 // The process exits in any case, and the next start recovers the WAL.
                 let _ = process.replica.close();
             }

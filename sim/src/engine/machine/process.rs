@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Deref, DerefMut, Range};
 use std::time::Duration;
 
-use quorate_core::boundary::{Input, Output, RequestIds, Response};
+use quorate_core::boundary::{RequestIds, Response};
 use quorate_core::checkpoint::Job;
 use quorate_core::disk::Disk;
 use quorate_core::error::RequestError;
+use quorate_core::internal::{Input, Output, StopReason};
 use quorate_core::lease;
 use quorate_core::node::{Node, ProposalBatcher};
 use quorate_core::replica::{Replica, Work};
@@ -49,10 +50,6 @@ pub(crate) struct Process<S> {
     pub(super) batcher: ProposalBatcher,
     /// The inputs that wait for the node's next step.
     pub(super) inbox: Vec<Input>,
-    /// The peers whose exit the node learns of in its next step.
-    pub(super) peers_down: Vec<MemberId>,
-    /// The writes whose cancellation the node learns of in its next step.
-    pub(super) canceled: Vec<Ticket>,
     /// A reusable buffer for the node's outputs. It is empty between steps.
     pub(super) outputs: Vec<Output>,
     /// The time of the next node step, if one is scheduled.
@@ -73,8 +70,8 @@ pub(crate) struct Process<S> {
     pub(super) checkpoint: Option<Box<Job>>,
     /// The snapshot messages that wait for `checkpoint`, because one thread does both jobs.
     pub(super) queued_snapshots: Vec<(MemberId, Message)>,
-    /// Whether the node has emitted `Output::Stop`.
-    pub(crate) has_stopped: bool,
+    /// The reason in the node's `Output::Stop`, if it has emitted one.
+    pub(crate) stop_reason: Option<StopReason>,
     /// Whether the simulator repaired a corrupted disk while this process was running. The process
     /// might still hold corrupted data that it read before the repair.
     pub(super) was_corrupted: bool,

@@ -4,10 +4,11 @@
 use quorate_core::boundary::Config;
 use quorate_core::checkpoint::{self, DATABASE, MemberRecord};
 use quorate_core::disk::{Disk as _, DiskError};
-use quorate_core::lifecycle::{cause_of_error, may_delete_old_files};
+use quorate_core::internal::OpenFailure;
+use quorate_core::lifecycle::may_delete_old_files;
 use quorate_core::rejoin::{self, Joiner, Journal, Step};
 use quorate_core::repair::{Cause, PeerState};
-use quorate_core::replica::{OpenError, Opened};
+use quorate_core::replica::Opened;
 
 use super::{Machine, StartupState};
 use crate::runtime::random::mix;
@@ -34,7 +35,7 @@ pub(crate) enum JoinStep {
 
 impl<S, E> Machine<S, E> {
     /// Opens the data directory. The member's ID comes from its WAL, and not from `config`.
-    pub(crate) fn open_or_rejoin(&mut self, mut config: Config) -> Result<Boot, OpenError> {
+    pub(crate) fn open_or_rejoin(&mut self, mut config: Config) -> Result<Boot, OpenFailure> {
         if let Some(journal) = Journal::load(&mut self.disk)? {
             return Ok(Boot::Joiner(journal));
         }
@@ -48,7 +49,7 @@ impl<S, E> Machine<S, E> {
             Ok(Boot::Node(Box::new(self.load(directory, config, &[])?)))
         });
         opened.or_else(|error| {
-            let cause = cause_of_error(&error).ok_or(error)?;
+            let cause = error.damage().ok_or(error)?;
             Ok(Boot::Joiner(Journal::new(cause)))
         })
     }
@@ -79,7 +80,7 @@ impl<S, E> Machine<S, E> {
         now_ns: u64,
         responses: Vec<Option<PeerState>>,
         mut config: Config,
-    ) -> Result<JoinStep, OpenError> {
+    ) -> Result<JoinStep, OpenFailure> {
         let joiner = self.joiner.as_mut().expect("the member is waiting");
         let now = self.clock.read(now_ns);
         Ok(match joiner.on_responses(now, responses, &mut self.disk)? {

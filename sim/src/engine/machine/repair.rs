@@ -3,7 +3,7 @@
 //! The scrubber runs during node steps. It therefore adds no events and consumes no random values,
 //! and a run without damage is the same with or without it.
 
-use quorate_core::error::RequestError;
+use quorate_core::internal::CoreError;
 use quorate_core::node::Node;
 use quorate_core::repair::{FileDamage, ValueCopy, ValueId, ValueQuery};
 use quorate_core::scrub::Scrubber;
@@ -61,6 +61,7 @@ impl DamageSearch {
     }
 
     /// Scrubs if that is due, and passes all new damage and fetched values to `node`.
+    #[expect(deprecated, reason = "an input would also advance the node's clock")]
     pub(super) fn step(&mut self, now: Time, node: &mut Node) {
         if self.due <= now {
             self.scrub(now);
@@ -122,8 +123,8 @@ impl<S, E> Machine<S, E> {
 
 impl<S> Process<S> {
     /// Returns whether an injected fault explains `error`, and the node has learned of the damage.
-    pub(crate) fn is_excused(&self, error: &RequestError) -> bool {
-        error.is_damaged_value() && self.awaits_values()
+    pub(crate) fn is_excused(&self, error: &CoreError) -> bool {
+        matches!(error, CoreError::DamagedValue(_)) && self.awaits_values()
     }
 
     /// Returns whether the node has found a value that a fault damaged, and has no copy yet.

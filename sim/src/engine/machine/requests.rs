@@ -1,7 +1,8 @@
 //! The requests that a member's own background tasks make, such as its backup writer.
 
-use quorate_core::boundary::{Input, Request, Response};
+use quorate_core::boundary::{Request, Response};
 use quorate_core::error::RequestError;
+use quorate_core::internal::Input;
 use quorate_core::replica::Work;
 use quorate_core::types::{Index, Ticket};
 use quorate_proto::raftpb::Entry;
@@ -60,7 +61,7 @@ impl<S, E> Machine<S, E> {
                 bytes_max,
             }])
             .ok()?;
-        replica.finish(&mut Vec::new()).ok()?;
+        replica.finish_batch(&mut Vec::new()).ok()?;
         Some(replica.take_copied().pop()?.entries.unwrap_or_default())
     }
 }

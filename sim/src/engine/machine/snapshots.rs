@@ -2,9 +2,9 @@
 //! checkpoint, and only then passes the Raft message to its node.
 
 use bytes::Bytes;
-use quorate_core::boundary::Input;
 use quorate_core::checkpoint::SnapshotFileWriter;
 use quorate_core::disk::DiskError;
+use quorate_core::internal::Input;
 use quorate_core::node::RecoverError;
 use quorate_core::replica;
 use quorate_core::types::{Index, MemberId};

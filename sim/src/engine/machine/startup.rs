@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use quorate_core::boundary::{Config, RequestIds, Write};
 use quorate_core::checkpoint::{self, MemberRecord};
+use quorate_core::internal::OpenFailure;
 use quorate_core::lease;
 use quorate_core::lifecycle::start_node;
 use quorate_core::node::{LogContents, Recovered};
-use quorate_core::replica::{self, OpenError, Opened, PreloadedCheckpoint, Replica, Work};
+use quorate_core::replica::{self, Opened, PreloadedCheckpoint, Replica, Work};
 use quorate_core::types::MemberId;
 use quorate_core::wal::{Metadata, WalError};
 use quorate_core::watch::{Hub, HubConfig};
@@ -60,7 +61,7 @@ impl StartupState {
         }
         let mut work = writes.into_iter().map(Work::Append).collect();
         self.replica.append(&mut work)?;
-        self.replica.finish(&mut Vec::new())
+        self.replica.finish_batch(&mut Vec::new())
     }
 }
 
@@ -73,19 +74,19 @@ impl<S, E> Machine<S, E> {
         &mut self,
         config: Config,
         initial_members: &[MemberRecord],
-    ) -> Result<StartupState, OpenError> {
+    ) -> Result<StartupState, OpenFailure> {
         let directory = self.open_directory(&config)?;
         self.load(directory, config, initial_members)
     }
 
-    pub(super) fn open_directory(&mut self, config: &Config) -> Result<Directory, OpenError> {
+    pub(super) fn open_directory(&mut self, config: &Config) -> Result<Directory, OpenFailure> {
         let lease = lease_config(config);
         checkpoint::remove_temporary_files(&mut self.disk)?;
         // The server loads the checkpoint on another thread, which can be ahead of WAL recovery or
         // behind it.
         let is_late = self.choices.chance(400_000);
         let mut preloaded = (!is_late).then(|| self.preload(lease)).flatten();
-        let opened = replica::open(self.disk.clone(), self.wal_options())?;
+        let opened = replica::open_directory(self.disk.clone(), self.wal_options())?;
         if is_late {
             preloaded = self.preload(lease);
         }
@@ -97,7 +98,7 @@ impl<S, E> Machine<S, E> {
         (opened, preloaded): Directory,
         config: Config,
         initial_members: &[MemberRecord],
-    ) -> Result<StartupState, OpenError> {
+    ) -> Result<StartupState, OpenFailure> {
         let lease = lease_config(&config);
         let initial_state = || match self.joins {
             true => Recovered::joining(lease),
@@ -108,13 +109,10 @@ impl<S, E> Machine<S, E> {
             Opened::Empty(_) => (None, false),
             Opened::Begun(it) | Opened::Ready(it) => (Some(it.log.clone()), it.repair.is_some()),
         };
-        let (mut recovered, replica) = match (opened, preloaded) {
-            (Opened::Empty(empty), _) => {
-                (initial_state(), empty.begin(Metadata { member, cluster })?)
-            }
-            (Opened::Begun(found), _) => (initial_state(), found.replica),
-            (Opened::Ready(found), Some(preloaded)) => found.recover_preloaded(preloaded)?,
-            (Opened::Ready(found), None) => found.recover(lease)?,
+        let (mut recovered, replica) = match opened {
+            Opened::Empty(empty) => (initial_state(), empty.begin(Metadata { member, cluster })?),
+            Opened::Begun(found) => (initial_state(), found.replica),
+            Opened::Ready(found) => found.load(lease, preloaded)?,
         };
         let writes = recovered.close_log_gap(member, config.learners_max);
         let mut startup = StartupState {
@@ -197,8 +195,6 @@ impl<S, E> Machine<S, E> {
             lease,
             batcher: self.variation.batcher(),
             inbox: Vec::new(),
-            peers_down: Vec::new(),
-            canceled: Vec::new(),
             outputs: Vec::new(),
             next_step_ns: None,
             queued_steps_ns: Vec::new(),
@@ -209,7 +205,7 @@ impl<S, E> Machine<S, E> {
             purges: VecDeque::new(),
             checkpoint: None,
             queued_snapshots: Vec::new(),
-            has_stopped: false,
+            stop_reason: None,
             was_corrupted: was_corrupted && !self.disk.is_corrupted(),
         });
         self.wake(now_ns);

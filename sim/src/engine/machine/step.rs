@@ -3,9 +3,9 @@
 //! A *node step* mirrors one iteration of the server's consensus thread. The host calls
 //! [`Machine::step`], then [`Machine::execute`] for each output, then [`Machine::finish_step`].
 
-use quorate_core::boundary::{Input, Output, Peer, Response};
+use quorate_core::boundary::{Peer, Response};
 use quorate_core::corruption::Finding;
-use quorate_core::error::RequestError;
+use quorate_core::internal::{CoreError, Input, Output, StopReason};
 use quorate_core::node::{ETCD_VERSION, Node, ProposalBatcher};
 use quorate_core::replica::Work;
 use quorate_core::types::{MemberId, Revision, Ticket, Time};
@@ -26,7 +26,7 @@ pub(crate) enum Effect {
     Send(MemberId, Message),
     /// The host gets the file from [`Machine::open_snapshot`].
     SendSnapshot(MemberId, Message),
-    Reply(Ticket, Result<Response, RequestError>),
+    Reply(Ticket, Result<Response, CoreError>),
     GatherHashes {
         number: u64,
         revision: Option<Revision>,
@@ -34,7 +34,7 @@ pub(crate) enum Effect {
     },
     Compared(Vec<Finding>),
     Peers(Vec<Peer>),
-    Stop(String),
+    Stop(StopReason),
 }
 
 impl<S, E> Machine<S, E> {
@@ -51,15 +51,9 @@ impl<S, E> Machine<S, E> {
         self.schedule_step(now_ns + latency_ns);
     }
 
-    /// Reports to the running node that the process of `peer` seems to have exited.
-    pub(crate) fn report_peer_down(&mut self, now_ns: u64, peer: MemberId) {
-        self.process_mut().peers_down.push(peer);
-        self.wake(now_ns);
-    }
-
-    /// Reports to the running node that the client of a write has given up.
-    pub(crate) fn report_cancellation(&mut self, now_ns: u64, ticket: Ticket) {
-        self.process_mut().canceled.push(ticket);
+    /// Like [`Self::push_input`] for a running member, but with the shortest latency.
+    pub(crate) fn push_urgent_input(&mut self, now_ns: u64, input: Input) {
+        self.process_mut().inbox.push(input);
         self.wake(now_ns);
     }
 
@@ -100,22 +94,15 @@ impl<S, E> Machine<S, E> {
         process.damage_search.step(now, &mut process.node);
         process.batch_proposals(now);
         if process.inbox.is_empty() || process.node.deadline() <= now {
-            process.node.handle(now, Input::Wake);
+            process.node.handle_input(now, Input::Wake);
         }
         for input in process.inbox.drain(..) {
             on_input(&mut process.host, &process.node, &input, now);
-            process.node.handle(now, input);
-        }
-        for peer in process.peers_down.drain(..) {
-            process.node.on_peer_down(peer);
-        }
-        for ticket in process.canceled.drain(..) {
-            process.node.on_canceled(ticket);
+            process.node.handle_input(now, input);
         }
         let mut outputs = std::mem::take(&mut process.outputs);
-        process.node.flush(&mut outputs);
+        process.node.flush_outputs(&mut outputs);
         process.node.check();
-        process.node.take_applied().for_each(drop);
         // This step may have completed enough proposals to release the held ones.
         process.batch_proposals(now);
         process.eviction.step(mix(now_ns ^ process.member.0));
@@ -143,6 +130,9 @@ impl<S, E> Machine<S, E> {
             Output::StoreAdvanced => self.notify_watches(now_ns),
             // Simulated clients present an identity instead of a token.
             Output::Token(_) => {}
+            // A host with peers takes these before it checks the step.
+            Output::FetchValue(_) | Output::Decided(_) | Output::Measured(_) => {}
+            Output::RejoinReply(..) => unreachable!("no such request is sent"),
             Output::Send { to, message } => return Some(Effect::Send(to, message)),
             Output::SendSnapshot { to, message } => {
                 let process = self.process_mut();
@@ -153,7 +143,7 @@ impl<S, E> Machine<S, E> {
             }
             Output::Reply { ticket, result } => match self.process_mut().responses.get_mut(&ticket)
             {
-                Some(response) => *response = Some(result),
+                Some(response) => *response = Some(result.map_err(CoreError::into_client_error)),
                 None => return Some(Effect::Reply(ticket, result)),
             },
             Output::GatherHashes {
@@ -173,7 +163,7 @@ impl<S, E> Machine<S, E> {
                 return Some(Effect::Peers(peers));
             }
             Output::Stop(reason) => {
-                self.process_mut().has_stopped = true;
+                self.process_mut().stop_reason = Some(reason.clone());
                 return Some(Effect::Stop(reason));
             }
         }
@@ -263,8 +253,7 @@ impl<S> Process<S> {
         // Most steps involve no request, and need not pay for the node's status.
         if self.batcher.deadline() != Time::NEVER || self.inbox.iter().any(is_request) {
             let in_flight = ProposalBatcher::in_flight(&self.node.status());
-            self.batcher
-                .hold_or_release(now, in_flight, &mut self.inbox);
+            self.batcher.batch(now, in_flight, &mut self.inbox);
         }
     }
 }

@@ -4,9 +4,9 @@
 //! reports completion. The machine can lose power between or during any of these tasks, so the host
 //! must check `SimDisk::is_powered_off` after each.
 
-use quorate_core::boundary::Input;
 use quorate_core::checkpoint::Job;
 use quorate_core::disk::Disk as _;
+use quorate_core::internal::Input;
 use quorate_core::replica::{self, Work};
 use quorate_core::types::{Index, MemberId};
 use quorate_core::wal::{Purge, SegmentRequest, WalError};
@@ -58,7 +58,7 @@ impl<S, E> Machine<S, E> {
     pub(crate) fn finish_wal_batch(&mut self, now_ns: u64) -> (Vec<Input>, Result<(), WalError>) {
         let mut completions = Vec::new();
         let process = self.process_mut();
-        let finished = process.replica.finish(&mut completions);
+        let finished = process.replica.finish_batch(&mut completions);
         let damage = process.replica.take_damage();
         process.damage_search.found.extend(damage);
         if finished.is_ok() {
@@ -154,7 +154,7 @@ impl<S, E> Machine<S, E> {
         let process = self.process_mut();
         let job = process.checkpoint.take().expect("a checkpoint is pending");
         let (index, snapshots) = (job.index(), std::mem::take(&mut process.queued_snapshots));
-        let (written, completion) = replica::write_checkpoint(&mut self.disk, *job);
+        let (written, completion) = replica::run_checkpoint(&mut self.disk, *job);
         Checkpointed {
             completion,
             index,

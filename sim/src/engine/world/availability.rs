@@ -1,6 +1,7 @@
 //! Drives the core's adaptive availability: reports dead peers as the transport would, delays
 //! forwarded proposals, and counts the members' adaptive actions.
 
+use quorate_core::internal::Input;
 use quorate_core::policy::Decision;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
@@ -42,7 +43,9 @@ impl World {
         if self.machines.is_running(peer) {
             self.on_automatic_move();
         }
-        self.drive(member, |it, now_ns| it.report_peer_down(now_ns, peer));
+        self.drive(member, |it, now_ns| {
+            it.push_urgent_input(now_ns, Input::PeerDown(peer))
+        });
     }
 
     /// Delays `message` if it is a forwarded proposal that a `late-proposals` fault selects.

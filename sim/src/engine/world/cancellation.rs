@@ -1,5 +1,6 @@
 //! Cancels the writes of clients that give up, and checks that no member proposes them again.
 
+use quorate_core::internal::Input;
 use quorate_core::types::{MemberId, Ticket};
 use quorate_proto::raftpb::{Message, MessageType};
 
@@ -26,7 +27,9 @@ impl World {
         };
         pending.canceled_in_term = Some(term);
         self.count("write canceled");
-        self.drive(member, |it, now_ns| it.report_cancellation(now_ns, ticket));
+        self.drive(member, |it, now_ns| {
+            it.push_urgent_input(now_ns, Input::Canceled(ticket))
+        });
     }
 
     pub(super) fn observe_forwarding(&mut self, member: MemberId, message: &Message) {

@@ -10,11 +10,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::boundary::{GatheredHashes, Input};
+use quorate_core::boundary::GatheredHashes;
 use quorate_core::corruption::{
     MemberHash, PeerHash, PeerHashError, compare_at_start, find_divergence,
 };
 use quorate_core::error::RequestError;
+use quorate_core::internal::{CoreError, Input};
 use quorate_core::mvcc::View;
 use quorate_core::types::{MemberId, Revision};
 
@@ -374,10 +375,8 @@ impl World {
                 return self.condemn(member, cause);
             }
             self.start(member, *startup)?;
-            self.machines
-                .process_mut(member)
-                .node
-                .on_hash_mismatch(mismatch.member);
+            let input = Input::HashMismatch(mismatch.member);
+            self.drive(member, |it, now_ns| it.push_urgent_input(now_ns, input));
             return Ok(());
         }
         self.machines[&member].failed_initial_check = is_damaged;
@@ -394,7 +393,9 @@ impl World {
 
 fn hash(view: &View, revision: Revision) -> Result<MemberHash, RequestError> {
     let newest = view.revision();
-    let hash = view.hash_kv(revision)?;
+    let hash = view
+        .compute_hash_kv(revision)
+        .map_err(CoreError::into_client_error)?;
     let newest = newest.max(hash.hash_revision);
     Ok(MemberHash { hash, newest })
 }

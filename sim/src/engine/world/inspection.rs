@@ -2,7 +2,8 @@
 //! here changes the course of the run.
 
 use quorate_core::checkpoint::{self, Contents, DATABASE};
-use quorate_core::node::{Node, PhaseStart};
+use quorate_core::internal::PhaseStart;
+use quorate_core::node::Node;
 use quorate_core::types::MemberId;
 
 use super::World;
@@ -46,7 +47,7 @@ impl World {
     pub(crate) fn observe_nodes(&mut self, observer: fn(&Node, PhaseStart<'_>)) {
         for member in self.members() {
             if let Some(process) = &mut self.machines[&member].process {
-                process.node.set_observer(observer);
+                process.node.observe_phases(observer);
             }
         }
     }

@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_core::boundary::{Input, MembersChange};
+use quorate_core::boundary::MembersChange;
 use quorate_core::error::RequestError;
+use quorate_core::internal::Input;
 use quorate_core::node::Node;
 use quorate_core::types::{MemberId, Time};
 

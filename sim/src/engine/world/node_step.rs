@@ -2,10 +2,8 @@
 //! network.
 
 use quorate_core::availability::Extension;
-use quorate_core::boundary::{Input, Output};
+use quorate_core::internal::{Input, Output, StopReason};
 use quorate_core::policy::Step;
-
-use quorate_core::repair::is_damage_report;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 
@@ -62,7 +60,16 @@ impl World {
         };
         let process = machine.process_mut();
         let promotions = process.take_decided_promotions();
-        let mut decisions: Vec<_> = process.node.take_decisions().collect();
+        let (mut decisions, mut queries) = (Vec::new(), Vec::new());
+        outputs.retain(|output| {
+            match output {
+                Output::Decided(decision) => decisions.push(decision.clone()),
+                Output::FetchValue(query) => queries.push(*query.clone()),
+                Output::Measured(_) => {}
+                _ => return true,
+            }
+            false
+        });
         if self.setup.has_quota() {
             process.track_shrinking(&outputs);
         }
@@ -71,22 +78,24 @@ impl World {
             self.trace_policy_decision(member, decision.step);
         }
         self.observe_damage(member)?;
-        self.fetch_values(member)?;
-        if let Some(cause) = self.machines.process(member).node.lost_state().cloned() {
-            if self.check_exit_for_value(member, &cause)? && !self.setup.auto_rejoin {
+        self.fetch_values(member, queries)?;
+        let stop_reason = outputs.iter().find_map(|output| match output {
+            Output::Stop(reason) => Some(reason),
+            _ => None,
+        });
+        if let Some(reason @ StopReason::LostState(cause)) = stop_reason {
+            if self.check_exit_for_value(member, cause)? && !self.setup.auto_rejoin {
                 self.exit_on_corruption(member, &cause.with_remedy());
                 return Ok(());
             }
             if self.setup.auto_rejoin {
-                // The server restarts only after such a report.
-                let restarts =
-                    |it: &Output| matches!(it, Output::Stop(why) if is_damage_report(why));
+                // The server restarts only after damage.
                 self.checks
-                    .expect("repair.completes", outputs.iter().any(restarts), || {
+                    .expect("repair.completes", reason.damage().is_some(), || {
                         let member = show::member(member);
                         format!("{member} lost its state, but did not report damage: {cause}")
                     })?;
-                return self.condemn(member, cause);
+                return self.condemn(member, cause.clone());
             }
         }
         self.observe_step(member, &outputs, &promotions)?;

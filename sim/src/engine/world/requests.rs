@@ -7,8 +7,9 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_core::apply::entry;
 use quorate_core::auth::{Identity, permit_read_txn};
-use quorate_core::boundary::{Input, Request, Response};
+use quorate_core::boundary::{Request, Response};
 use quorate_core::error::RequestError;
+use quorate_core::internal::{CoreError, Input};
 use quorate_core::request::{self, LEASE_GRANT_BYTES, fits_quota, put_cost_bytes, txn_cost_bytes};
 use quorate_core::types::{LeaseId, MemberId, Ticket, Time};
 use quorate_proto::etcdserverpb as pb;
@@ -17,7 +18,7 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use super::World;
 use super::event::Event;
 use super::machine::PendingRequest;
-use super::workload::call::{Call, Reply, alarm_call};
+use super::workload::call::{Call, alarm_call};
 use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
 use crate::case::load::Work;
 use crate::check::{Violation, contract, show};
@@ -338,8 +339,11 @@ impl World {
         &mut self,
         member: MemberId,
         ticket: Ticket,
-        result: Reply,
+        result: Result<Response, CoreError>,
     ) -> Result<(), Violation> {
+        let process = self.machines.process(member);
+        let is_excused = result.as_ref().is_err_and(|it| process.is_excused(it));
+        let result = result.map_err(CoreError::into_client_error);
         self.recorder.response(member, ticket, &result);
         let pending = self.machines.process_mut(member).pending.remove(&ticket);
         let pending = self
@@ -351,7 +355,14 @@ impl World {
             && self.setup.options.is_fault_free()
             && self.application.is_none();
         let (checks, machine) = (&mut self.checks, &self.machines[&member]);
-        checks.check_response(self.now_ns, machine, &pending, &result, is_fault_free)?;
+        checks.check_response(
+            self.now_ns,
+            machine,
+            &pending,
+            &result,
+            is_fault_free,
+            is_excused,
+        )?;
         self.healing
             .track_corruption_probe(member, &pending.call, &result);
         let process = machine.process();

@@ -6,6 +6,7 @@
 
 use prost::Message as _;
 use quorate_core::error::RequestError;
+use quorate_core::internal::CoreError;
 use quorate_core::mvcc::{Listing, RangeCursor, StreamedListing, View, is_in_order};
 use quorate_core::request::check_range_stream;
 use quorate_core::types::MemberId;
@@ -47,7 +48,7 @@ pub(crate) struct SlowRead {
 
 /// The reason why a response ended early.
 enum Failure {
-    Error(RequestError),
+    Error(CoreError),
     Canceled,
     WrongLength,
 }
@@ -70,7 +71,7 @@ impl SlowRead {
         if let Some(cursor) = self.cursor.as_mut().filter(|_| self.rows.is_none()) {
             // A chunk that the server may read on its IO thread must be small.
             let keys_max = (1..=64).find(|keys| cursor.is_next_within(*keys));
-            let (header, rows) = cursor.next_chunk(view).map_err(Failure::Error)?;
+            let (header, rows) = cursor.read_chunk(view).map_err(Failure::Error)?;
             if keys_max.is_some_and(|keys| rows.len() as i64 > keys) {
                 return Err(Failure::WrongLength);
             }
@@ -80,8 +81,8 @@ impl SlowRead {
         let limit = self.received.len() + bytes;
         let is_sent = rows.with_rows(|rows| {
             // The server continues on the blocking pool once it reaches a cold value.
-            rows.try_write_cached(&mut self.received, limit)?;
-            rows.try_write(&mut self.received, limit)?;
+            rows.encode_cached_into(&mut self.received, limit)?;
+            rows.encode_into(&mut self.received, limit)?;
             Ok(rows.is_empty())
         });
         if !is_sent
@@ -158,13 +159,13 @@ impl World {
                 _ => RangeCursor::with_first_chunk(request, bytes, keys as i64),
             });
         } else {
-            let rows = match view.list(&request) {
+            let rows = match view.list_range(&request) {
                 Ok(rows) => rows,
                 Err(error) => return self.end_slow_read(member, &read, Err(Failure::Error(error))),
             };
             // The server decodes a whole response at once for a client that wants compression.
             if !is_in_order(&request) && view.has_out_of_line_values() {
-                let decoded = rows.try_into_response().map_err(Failure::Error);
+                let decoded = rows.decode_all().map_err(Failure::Error);
                 let result = decoded.map(|it| read.received = it.encode_to_vec());
                 return self.end_slow_read(member, &read, result);
             }
@@ -212,9 +213,14 @@ impl World {
                 Ok(found) => Some(show::range_difference(&found, &read.expected).to_string()),
                 Err(error) => Some(error.to_string()),
             },
-            Err(Failure::Error(RequestError::Compacted)) if is_compacted => None,
+            Err(Failure::Error(CoreError::Request(RequestError::Compacted))) if is_compacted => {
+                None
+            }
             Err(Failure::Error(error)) if process.is_excused(&error) => None,
-            Err(Failure::Error(error)) => Some(format!("it failed with {}", show::error(&error))),
+            Err(Failure::Error(error)) => Some(format!(
+                "it failed with {}",
+                show::error(&error.into_client_error())
+            )),
             Err(Failure::Canceled) if is_compacted && has_stalled => None,
             Err(Failure::Canceled) => Some("it was canceled without cause".to_owned()),
             Err(Failure::WrongLength) => Some("a message has the wrong length".to_owned()),

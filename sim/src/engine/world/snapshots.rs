@@ -13,11 +13,11 @@
 //! If the member's process exits during the download, the client receives nothing.
 
 use bytes::Bytes;
-use quorate_core::boundary::Input;
 use quorate_core::checkpoint::{
     self, CheckpointError, Contents, DATABASE, SharedJob, StreamHeader,
 };
 use quorate_core::disk::Disk as _;
+use quorate_core::internal::Input;
 use quorate_core::replica::Work;
 use quorate_core::types::{Index, MemberId, Revision, Term};
 use quorate_proto::raftpb::Message;

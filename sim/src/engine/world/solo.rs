@@ -4,8 +4,9 @@
 use std::error::Error;
 
 use prost::Message as _;
-use quorate_core::boundary::{Input, Peer, Request, Response};
+use quorate_core::boundary::{Peer, Request, Response};
 use quorate_core::error::RequestError;
+use quorate_core::internal::Input;
 use quorate_core::node::{ETCD_VERSION, Node, Status};
 use quorate_core::types::Ticket;
 use quorate_proto::etcdserverpb as pb;
@@ -166,7 +167,7 @@ impl Solo {
         };
         for output in outputs.drain(..) {
             match self.machine.execute(self.now_ns, output) {
-                Some(Effect::Stop(reason)) => return Err(reason.into()),
+                Some(Effect::Stop(reason)) => return Err(reason.to_string().into()),
                 // The cluster version rises only once the version of every member is known.
                 Some(Effect::Peers(peers)) => {
                     for Peer { member, .. } in peers {

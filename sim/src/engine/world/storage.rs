@@ -1,7 +1,7 @@
 //! Runs the tasks of a member's disk threads, checks their results, and handles disk failures.
 
-use quorate_core::boundary::Input;
 use quorate_core::disk::DiskErrorKind;
+use quorate_core::internal::Input;
 use quorate_core::types::MemberId;
 use quorate_core::wal::{SegmentRequest, WalError};
 

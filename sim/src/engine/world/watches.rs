@@ -1,8 +1,9 @@
 //! Connects simulated watch clients (watchers) to members, and delivers and checks the watch
 //! responses.
 
+use quorate_core::internal::WatchReply;
 use quorate_core::types::MemberId;
-use quorate_core::watch::{StreamId, is_canceled_by_damage};
+use quorate_core::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
@@ -85,7 +86,11 @@ impl World {
             };
             let process = self.machines.process_mut(member);
             let view = process.node.view();
-            let Some(response) = process.hub.next(stream, &view) else {
+            let Some(WatchReply {
+                response,
+                is_damaged,
+            }) = process.hub.next_reply(stream, &view)
+            else {
                 // No response is ready now. The watch server scans a long history a little at a
                 // time, so wake the member to let that scan continue.
                 self.wake(member);
@@ -93,7 +98,7 @@ impl World {
                 return Ok(());
             };
             // The server ends the stream, and the client resumes its watches.
-            if is_canceled_by_damage(&response) && process.awaits_values() {
+            if is_damaged && process.awaits_values() {
                 self.reconnect(member, stream, number);
                 return Ok(());
             }

@@ -7,9 +7,9 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use quorate_core::boundary::Output;
 use quorate_core::error::RequestError;
-use quorate_core::node::{Node, Phase, PhaseStart};
+use quorate_core::internal::{CoreError, Output, PhaseStart};
+use quorate_core::node::{Node, Phase};
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Entry, EntryType};
 use quorate_proto::{decode, etcdserverpb as pb};
@@ -191,9 +191,12 @@ impl Probe {
             return;
         };
         let response = match outputs.last() {
-            Some(Output::Reply { ticket, result }) if ticket.0 == *id => Some(result),
+            Some(Output::Reply { ticket, result }) if ticket.0 == *id => {
+                Some(result.clone().map_err(CoreError::into_client_error))
+            }
             _ => None,
         };
+        let response = response.as_ref();
         // The model has no quota, so a member may always report that it is out of space.
         let differs = |it: &&_| *it != expected && **it != Err(RequestError::NoSpace);
         entry.has_wrong_response = response.as_ref().is_some_and(differs);

@@ -139,7 +139,10 @@ impl Member {
     fn assert_matches_oracle(&self) {
         let all = |store: &Store| -> (Vec<Row>, _) {
             let view = store.view();
-            (view.history((0, 0), usize::MAX), view.hash_kv(Revision(0)))
+            (
+                view.history((0, 0), usize::MAX),
+                view.compute_hash_kv(Revision(0)),
+            )
         };
         assert!(all(&self.store) == all(&self.oracle));
     }

@@ -21,7 +21,7 @@ impl Reader {
             keys_only,
             ..Default::default()
         };
-        let list = |store: &Store| store.view().list(&all).unwrap();
+        let list = |store: &Store| store.view().list_range(&all).unwrap();
         let mut expected = Vec::new();
         list(&member.oracle).write(&mut expected, usize::MAX);
         let mut stream = StreamedListing::new(list(&member.store));

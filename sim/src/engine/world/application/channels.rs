@@ -5,6 +5,7 @@ use std::task::{Poll, Waker};
 
 use quorate_core::boundary::Response;
 use quorate_core::error::RequestError;
+use quorate_core::internal::CoreError;
 use quorate_core::types::MemberId;
 use quorate_core::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
@@ -148,7 +149,11 @@ impl World {
         };
         let now = self.machines[&member].clock.read(self.now_ns);
         let process = self.machines.process_mut(member);
-        if let Some(response) = process.hub.next(stream, &process.node.view()) {
+        if let Some(response) = process
+            .hub
+            .next_reply(stream, &process.node.view())
+            .map(|it| it.response)
+        {
             self.recorder.watch_response(member, watcher, &response);
             return Poll::Ready(Message::Watch(response));
         }
@@ -198,16 +203,20 @@ impl World {
             return;
         }
         let view = self.machines.process(member).node.view();
-        let message = reply.clone().and_then(|response| match call {
+        let reply = reply.clone().map_err(CoreError::Request);
+        let message = reply.and_then(|response| match call {
             Call::Read(range) | Call::SerializableRead(range) => {
-                view.range(range).map(Message::Range)
+                view.read_range(range).map(Message::Range)
             }
-            Call::ReadTxn(txn) => view.read_txn(txn).map(Response::Txn).map(Message::Response),
+            Call::ReadTxn(txn) => view
+                .read_transaction(txn)
+                .map(Response::Txn)
+                .map(Message::Response),
             _ => Ok(Message::Response(response)),
         });
         self.transmit(ApplicationEvent::Deliver(
             id,
-            message.unwrap_or_else(Message::Error),
+            message.unwrap_or_else(|it| Message::Error(it.into_client_error())),
         ));
     }
 

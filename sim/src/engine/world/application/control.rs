@@ -1,6 +1,7 @@
 //! The actions that an application's test takes on the machines and the network.
 
-use quorate_core::boundary::{Input, Peer};
+use quorate_core::boundary::Peer;
+use quorate_core::internal::Input;
 use quorate_core::types::MemberId;
 
 use crate::engine::world::World;

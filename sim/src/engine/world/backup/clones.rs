@@ -85,7 +85,8 @@ pub(super) fn copy(backups: &mut Backups, source: usize, only: Option<usize>) ->
 
 /// Returns the commit index and the members on `disk`, unless a membership change is under way.
 fn settled_membership(setup: &Setup, disk: &SimDisk) -> Option<(u64, Vec<MemberId>)> {
-    let Ok(Opened::Ready(found)) = replica::open(disk.clone(), setup.wal_options()) else {
+    let Ok(Opened::Ready(found)) = replica::open_directory(disk.clone(), setup.wal_options())
+    else {
         return None;
     };
     let committed = found.log.hard_state.commit;
@@ -126,11 +127,13 @@ pub(super) fn restore(backups: &mut Backups, schedule: Schedule) -> Checked<bool
 }
 
 fn force_new_cluster(setup: &Setup, disk: &SimDisk) {
-    let opened = replica::open(disk.clone(), setup.wal_options()).expect(DISK_IS_INTACT);
+    let opened = replica::open_directory(disk.clone(), setup.wal_options()).expect(DISK_IS_INTACT);
     let Opened::Ready(found) = opened else {
         unreachable!("the member has committed entries");
     };
-    let (mut recovered, mut replica) = found.recover(setup.lease_config()).expect(DISK_IS_INTACT);
+    let (mut recovered, mut replica) = found
+        .load(setup.lease_config(), None)
+        .expect(DISK_IS_INTACT);
     let member = replica.metadata().member;
     let mut writes = recovered.close_log_gap(member, LEARNERS_MAX);
     let forced = recovered.force_new_cluster(member, LEARNERS_MAX);

@@ -6,6 +6,7 @@
 //! treats a linearizable read as serializable.
 
 use quorate_core::boundary::Response;
+use quorate_core::internal::CoreError;
 
 use super::Checkers;
 use crate::check::linearizability::{self, Reading, may_be_stale};
@@ -75,19 +76,21 @@ impl Checkers {
         };
         match call {
             Call::Read(request) | Call::SerializableRead(request) => {
-                let cached = view.range_if_cached(request).transpose();
-                let result = cached.unwrap_or_else(|| view.range(request));
+                let cached = view.read_range_if_cached(request).transpose();
+                let result = cached.unwrap_or_else(|| view.read_range(request));
                 if result.as_ref().is_err_and(|it| process.is_excused(it)) {
                     return Ok(None);
                 }
+                let result = result.map_err(CoreError::into_client_error);
                 check(Reading::Range(request, &result))?;
                 Ok(result.ok().map(ReadResult::Range))
             }
             Call::ReadTxn(request) => {
-                let result = view.read_txn(request);
+                let result = view.read_transaction(request);
                 if result.as_ref().is_err_and(|it| process.is_excused(it)) {
                     return Ok(None);
                 }
+                let result = result.map_err(CoreError::into_client_error);
                 check(Reading::Txn(request, &result))?;
                 if request.success.is_empty() && request.failure.is_empty() {
                     self.count("transaction without operations");

@@ -61,7 +61,8 @@ impl Checkers {
     /// Runs the checks that apply to every response.
     ///
     /// `is_fault_free` is true if the run is still in its workload phase and injects no faults.
-    /// Leadership transfers do not count as faults here.
+    /// Leadership transfers do not count as faults here. `is_excused` is true if the request
+    /// failed on a value that a fault has damaged.
     pub(crate) fn check_response(
         &mut self,
         now_ns: u64,
@@ -69,6 +70,7 @@ impl Checkers {
         pending: &PendingRequest,
         result: &Reply,
         is_fault_free: bool,
+        is_excused: bool,
     ) -> Result<(), Violation> {
         let process = machine.process();
         let member = process.member;
@@ -79,7 +81,14 @@ impl Checkers {
             }
             Err(error) => {
                 self.coverage.on_error(&pending.call, error);
-                self.check_error_response(now_ns, process, pending, error, is_fault_free)?;
+                self.check_error_response(
+                    now_ns,
+                    process,
+                    pending,
+                    error,
+                    is_fault_free,
+                    is_excused,
+                )?;
             }
         }
         // The removal of a non-member or of the last voter may fail with the strict check's errors.
@@ -103,6 +112,7 @@ impl Checkers {
         pending: &PendingRequest,
         error: &RequestError,
         is_fault_free: bool,
+        is_excused: bool,
     ) -> Result<(), Violation> {
         let member = process.member;
         if *error == RequestError::Stopped && self.is_removed(member) {
@@ -116,7 +126,7 @@ impl Checkers {
             && *error == RequestError::Timeout
             && matches!(pending.call, Call::Propose(_));
         if self.coverage.exempts(
-            is_lost || process.is_excused(error),
+            is_lost || is_excused,
             "exempt: one request that needs a damaged value",
         ) {
             return Ok(());

@@ -330,7 +330,7 @@ impl Drill<'_> {
             revision,
             ..pb::RangeRequest::default()
         };
-        let found = step("reading", view.range(&everything))?.kvs;
+        let found = step("reading", view.read_range(&everything))?.kvs;
         let is_same = found
             .iter()
             .eq(self.checks.ledger.model().keys_at(revision));

@@ -3,7 +3,7 @@
 //!
 //! Requests that need a damaged value may fail until it is repaired. Serving one fails the run.
 
-use quorate_core::repair::{Cause, ValueCopy};
+use quorate_core::repair::{Cause, ValueCopy, ValueQuery};
 use quorate_core::types::MemberId;
 
 use crate::check::{Violation, show};
@@ -30,11 +30,15 @@ impl World {
     }
 
     /// Sends the member's new value queries to the members that it can reach.
-    pub(crate) fn fetch_values(&mut self, member: MemberId) -> Result<(), Violation> {
+    pub(crate) fn fetch_values(
+        &mut self,
+        member: MemberId,
+        queries: Vec<ValueQuery>,
+    ) -> Result<(), Violation> {
         if self.machines.process(member).damage_search.repaired_values > 0 {
             self.count("damaged value repaired");
         }
-        for query in self.machines.process_mut(member).node.take_value_queries() {
+        for query in queries {
             self.count("borrowed value refused");
             let is_real = self.machines.process(member).awaits_values();
             self.checks.expect("repair.justified", is_real, || {

@@ -12,8 +12,8 @@ pub(super) mod state;
 mod triggers;
 mod unplanned;
 
-use quorate_core::boundary::Input;
 use quorate_core::checkpoint::{self, DATABASE, Loaded};
+use quorate_core::internal::Input;
 use quorate_core::types::MemberId;
 
 use super::World;

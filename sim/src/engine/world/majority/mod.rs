@@ -9,7 +9,8 @@ mod single_fault;
 
 use std::collections::BTreeMap;
 
-use quorate_core::boundary::{Input, Request};
+use quorate_core::boundary::Request;
+use quorate_core::internal::Input;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
 

@@ -5,7 +5,7 @@
 //! The checkers model one cluster, so they see the member as down. The fork receives the messages
 //! for that member, and must stop. It knows no peer to respond to, and no client uses it.
 
-use quorate_core::boundary::Input;
+use quorate_core::internal::{Input, StopReason};
 use quorate_core::types::{MemberId, Term};
 use quorate_proto::raftpb::{Message, MessageType};
 
@@ -75,7 +75,10 @@ impl World {
             return self.exit_on_disk_error(member);
         }
         let (heartbeats, process) = (*heartbeats, machine.process());
-        let (cause, has_stopped) = (process.node.lost_state().cloned(), process.has_stopped);
+        let (cause, has_stopped) = match &process.stop_reason {
+            Some(StopReason::LostState(cause)) => (Some(cause.clone()), true),
+            reason => (None, reason.is_some()),
+        };
         let is_unchanged = process.node.status().last.1 == Term(1);
         let is_restored = self.site(member).data == Data::Restored;
         if is_restored && has_stopped {

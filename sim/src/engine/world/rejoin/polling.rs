@@ -1,6 +1,6 @@
 //! Carries a joiner's requests and their responses over the simulated links.
 
-use quorate_core::boundary::Input;
+use quorate_core::internal::Input;
 use quorate_core::repair::{PeerState, RejoinRequest};
 use quorate_core::types::MemberId;
 
@@ -131,6 +131,10 @@ impl World {
     }
 
     /// Returns the response of `to`, or `None` if it is down or paused.
+    #[expect(
+        deprecated,
+        reason = "an input would delay the response until the next step"
+    )]
     fn serve_joiner(
         &mut self,
         (from, to): (MemberId, MemberId),

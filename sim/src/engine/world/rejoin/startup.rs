@@ -1,8 +1,8 @@
 //! The start of a member that may have no usable data, and the exit of one that has lost state.
 
+use quorate_core::internal::OpenFailure;
 use quorate_core::rejoin::{JOURNAL, Journal};
 use quorate_core::repair::Cause;
-use quorate_core::replica::OpenError;
 use quorate_core::types::MemberId;
 
 use super::{Attempt, Data};
@@ -64,7 +64,7 @@ impl World {
         self.start_at_site(member, startup)
     }
 
-    fn on_rejoin_error(&mut self, member: MemberId, error: &OpenError) -> Result<(), Violation> {
+    fn on_rejoin_error(&mut self, member: MemberId, error: &OpenFailure) -> Result<(), Violation> {
         if self.machines[&member].disk.is_powered_off() {
             self.count("loses power during a rejoin");
             return self.lose_power(member);

@@ -149,7 +149,7 @@ impl InlineWorker<Request> for Consensus {
                 // The ticket carries the time, so that the event loop can detect a late wakeup.
                 let (ticket, result) = (Ticket(now().as_millis() as u64), Ok(Response::Done));
                 let mailbox = &self.queues.mailboxes[request.event_loop];
-                mailbox.deliver(&mut vec![Reply { ticket, result }], false);
+                mailbox.post(&mut vec![Reply { ticket, result }], false);
             }
         }
         self.idle_since = Instant::now();

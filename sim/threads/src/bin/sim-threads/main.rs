@@ -7,7 +7,7 @@ mod member;
 mod report;
 
 // Source files of the server, which are compiled here against the simulated `sync` module.
-#[path = "../../../../../server/src/mailbox.rs"]
+#[path = "../../../../../server/src/event_loop/mailbox.rs"]
 #[expect(unreachable_pub, dead_code, reason = "the server exports these items")]
 mod mailbox;
 #[path = "../../../../../server/src/queue.rs"]

@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use quorate_core::boundary::Input;
 use quorate_core::checkpoint::{self, DATABASE, Job};
+use quorate_core::internal::Input;
 use quorate_core::mvcc::View;
 use quorate_core::replica::{self, CacheBudget, Offloader};
 use quorate_core::testing::{Random, TestDisk};
@@ -94,7 +94,7 @@ impl Checkpointer {
 fn write(oracle: &Oracle, disk: &mut TestDisk, job: Job) -> Input {
     let index = job.index().0 as usize;
     let subject = format!("the checkpoint at log index {index}");
-    let (written, input) = replica::write_checkpoint(disk, job);
+    let (written, input) = replica::run_checkpoint(disk, job);
     if let Err(error) = written {
         fail("Failed checkpoint", format!("{subject}: {error}"));
     }

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::boundary::{APPEND_BYTES_MAX, Config, Input, Output, Request, RequestIds};
+use quorate_core::boundary::{APPEND_BYTES_MAX, Config, Request, RequestIds};
 use quorate_core::checkpoint::{Job, MemberRecord, SnapshotFileWriter};
+use quorate_core::internal::{Input, Output};
 use quorate_core::node::{Node, Recovered};
 use quorate_core::replica::{self, Opened, Replica, Work};
 use quorate_core::testing::TestDisk;
@@ -48,7 +49,7 @@ pub(super) fn wal_options() -> wal::Options {
 impl Follower {
     pub(super) fn new() -> Self {
         let disk = TestDisk::default();
-        let Ok(Opened::Empty(empty)) = replica::open(disk.clone(), wal_options()) else {
+        let Ok(Opened::Empty(empty)) = replica::open_directory(disk.clone(), wal_options()) else {
             panic!("the disk is empty")
         };
         let metadata = wal::Metadata {
@@ -72,7 +73,7 @@ impl Follower {
     }
 
     pub(super) fn handle(&mut self, input: Input) {
-        self.node.handle(Time(0), input);
+        self.node.handle_input(Time(0), input);
     }
 
     /// Receives and commits the script's entries up to index `last`.
@@ -102,7 +103,7 @@ impl Follower {
         while self.flush().has_work {}
         self.request_checkpoint();
         let job = self.flush().checkpoint.expect("a checkpoint was requested");
-        let (written, input) = replica::write_checkpoint(&mut self.disk, *job);
+        let (written, input) = replica::run_checkpoint(&mut self.disk, *job);
         written.expect("the disk has no faults");
         self.handle(input);
         let mut message = message(MessageType::MsgSnap);
@@ -132,7 +133,7 @@ impl Follower {
     /// Flushes the node once, and performs its WAL writes.
     pub(super) fn flush(&mut self) -> Flushed {
         let (mut outputs, mut work, mut flushed) = (Vec::new(), Vec::new(), Flushed::default());
-        self.node.flush(&mut outputs);
+        self.node.flush_outputs(&mut outputs);
         for output in outputs {
             match output {
                 Output::Write(write) => work.push(Work::Append(write)),
@@ -145,7 +146,7 @@ impl Follower {
         flushed.has_work = !work.is_empty() || self.node.has_apply_backlog();
         let mut results = Vec::new();
         let written = self.replica.append(&mut work);
-        let written = written.and_then(|()| self.replica.finish(&mut results));
+        let written = written.and_then(|()| self.replica.finish_batch(&mut results));
         written.expect("the disk has no faults");
         results.into_iter().for_each(|input| self.handle(input));
         flushed

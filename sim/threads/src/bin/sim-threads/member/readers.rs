@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use prost::Message as _;
 use quorate_core::auth::{AuthView, Identity};
+use quorate_core::internal::CoreError;
 use quorate_core::mvcc::{HashKv, RangeCursor, Row, StreamedListing, View};
 use quorate_core::testing::Random;
 use quorate_core::{RequestError, Revision};
@@ -110,7 +111,11 @@ impl Reader {
     fn range(&mut self) {
         let request = self.request();
         let expected = |it: State| self.model().range(&request, it.revision, it.compacted);
-        let read = || self.view.range(&request);
+        let read = || {
+            self.view
+                .read_range(&request)
+                .map_err(CoreError::into_client_error)
+        };
         self.oracle.check(&|| describe(&request), read, expected);
     }
 
@@ -118,7 +123,11 @@ impl Reader {
     fn paginate(&mut self) {
         let (request, keys) = (self.request(), 1 + self.random.below(8) as i64);
         let mut cursor = RangeCursor::with_first_chunk(request.clone(), 1 << 10, keys);
-        let (mut chunk, window) = self.oracle.observe(|| cursor.next_chunk(&self.view));
+        let (mut chunk, window) = self.oracle.observe(|| {
+            cursor
+                .read_chunk(&self.view)
+                .map_err(CoreError::into_client_error)
+        });
         let mut kvs = Vec::new();
         let got = loop {
             let (header, mut response) = match chunk {
@@ -136,7 +145,9 @@ impl Reader {
                     ..response
                 });
             }
-            chunk = cursor.next_chunk(&self.view);
+            chunk = cursor
+                .read_chunk(&self.view)
+                .map_err(CoreError::into_client_error);
         };
         self.check_stream(&request, &got, window);
     }
@@ -176,14 +187,25 @@ impl Reader {
         }
         let expected = |it: State| self.model().read_txn(&request, it.revision, it.compacted);
         let name = || "a read-only transaction".to_owned();
-        self.oracle
-            .check(&name, || self.view.read_txn(&request), expected);
+        self.oracle.check(
+            &name,
+            || {
+                self.view
+                    .read_transaction(&request)
+                    .map_err(CoreError::into_client_error)
+            },
+            expected,
+        );
     }
 
     /// Sends a range response to a slow client, while the offloader relocates its unsent values.
     fn stream(&mut self) {
         let request = self.request();
-        let (listed, window) = self.oracle.observe(|| self.view.list(&request));
+        let (listed, window) = self.oracle.observe(|| {
+            self.view
+                .list_range(&request)
+                .map_err(CoreError::into_client_error)
+        });
         let got = match listed {
             Err(error) => Err(error),
             Ok(listing) => {
@@ -256,9 +278,11 @@ impl Reader {
             .check(&name, read, |state| has_keys && state.compacted <= revision);
 
         let requested = self.revision();
-        let (got, window) = self
-            .oracle
-            .observe(|| self.view.hash_kv(Revision(requested)));
+        let (got, window) = self.oracle.observe(|| {
+            self.view
+                .compute_hash_kv(Revision(requested))
+                .map_err(CoreError::into_client_error)
+        });
         let name = || format!("HashKV at revision {requested}");
         if let Ok(hash) = got {
             // As in etcd, the hash of a store without keys depends on the timing of compactions.

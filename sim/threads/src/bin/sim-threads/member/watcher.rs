@@ -123,7 +123,7 @@ fn serve(
         }
         if is_ready {
             yield_now();
-            match watches.next(stream, Waker::noop()) {
+            match watches.next(stream, Waker::noop()).map(|it| it.response) {
                 Some(response) => client.borrow_mut().check(&response),
                 None => is_ready = false,
             }

@@ -1,10 +1,12 @@
-//! Aliases that keep the public names of earlier releases working.
+//! Aliases and adapters that keep the public items of earlier releases working.
 //!
 //! Each module here is glob-imported by the public module of the same name. Code in this workspace
 //! uses only the current names. `ci/semver.sh` checks that no released name is missing.
 //!
 //! Rust ignores `#[deprecated]` on a `pub use`. The aliases that remain in that form need it: a
 //! type alias cannot name a trait or a module, call a tuple constructor, or import enum variants.
+
+use crate::internal::CoreError;
 
 #[rustfmt::skip]
 pub(crate) mod apply {
@@ -21,10 +23,7 @@ pub(crate) mod apply_kv {
     #[doc(hidden)] pub use crate::apply::kv::ResponseMode as Answer;
 }
 
-#[rustfmt::skip]
-pub(crate) mod boundary {
-    #[doc(hidden)] #[deprecated = "use `GatheredHashes`"] pub type Gathered = crate::boundary::GatheredHashes;
-}
+pub(crate) mod boundary;
 
 #[rustfmt::skip]
 pub(crate) mod checkpoint {
@@ -81,6 +80,7 @@ pub(crate) mod mvcc {
 
 #[rustfmt::skip]
 pub(crate) mod node {
+    #[doc(hidden)] #[derive(Debug)] #[non_exhaustive] pub struct PhaseStart<'a> { pub member: crate::types::MemberId, pub phase: crate::node::Phase, pub entry: Option<quorate_proto::raftpb::Entry>, pub outputs: &'a [crate::boundary::Output] }
     #[doc(hidden)] #[deprecated = "use `ForcedNewCluster`"] pub type Forced = crate::node::ForcedNewCluster;
     #[doc(hidden)] #[expect(deprecated, reason = "both paths must name one item")] pub use super::apply::ReceivedImage;
 }
@@ -96,6 +96,8 @@ pub(crate) mod offline {
 
 #[rustfmt::skip]
 pub(crate) mod replica {
+    #[doc(hidden)] #[deprecated = "use `run_checkpoint`"] pub fn write_checkpoint<D: crate::disk::Disk>(disk: &mut D, job: crate::checkpoint::Job) -> (Result<crate::checkpoint::CheckpointDone, crate::checkpoint::CheckpointError>, crate::boundary::Input) { let (written, input) = crate::replica::run_checkpoint(disk, job); (written, input.into()) }
+    #[doc(hidden)] #[deprecated = "use `open_directory`"] pub fn open<D: crate::disk::Disk + Clone>(disk: D, log: crate::wal::Options) -> Result<crate::replica::Opened<D>, crate::replica::OpenError> { crate::replica::open_directory(disk, log).map_err(super::open_error) }
     #[doc(hidden)] #[deprecated = "use `snapshot_to_send`"] pub fn image_to_send<D: crate::disk::Disk>(disk: &mut D, message: &mut quorate_proto::raftpb::Message) -> Result<bytes::Bytes, crate::disk::DiskError> { crate::replica::snapshot_to_send(disk, message) }
     #[doc(hidden)] #[deprecated = "use `load_received_snapshot`"] pub fn read_arrived<D: crate::disk::Disk>(disk: &mut D, file: (String, crate::disk::Content), lease: crate::lease::Config) -> Result<Box<crate::apply::ReceivedSnapshot>, crate::node::RecoverError> { crate::replica::load_received_snapshot(disk, file, lease) }
     #[doc(hidden)] #[deprecated = "use `Offloader`"] pub type Lender<D> = crate::replica::Offloader<D>;
@@ -112,6 +114,7 @@ pub(crate) mod wal {
 
 #[rustfmt::skip]
 pub(crate) mod watch {
+    #[doc(hidden)] #[deprecated = "read `WatchReply::is_damaged`"] pub fn is_canceled_by_damage(response: &quorate_proto::etcdserverpb::WatchResponse) -> bool { response.cancel_reason.starts_with(super::DAMAGED_VALUE) }
     #[doc(hidden)] #[deprecated = "use `QUEUED_RESPONSES_MAX`"] pub const ANSWERS_WAITING_MAX: usize = crate::watch::QUEUED_RESPONSES_MAX;
 }
 
@@ -162,7 +165,13 @@ impl crate::mvcc::Compressor {
 
 #[rustfmt::skip]
 impl crate::mvcc::View {
-    #[doc(hidden)] #[deprecated = "use `list_uncounted`"] pub fn range_uncounted(&self, request: &quorate_proto::etcdserverpb::RangeRequest) -> Result<quorate_proto::etcdserverpb::RangeResponse, crate::error::RequestError> { self.range(request) }
+    #[doc(hidden)] #[deprecated = "use `read_range`"] pub fn range(&self, request: &quorate_proto::etcdserverpb::RangeRequest) -> Result<quorate_proto::etcdserverpb::RangeResponse, crate::error::RequestError> { self.read_range(request).map_err(CoreError::into_client_error) }
+    #[doc(hidden)] #[deprecated = "use `read_range_if_cached`"] pub fn range_if_cached(&self, request: &quorate_proto::etcdserverpb::RangeRequest) -> Result<Option<quorate_proto::etcdserverpb::RangeResponse>, crate::error::RequestError> { self.read_range_if_cached(request).map_err(CoreError::into_client_error) }
+    #[doc(hidden)] #[deprecated = "use `list_range`"] pub fn list(&self, request: &quorate_proto::etcdserverpb::RangeRequest) -> Result<crate::mvcc::Listing, crate::error::RequestError> { self.list_range(request).map_err(CoreError::into_client_error) }
+    #[doc(hidden)] #[deprecated = "use `list_range_uncounted`"] pub fn list_uncounted(&self, request: &quorate_proto::etcdserverpb::RangeRequest) -> Result<crate::mvcc::Listing, crate::error::RequestError> { self.list_range_uncounted(request).map_err(CoreError::into_client_error) }
+    #[doc(hidden)] #[deprecated = "use `read_transaction`"] pub fn read_txn(&self, request: &quorate_proto::etcdserverpb::TxnRequest) -> Result<quorate_proto::etcdserverpb::TxnResponse, crate::error::RequestError> { self.read_transaction(request).map_err(CoreError::into_client_error) }
+    #[doc(hidden)] #[deprecated = "use `compute_hash_kv`"] pub fn hash_kv(&self, revision: crate::types::Revision) -> Result<crate::mvcc::HashKv, crate::error::RequestError> { self.compute_hash_kv(revision).map_err(CoreError::into_client_error) }
+    #[doc(hidden)] #[deprecated = "use `list_range_uncounted`"] pub fn range_uncounted(&self, request: &quorate_proto::etcdserverpb::RangeRequest) -> Result<quorate_proto::etcdserverpb::RangeResponse, crate::error::RequestError> { self.read_range(request).map_err(CoreError::into_client_error) }
     #[doc(hidden)] #[deprecated = "use `has_out_of_line_values`"] pub fn has_packed(&self) -> bool { self.has_out_of_line_values() }
     #[doc(hidden)] #[deprecated = "use `is_hash_comparable_at`"] pub fn is_telling_at(&self, revision: crate::types::Revision) -> bool { self.is_hash_comparable_at(revision) }
     #[doc(hidden)] #[deprecated = "has no effect"] pub fn compressor(&self) -> crate::mvcc::Compressor { crate::mvcc::Compressor {} }
@@ -191,6 +200,7 @@ impl crate::offline::Survivor {
 
 #[rustfmt::skip]
 impl<D: crate::disk::Disk> crate::replica::Replica<D> {
+    #[doc(hidden)] #[deprecated = "use `finish_batch`"] pub fn finish(&mut self, results: &mut Vec<crate::boundary::Input>) -> Result<(), crate::wal::WalError> { with_internal(results, |results| self.finish_batch(results)) }
     #[doc(hidden)] #[deprecated = "use `defer_purges`"] pub fn purge_aside(&mut self) { self.defer_purges() }
 }
 
@@ -201,12 +211,15 @@ impl<D: crate::disk::Disk> crate::replica::Offloader<D> {
 
 #[rustfmt::skip]
 impl crate::replica::OpenError {
+    #[doc(hidden)] pub fn is_damage(&self) -> bool { self.is_file_damage() || matches!(self, Self::Recover(crate::node::RecoverError::Mismatch(text)) if text.ends_with(crate::repair::REMEDY)) }
     #[doc(hidden)] #[deprecated = "use `is_disk_error`"] pub fn is_refusal(&self) -> bool { self.is_disk_error() }
 }
 
 #[rustfmt::skip]
 impl<D: crate::disk::Disk> crate::replica::ExistingData<D> {
-    #[doc(hidden)] #[deprecated = "use `recover_preloaded`"] pub fn recover_after(self, preloaded: crate::replica::PreloadedCheckpoint) -> Result<(crate::node::Recovered, crate::replica::Replica<D>), crate::replica::OpenError> { self.recover_preloaded(preloaded) }
+    #[doc(hidden)] #[deprecated = "call `load`"] pub fn recover(self, lease: crate::lease::Config) -> Result<(crate::node::Recovered, crate::replica::Replica<D>), crate::replica::OpenError> { self.load(lease, None).map_err(open_error) }
+    #[doc(hidden)] #[deprecated = "call `load`"] pub fn recover_preloaded(self, preloaded: crate::replica::PreloadedCheckpoint) -> Result<(crate::node::Recovered, crate::replica::Replica<D>), crate::replica::OpenError> { self.load(Default::default(), Some(preloaded)).map_err(open_error) }
+    #[doc(hidden)] #[deprecated = "use `load`"] pub fn recover_after(self, preloaded: crate::replica::PreloadedCheckpoint) -> Result<(crate::node::Recovered, crate::replica::Replica<D>), crate::replica::OpenError> { self.load(Default::default(), Some(preloaded)).map_err(open_error) }
 }
 
 #[rustfmt::skip]
@@ -217,6 +230,71 @@ impl<F> crate::wal::Purge<F> {
 #[rustfmt::skip]
 impl<D: crate::disk::Disk> crate::wal::Wal<D> {
     #[doc(hidden)] #[deprecated = "use `detach_before`"] pub fn leave_before(&mut self, index: crate::types::Index, keep: usize) -> Result<crate::wal::Purge<D::File>, crate::wal::WalError> { self.detach_before(index, keep) }
+}
+
+#[rustfmt::skip]
+impl crate::mvcc::Listing {
+    #[doc(hidden)] #[deprecated = "use `encode_into`"] pub fn try_write(&mut self, out: &mut Vec<u8>, bytes: usize) -> Result<(), crate::error::RequestError> { self.encode_into(out, bytes).map_err(CoreError::into_client_error) }
+    #[doc(hidden)] #[deprecated = "use `encode_cached_into`"] pub fn try_write_cached(&mut self, out: &mut Vec<u8>, bytes: usize) -> Result<(), crate::error::RequestError> { self.encode_cached_into(out, bytes).map_err(CoreError::into_client_error) }
+    #[doc(hidden)] #[deprecated = "use `decode_all`"] pub fn try_into_response(self) -> Result<quorate_proto::etcdserverpb::RangeResponse, crate::error::RequestError> { self.decode_all().map_err(CoreError::into_client_error) }
+}
+
+#[rustfmt::skip]
+impl crate::mvcc::RangeCursor {
+    #[doc(hidden)] #[deprecated = "use `read_chunk`"] pub fn next_chunk(&mut self, view: &crate::mvcc::View) -> Result<(Option<quorate_proto::etcdserverpb::ResponseHeader>, crate::mvcc::Listing), crate::error::RequestError> { self.read_chunk(view).map_err(CoreError::into_client_error) }
+}
+
+#[rustfmt::skip]
+impl crate::watch::Hub {
+    #[doc(hidden)] #[deprecated = "call `next_reply`"] pub fn next(&mut self, id: crate::watch::StreamId, view: &crate::mvcc::View) -> Option<quorate_proto::etcdserverpb::WatchResponse> { Some(self.next_reply(id, view)?.response) }
+}
+
+#[rustfmt::skip]
+impl crate::error::RequestError {
+    #[doc(hidden)] pub fn is_damaged_value(&self) -> bool { matches!(self, Self::Other(text) if text.starts_with(DAMAGED_VALUE)) }
+}
+
+#[rustfmt::skip]
+impl crate::node::ProposalBatcher {
+    #[doc(hidden)] #[deprecated = "use `batch`"] pub fn hold_or_release(&mut self, now: crate::types::Time, in_flight: usize, inputs: &mut Vec<crate::boundary::Input>) { with_internal(inputs, |inputs| self.batch(now, in_flight, inputs)) }
+}
+
+#[rustfmt::skip]
+impl crate::node::Recovered {
+    #[doc(hidden)] #[deprecated = "use `from_checkpoint`"] pub fn from_disk(checkpoint: Option<crate::disk::Content>, log: crate::node::LogContents, lease: crate::lease::Config) -> Result<Self, crate::node::RecoverError> { Self::from_checkpoint(checkpoint, log, lease).map_err(|it| match open_error(it) { crate::replica::OpenError::Recover(error) => error, other => unreachable!("no file was opened: {other}") }) }
+}
+
+#[rustfmt::skip]
+pub(crate) mod repair {
+    #[doc(hidden)] #[deprecated = "match on `StopReason`"] pub fn is_damage_report(message: &str) -> bool { message.ends_with(crate::repair::REMEDY) }
+}
+
+#[rustfmt::skip]
+pub(crate) mod lifecycle {
+    #[doc(hidden)] #[deprecated = "call `OpenFailure::damage`"] pub fn cause_of_error(error: &crate::replica::OpenError) -> Option<crate::repair::Cause> { error.is_damage().then(|| crate::repair::Cause::of_damage(error)) }
+}
+
+/// The start of the message of [`CoreError::DamagedValue`].
+const DAMAGED_VALUE: &str = "quorate: this member cannot read a value";
+
+/// Reports missing entries as the released error types do.
+pub(crate) fn open_error(failure: crate::internal::OpenFailure) -> crate::replica::OpenError {
+    match failure {
+        crate::internal::OpenFailure::Unusable(error) => error,
+        crate::internal::OpenFailure::MissingEntries(gap) => {
+            crate::node::RecoverError::Mismatch(format!("{gap}. {}", crate::repair::REMEDY)).into()
+        }
+    }
+}
+
+fn with_internal<T>(
+    inputs: &mut Vec<crate::boundary::Input>,
+    call: impl FnOnce(&mut Vec<crate::internal::Input>) -> T,
+) -> T {
+    let mut converted = inputs.drain(..).map(Into::into).collect();
+    let result = call(&mut converted);
+    inputs.extend(converted.into_iter().map(Into::into));
+    result
 }
 
 // These types were released with these auto traits, which their private fields no longer imply.

@@ -6,29 +6,29 @@
 use std::sync::PoisonError;
 
 use quorate_core::boundary::Response;
-use quorate_core::error::RequestError;
+use quorate_core::internal::CoreError;
 use quorate_core::types::Ticket;
 
 use crate::sync::{Mutex, MutexGuard, Notify};
 
 /// The Raft node's reply to one request from an event loop.
 #[derive(Debug)]
-pub struct Reply {
+pub(crate) struct Reply {
     /// The ID of the request.
-    pub ticket: Ticket,
+    pub(crate) ticket: Ticket,
     /// The outcome of the request.
-    pub result: Result<Response, RequestError>,
+    pub(crate) result: Result<Response, CoreError>,
 }
 
 /// Everything that has arrived in a mailbox since the event loop last emptied it.
 #[derive(Debug, Default)]
-pub struct Delivery {
+pub(crate) struct Delivery {
     /// The replies, in the order in which the Raft node produced them.
-    pub replies: Vec<Reply>,
+    pub(crate) replies: Vec<Reply>,
     /// Whether the store reached a new revision.
-    pub store_advanced: bool,
+    pub(crate) store_advanced: bool,
     /// Whether the Raft node has stopped, so that no more replies will arrive.
-    pub stopped: bool,
+    pub(crate) stopped: bool,
 }
 
 /// The channel through which other threads deliver replies and notifications to one event loop.
@@ -51,7 +51,7 @@ impl Mailbox {
     /// Moves `replies` into the mailbox and wakes the event loop, if there is anything to deliver.
     /// `store_advanced` says whether the store has reached a new revision. That flag is ignored
     /// unless the event loop has called `subscribe_to_store` to request such notifications.
-    pub fn deliver(&self, replies: &mut Vec<Reply>, store_advanced: bool) {
+    pub(crate) fn post(&self, replies: &mut Vec<Reply>, store_advanced: bool) {
         if replies.is_empty() && !store_advanced {
             return;
         }
@@ -136,17 +136,17 @@ mod tests {
     #[test]
     fn new_revisions_wake_only_subscribers() {
         let (mailbox, mut delivery) = (Mailbox::default(), Delivery::default());
-        mailbox.deliver(&mut Vec::new(), true);
+        mailbox.post(&mut Vec::new(), true);
         assert!(!is_woken(&mailbox));
         mailbox.subscribe_to_store(true);
-        mailbox.deliver(&mut Vec::new(), true);
+        mailbox.post(&mut Vec::new(), true);
         assert!(is_woken(&mailbox));
         mailbox.take(&mut delivery);
         assert!(delivery.store_advanced);
         mailbox.subscribe_to_store(false);
-        let result = Err(RequestError::Stopped);
+        let result = Err(RequestError::Stopped.into());
         let ticket = Ticket(7);
-        mailbox.deliver(&mut vec![Reply { ticket, result }], true);
+        mailbox.post(&mut vec![Reply { ticket, result }], true);
         assert!(is_woken(&mailbox), "replies always wake the event loop");
         mailbox.take(&mut delivery);
         assert!(!delivery.store_advanced);

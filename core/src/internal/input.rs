@@ -1,0 +1,110 @@
+//! Everything that enters a node.
+
+use quorate_proto::raftpb;
+
+#[cfg(doc)]
+use super::Output;
+use crate::apply::ReceivedSnapshot;
+use crate::boundary::{GatheredHashes, Request};
+use crate::repair::{FileDamage, RejoinRequest, ValueCopy, ValueId};
+use crate::types::{Index, MemberId, Ticket, WriteNumber};
+
+/// An event that a driver delivers to a node.
+#[derive(Debug)]
+pub enum Input {
+    /// A timer wakeup, which only advances the node's clock.
+    Wake,
+    /// A Raft message arrived from a peer.
+    Receive {
+        /// The sender.
+        from: MemberId,
+        /// The decoded message.
+        message: raftpb::Message,
+    },
+    /// A request from a client or from the local server. It gets exactly one [`Output::Reply`].
+    Request {
+        /// The ID of this request. The reply carries the same ID.
+        ticket: Ticket,
+        /// The requested operation.
+        request: Request,
+    },
+    /// Every [`Output::Write`] up to this number is durable.
+    Written(WriteNumber),
+    /// The result of [`Output::ReadEntries`]: contiguous entries starting at `first`, or none if
+    /// the WAL no longer has them.
+    EntriesRead {
+        /// The index of the first entry that was requested.
+        first: Index,
+        /// The entries that were read, possibly fewer than requested.
+        entries: Vec<raftpb::Entry>,
+    },
+    /// The result of [`Output::Checkpoint`]. Either writing the new checkpoint failed, or the new
+    /// checkpoint has durably replaced the previous one.
+    Checkpointed {
+        /// The applied index of the checkpoint.
+        index: Index,
+        /// Whether the checkpoint was written successfully.
+        done: bool,
+    },
+    /// A snapshot arrived from a peer, and its file has been stored and loaded. If the node accepts
+    /// the snapshot, it emits an [`Output::Write`] that contains the install. Otherwise it emits
+    /// [`Output::Discard`].
+    SnapshotReceived {
+        /// The sender.
+        from: MemberId,
+        /// The `MsgSnap` message that preceded the snapshot file.
+        message: raftpb::Message,
+        /// The stored snapshot file and the state loaded from it.
+        image: Box<ReceivedSnapshot>,
+    },
+    /// The result of [`Output::SendSnapshot`].
+    SnapshotSent {
+        /// The receiver.
+        to: MemberId,
+        /// Whether the receiver accepted the whole snapshot.
+        done: bool,
+    },
+    /// The result of [`Output::GatherHashes`].
+    HashesGathered(GatheredHashes),
+    /// A message to the given peer could not be delivered.
+    Unreachable(MemberId),
+    /// The connections to a peer came up or went down.
+    PeerActivity {
+        /// The peer.
+        member: MemberId,
+        /// Whether the peer is connected.
+        is_active: bool,
+    },
+    /// The result of querying a peer's version.
+    PeerVersion {
+        /// The peer.
+        member: MemberId,
+        /// The peer's server version (`X.Y.Z`), or `None` if the peer is unreachable.
+        version: Option<String>,
+    },
+    /// The peer's process seems to be dead: its stream broke, and a new connection failed. The
+    /// report may be wrong or repeated.
+    PeerDown(MemberId),
+    /// No client waits for this proposal or membership change any longer. The node does not submit
+    /// it from now on, but a copy that Raft already has may still commit. It still gets one reply.
+    Canceled(Ticket),
+    /// A checkpoint or WAL segment is damaged, and needs a local repair. A damaged value is
+    /// ignored, because the store reports those itself.
+    FileDamaged(FileDamage),
+    /// The result of [`Output::FetchValue`]: the responses up to the first copy that
+    /// [repairs](ValueId::is_repaired_by) the value, or those of all members.
+    ValueFetched(ValueId, Vec<(MemberId, ValueCopy)>),
+    /// The peer had another KV hash at startup, and no quorum outvoted this member. The node raises
+    /// a CORRUPT alarm, so that the members find out which of them has diverged.
+    HashMismatch(MemberId),
+    /// A request from a peer that has no usable data. It gets one [`Output::RejoinReply`].
+    RejoinRequest {
+        /// The ID of this request. The reply carries the same ID.
+        ticket: Ticket,
+        /// The peer's request.
+        request: Box<RejoinRequest>,
+        /// The result of [`RejoinRequest::is_confirmed_by`] for the state at the request's peer
+        /// URLs. Only a leader needs it.
+        is_at_address: bool,
+    },
+}
