@@ -6,7 +6,7 @@
 
 #[rustfmt::skip]
 pub(crate) mod root {
-    #[cfg(not(madsim))] #[doc(hidden)] pub use crate::http_get as page;
+    #[doc(hidden)] pub use crate::http_get as page;
 }
 
 #[rustfmt::skip]
@@ -21,7 +21,6 @@ pub(crate) mod http2 {
     #[doc(hidden)] pub use crate::http2::HeaderBudget as HeaderRoom;
 }
 
-#[cfg(not(madsim))]
 #[rustfmt::skip]
 pub(crate) mod http_get {
     #[doc(hidden)] pub use crate::http_get::fetch as read;
@@ -44,10 +43,9 @@ pub(crate) mod peer_limits {
 
 #[rustfmt::skip]
 pub(crate) mod rt {
-    #[cfg(not(madsim))] #[doc(hidden)] pub use crate::rt::enable_tcp_keepalive as probe_silent;
+    #[doc(hidden)] pub use crate::rt::enable_tcp_keepalive as probe_silent;
 }
 
-#[cfg(not(madsim))]
 #[rustfmt::skip]
 pub(crate) mod srv {
     #[doc(hidden)] pub use crate::srv::SrvResolver as Directory;
@@ -63,7 +61,7 @@ pub(crate) mod text {
 impl crate::client::Client {
     #[doc(hidden)] #[deprecated = "use `discard_connection`"] pub async fn give_up(&self, index: usize) { self.discard_connection(index).await }
     #[doc(hidden)] #[deprecated = "use `rotate_endpoint`"] pub fn go_on(&self) { self.rotate_endpoint() }
-    #[cfg(not(madsim))] #[doc(hidden)] #[deprecated = "use `http_get`"] pub async fn page(&self, path: &str) -> Result<String, crate::client::ClientError> { self.http_get(path).await }
+    #[doc(hidden)] #[deprecated = "use `http_get`"] pub async fn page(&self, path: &str) -> Result<String, crate::client::ClientError> { self.http_get(path).await }
 }
 
 #[rustfmt::skip]
@@ -72,17 +70,17 @@ impl<N: crate::peer::LocalNode> crate::peer::Service<N> {
 }
 
 #[rustfmt::skip]
-#[cfg(not(madsim))] impl crate::srv::SrvResolver {
+impl crate::srv::SrvResolver {
     #[doc(hidden)] #[deprecated = "use `lookup`"] pub async fn places(&self, service: &str, domain: &str) -> Result<Vec<crate::srv::SrvTarget>, crate::srv::LookupError> { self.lookup(service, domain).await }
 }
 
 #[rustfmt::skip]
-#[cfg(not(madsim))] impl crate::tls::ClientTls {
+impl crate::tls::ClientTls {
     #[doc(hidden)] #[deprecated = "use `with_alpn_protocols`"] pub fn offering(self, protocols: &[&str]) -> Self { self.with_alpn_protocols(protocols) }
 }
 
 #[rustfmt::skip]
-#[cfg(not(madsim))] impl crate::tls::ServerTls {
+impl crate::tls::ServerTls {
     #[doc(hidden)] #[deprecated = "use `with_client_address_check`"] pub fn comparing_addresses(self, info: &crate::tls::TlsInfo) -> Self { self.with_client_address_check(info) }
     #[doc(hidden)] #[deprecated = "use `with_alpn_protocols`"] pub fn offering(self, protocols: &[&str]) -> Self { self.with_alpn_protocols(protocols) }
 }

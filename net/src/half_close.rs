@@ -102,7 +102,7 @@ impl Interceptor for HalfClose {
     }
 }
 
-#[cfg(all(test, not(madsim)))]
+#[cfg(test)]
 mod tests {
     use std::convert::Infallible;
 

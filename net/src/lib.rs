@@ -36,6 +36,10 @@
 //! # Ok::<(), quorate_net::peer::DecodeError>(())
 //! ```
 #![forbid(unsafe_code)]
+#![cfg_attr(
+    madsim,
+    expect(deprecated, reason = "blocking tasks run immediately under madsim")
+)]
 
 #[doc(hidden)]
 pub mod client;
@@ -46,22 +50,20 @@ pub mod grpc;
 pub mod half_close;
 #[doc(hidden)]
 pub mod http2;
-#[cfg(not(madsim))]
 #[doc(hidden)]
 pub mod http_get;
+#[cfg_attr(doc, doc(hidden))]
+pub mod internal;
 #[doc(hidden)]
 pub mod peer;
 #[doc(hidden)]
 pub mod rt;
-#[cfg(not(madsim))]
 #[doc(hidden)]
 pub mod srv;
 #[doc(hidden)]
 pub mod text;
-#[cfg(not(madsim))]
 #[doc(hidden)]
 pub mod tls;
 #[doc(hidden)]
 pub mod upload;
-#[cfg(not(madsim))]
 pub use self::compat::root::*;

@@ -31,10 +31,8 @@ mod compat;
 pub mod http_endpoints;
 #[cfg_attr(doc, doc(hidden))]
 pub mod log;
-#[cfg(not(madsim))]
 #[cfg_attr(doc, doc(hidden))]
 pub mod notify;
-#[cfg(not(madsim))]
 #[cfg_attr(doc, doc(hidden))]
 pub mod open_files;
 #[cfg(not(madsim))]

@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use tower::ServiceExt as _;
 
 use super::{Config, Security};
-use crate::rt::{BoxedStream, Executor, Stream, dial};
+use crate::rt::{BoxedStream, Executor, Stream, dial, dial_unix_name};
 
 /// Lower bound on the keepalive ping interval, as in Go's gRPC client. etcd treats frequent pings
 /// as abuse and closes the connection, which would fail a call that is waiting for a lock.
@@ -196,7 +196,6 @@ impl Endpoint {
     }
 
     /// Sends an HTTP `GET` for `path` over a new connection and returns the response body.
-    #[cfg(not(madsim))]
     pub(super) async fn http_get(
         &self,
         path: &str,
@@ -244,10 +243,7 @@ async fn open(target: &Target) -> io::Result<Stream> {
             stream.set_nodelay(true)?;
             Ok(stream.into())
         }
-        #[cfg(not(madsim))]
-        Target::Unix(path) => Ok(Stream::Unix(socket::dial_unix(path).await?)),
-        #[cfg(madsim)]
-        Target::Unix(_) => Err(io::ErrorKind::Unsupported.into()),
+        Target::Unix(name) => dial_unix_name(name).await,
     }
 }
 
@@ -270,7 +266,7 @@ mod tests {
         }
     }
 
-    #[cfg(all(target_os = "linux", not(madsim)))]
+    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn an_at_sign_names_an_abstract_socket() {
         let unique = tempfile::tempdir().unwrap();

@@ -158,14 +158,12 @@ impl Client {
     }
 
     /// Fetches the first endpoint's metrics, in the Prometheus text format.
-    #[cfg(not(madsim))]
     pub async fn metrics(&self) -> Result<String, ClientError> {
         self.http_get("/metrics").await
     }
 
     /// Sends an HTTP `GET` for `path` to the first endpoint. Returns the response body regardless
     /// of the status code.
-    #[cfg(not(madsim))]
     pub async fn http_get(&self, path: &str) -> Result<String, ClientError> {
         let body = self.config.endpoints[0].http_get(path, &self.config.security);
         match raw::with_deadline(self.raw.deadline(), body).await {

@@ -179,7 +179,7 @@ impl HttpBody for DeadlineBody {
     }
 }
 
-#[cfg(all(test, not(madsim)))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -7,7 +7,7 @@ use std::fmt;
 use std::future::Future;
 use std::io;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -29,7 +29,7 @@ use super::config::TransportConfig;
 use super::limits::{
     HANDSHAKE_TIMEOUT, IO_TIMEOUT, PIPELINE_WORKERS, PROBE_INTERVAL, RENEWALS_MAX,
 };
-use crate::rt::{BoxedStream, Executor, Stream, Timer, dial_from};
+use crate::rt::{BoxedStream, Executor, Stream, Timer, dial_from, dial_unix};
 
 /// A validated peer URL.
 #[derive(Clone, PartialEq, Eq)]
@@ -237,16 +237,6 @@ async fn secure(config: &TransportConfig, uri: &Uri, stream: Stream) -> io::Resu
             "the peer URL requires TLS, but peer TLS is not configured",
         )),
     }
-}
-
-#[cfg(not(madsim))]
-async fn dial_unix(path: &Path) -> io::Result<Stream> {
-    Ok(Stream::Unix(tokio::net::UnixStream::connect(path).await?))
-}
-
-#[cfg(madsim)]
-async fn dial_unix(_: &Path) -> io::Result<Stream> {
-    Err(io::ErrorKind::Unsupported.into())
 }
 
 /// Decodes the socket path from a hex-encoded authority. Returns `None` for TCP schemes.

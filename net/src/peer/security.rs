@@ -4,143 +4,97 @@
 //! and the allowlists of certificate names apply in both directions.
 
 use std::io;
+use std::sync::{Arc, OnceLock};
+
+use tracing::{debug, warn};
 
 use crate::rt::{BoxedStream, Remote, Stream};
+use crate::tls::{self, ClientTls, ServerTls, TlsError, TlsInfo};
 
-#[cfg(not(madsim))]
-pub use self::real::PeerTls;
-#[cfg(madsim)]
-pub use self::simulated::PeerTls;
+/// ALPN protocol ID for peer connections. Peers use HTTP/1.1, with one connection per rafthttp
+/// stream.
+const ALPN_HTTP1: &str = "http/1.1";
 
-#[cfg(not(madsim))]
-mod real {
-    use std::sync::{Arc, OnceLock};
+/// The TLS configuration with which members authenticate each other.
+#[derive(Clone, Debug)]
+pub struct PeerTls {
+    info: TlsInfo,
+    /// `None` if no certificate is configured. The member can then dial over TLS, but not
+    /// listen.
+    server: Option<ServerTls>,
+    /// Configuration for outbound connections. Built lazily, because loading the system's CAs
+    /// is slow.
+    client: Arc<OnceLock<ClientTls>>,
+}
 
-    use tracing::{debug, warn};
-
-    use super::*;
-    use crate::tls::{self, ClientTls, ServerTls, TlsError, TlsInfo};
-
-    /// ALPN protocol ID for peer connections. Peers use HTTP/1.1, with one connection per rafthttp
-    /// stream.
-    const ALPN_HTTP1: &str = "http/1.1";
-
-    /// The TLS configuration with which members authenticate each other.
-    #[derive(Clone, Debug)]
-    pub struct PeerTls {
-        info: TlsInfo,
-        /// `None` if no certificate is configured. The member can then dial over TLS, but not
-        /// listen.
-        server: Option<ServerTls>,
-        /// Configuration for outbound connections. Built lazily, because loading the system's CAs
-        /// is slow.
-        client: Arc<OnceLock<ClientTls>>,
-    }
-
-    impl PeerTls {
-        /// Loads the certificate, key and CA files in `info`.
-        ///
-        /// # Errors
-        /// If a file is unreadable or invalid. The message matches etcd's.
-        pub fn new(info: TlsInfo) -> Result<Self, TlsError> {
-            let server = if info.is_empty() {
-                None
-            } else {
-                let server = ServerTls::new(&info)?.with_alpn_protocols(&[ALPN_HTTP1]);
-                Some(server.with_client_address_check(&info))
-            };
-            let peer_tls = Self {
-                info,
-                server,
-                client: Arc::default(),
-            };
-            if peer_tls.server.is_some() || !peer_tls.info.trusted_ca_file.is_empty() {
-                peer_tls.client()?;
-            }
-            Ok(peer_tls)
-        }
-
-        /// Returns whether this member has a certificate and can therefore accept TLS connections.
-        pub fn can_listen(&self) -> bool {
-            self.server.is_some()
-        }
-
-        fn client(&self) -> Result<ClientTls, TlsError> {
-            if let Some(client) = self.client.get() {
-                return Ok(client.clone());
-            }
-            let client = ClientTls::new(&self.info)?;
-            Ok(self.client.get_or_init(|| client).clone())
-        }
-
-        /// Performs the server side of the TLS handshake. A failure is logged with etcd's message.
-        pub(in super::super) async fn accept(
-            &self,
-            stream: Stream,
-            remote: Remote,
-        ) -> io::Result<BoxedStream> {
-            let Some(server) = &self.server else {
-                return Err(io::Error::other("KeyFile and CertFile are not presented"));
-            };
-            let address = remote.address().map(|address| address.ip());
-            match server.accept(stream, address).await {
-                Ok(accepted) => Ok(Box::new(accepted.stream)),
-                Err(error) => {
-                    log_rejected(remote, &error);
-                    Err(error)
-                }
-            }
-        }
-
-        /// Performs the client side of the TLS handshake with the member at `host`.
-        pub(in super::super) async fn connect(
-            &self,
-            host: &str,
-            stream: Stream,
-        ) -> io::Result<BoxedStream> {
-            let client = self.client().map_err(io::Error::other)?;
-            match client.connect(host, stream).await {
-                Ok(stream) => Ok(Box::new(stream)),
-                Err(error) => Err(io::Error::new(error.kind(), tls::reason(&error))),
-            }
-        }
-    }
-
-    fn log_rejected(remote: Remote, error: &io::Error) {
-        let message = tls::reason(error);
-        const REJECTED: &str = "rejected connection on peer endpoint";
-        // An immediate EOF is usually a TCP health check, so log it at debug level.
-        if error.kind() == io::ErrorKind::UnexpectedEof {
-            debug!("remote-addr" = %remote, error = message, "{REJECTED}");
+impl PeerTls {
+    /// Loads the certificate, key and CA files in `info`.
+    ///
+    /// # Errors
+    /// If a file is unreadable or invalid. The message matches etcd's.
+    pub fn new(info: TlsInfo) -> Result<Self, TlsError> {
+        let server = if info.is_empty() {
+            None
         } else {
-            warn!("remote-addr" = %remote, error = message, "{REJECTED}");
+            let server = ServerTls::new(&info)?.with_alpn_protocols(&[ALPN_HTTP1]);
+            Some(server.with_client_address_check(&info))
+        };
+        let peer_tls = Self {
+            info,
+            server,
+            client: Arc::default(),
+        };
+        if peer_tls.server.is_some() || !peer_tls.info.trusted_ca_file.is_empty() {
+            peer_tls.client()?;
+        }
+        Ok(peer_tls)
+    }
+
+    /// Returns whether this member has a certificate and can therefore accept TLS connections.
+    pub fn can_listen(&self) -> bool {
+        self.server.is_some()
+    }
+
+    fn client(&self) -> Result<ClientTls, TlsError> {
+        if let Some(client) = self.client.get() {
+            return Ok(client.clone());
+        }
+        let client = ClientTls::new(&self.info)?;
+        Ok(self.client.get_or_init(|| client).clone())
+    }
+
+    /// Performs the server side of the TLS handshake. A failure is logged with etcd's message.
+    pub(super) async fn accept(&self, stream: Stream, remote: Remote) -> io::Result<BoxedStream> {
+        let Some(server) = &self.server else {
+            return Err(io::Error::other("KeyFile and CertFile are not presented"));
+        };
+        let address = remote.address().map(|address| address.ip());
+        match server.accept(stream, address).await {
+            Ok(accepted) => Ok(Box::new(accepted.stream)),
+            Err(error) => {
+                log_rejected(remote, &error);
+                Err(error)
+            }
+        }
+    }
+
+    /// Performs the client side of the TLS handshake with the member at `host`.
+    pub(super) async fn connect(&self, host: &str, stream: Stream) -> io::Result<BoxedStream> {
+        let client = self.client().map_err(io::Error::other)?;
+        match client.connect(host, stream).await {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err(error) => Err(io::Error::new(error.kind(), tls::reason(&error))),
         }
     }
 }
 
-#[cfg(madsim)]
-mod simulated {
-    use super::*;
-
-    /// Stub for the madsim build, which has no TLS.
-    #[derive(Clone, Debug)]
-    pub enum PeerTls {}
-
-    impl PeerTls {
-        pub(in super::super) async fn accept(
-            &self,
-            _: Stream,
-            _: Remote,
-        ) -> io::Result<BoxedStream> {
-            match *self {}
-        }
-
-        pub(in super::super) async fn connect(
-            &self,
-            _: &str,
-            _: Stream,
-        ) -> io::Result<BoxedStream> {
-            match *self {}
-        }
+fn log_rejected(remote: Remote, error: &io::Error) {
+    let message = tls::reason(error);
+    const REJECTED: &str = "rejected connection on peer endpoint";
+    // An immediate EOF is usually a TCP health check, so log it at debug level.
+    if error.kind() == io::ErrorKind::UnexpectedEof {
+        debug!("remote-addr" = %remote, error = message, "{REJECTED}");
+    } else {
+        warn!("remote-addr" = %remote, error = message, "{REJECTED}");
     }
 }

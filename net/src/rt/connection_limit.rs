@@ -85,7 +85,7 @@ impl ConnectionLimit {
     }
 }
 
-#[cfg(all(test, not(madsim)))]
+#[cfg(test)]
 mod tests {
     use std::pin::pin;
 

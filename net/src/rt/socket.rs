@@ -2,10 +2,6 @@
 //!
 //! The madsim build supports only TCP, because its simulated network has no socket files.
 
-#[cfg(not(madsim))]
-use std::os::fd::{AsFd, BorrowedFd};
-#[cfg(not(madsim))]
-use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::{fmt, io, net};
@@ -14,22 +10,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 #[cfg(not(madsim))]
 use tokio::net::{UnixListener, UnixStream};
 
-use super::{TcpListener, TcpStream};
-
-/// Makes writes to `stream` follow the network's progress (`TCP_NOTSENT_LOWAT`). Otherwise the
-/// kernel accepts megabytes at once and then blocks the writer until a third of them have drained,
-/// so a slow link looks stalled. The number of bytes in flight is not limited.
-#[cfg(all(target_os = "linux", not(madsim)))]
-pub fn limit_unsent_bytes(stream: &TcpStream) {
-    /// Two of the largest segments that the kernel passes to a network device.
-    const UNSENT_BYTES_MAX: u32 = 128 << 10;
-    // Some sandboxes lack the option. The connection still works there.
-    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-}
-
-/// Does nothing, because this platform lacks the socket option.
-#[cfg(not(all(target_os = "linux", not(madsim))))]
-pub fn limit_unsent_bytes(_: &TcpStream) {}
+#[cfg(not(madsim))]
+use super::SocketFile;
+use super::{TcpListener, TcpStream, limit_unsent_bytes};
 
 /// A TCP or Unix socket connection.
 #[derive(Debug)]
@@ -60,36 +43,6 @@ impl<T: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin> Duplex for T {}
 /// A plaintext or TLS connection that is ready for HTTP.
 pub(crate) type BoxedStream = Box<dyn Duplex>;
 
-/// A connection that is not registered with a runtime, so that it can move to another one.
-#[cfg(not(madsim))]
-#[derive(Debug)]
-pub enum Detached {
-    /// A TCP connection.
-    Tcp(net::TcpStream),
-    /// A Unix socket connection.
-    Unix(std::os::unix::net::UnixStream),
-}
-
-/// A connection that is moving between threads. In the madsim simulator, a stream is not tied to a
-/// runtime, so this is just [`Stream`].
-#[cfg(madsim)]
-pub type Detached = Stream;
-
-/// A bound listening socket that is not registered with a runtime yet.
-#[cfg(not(madsim))]
-#[derive(Debug)]
-pub enum Bound {
-    /// A TCP listener.
-    Tcp(net::TcpListener),
-    /// A Unix socket listener and its socket file.
-    Unix(std::os::unix::net::UnixListener, SocketFile),
-}
-
-/// A bound listening socket. In the madsim simulator, a listener is not tied to a runtime, so this
-/// is just [`Listener`].
-#[cfg(madsim)]
-pub type Bound = Listener;
-
 /// A listening socket that is registered with the current thread's runtime.
 #[derive(Debug)]
 pub enum Listener {
@@ -99,11 +52,6 @@ pub enum Listener {
     #[cfg(not(madsim))]
     Unix(UnixListener, SocketFile),
 }
-
-/// The file of a listening Unix socket. Dropping this value deletes the file.
-#[cfg(not(madsim))]
-#[derive(Debug)]
-pub struct SocketFile(PathBuf);
 
 /// The remote address of an accepted connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,74 +82,7 @@ impl fmt::Display for Remote {
     }
 }
 
-#[cfg(not(madsim))]
-impl Bound {
-    /// Binds a Unix socket. As in etcd, an existing socket file at `path` is removed first.
-    pub fn unix(path: &Path) -> io::Result<Self> {
-        use std::os::unix::fs::FileTypeExt as _;
-        match std::fs::symlink_metadata(path) {
-            Ok(found) if found.file_type().is_socket() => std::fs::remove_file(path)?,
-            Ok(_) | Err(_) => {}
-        }
-        let listener = std::os::unix::net::UnixListener::bind(path)?;
-        listener.set_nonblocking(true)?;
-        Ok(Self::Unix(listener, SocketFile(path.to_owned())))
-    }
-
-    /// Returns a listener for the same socket on the current thread's runtime. Dropping it leaves
-    /// the socket open.
-    pub fn share(&self) -> io::Result<Listener> {
-        Listener::adopt(match self {
-            Self::Tcp(listener) => Self::Tcp(listener.try_clone()?),
-            // The empty path keeps the copy from deleting the socket file.
-            Self::Unix(listener, _) => Self::Unix(listener.try_clone()?, SocketFile("".into())),
-        })
-    }
-
-    /// Returns the listening address or socket path, for display.
-    pub fn local_address(&self) -> io::Result<String> {
-        match self {
-            Self::Tcp(listener) => Ok(listener.local_addr()?.to_string()),
-            Self::Unix(_, SocketFile(path)) => Ok(path.display().to_string()),
-        }
-    }
-}
-
-#[cfg(madsim)]
 impl Listener {
-    /// Returns a listener for the same socket. Dropping it leaves the socket open.
-    pub fn share(&self) -> io::Result<Self> {
-        let Self::Tcp(listener) = self;
-        Ok(Self::Tcp(listener.clone()))
-    }
-
-    /// Returns the listening address, for display.
-    pub fn local_address(&self) -> io::Result<String> {
-        let Self::Tcp(listener) = self;
-        Ok(listener.local_addr()?.to_string())
-    }
-}
-
-#[cfg(not(madsim))]
-impl Drop for SocketFile {
-    fn drop(&mut self) {
-        // The file may already have been deleted.
-        let _ = std::fs::remove_file(&self.0);
-    }
-}
-
-impl Listener {
-    /// Registers a bound socket with the current thread's runtime.
-    pub fn adopt(bound: Bound) -> io::Result<Self> {
-        #[cfg(madsim)]
-        return Ok(bound);
-        #[cfg(not(madsim))]
-        Ok(match bound {
-            Bound::Tcp(listener) => Self::Tcp(TcpListener::from_std(listener)?),
-            Bound::Unix(listener, file) => Self::Unix(UnixListener::from_std(listener)?, file),
-        })
-    }
-
     /// Accepts the next connection.
     pub async fn accept(&self) -> io::Result<(Stream, Remote)> {
         match self {
@@ -222,35 +103,6 @@ impl Listener {
 pub(super) fn canonical(mut address: net::SocketAddr) -> net::SocketAddr {
     address.set_ip(address.ip().to_canonical());
     address
-}
-
-/// Deregisters a stream from the current thread's runtime, so that it can be moved to another
-/// runtime with [`attach`].
-pub fn detach(stream: Stream) -> io::Result<Detached> {
-    #[cfg(madsim)]
-    return Ok(stream);
-    #[cfg(not(madsim))]
-    Ok(match stream {
-        Stream::Tcp(stream) => Detached::Tcp(stream.into_std()?),
-        Stream::Unix(stream) => Detached::Unix(stream.into_std()?),
-    })
-}
-
-/// Registers a detached stream with the current thread's runtime.
-pub fn attach(stream: Detached) -> io::Result<Stream> {
-    #[cfg(madsim)]
-    return Ok(stream);
-    #[cfg(not(madsim))]
-    Ok(match stream {
-        Detached::Tcp(stream) => {
-            stream.set_nonblocking(true)?;
-            Stream::Tcp(TcpStream::from_std(stream)?)
-        }
-        Detached::Unix(stream) => {
-            stream.set_nonblocking(true)?;
-            Stream::Unix(UnixStream::from_std(stream)?)
-        }
-    })
 }
 
 impl Stream {
@@ -290,7 +142,6 @@ impl Stream {
     }
 
     /// Writes as many bytes as possible from several buffers without blocking.
-    #[cfg(not(madsim))]
     pub fn try_write_vectored(&self, slices: &[io::IoSlice<'_>]) -> io::Result<usize> {
         with_socket!(self, stream => stream.try_write_vectored(slices))
     }
@@ -298,13 +149,6 @@ impl Stream {
     /// Waits for write readiness.
     pub async fn writable(&self) -> io::Result<()> {
         with_socket!(self, stream => stream.writable().await)
-    }
-
-    /// Shuts down the write half of the connection.
-    #[cfg(madsim)]
-    pub fn shutdown_write(&self) -> io::Result<()> {
-        let Self::Tcp(stream) = self;
-        stream.shutdown_write()
     }
 }
 
@@ -317,13 +161,6 @@ impl From<TcpStream> for Stream {
 impl From<TcpListener> for Listener {
     fn from(listener: TcpListener) -> Self {
         Self::Tcp(listener)
-    }
-}
-
-#[cfg(not(madsim))]
-impl AsFd for Stream {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        with_socket!(self, stream => stream.as_fd())
     }
 }
 

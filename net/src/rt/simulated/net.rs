@@ -177,6 +177,10 @@ fn piece(bytes: usize) -> usize {
     })
 }
 
+fn concat(slices: &[io::IoSlice<'_>]) -> Vec<u8> {
+    slices.iter().map(|it| &**it).collect::<Vec<_>>().concat()
+}
+
 /// State shared by both ends of a connection.
 #[derive(Debug, Default)]
 struct Link {
@@ -408,6 +412,11 @@ impl TcpStream {
         Ok(length)
     }
 
+    /// Like [`Self::try_write`], with several buffers.
+    pub fn try_write_vectored(&self, slices: &[io::IoSlice<'_>]) -> io::Result<usize> {
+        self.try_write(&concat(slices))
+    }
+
     /// Waits for write readiness.
     pub async fn writable(&self) -> io::Result<()> {
         poll_fn(|context| self.poll_writable(context)).await
@@ -499,11 +508,7 @@ impl AsyncWrite for TcpStream {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut whole = Vec::new();
-        slices
-            .iter()
-            .for_each(|slice| whole.extend_from_slice(slice));
-        self.poll_write(context, &whole)
+        self.poll_write(context, &concat(slices))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -548,6 +553,11 @@ impl TcpListener {
     pub async fn bind(address: impl ToSocketAddrs) -> io::Result<Self> {
         let inner = Arc::new(tokio::net::TcpListener::bind(address).await?);
         Ok(Self { inner })
+    }
+
+    /// Returns another handle to the same socket.
+    pub fn try_clone(&self) -> io::Result<Self> {
+        Ok(self.clone())
     }
 
     /// Accepts the next connection.

@@ -1,0 +1,3 @@
+//! Internal: items for the other crates of this workspace. They can change in any release.
+
+pub use crate::rt::runtime::{bind_tcp, shutdown_write};
