@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use quorate_net::tls::{TlsError, TlsInfo, self_signed};
 use tracing::{info, warn};
 
-use crate::config::{Config, Security, Url};
+use crate::config::{MemberConfig, Security, Url};
 
 /// Returns the certificate files that the member presents. Each is labeled `client` or `peer`, for
 /// the kind of connection that uses it.
-pub(crate) fn files(config: &Config) -> Vec<(&'static str, PathBuf)> {
+pub(crate) fn files(config: &MemberConfig) -> Vec<(&'static str, PathBuf)> {
     let clients = config.listen_client_urls.iter();
     let clients = clients
         .chain(&config.listen_client_http_urls)

@@ -23,7 +23,7 @@ use quorate_net::peer::{CallError, Endpoint, PeerClient, Transport, TransportCon
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
-use crate::config::Config;
+use crate::config::MemberConfig;
 use crate::state::ServerState;
 
 /// The slowest rate at which a peer is expected to hash values that it reads from disk.
@@ -175,7 +175,7 @@ fn classify_error(error: CallError) -> PeerHashError {
 /// # Errors
 /// Fails if the hashes differ, or if the local data cannot be hashed.
 pub(crate) async fn initial_check(
-    config: &Config,
+    config: &MemberConfig,
     transport: &TransportConfig,
     metadata: Metadata,
     recovered: &Recovered,

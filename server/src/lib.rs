@@ -56,6 +56,8 @@ mod gauges;
 mod host;
 #[doc(hidden)]
 pub mod http;
+#[cfg_attr(doc, doc(hidden))]
+pub mod internal;
 #[doc(hidden)]
 pub mod io;
 mod lifecycle;

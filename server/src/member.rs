@@ -34,7 +34,7 @@ use crate::backup::Backup;
 use crate::bootstrap::{self, BootstrapState};
 use crate::clock::Clock;
 use crate::compactor;
-use crate::config::{Config, MemberConfig, texts};
+use crate::config::{MemberConfig, texts};
 use crate::driver::consensus::{Consensus, OutputSinks};
 use crate::driver::eviction::EvictionWorker;
 use crate::driver::incremental_sync::{CancelFlag, IncrementalSyncDisk};
@@ -459,7 +459,7 @@ fn server_state(
         authenticator,
         node.status(),
         Arc::clone(&metrics),
-        HttpEndpoints::new(config, metrics, launch.arguments.to_vec()),
+        HttpEndpoints::for_member(config, metrics, launch.arguments.to_vec()),
         config.data_dir.join(checkpoint::DATABASE),
     );
     #[cfg(not(madsim))]
@@ -472,7 +472,7 @@ fn server_state(
 }
 
 fn start_peers(
-    config: &Config,
+    config: &MemberConfig,
     metadata: Metadata,
     event_loop: LoopParts,
     peers: PeerNetwork,
@@ -501,7 +501,7 @@ fn start_peers(
     })?)
 }
 
-fn limits(config: &Config) -> Limits {
+fn limits(config: &MemberConfig) -> Limits {
     Limits {
         request_bytes_max: config.max_request_bytes,
         txn_operations_max: config.max_txn_ops,
@@ -519,7 +519,7 @@ fn limits(config: &Config) -> Limits {
 }
 
 pub(crate) fn node_config(
-    config: &Config,
+    config: &MemberConfig,
     tuning: Tuning,
     metadata: Metadata,
     request_ids: RequestIds,

@@ -12,11 +12,11 @@ use tracing::{info, warn};
 
 #[cfg(not(madsim))]
 use crate::certificates;
-use crate::config::{Config, texts};
+use crate::config::{MemberConfig, texts};
 use crate::start_error::StartError;
 
 /// Returns the settings of peer connections: timeouts, local address and TLS.
-pub(crate) fn transport_config(config: &Config) -> Result<TransportConfig, StartError> {
+pub(crate) fn transport_config(config: &MemberConfig) -> Result<TransportConfig, StartError> {
     Ok(TransportConfig {
         dial_timeout: Duration::from_secs(1) + config.election_timeout(),
         read_timeout: config.raft_read_timeout,
@@ -31,7 +31,7 @@ pub(crate) fn transport_config(config: &Config) -> Result<TransportConfig, Start
 
 /// Returns the source address for outgoing peer connections, if the `SetMemberLocalAddr` feature
 /// gate is enabled.
-fn local_address(config: &Config) -> Option<IpAddr> {
+fn local_address(config: &MemberConfig) -> Option<IpAddr> {
     if !config.gates.enabled("SetMemberLocalAddr") {
         return None;
     }
@@ -48,7 +48,7 @@ fn local_address(config: &Config) -> Option<IpAddr> {
 }
 
 #[cfg(not(madsim))]
-fn tls(config: &Config) -> Result<PeerTls, TlsError> {
+fn tls(config: &MemberConfig) -> Result<PeerTls, TlsError> {
     let (security, directory) = (&config.peer_security, &config.data_dir);
     let settings =
         certificates::settings("peer", security, directory, config.listen_peer_urls.iter())?;

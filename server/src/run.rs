@@ -9,6 +9,6 @@ pub use crate::start_error::StartError;
 #[cfg(not(madsim))]
 pub fn run(config: &crate::config::Config, arguments: &[String]) -> Result<(), StartError> {
     quorate_daemon::open_files::raise_limit();
-    let (member, _) = crate::foreground::serve(config.clone().into(), arguments)?;
+    let (member, _) = crate::foreground::serve(config.into(), arguments)?;
     member.join()
 }

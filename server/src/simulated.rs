@@ -20,7 +20,7 @@ pub async fn run<D>(config: Config, tuning: Tuning, disk: D) -> Result<(), Start
 where
     D: quorate_core::disk::Disk + Clone + 'static,
 {
-    let (config, control) = (MemberConfig::from(config), Control::default());
+    let (config, control) = (MemberConfig::from(&config), Control::default());
     let started = Instant::now();
     let signal = async {
         // The simulated signal handler cannot fail.

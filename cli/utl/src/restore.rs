@@ -16,8 +16,9 @@ use quorate_core::offline::{Backup, OfflineError, RestoreObserver, RestorePlan};
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::Metadata;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
-use quorate_server::config::{self, ConfigError, Outcome, Url};
+use quorate_server::config::{ConfigError, Url};
 use quorate_server::disk::{Mapped, MmapDisk};
+use quorate_server::internal::load_config;
 use sha2::{Digest as _, Sha256};
 
 use crate::destination::Destination;
@@ -346,9 +347,7 @@ pub(crate) fn bumped_revision(
 pub(crate) fn initial_members(
     arguments: &Arguments,
 ) -> Result<(Vec<MemberRecord>, Metadata), String> {
-    let Outcome::Run(mut config) = config::parse(&[], &[]) else {
-        unreachable!("the default server configuration is valid");
-    };
+    let mut config = load_config(&[], &[]).expect("the default server configuration is valid");
     config.name = arguments.text("name").into();
     config.initial_advertise_peer_urls =
         Url::parse_list(arguments.text("initial-advertise-peer-urls"))?;

@@ -22,7 +22,7 @@ pub(crate) use self::password::PasswordHasher;
 use self::tokens::SimpleTokens;
 use crate::clock::Clock;
 pub use crate::compat::auth::*;
-use crate::config::{Config, MemberConfig};
+use crate::config::MemberConfig;
 
 /// The number of random letters in a simple token, as in etcd.
 const TOKEN_PREFIX_LEN: usize = 16;
@@ -56,10 +56,6 @@ pub(crate) enum TokenLookup {
 
 impl Authenticator {
     /// Creates an authenticator with the token type, token TTL and bcrypt cost in `config`.
-    pub fn new(config: &Config, rules: AuthView, clock: Clock) -> Result<Self, AuthOptionsError> {
-        Self::for_member(&config.clone().into(), rules, clock)
-    }
-
     pub(crate) fn for_member(
         config: &MemberConfig,
         rules: AuthView,

@@ -49,7 +49,7 @@ pub(crate) use discovery::DiscoveryError;
 #[cfg(not(madsim))]
 pub(crate) use srv::discover_by_srv;
 
-use crate::config::{Config, ConfigError, MemberConfig, has_duplicate_url, parse_cluster};
+use crate::config::{ConfigError, MemberConfig, has_duplicate_url, parse_cluster};
 use crate::host::{self, SharedDisk};
 use crate::log::lines;
 use crate::vitals::{Phase, StartupProgress};
@@ -246,7 +246,7 @@ async fn open<D: SharedDisk>(
 }
 
 /// Logs what was found in the data directory, including any WAL repair.
-fn log_recovery<D: Disk>(config: &Config, existing: &ExistingData<D>) {
+fn log_recovery<D: Disk>(config: &MemberConfig, existing: &ExistingData<D>) {
     if let Some(repair) = &existing.repair {
         warn!(
             path = repair.path,
@@ -275,7 +275,7 @@ fn log_recovery<D: Disk>(config: &Config, existing: &ExistingData<D>) {
 /// Resumes an interrupted attempt to bootstrap or join a cluster. That attempt created a WAL but
 /// wrote no entries to it.
 async fn resume_bootstrap<D: Disk>(
-    config: &Config,
+    config: &MemberConfig,
     existing: ExistingData<D>,
 ) -> Result<BootstrapState<D>, BootstrapError> {
     let replica = existing.replica;
@@ -297,7 +297,7 @@ async fn resume_bootstrap<D: Disk>(
 }
 
 fn restart<D: Disk>(
-    config: &Config,
+    config: &MemberConfig,
     existing: ExistingData<D>,
     prefetched: Option<PreloadedCheckpoint>,
     request_ids_start_ms: u64,
@@ -324,7 +324,7 @@ fn restart<D: Disk>(
 
 /// Removes all other members from the cluster, and syncs the change to the WAL.
 fn force_new_cluster<D: Disk>(
-    config: &Config,
+    config: &MemberConfig,
     recovered: &mut Recovered,
     replica: &mut Replica<D>,
 ) -> Result<(), BootstrapError> {
@@ -363,7 +363,7 @@ pub(crate) fn log_reconciliation(reconciliation: &Reconciliation) {
 }
 
 pub(crate) async fn create_cluster<D: Disk + Clone>(
-    config: &Config,
+    config: &MemberConfig,
     transport: &TransportConfig,
     empty: EmptyDisk<D>,
 ) -> Result<BootstrapState<D>, BootstrapError> {
@@ -376,7 +376,9 @@ pub(crate) async fn create_cluster<D: Disk + Clone>(
 
 /// Returns the cluster's initial members, along with this member's ID and the cluster ID. The
 /// member list comes from the flags, from DNS or from the discovery service.
-async fn initial_members(config: &Config) -> Result<(Vec<MemberRecord>, Metadata), BootstrapError> {
+async fn initial_members(
+    config: &MemberConfig,
+) -> Result<(Vec<MemberRecord>, Metadata), BootstrapError> {
     #[cfg(not(madsim))]
     let from_dns = discover_by_srv(config).await?;
     #[cfg(not(madsim))]
@@ -393,7 +395,7 @@ async fn initial_members(config: &Config) -> Result<(Vec<MemberRecord>, Metadata
     if has_duplicate_url(&urls) {
         return Err(BootstrapError::DuplicateUrl(initial_cluster));
     }
-    let discovered = Config {
+    let discovered = MemberConfig {
         initial_cluster,
         ..config.clone()
     };
@@ -407,7 +409,7 @@ fn unix_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(crate) fn lease_config(config: &Config) -> lease::Config {
+pub(crate) fn lease_config(config: &MemberConfig) -> lease::Config {
     let checkpoint = config.gates.enabled("LeaseCheckpoint");
     lease::Config::new(config.heartbeat_interval, config.election_ticks, checkpoint)
 }

@@ -1,4 +1,4 @@
-//! Aliases that keep the public names of earlier releases working.
+//! Aliases and adapters that keep the public names of earlier releases working.
 //!
 //! Each module here is glob-imported by the public module of the same name. Code in this workspace
 //! uses only the current names. `ci/semver.sh` checks that no released name is missing.
@@ -6,16 +6,11 @@
 //! Rust ignores `#[deprecated]` on a `pub use`. The aliases that remain in that form need it: a
 //! type alias cannot name a trait or a module, call a tuple constructor, or import enum variants.
 
+pub(crate) mod config;
+
 #[rustfmt::skip]
 pub(crate) mod auth {
     #[doc(hidden)] #[deprecated = "use `Authenticator`"] pub type Guard = crate::auth::Authenticator;
-}
-
-#[rustfmt::skip]
-pub(crate) mod config {
-    #[doc(hidden)] #[deprecated = "use `LoggedFlags`"] pub type Announced = crate::config::LoggedFlags;
-    #[doc(hidden)] #[deprecated = "use `SrvDiscovery`"] pub type ByDns = crate::config::SrvDiscovery;
-    #[doc(hidden)] #[deprecated = "use `ConfigRejection`"] pub type Refusal = crate::config::ConfigRejection;
 }
 
 #[rustfmt::skip]
@@ -46,6 +41,20 @@ pub(crate) mod io_handshakes {
 }
 
 #[rustfmt::skip]
+pub(crate) mod log_lines {
+    use quorate_core::types::{ClusterId, MemberId};
+
+    use crate::{config::Config, log::lines};
+
+    #[doc(hidden)] pub fn starting(config: &Config, member_initialized: bool) { lines::starting_server(&config.into(), member_initialized) }
+    #[doc(hidden)] pub fn data_directory(config: &Config, member_initialized: bool) { lines::found_data_directory(&config.into(), member_initialized) }
+    #[doc(hidden)] pub fn published(member: MemberId, cluster: ClusterId, config: &Config) { lines::published_member(member, cluster, &config.into()) }
+    #[doc(hidden)] pub fn now_serving(member: MemberId, config: &Config) { lines::now_serving_urls(member, &config.into()) }
+    #[doc(hidden)] pub fn closing(config: &Config) { lines::closing_server(&config.into()) }
+    #[doc(hidden)] pub fn closed(config: &Config) { lines::closed_server(&config.into()) }
+}
+
+#[rustfmt::skip]
 pub(crate) mod metrics {
     #[doc(hidden)] #[deprecated = "use `ThreadMetrics`"] pub type CoreMetrics = crate::metrics::ThreadMetrics;
 }
@@ -71,13 +80,8 @@ pub(crate) mod vitals {
 }
 
 #[rustfmt::skip]
-impl crate::config::LoggedFlags {
-    #[doc(hidden)] #[deprecated = "use `get`"] pub fn of(&self, flag: &str) -> serde_json::Value { self.get(flag) }
-}
-
-#[rustfmt::skip]
-impl crate::config::Config {
-    #[doc(hidden)] #[deprecated = "use `initial_members`"] pub fn founders(&self) -> Result<(Vec<quorate_core::checkpoint::MemberRecord>, quorate_core::wal::Metadata), crate::config::ConfigError> { self.initial_members() }
+impl crate::auth::Authenticator {
+    #[doc(hidden)] pub fn new(config: &crate::config::Config, rules: quorate_core::auth::AuthView, clock: crate::clock::Clock) -> Result<Self, crate::auth::AuthOptionsError> { Self::for_member(&config.into(), rules, clock) }
 }
 
 #[rustfmt::skip]
@@ -87,6 +91,7 @@ impl crate::config::Config {
 
 #[rustfmt::skip]
 impl crate::http::HttpEndpoints {
+    #[doc(hidden)] pub fn new(config: &crate::config::Config, metrics: std::sync::Arc<crate::metrics::Metrics>, arguments: Vec<String>) -> Self { Self::for_member(&config.into(), metrics, arguments) }
     #[doc(hidden)] #[deprecated = "use `handle`"] pub async fn answer<B>(&self, listener: crate::http::ListenerKind, request: &::http::Request<B>, member: &impl crate::http::Member) -> quorate_daemon::http_endpoints::HttpResponse { self.handle(listener, request, member).await }
 }
 
@@ -139,6 +144,8 @@ impl crate::vitals::StartupProgress {
 }
 
 // These types were released with these auto traits, which their private fields no longer imply.
+impl std::panic::UnwindSafe for crate::config::LoggedFlags {}
+impl std::panic::RefUnwindSafe for crate::config::LoggedFlags {}
 impl std::panic::UnwindSafe for crate::config::Config {}
 impl std::panic::RefUnwindSafe for crate::config::Config {}
 impl std::panic::UnwindSafe for crate::http::HttpEndpoints {}

@@ -56,14 +56,10 @@ impl Backups {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Outcome;
     use crate::config::testing::{outcome, rejection};
 
     fn parse_backups(line: &str, variables: &[(&str, &str)]) -> Option<Backups> {
-        match outcome(line, variables) {
-            Outcome::Run(config) => config.backups,
-            other => panic!("{line}: {other:?}"),
-        }
+        outcome(line, variables).expect(line).backups
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 #[cfg(not(madsim))]
 use quorate_net::tls::TlsInfo;
 
-use super::Config;
+use super::MemberConfig;
 use super::member::positive;
 use super::settings::Settings;
 
@@ -93,7 +93,7 @@ impl SrvDiscovery {
     }
 }
 
-impl Config {
+impl MemberConfig {
     /// Sets `initial_cluster` to a placeholder, which the result of discovery later replaces. For
     /// v3 discovery, the placeholder lists only this member, and the discovery token becomes the
     /// initial cluster token. For SRV discovery, the placeholder is an empty string.

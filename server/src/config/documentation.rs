@@ -89,9 +89,7 @@ fn systemd_example_path(name: &str) -> std::path::PathBuf {
 fn example_config_is_valid_and_matches_the_systemd_unit() {
     let example = systemd_example_path("quorate.yml");
     let argument = format!("--config-file={}", example.display());
-    let super::Outcome::Run(config) = super::parse(&[argument], &[]) else {
-        panic!("the example configuration was rejected");
-    };
+    let config = super::load(&[argument], &[]).unwrap();
     let notices: Vec<_> = config
         .notices
         .iter()
@@ -179,7 +177,10 @@ fn help_has_etcds_flags_in_etcds_groups_with_etcds_defaults() {
     for name in ONLY_IN_ETCD_HELP {
         assert!(theirs.remove(name).is_some(), "{name}");
         let outcome = super::parse(&[format!("--{name}=a")], &[]);
-        assert!(matches!(outcome, super::Outcome::Misused(_)), "{name}");
+        assert!(
+            matches!(outcome, Err(super::NotRunnable::Misused(_))),
+            "{name}"
+        );
     }
     let names = |flags: &BTreeMap<_, _>| flags.keys().cloned().collect::<BTreeSet<String>>();
     let missing: Vec<_> = names(&theirs).difference(&names(&ours)).cloned().collect();

@@ -1,15 +1,13 @@
 //! Flag values that are kept only for the startup log line. These flags either have no effect in
-//! Quorate or are stored elsewhere in `Config` in parsed form.
+//! Quorate or are stored elsewhere in `MemberConfig` in parsed form.
 
 use std::collections::BTreeMap;
 
 use quorate_etcd_cli::go::duration;
 use serde_json::Value as Json;
 
-use super::complete::InTransit;
 use super::settings::{Settings, Value};
 
-/// The names of the flags that [`LoggedFlags`] stores.
 const LOGGED_FLAGS: [&str; 18] = [
     "auto-compaction-mode",
     "discovery-cacert",
@@ -31,32 +29,9 @@ const LOGGED_FLAGS: [&str; 18] = [
     "snapshot-count",
 ];
 
-/// The configured or default values of the flags that are logged at startup, as JSON.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LoggedFlags {
-    values: BTreeMap<&'static str, Json>,
-    /// Always `None` inside the server.
-    pub(super) in_transit: Option<InTransit>,
-}
-
-impl LoggedFlags {
-    pub(super) fn new(settings: &Settings) -> Self {
-        let values = LOGGED_FLAGS
-            .into_iter()
-            .map(|flag| (flag, json(settings.value(flag))));
-        Self {
-            values: values.collect(),
-            in_transit: None,
-        }
-    }
-
-    /// Returns the value of `--flag`.
-    ///
-    /// # Panics
-    /// Panics if `flag` is not one of the logged flags.
-    pub fn get(&self, flag: &str) -> Json {
-        self.values[flag].clone()
-    }
+/// Returns the configured or default values of the flags that are logged at startup, as JSON.
+pub(super) fn values(settings: &Settings) -> BTreeMap<&'static str, Json> {
+    BTreeMap::from(LOGGED_FLAGS.map(|flag| (flag, json(settings.value(flag)))))
 }
 
 /// Converts a flag value to the JSON form that etcd logs.

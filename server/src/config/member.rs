@@ -1,31 +1,34 @@
-//! [`Config`], the validated and typed configuration of a member.
+//! [`MemberConfig`], the validated and typed configuration of a member.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_core::policy::Policies;
+use quorate_core::wal;
 use quorate_etcd_cli::go::duration;
 use quorate_net::peer::limits;
 
 use super::checks::{self, Origin};
+use super::repair::Repair;
+use super::required_auth::RequiredAuth;
 use super::settings::Settings;
 use super::{
-    Backups, ConfigError, Discovery, FeatureGates, LogConfig, LogLevel, LoggedFlags, Notice,
-    SrvDiscovery, Url, logging,
+    Backups, ConfigError, Discovery, FeatureGates, LogConfig, LogLevel, Notice, SrvDiscovery, Url,
+    logged_flags, logging,
 };
-#[cfg(not(madsim))]
 use super::{Security, Tracing};
 use crate::retention::Retention;
 
-/// The validated configuration of one member.
+/// The validated configuration of one member. Add new settings here.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct MemberConfig {
     /// The member's name (`--name`).
     pub name: String,
     /// The data directory (`--data-dir`). Defaults to `NAME.etcd`.
     pub data_dir: PathBuf,
-    /// The value of `--wal-dir`, if set. [`Config::wal_dir`] returns the effective directory.
+    /// The value of `--wal-dir`, if set. [`MemberConfig::wal_dir`] returns the effective directory.
     pub dedicated_wal_dir: Option<PathBuf>,
 
     /// The URLs to listen on for peers (`--listen-peer-urls`). TCP hosts are IP addresses or
@@ -44,7 +47,7 @@ pub struct Config {
     /// The URLs at which clients reach this member (`--advertise-client-urls`).
     pub advertise_client_urls: Vec<Url>,
 
-    /// The unparsed value of `--initial-cluster`. [`Config::initial_peer_urls`] parses it when the
+    /// The unparsed value of `--initial-cluster`. [`MemberConfig::initial_peer_urls`] parses it when the
     /// member has no data yet.
     pub initial_cluster: String,
     /// Whether `--initial-cluster-state` is `existing` rather than `new`.
@@ -63,6 +66,10 @@ pub struct Config {
     pub unsafe_no_fsync: bool,
     /// Whether to lock the process's memory to prevent swapping (`--memory-mlock`).
     pub memory_mlock: bool,
+    /// The size of the value cache (`--value-cache-bytes`), or `None` for the default budget.
+    pub value_cache_bytes: Option<usize>,
+    /// The preallocated size of a WAL segment.
+    pub segment_bytes: u64,
 
     /// `--heartbeat-interval`: the length of one Raft tick.
     pub heartbeat_interval: Duration,
@@ -88,6 +95,8 @@ pub struct Config {
     /// The automatic cluster management policies, such as `--promote-learners-after`, which apply
     /// while this member is leader.
     pub policies: Policies,
+    /// The settings of self-repair and adaptive availability.
+    pub(crate) repair: Repair,
     /// The feature gates (`--feature-gates`).
     pub gates: FeatureGates,
 
@@ -105,10 +114,8 @@ pub struct Config {
     /// The timeout for a keepalive ping (`--grpc-keepalive-timeout`). `None` means no timeout.
     pub grpc_keepalive_timeout: Option<Duration>,
     /// The TLS settings for client connections.
-    #[cfg(not(madsim))]
     pub client_security: Security,
     /// The TLS settings for peer connections.
-    #[cfg(not(madsim))]
     pub peer_security: Security,
     /// The read timeout for peer connections (`--raft-read-timeout`), at least 5 s.
     pub raft_read_timeout: Duration,
@@ -131,6 +138,8 @@ pub struct Config {
     pub auth_token_ttl: Duration,
     /// The cost factor for password hashes (`--bcrypt-cost`), from 4 to 31.
     pub bcrypt_cost: u32,
+    /// `--require-auth`, or `None` if the member may serve clients without authentication.
+    pub(crate) required_auth: Option<RequiredAuth>,
 
     /// Whether the JSON gateway is served under `/v3/` (`--enable-grpc-gateway`).
     pub gateway: bool,
@@ -145,14 +154,13 @@ pub struct Config {
     /// The logging settings (`--log-*`).
     pub log: LogConfig,
     /// The distributed tracing settings (`--distributed-tracing-*`), if tracing is enabled.
-    #[cfg(not(madsim))]
     pub tracing: Option<Tracing>,
 
     /// The continuous backup settings (`--backup-*`), if backups are enabled.
     pub backups: Option<Backups>,
 
     /// Flag values that are kept only so that the member can log them at startup.
-    pub announced: LoggedFlags,
+    pub(crate) logged_flags: BTreeMap<&'static str, serde_json::Value>,
     /// Messages about the configuration, to be logged once logging is initialized.
     pub notices: Vec<Notice>,
 }
@@ -168,7 +176,7 @@ const WATCH_PROGRESS_DEFAULT: Duration = Duration::from_secs(600);
 /// Shorter watch progress intervals are raised to this value.
 const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
 
-impl Config {
+impl MemberConfig {
     /// Validates `settings` and builds the configuration. `default_host` looks up this machine's IP
     /// address, and is called only if the advertised URLs need it.
     pub(super) fn new(
@@ -202,6 +210,9 @@ impl Config {
             force_new_cluster: settings.bool("force-new-cluster"),
             unsafe_no_fsync: settings.bool("unsafe-no-fsync"),
             memory_mlock: settings.bool("memory-mlock"),
+            value_cache_bytes: Some(saturating_usize(settings.unsigned("value-cache-bytes")))
+                .filter(|&bytes| bytes > 0),
+            segment_bytes: wal::Options::default().segment_bytes,
             heartbeat_interval: Duration::from_millis(heartbeat_ms),
             election_ticks: u32::try_from(settings.unsigned("election-timeout") / heartbeat_ms)
                 .expect("the election timeout has an upper bound"),
@@ -213,6 +224,7 @@ impl Config {
             corrupt_check_interval: settings.duration_or_zero("corrupt-check-time"),
             compact_hash_check_interval: settings.duration_or_zero("compact-hash-check-time"),
             policies: policies(settings),
+            repair: Repair::new(settings),
             gates: settings.gates(),
             quota_bytes: match settings.signed("quota-backend-bytes") {
                 0 => QUOTA_BYTES_DEFAULT,
@@ -224,9 +236,7 @@ impl Config {
                 .expect("the flag table limits this value to `u32`"),
             grpc_keepalive_interval: positive(settings.duration("grpc-keepalive-interval")),
             grpc_keepalive_timeout: positive(settings.duration("grpc-keepalive-timeout")),
-            #[cfg(not(madsim))]
             client_security: Security::for_clients(settings)?,
-            #[cfg(not(madsim))]
             peer_security: Security::for_peers(settings)?,
             raft_read_timeout: peer_timeout(settings, "raft-read-timeout"),
             raft_write_timeout: peer_timeout(settings, "raft-write-timeout"),
@@ -238,16 +248,16 @@ impl Config {
             auth_token: settings.text("auth-token"),
             auth_token_ttl: Duration::from_secs(settings.unsigned("auth-token-ttl")),
             bcrypt_cost: BCRYPT_COST_DEFAULT,
+            required_auth: RequiredAuth::new(settings),
             gateway: settings.bool("enable-grpc-gateway"),
             profiles: settings.bool("enable-pprof") || log.level == LogLevel::Debug,
             cors: settings.list("cors"),
             host_whitelist: settings.list("host-whitelist"),
             metrics_extensive: settings.text("metrics") == "extensive",
             log,
-            #[cfg(not(madsim))]
             tracing: Tracing::new(settings),
             backups: Backups::new(settings)?,
-            announced: LoggedFlags::new(settings),
+            logged_flags: logged_flags::values(settings),
             notices,
             name,
         };

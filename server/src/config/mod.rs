@@ -1,9 +1,9 @@
 //! Parses and validates the server configuration: etcd's flags, environment variables and
 //! configuration file.
 //!
-//! [`parse`] reads the values according to the table of flags in `flags.rs`, validates them, and
-//! returns an [`Outcome`]: a [`Config`] with which to start a member, a help or version text to
-//! print, or an error.
+//! `load` reads the values according to the table of flags in `flags.rs`, validates them, and
+//! returns a `MemberConfig` with which to start a member, a help or version text to print, or an
+//! error.
 //!
 //! This module never opens a listener or the data directory. It does query the OS for the limit on
 //! open files. If a member listens on `0.0.0.0` and advertises the default URLs, the module also
@@ -13,7 +13,6 @@ mod backups;
 mod bootstrap;
 mod checks;
 mod command_line;
-mod complete;
 mod discovery;
 #[cfg(test)]
 mod documentation;
@@ -26,39 +25,31 @@ mod help;
 mod legacy;
 mod logged_flags;
 mod logging;
-mod member;
+pub(crate) mod member;
 mod notice;
 mod repair;
 mod required_auth;
-#[cfg(not(madsim))]
 mod security;
 mod settings;
-mod sources;
+pub(crate) mod sources;
 #[cfg(test)]
 pub(crate) mod testing;
-#[cfg(not(madsim))]
 mod tracing;
 mod unenforced;
 mod url;
 
 pub use self::backups::Backups;
 pub use self::bootstrap::{default_host, resolve};
-pub(crate) use self::complete::MemberConfig;
 pub use self::discovery::{Discovery, SrvDiscovery};
 pub use self::error::ConfigError;
 pub use self::flags::Support;
 pub use self::gates::{FeatureGates, GATES, Gate, Stage};
 pub use self::help::version_text;
-pub use self::logged_flags::LoggedFlags;
-pub use self::member::Config;
-pub(crate) use self::member::go_duration;
+pub(crate) use self::member::{MemberConfig, go_duration};
 pub use self::notice::{Notice, NoticeLevel};
-#[cfg(not(madsim))]
 pub use self::security::{Security, Security as ClientSecurity, Security as PeerSecurity};
-pub use self::sources::{ConfigRejection, Outcome, parse};
-#[cfg(not(madsim))]
+pub use self::sources::ConfigRejection;
 pub(crate) use self::sources::{NotRunnable, load};
-#[cfg(not(madsim))]
 pub use self::tracing::Tracing;
 pub use self::url::{Scheme, Url, texts};
 pub(crate) use self::url::{has_duplicate_url, parse_cluster};

@@ -5,21 +5,9 @@ use super::checks::{self, Origin};
 use super::command_line::{self, CommandLine};
 use super::environment::{self, EnvironmentError, PREFIXES};
 use super::settings::Settings;
-use super::{Config, ConfigError, MemberConfig, Notice, file, help, unenforced, version_text};
-
-/// The action that the binary should take after parsing its configuration.
-#[derive(Debug)]
-pub enum Outcome {
-    /// Start a member with this configuration.
-    Run(Box<Config>),
-    /// Print the help or version text to stdout, and exit with status 0.
-    Print(String),
-    /// Print the usage error to stderr, and exit with status 2. The cause is an unknown flag or an
-    /// unparsable value.
-    Misused(String),
-    /// Log the validation error, and exit with status 1.
-    Refused(ConfigRejection),
-}
+use super::{
+    ConfigError, MemberConfig, Notice, default_host, file, help, unenforced, version_text,
+};
 
 /// The details of a configuration that failed validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,25 +21,20 @@ pub struct ConfigRejection {
     pub notices: Vec<Notice>,
 }
 
-/// The cases of [`Outcome`] in which no member starts.
-pub(crate) enum NotRunnable {
+/// The action that the binary takes instead of starting a member.
+#[derive(Debug)]
+pub enum NotRunnable {
+    /// Print the help or version text to stdout, and exit with status 0.
     Print(String),
+    /// Print the usage error to stderr, and exit with status 2. The cause is an unknown flag or an
+    /// unparsable value.
     Misused(String),
+    /// Log the validation error, and exit with status 1.
     Refused(ConfigRejection),
 }
 
 /// Parses and validates `arguments` (without the binary's name) and `environment`.
-pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Outcome {
-    match load(arguments, environment) {
-        Ok(config) => Outcome::Run(Box::new(config.into_public())),
-        Err(NotRunnable::Print(text)) => Outcome::Print(text),
-        Err(NotRunnable::Misused(text)) => Outcome::Misused(text),
-        Err(NotRunnable::Refused(rejection)) => Outcome::Refused(rejection),
-    }
-}
-
-/// Like [`parse`], but returns the server's own types.
-pub(crate) fn load(
+pub fn load(
     arguments: &[String],
     environment: &[(String, String)],
 ) -> Result<MemberConfig, NotRunnable> {
@@ -83,7 +66,7 @@ pub(crate) fn load(
     };
     match result {
         Ok(mut config) => {
-            config.base.notices.splice(0..0, notices);
+            config.notices.splice(0..0, notices);
             Ok(config)
         }
         Err(rejection) => Err(NotRunnable::Refused(ConfigRejection {
@@ -118,7 +101,7 @@ fn build_config(
         // The variables are read only to report them, so an invalid one is not an error.
         let _ = environment::apply(&mut settings, environment, &mut Vec::new());
         notices.extend(unenforced::replaced_by_file(&settings, &from_file));
-        return MemberConfig::new(&from_file, Origin::File).map_err(reject);
+        return MemberConfig::new(&from_file, Origin::File, default_host).map_err(reject);
     }
     let environment = without_version(environment, notices);
     environment::apply(&mut settings, &environment, notices).map_err(|error| match error {
@@ -131,7 +114,7 @@ fn build_config(
         },
     })?;
     settings.apply_legacy(notices);
-    MemberConfig::new(&settings, Origin::CommandLine).map_err(reject)
+    MemberConfig::new(&settings, Origin::CommandLine, default_host).map_err(reject)
 }
 
 /// Returns the configuration file path from `--config-file` or its environment variable.

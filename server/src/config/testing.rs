@@ -2,7 +2,7 @@
 
 use super::command_line::{self, CommandLine};
 use super::settings::Settings;
-use super::{Config, ConfigRejection, Outcome, parse};
+use super::{ConfigRejection, MemberConfig, NotRunnable, load};
 
 /// Splits a command line at whitespace.
 pub(crate) fn arguments(line: &str) -> Vec<String> {
@@ -22,23 +22,23 @@ pub(super) fn flags(line: &str) -> Settings {
     }
 }
 
-pub(super) fn outcome(line: &str, environment: &[(&str, &str)]) -> Outcome {
-    parse(&arguments(line), &variables(environment))
+pub(super) fn outcome(
+    line: &str,
+    environment: &[(&str, &str)],
+) -> Result<MemberConfig, NotRunnable> {
+    load(&arguments(line), &variables(environment))
 }
 
 /// Returns the configuration for a command line that must be valid.
-pub(crate) fn config(line: &str) -> Config {
-    match outcome(line, &[]) {
-        Outcome::Run(config) => *config,
-        other => panic!("{line}: {other:?}"),
-    }
+pub(crate) fn config(line: &str) -> MemberConfig {
+    outcome(line, &[]).expect(line)
 }
 
 /// Parses a command line that is expected to be invalid, and returns the validation error. Panics
 /// on any other outcome.
 pub(crate) fn rejection(line: &str, environment: &[(&str, &str)]) -> ConfigRejection {
     match outcome(line, environment) {
-        Outcome::Refused(rejection) => rejection,
+        Err(NotRunnable::Refused(rejection)) => rejection,
         other => panic!("{line}: {other:?}"),
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of flag parsing and validation, from the arguments to the resulting `Config` or error.
+//! Tests of flag parsing and validation, from the arguments to the resulting `MemberConfig` or error.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use super::checks::Origin;
 use super::testing::{config, flags, outcome, rejection};
 use super::*;
 
-fn warnings(config: &Config) -> Vec<&str> {
+fn warnings(config: &MemberConfig) -> Vec<&str> {
     let warnings = config
         .notices
         .iter()
@@ -318,21 +318,21 @@ fn large_requests_and_quotas_are_warned_about() {
 
 #[test]
 fn usage_errors_help_and_version_produce_their_output() {
-    let Outcome::Misused(text) = outcome("--nosuch", &[]) else {
+    let Err(NotRunnable::Misused(text)) = outcome("--nosuch", &[]) else {
         panic!()
     };
     assert!(
         text.starts_with("flag provided but not defined: -nosuch\nUsage:\n"),
         "{text}"
     );
-    let Outcome::Print(help) = outcome("--help", &[]) else {
+    let Err(NotRunnable::Print(help)) = outcome("--help", &[]) else {
         panic!()
     };
     for flag in flags::FLAGS {
         let is_listed = help.contains(&format!("\n  --{} '", flag.name));
         assert_eq!(is_listed, flag.support != Support::Obsolete, "{flag:?}");
     }
-    let Outcome::Print(version) = outcome("--version", &[]) else {
+    let Err(NotRunnable::Print(version)) = outcome("--version", &[]) else {
         panic!()
     };
     assert!(
@@ -344,9 +344,7 @@ fn usage_errors_help_and_version_produce_their_output() {
 #[test]
 fn the_version_variable_of_containers_is_dropped_with_a_warning() {
     let environment = [("ETCD_VERSION", "3.5.0"), ("ETCD_NAME", "a")];
-    let Outcome::Run(config) = outcome("", &environment) else {
-        panic!()
-    };
+    let config = outcome("", &environment).unwrap();
     assert_eq!(config.name, "a");
     assert_eq!(
         warnings(&config)[0],
@@ -376,14 +374,14 @@ fn wildcard_listener_advertises_the_host_address() {
                 --advertise-client-urls=http://localhost:2379";
     let settings = flags(line);
     let host = || Some("10.1.2.3".to_owned());
-    let config = Config::new(&settings, Origin::CommandLine, host).unwrap();
+    let config = MemberConfig::new(&settings, Origin::CommandLine, host).unwrap();
     assert_eq!(
         texts(&config.initial_advertise_peer_urls),
         ["http://10.1.2.3:9"]
     );
     assert_eq!(texts(&config.advertise_client_urls), ["http://10.1.2.3:8"]);
     assert_eq!(config.initial_cluster, "a=http://10.1.2.3:9");
-    let config = Config::new(&settings, Origin::CommandLine, || None).unwrap();
+    let config = MemberConfig::new(&settings, Origin::CommandLine, || None).unwrap();
     assert_eq!(
         texts(&config.initial_advertise_peer_urls),
         ["http://localhost:2380"]

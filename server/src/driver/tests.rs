@@ -19,7 +19,7 @@ use super::consensus::{Consensus, OutputSinks};
 use super::peers::PeerOutbox;
 use crate::bootstrap::lease_config;
 use crate::clock::Clock;
-use crate::config::{Outcome, parse};
+use crate::config::testing::config;
 use crate::event_loop::tests::{MEMBER, state};
 use crate::host::Worker as _;
 use crate::member::{Tuning, node_config};
@@ -35,9 +35,7 @@ const METADATA: Metadata = Metadata {
 /// Returns a follower in a three-member cluster. The follower knows the leader but has no addresses
 /// for its peers, so its proposals stay in flight.
 fn follower(state: &Arc<ServerState>) -> Consensus {
-    let Outcome::Run(mut config) = parse(&[], &[]) else {
-        panic!("the default configuration is valid")
-    };
+    let mut config = config("");
     // Prevent an election timeout, however slow the test machine is.
     config.heartbeat_interval = Duration::from_secs(3600);
     let members = [MEMBER, LEADER, MemberId(3)].map(|id| MemberRecord {

@@ -130,10 +130,10 @@ impl Builder {
         let mut config = config::load(&arguments, environment.as_slice()).map_err(describe)?;
         config.segment_bytes = SEGMENT_BYTES;
         if !has_clients {
-            config.base.listen_client_urls.clear();
+            config.listen_client_urls.clear();
         }
         if !has_peers {
-            config.base.listen_peer_urls.clear();
+            config.listen_peer_urls.clear();
             let is_alone = config.initial_cluster == config.initial_cluster_entry();
             if !is_alone || config.discovery.is_some() || config.by_dns.is_some() {
                 return Err("a member with peers needs a peer URL; call `peer_url`".into());

@@ -6,7 +6,7 @@ use quorate_core::replica::OpenError;
 use quorate_core::wal::WalError;
 
 use crate::bootstrap::BootstrapError;
-use crate::config::Config;
+use crate::config::MemberConfig;
 use crate::host::Failure;
 use crate::start_error::StartError;
 
@@ -79,7 +79,7 @@ impl Error {
         Self::new(kind, failure)
     }
 
-    pub(super) fn from_start(error: &StartError, config: &Config) -> Self {
+    pub(super) fn from_start(error: &StartError, config: &MemberConfig) -> Self {
         let mut message = error.to_string();
         if let StartError::Bootstrap(error) = error
             && let BootstrapError::Open(failure) = &**error

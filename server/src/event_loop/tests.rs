@@ -13,7 +13,7 @@ use quorate_core::wal::Metadata;
 use super::{EventLoop, LoopParts};
 use crate::auth::Authenticator;
 use crate::clock::Clock;
-use crate::config::{Outcome, parse};
+use crate::config::testing::config;
 use crate::http::HttpEndpoints;
 use crate::metrics::{Identity, Metrics};
 use crate::state::{Limits, ServerState};
@@ -50,9 +50,7 @@ pub(crate) fn state(limits: Limits) -> Arc<ServerState> {
 
 /// Returns a server state that reads the store through `view`.
 pub(crate) fn state_with_store(view: View, limits: Limits) -> Arc<ServerState> {
-    let Outcome::Run(config) = parse(&[], &[]) else {
-        panic!("the default configuration is valid")
-    };
+    let config = config("");
     let metrics = Arc::new(Metrics::new(Identity {
         member: MEMBER,
         gates: config.gates.clone(),
@@ -65,10 +63,10 @@ pub(crate) fn state_with_store(view: View, limits: Limits) -> Arc<ServerState> {
         },
         limits,
         view,
-        Authenticator::new(&config, Auth::default().view(), Clock::start()).unwrap(),
+        Authenticator::for_member(&config, Auth::default().view(), Clock::start()).unwrap(),
         status(),
         Arc::clone(&metrics),
-        HttpEndpoints::new(&config, metrics, Vec::new()),
+        HttpEndpoints::for_member(&config, metrics, Vec::new()),
         std::path::PathBuf::new(),
     ))
 }

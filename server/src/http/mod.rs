@@ -38,7 +38,7 @@ use tracing::warn;
 use self::gateway::{Gateway, Services};
 use crate::accounting::charge_to_current_client;
 pub use crate::compat::http::*;
-use crate::config::{Config, ETCD_VERSION};
+use crate::config::{ETCD_VERSION, MemberConfig};
 use crate::metrics::{CONTENT_TYPE, Gauges, Metrics};
 
 /// The member state and operations that the HTTP endpoints need.
@@ -101,7 +101,11 @@ const WILDCARD: &str = "*";
 
 impl HttpEndpoints {
     /// Creates the endpoints. `arguments` is the command line that the debug endpoints report.
-    pub fn new(config: &Config, metrics: Arc<Metrics>, arguments: Vec<String>) -> Self {
+    pub(crate) fn for_member(
+        config: &MemberConfig,
+        metrics: Arc<Metrics>,
+        arguments: Vec<String>,
+    ) -> Self {
         let (cors, host_whitelist) = (config.cors.clone(), config.host_whitelist.clone());
         Self {
             shared: Arc::new(Shared {

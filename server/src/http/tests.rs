@@ -57,7 +57,7 @@ fn with_alarm(alarm: &'static str) -> FakeMember {
 
 fn endpoints_with(flags: &str) -> HttpEndpoints {
     let metrics = Arc::new(Metrics::for_test());
-    HttpEndpoints::new(&config(flags), metrics, arguments("quorate --name"))
+    HttpEndpoints::for_member(&config(flags), metrics, arguments("quorate --name"))
 }
 
 /// Builds a request from a line such as `GET /health`, followed by one line per header.

@@ -5,7 +5,7 @@ use quorate_net::rt::{Bound, ConnectionLimit};
 use quorate_net::rt::{ListenOptions, listen};
 
 use super::descriptors::Budget;
-use crate::config::{Config, Url};
+use crate::config::{MemberConfig, Url};
 use crate::io::Traffic;
 #[cfg(madsim)]
 use crate::io::listener;
@@ -36,7 +36,7 @@ pub(super) struct ClientListener {
 }
 
 impl Listeners {
-    pub(super) async fn bind(config: &Config) -> Result<Self, StartError> {
+    pub(super) async fn bind(config: &MemberConfig) -> Result<Self, StartError> {
         let grpc = if config.listen_client_http_urls.is_empty() {
             Traffic::GrpcAndHttp
         } else {
@@ -78,7 +78,7 @@ impl Listeners {
 /// the same address and the same protocols (`traffic`), that listener is reused, so one port can
 /// serve both plaintext and TLS.
 async fn add_client(
-    config: &Config,
+    config: &MemberConfig,
     clients: &mut Vec<ClientListener>,
     url: &Url,
     traffic: Traffic,
@@ -105,7 +105,7 @@ async fn add_client(
     Ok(())
 }
 
-async fn bind(config: &Config, url: &Url) -> Result<Bound, StartError> {
+async fn bind(config: &MemberConfig, url: &Url) -> Result<Bound, StartError> {
     let address = url.address();
     #[cfg(not(madsim))]
     let bound = if url.scheme.is_unix() {
@@ -130,7 +130,7 @@ async fn bind(config: &Config, url: &Url) -> Result<Bound, StartError> {
 /// Returns whether any listen URL binds `port` on a specific IPv6 address. A listener on `0.0.0.0`
 /// must then be IPv4-only, because a dual-stack socket would conflict with that URL.
 #[cfg(not(madsim))]
-fn has_ipv6_listener(config: &Config, port: u16) -> bool {
+fn has_ipv6_listener(config: &MemberConfig, port: u16) -> bool {
     let lists = [
         &config.listen_client_urls,
         &config.listen_client_http_urls,

@@ -158,19 +158,17 @@ async fn run_on<D: SharedDisk>(
         &launch.vitals,
     )?;
     let initialized = wal::exists(&disk, &wal_settings).map_err(BootstrapError::from)?;
-    lines::data_directory(config, initialized);
+    lines::found_data_directory(config, initialized);
     #[cfg(not(madsim))]
     let resolved = tokio::select! {
-        resolved = bootstrap::discover_by_srv(config), if !initialized => {
-            resolved?.map(|base| MemberConfig { base, ..config.clone() })
-        }
+        resolved = bootstrap::discover_by_srv(config), if !initialized => resolved?,
         () = control.stop_requested(), if !initialized => return Ok(Exit::Requested),
         else => None,
     };
     #[cfg(not(madsim))]
     let config = resolved.as_ref().unwrap_or(config);
     let transport = peer_security::transport_config(config)?;
-    lines::starting(config, initialized);
+    lines::starting_server(config, initialized);
     let mut initial_state = tokio::select! {
         state = initial_state(config, &transport, &listeners, (disk.clone(), wal_settings), start) => state?,
         // Bootstrap might wait forever for the other initial members.
@@ -235,11 +233,11 @@ async fn run_on<D: SharedDisk>(
         // other members.
         acceptor_set.start_accepting(metrics, &listeners.metrics_limit, &mut acceptors)?;
         wait_until_published(member.event_loop.state()).await;
-        lines::published(metadata.member, metadata.cluster, config);
+        lines::published_member(metadata.member, metadata.cluster, config);
         initialize_auth(&member.event_loop, config).await?;
         lines::ready_to_serve_client_requests();
         acceptor_set.start_accepting(clients, &listeners.client_limit, &mut acceptors)?;
-        lines::now_serving(metadata.member, config);
+        lines::now_serving_urls(metadata.member, config);
         start.end();
         lines::started(&start.phase_durations());
         control.enter(Stage::Ready(io_threads));
@@ -255,7 +253,7 @@ async fn run_on<D: SharedDisk>(
         }
     };
     control.enter(Stage::Stopping);
-    lines::closing(config);
+    lines::closing_server(config);
     if matches!(exit, Exit::Requested) {
         member.flush_backup().await;
         shutdown::prepare_to_stop(&member.event_loop).await;
@@ -266,7 +264,7 @@ async fn run_on<D: SharedDisk>(
     if let Some(spans) = &state.spans {
         spans.close();
     }
-    lines::closed(config);
+    lines::closed_server(config);
     let auto_rejoin = config.repair.auto_rejoin;
     if auto_rejoin && matches!(exit, Exit::Stopped(StopReason::Removed)) {
         exit = Exit::Stopped(explain_removal(&transport, &state).await);

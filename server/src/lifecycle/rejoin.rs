@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 use crate::bootstrap::{BootstrapError, BootstrapState, create_cluster, lease_config};
 use crate::clock::Clock;
-use crate::config::{Config, resolve, texts};
+use crate::config::{MemberConfig, resolve, texts};
 use crate::host;
 use crate::start_error::StartError;
 
@@ -32,7 +32,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Waits until this member has a place in a cluster, and returns its initial state.
 pub(super) async fn rejoin<D: Disk + Clone>(
-    config: &Config,
+    config: &MemberConfig,
     transport: &TransportConfig,
     listeners: &[(Bound, bool)],
     (mut disk, log): (D, wal::Options),
@@ -106,7 +106,7 @@ pub(super) async fn rejoin<D: Disk + Clone>(
 }
 
 fn settings(
-    config: &Config,
+    config: &MemberConfig,
     cause: &Cause,
     log: wal::Options,
 ) -> Result<Settings, crate::config::ConfigError> {
@@ -139,7 +139,7 @@ async fn poll(client: &PeerClient, urls: &[String], request: &RejoinRequest) -> 
 /// Deletes the files that were set aside if the new data needs their space. While it writes a
 /// checkpoint, a member holds two copies of its data.
 fn keep_old_files_if_they_fit(
-    config: &Config,
+    config: &MemberConfig,
     disk: &mut impl Disk,
     log: &wal::Options,
 ) -> Result<(), quorate_core::disk::DiskError> {
@@ -165,7 +165,7 @@ fn keep_old_files_if_they_fit(
 
 /// Returns the size of the old files at `paths`, and whether the disk has space for new ones too.
 #[cfg(not(madsim))]
-fn measure(config: &Config, paths: &[String], log: &wal::Options) -> (u64, bool) {
+fn measure(config: &MemberConfig, paths: &[String], log: &wal::Options) -> (u64, bool) {
     let sizes = paths
         .iter()
         .filter_map(|path| config.data_dir.join(path).metadata().ok());
@@ -184,6 +184,6 @@ fn measure(config: &Config, paths: &[String], log: &wal::Options) -> (u64, bool)
 
 /// Lets the simulation's seed decide whether the old files fit.
 #[cfg(madsim)]
-fn measure(_: &Config, _: &[String], _: &wal::Options) -> (u64, bool) {
+fn measure(_: &MemberConfig, _: &[String], _: &wal::Options) -> (u64, bool) {
     (0, host::entropy().is_multiple_of(2))
 }

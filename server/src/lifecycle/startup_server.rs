@@ -165,7 +165,7 @@ mod tests {
     use std::net::{Shutdown, SocketAddr, TcpStream as Client};
 
     use super::*;
-    use crate::config::{Outcome, Url};
+    use crate::config::Url;
     use crate::vitals::Phase;
 
     fn get(address: SocketAddr, path: &str) -> String {
@@ -201,9 +201,7 @@ mod tests {
         let client_urls = "--listen-client-urls=https://127.0.0.1:1";
         let advertised = "--advertise-client-urls=https://127.0.0.1:1";
         let arguments = ["--auto-tls", &data_dir, client_urls, advertised].map(str::to_owned);
-        let Outcome::Run(config) = crate::config::parse(&arguments, &[]) else {
-            panic!("the flags are valid");
-        };
+        let config = crate::config::load(&arguments, &[]).unwrap();
         let tls = crate::client_security::open(&config).unwrap();
         for is_plain in [true, false] {
             let (address, listener) = listen(is_plain, true);

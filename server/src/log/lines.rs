@@ -9,12 +9,13 @@ use quorate_core::types::{ClusterId, MemberId, Revision};
 use quorate_core::wal::Metadata;
 use tracing::{error, info, warn};
 
-pub use super::starting::starting;
+pub(crate) use super::starting::starting_server;
+pub use crate::compat::log_lines::*;
 pub use quorate_daemon::log::running;
 
 use super::FATAL;
 use crate::config::{
-    Config, ConfigRejection, Discovery, Notice, NoticeLevel, duration_text, texts,
+    ConfigRejection, Discovery, MemberConfig, Notice, NoticeLevel, duration_text, texts,
 };
 use crate::vitals::Phase;
 
@@ -90,7 +91,7 @@ pub(crate) fn discovery_failed(discovery: &Discovery, error: &impl Display) {
 }
 
 /// Logs whether the data directory is already initialized. Called before the directory is opened.
-pub fn data_directory(config: &Config, member_initialized: bool) {
+pub(crate) fn found_data_directory(config: &MemberConfig, member_initialized: bool) {
     let directory = config.data_dir.display().to_string();
     if member_initialized {
         info!(
@@ -126,7 +127,7 @@ pub(crate) fn skipping_tick_advance(election_ticks: u32) {
 }
 
 /// Logs that the member's name and client URLs have been published to the cluster through Raft.
-pub fn published(member: MemberId, cluster: ClusterId, config: &Config) {
+pub(crate) fn published_member(member: MemberId, cluster: ClusterId, config: &MemberConfig) {
     info!(
         "local-member-id" = hex(member.0),
         "local-member-attributes" =
@@ -178,7 +179,7 @@ pub fn serving_metrics(url: &str) {
 }
 
 /// Logs the member's URLs at the end of startup.
-pub fn now_serving(member: MemberId, config: &Config) {
+pub(crate) fn now_serving_urls(member: MemberId, config: &MemberConfig) {
     info!(
         "local-member-id" = hex(member.0),
         "initial-advertise-peer-urls" = ?texts(&config.initial_advertise_peer_urls),
@@ -207,16 +208,16 @@ pub fn received_signal(signal: &str) {
 }
 
 /// Logs that shutdown has begun.
-pub fn closing(config: &Config) {
+pub(crate) fn closing_server(config: &MemberConfig) {
     closing_line(config, false);
 }
 
 /// Logs that shutdown is complete.
-pub fn closed(config: &Config) {
+pub(crate) fn closed_server(config: &MemberConfig) {
     closing_line(config, true);
 }
 
-fn closing_line(config: &Config, done: bool) {
+fn closing_line(config: &MemberConfig, done: bool) {
     info!(
         name = config.name,
         "data-dir" = %config.data_dir.display(),
@@ -296,9 +297,9 @@ mod tests {
         let lines = lines(|| {
             ready_to_serve_client_requests();
             serving_clients_insecurely(Traffic::GrpcAndHttp, "127.0.0.1:23790");
-            now_serving(MemberId(0x2e12_59d4_15f2_a040), &config);
+            now_serving_urls(MemberId(0x2e12_59d4_15f2_a040), &config);
             received_signal("terminated");
-            closed(&config);
+            closed_server(&config);
         });
         let urls = r#"["http://localhost:2380"],"#;
         assert_eq!(

@@ -7,7 +7,7 @@
 use serde_json::Value;
 use tracing::info;
 
-use crate::config::{Config, ETCD_VERSION, duration_text, texts};
+use crate::config::{ETCD_VERSION, MemberConfig, duration_text, texts};
 use crate::retention::Retention;
 
 /// The v2 deprecation stage that etcd 3.7 reports, regardless of `--v2-deprecation`.
@@ -30,7 +30,7 @@ const DISCOVERY: &[&str] = &[
 ];
 
 /// Logs the whole configuration. Called once, before the member starts.
-pub fn starting(config: &Config, member_initialized: bool) {
+pub(crate) fn starting_server(config: &MemberConfig, member_initialized: bool) {
     let fields = fields(config, member_initialized).0.into_iter();
     let pairs: Vec<_> = fields
         .map(|(name, value)| format!("\"{name}\":{value}"))
@@ -49,14 +49,14 @@ impl Fields {
     }
 
     /// Adds a field with the name and value of each flag.
-    fn add_flags(&mut self, config: &Config, flags: &[&'static str]) {
+    fn add_flags(&mut self, config: &MemberConfig, flags: &[&'static str]) {
         for flag in flags {
-            self.add(flag, config.announced.get(flag));
+            self.add(flag, config.logged_flags[flag].clone());
         }
     }
 }
 
-fn fields(config: &Config, member_initialized: bool) -> Fields {
+fn fields(config: &MemberConfig, member_initialized: bool) -> Fields {
     let mut out = Fields::default();
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     out.add("quorate-version", env!("CARGO_PKG_VERSION"));
@@ -72,14 +72,14 @@ fn fields(config: &Config, member_initialized: bool) -> Fields {
     out.add("feature-gates", config.gates.to_string());
     add_checks_and_compaction(&mut out, config);
     out.add_flags(config, DISCOVERY);
-    let downgrade_check = config.announced.get("downgrade-check-time");
+    let downgrade_check = config.logged_flags["downgrade-check-time"].clone();
     out.add("downgrade-check-interval", downgrade_check);
     out.add("max-learners", config.max_learners);
     out.add("v2-deprecation", V2_DEPRECATION);
     out
 }
 
-fn add_member(out: &mut Fields, config: &Config) {
+fn add_member(out: &mut Fields, config: &MemberConfig) {
     let wal_dir = config.dedicated_wal_dir.clone().unwrap_or_default();
     let member_dir = config.data_dir.join("member");
     out.add("name", config.name.as_str());
@@ -106,7 +106,7 @@ fn add_member(out: &mut Fields, config: &Config) {
 
 /// Adds the log fields for the member's URLs and bootstrap settings. As in etcd, the fields for the
 /// initial cluster and its token are blank if the member already has data.
-fn add_cluster(out: &mut Fields, config: &Config, member_initialized: bool) {
+fn add_cluster(out: &mut Fields, config: &MemberConfig, member_initialized: bool) {
     for (name, urls) in [
         (
             "initial-advertise-peer-urls",
@@ -136,7 +136,7 @@ fn add_cluster(out: &mut Fields, config: &Config, member_initialized: bool) {
     out.add("initial-cluster-token", token);
 }
 
-fn add_checks_and_compaction(out: &mut Fields, config: &Config) {
+fn add_checks_and_compaction(out: &mut Fields, config: &MemberConfig) {
     let initial_check = config.gates.enabled("InitialCorruptCheck");
     let corrupt_check = duration_text(config.corrupt_check_interval);
     let compact_check = duration_text(config.compact_hash_check_interval);
@@ -196,7 +196,7 @@ mod tests {
              --auto-compaction-mode=revision --auto-compaction-retention=5 --downgrade-check-time=90s \
              --feature-gates=CompactHashCheck=true,AllBeta=false --initial-election-tick-advance=false",
         );
-        let lines = logged(&LogConfig::default(), || starting(&config, true));
+        let lines = logged(&LogConfig::default(), || starting_server(&config, true));
         let logged_fields: Value = serde_json::from_str(&lines[0]).unwrap();
         for (name, expected) in [
             ("msg", "starting an etcd server".into()),

@@ -3,11 +3,11 @@
 use super::super::checks::Origin;
 use super::super::flags::FLAGS;
 use super::super::testing::{outcome, rejection};
-use super::super::{Config, Outcome, texts};
+use super::super::{MemberConfig, texts};
 use super::*;
 
-fn config(text: &str) -> Result<Config, ConfigError> {
-    Config::new(&parse(text, &mut Vec::new())?, Origin::File, || None)
+fn config(text: &str) -> Result<MemberConfig, ConfigError> {
+    MemberConfig::new(&parse(text, &mut Vec::new())?, Origin::File, || None)
 }
 
 fn error(text: &str) -> String {
@@ -420,9 +420,7 @@ fn a_file_replaces_flags_and_variables() {
     let by_flag = outcome(&format!("--name=b --config-file={path}"), &environment[..1]);
     let by_variable = outcome("--name=b", &environment);
     for outcome in [by_flag, by_variable] {
-        let Outcome::Run(config) = outcome else {
-            panic!("{outcome:?}")
-        };
+        let config = outcome.unwrap();
         assert_eq!(config.name, "default");
         assert_eq!(config.data_dir, Path::new("d"));
     }
