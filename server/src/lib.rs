@@ -18,19 +18,20 @@
 #![deny(unsafe_code)]
 #![cfg_attr(
     madsim,
-    expect(deprecated, reason = "blocking tasks run immediately under madsim")
+    expect(deprecated, reason = "blocking tasks run immediately under madsim"),
+    expect(
+        dead_code,
+        reason = "a simulated member owns no process and no real file"
+    )
 )]
 
 mod accounting;
-#[cfg(not(madsim))]
 mod allocator;
 #[doc(hidden)]
 pub mod auth;
 mod backup;
 mod bootstrap;
-#[cfg(not(madsim))]
 mod certificates;
-#[cfg(not(madsim))]
 mod client_security;
 #[doc(hidden)]
 pub mod clock;
@@ -42,7 +43,6 @@ pub mod config;
 mod corruption_check;
 #[cfg(madsim)]
 mod director;
-#[cfg(not(madsim))]
 #[cfg_attr(doc, doc(hidden))]
 pub mod disk;
 #[doc(hidden)]
@@ -64,7 +64,6 @@ mod lifecycle;
 #[doc(hidden)]
 pub mod log;
 mod member;
-#[cfg(not(madsim))]
 #[doc(hidden)]
 pub mod memory;
 #[doc(hidden)]
@@ -81,8 +80,6 @@ pub mod queue;
 mod rejoin_requests;
 mod retention;
 mod rpc;
-#[cfg_attr(doc, doc(hidden))]
-pub mod run;
 mod services;
 mod shutdown;
 #[cfg(madsim)]
@@ -96,7 +93,6 @@ mod start_error;
 #[doc(hidden)]
 pub mod state;
 mod sync;
-#[cfg(not(madsim))]
 #[expect(unsafe_code, reason = "wraps system calls and C functions")]
 #[doc(hidden)]
 pub mod sys;
@@ -109,4 +105,6 @@ pub mod vitals;
 pub use quorate_proxy as proxy;
 
 #[doc(hidden)]
-pub use compat::event_loop::mailbox;
+pub use self::compat::event_loop::mailbox;
+#[cfg_attr(doc, doc(hidden))]
+pub use self::compat::run;

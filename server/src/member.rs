@@ -24,7 +24,7 @@ use quorate_core::lifecycle::start_node;
 use quorate_core::node::Node;
 use quorate_core::replica::{self, Copied, Replica};
 use quorate_core::scrub::Scrubber;
-use quorate_core::wal::{self, Metadata};
+use quorate_core::wal::Metadata;
 use quorate_net::peer::{Identity, Transport, TransportConfig};
 use quorate_net::rt::{Bound, tunable};
 use tokio::sync::mpsc;
@@ -51,7 +51,6 @@ use crate::log::lines;
 use crate::metrics::{self, Metrics};
 use crate::peer::{PeerParts, PeerTask, PeerThread};
 use crate::queue::Queue;
-#[cfg(not(madsim))]
 use crate::spans::CallTracer;
 use crate::start_error::StartError;
 use crate::state::{Limits, ServerState};
@@ -60,31 +59,7 @@ use crate::vitals::Vitals;
 /// The maximum number of IO threads. Benchmarks showed no gain from more.
 const IO_THREADS_MAX: usize = 4;
 
-/// Size thresholds of a member. Simulations use smaller values than the defaults.
-#[derive(Clone, Copy, Debug)]
-pub struct Tuning {
-    /// The preallocated size of a WAL segment.
-    pub segment_bytes: u64,
-    /// The minimum WAL growth, in bytes, that triggers a checkpoint. If the store was larger than
-    /// this at the previous checkpoint, the WAL must grow by that larger size instead.
-    pub checkpoint_bytes_min: u64,
-    /// The size limit of the Raft log cache. Followers that need older entries are served from the
-    /// WAL.
-    pub log_bytes_in_memory_max: usize,
-}
-
-impl Default for Tuning {
-    fn default() -> Self {
-        Self {
-            segment_bytes: wal::Options::default().segment_bytes,
-            checkpoint_bytes_min: 64 << 20,
-            log_bytes_in_memory_max: 16 << 20,
-        }
-    }
-}
-
 /// The configuration, command line and health monitoring state that a member starts with.
-#[derive(Clone)]
 pub(crate) struct LaunchContext<'a> {
     pub(crate) config: &'a MemberConfig,
     pub(crate) arguments: &'a [String],
@@ -171,7 +146,6 @@ impl Member {
     /// Starts all threads. The caller starts accepting clients afterward.
     pub(crate) fn start<D: SharedDisk>(
         launch: &LaunchContext<'_>,
-        tuning: Tuning,
         disk: D,
         bootstrapped: BootstrapState<D>,
         peer_network: PeerNetwork,
@@ -189,7 +163,7 @@ impl Member {
             std::thread::available_parallelism().map_or(1, |cpus| cpus.get().min(IO_THREADS_MAX));
         let tickets = TicketSlots::new(metadata, ids_start_ms, io_count);
         let clock = Clock::start();
-        let node_config = node_config(config, tuning, metadata, tickets.node_generator());
+        let node_config = node_config(config, metadata, tickets.node_generator());
         let advances_ticks = config.initial_election_tick_advance;
         if !advances_ticks {
             lines::skipping_tick_advance(config.election_ticks);
@@ -462,7 +436,6 @@ fn server_state(
         HttpEndpoints::for_member(config, metrics, launch.arguments.to_vec()),
         config.data_dir.join(checkpoint::DATABASE),
     );
-    #[cfg(not(madsim))]
     if let Some(options) = &config.tracing {
         let spans = CallTracer::open(options).map_err(StartError::Tracing)?;
         tracing::info!("distributed tracing setup enabled");
@@ -520,7 +493,6 @@ fn limits(config: &MemberConfig) -> Limits {
 
 pub(crate) fn node_config(
     config: &MemberConfig,
-    tuning: Tuning,
     metadata: Metadata,
     request_ids: RequestIds,
 ) -> boundary::Config {
@@ -541,8 +513,8 @@ pub(crate) fn node_config(
             .enabled("CompactHashCheck")
             .then_some(config.compact_hash_check_interval),
         lease_checkpoint: config.gates.enabled("LeaseCheckpoint"),
-        checkpoint_bytes_min: tuning.checkpoint_bytes_min,
-        log_bytes_in_memory_max: tuning.log_bytes_in_memory_max,
+        checkpoint_bytes_min: config.tuning.checkpoint_bytes_min,
+        log_bytes_in_memory_max: config.tuning.log_bytes_in_memory_max,
         append_bytes_max: tunable("append", boundary::APPEND_BYTES_MAX as usize, 200) as u64,
         request_timeout: config.request_timeout(),
         name: config.name.clone(),

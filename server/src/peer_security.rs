@@ -5,12 +5,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use quorate_net::peer::TransportConfig;
-#[cfg(not(madsim))]
-use quorate_net::{peer::PeerTls, tls::TlsError};
+use quorate_net::peer::{PeerTls, TransportConfig};
+use quorate_net::tls::TlsError;
 use tracing::{info, warn};
 
-#[cfg(not(madsim))]
 use crate::certificates;
 use crate::config::{MemberConfig, texts};
 use crate::start_error::StartError;
@@ -22,10 +20,7 @@ pub(crate) fn transport_config(config: &MemberConfig) -> Result<TransportConfig,
         read_timeout: config.raft_read_timeout,
         write_timeout: config.raft_write_timeout,
         local_address: local_address(config),
-        #[cfg(not(madsim))]
         tls: Some(tls(config).map_err(StartError::PeerSecurity)?),
-        #[cfg(madsim)]
-        tls: None,
     })
 }
 
@@ -47,7 +42,6 @@ fn local_address(config: &MemberConfig) -> Option<IpAddr> {
     address
 }
 
-#[cfg(not(madsim))]
 fn tls(config: &MemberConfig) -> Result<PeerTls, TlsError> {
     let (security, directory) = (&config.peer_security, &config.data_dir);
     let settings =

@@ -16,6 +16,13 @@
 //! Since Linux 6.12, a thread can request short time slices without any privilege. Short slices
 //! lower the scheduling latency of the member's threads and leave their CPU share unchanged.
 
+use std::time::Duration;
+
+use tracing::debug;
+
+use self::ThreadPriority::{Background, Critical, Normal};
+use crate::platform::{set_thread_nice, set_time_slice, thread_nice};
+
 /// The scheduling class of a thread, relative to the other threads of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ThreadPriority {
@@ -29,101 +36,91 @@ pub(crate) enum ThreadPriority {
     Background,
 }
 
-#[cfg(not(madsim))]
-mod real {
-    use std::time::Duration;
+/// The nice value of latency-critical threads. With this value, competing threads get only
+/// about a thirtieth of the CPU time, so an even higher priority would gain nothing.
+const CRITICAL_NICE: i32 = -15;
 
-    use tracing::debug;
+/// The shortest scheduler time slice that Linux allows. Latency-critical threads use it, and so
+/// do background threads. With a longer slice, a background thread would also wait longer
+/// between one slice and the next.
+const SHORT_SLICE: Duration = Duration::from_micros(100);
 
-    use super::ThreadPriority::{self, Background, Critical, Normal};
-    use crate::platform::{set_thread_nice, set_time_slice, thread_nice};
+/// The time slice of threads that serve connections. This value is shorter than the kernel's
+/// default slice, whatever the machine.
+const NORMAL_SLICE: Duration = Duration::from_micros(400);
 
-    /// The nice value of latency-critical threads. With this value, competing threads get only
-    /// about a thirtieth of the CPU time, so an even higher priority would gain nothing.
-    const CRITICAL_NICE: i32 = -15;
+/// The scheduler settings that a thread requests.
+#[derive(Debug, PartialEq, Eq)]
+struct Settings {
+    nice: i32,
+    slice: Duration,
+}
 
-    /// The shortest scheduler time slice that Linux allows. Latency-critical threads use it, and so
-    /// do background threads. With a longer slice, a background thread would also wait longer
-    /// between one slice and the next.
-    const SHORT_SLICE: Duration = Duration::from_micros(100);
-
-    /// The time slice of threads that serve connections. This value is shorter than the kernel's
-    /// default slice, whatever the machine.
-    const NORMAL_SLICE: Duration = Duration::from_micros(400);
-
-    /// The scheduler settings that a thread requests.
-    #[derive(Debug, PartialEq, Eq)]
-    struct Settings {
-        nice: i32,
-        slice: Duration,
+impl Settings {
+    fn new(priority: ThreadPriority, inherited_nice: i32) -> Self {
+        let (nice, slice) = match priority {
+            Critical if inherited_nice == 0 => (CRITICAL_NICE, SHORT_SLICE),
+            Critical | Background => (inherited_nice, SHORT_SLICE),
+            Normal => (inherited_nice, NORMAL_SLICE),
+        };
+        Self { nice, slice }
     }
+}
 
-    impl Settings {
-        fn new(priority: ThreadPriority, inherited_nice: i32) -> Self {
-            let (nice, slice) = match priority {
-                Critical if inherited_nice == 0 => (CRITICAL_NICE, SHORT_SLICE),
-                Critical | Background => (inherited_nice, SHORT_SLICE),
-                Normal => (inherited_nice, NORMAL_SLICE),
-            };
-            Self { nice, slice }
+impl ThreadPriority {
+    /// Sets the calling thread's nice value and time slice, as far as the process's privileges
+    /// allow.
+    pub(crate) fn set_for_current_thread(self) {
+        let Ok(inherited) = thread_nice() else {
+            return;
+        };
+        let Settings { nice, slice } = Settings::new(self, inherited);
+        if nice != inherited
+            && let Err(error) = set_thread_nice(nice)
+        {
+            debug!(%error, priority = ?self, "cannot change the thread's priority");
         }
-    }
-
-    impl ThreadPriority {
-        /// Sets the calling thread's nice value and time slice, as far as the process's privileges
-        /// allow.
-        pub(crate) fn set_for_current_thread(self) {
-            let Ok(inherited) = thread_nice() else {
-                return;
-            };
-            let Settings { nice, slice } = Settings::new(self, inherited);
-            if nice != inherited
-                && let Err(error) = set_thread_nice(nice)
-            {
-                debug!(%error, priority = ?self, "cannot change the thread's priority");
-            }
-            if let Err(error) = set_time_slice(slice) {
-                debug!(%error, priority = ?self, "cannot change the thread's time slice");
-            }
+        if let Err(error) = set_time_slice(slice) {
+            debug!(%error, priority = ?self, "cannot change the thread's time slice");
         }
     }
+}
 
-    #[cfg(test)]
-    mod tests {
-        use super::*;
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-        #[test]
-        fn only_critical_threads_of_a_process_without_a_nice_value_are_raised() {
-            for (priority, inherited, nice, slice) in [
-                (Critical, 0, CRITICAL_NICE, SHORT_SLICE),
-                (Critical, 5, 5, SHORT_SLICE),
-                (Critical, -20, -20, SHORT_SLICE),
-                (Normal, 0, 0, NORMAL_SLICE),
-                (Background, 0, 0, SHORT_SLICE),
-            ] {
-                assert_eq!(Settings::new(priority, inherited), Settings { nice, slice });
-            }
+    #[test]
+    fn only_critical_threads_of_a_process_without_a_nice_value_are_raised() {
+        for (priority, inherited, nice, slice) in [
+            (Critical, 0, CRITICAL_NICE, SHORT_SLICE),
+            (Critical, 5, 5, SHORT_SLICE),
+            (Critical, -20, -20, SHORT_SLICE),
+            (Normal, 0, 0, NORMAL_SLICE),
+            (Background, 0, 0, SHORT_SLICE),
+        ] {
+            assert_eq!(Settings::new(priority, inherited), Settings { nice, slice });
         }
+    }
 
-        #[cfg(all(target_os = "linux", not(feature = "portable")))]
-        #[test]
-        fn settings_reach_only_the_calling_thread() {
-            let nice = || thread_nice().unwrap();
-            let inherited = nice();
-            let raise = std::thread::spawn(|| set_thread_nice(CRITICAL_NICE));
-            let may_raise = raise.join().unwrap().is_ok();
-            for priority in [Critical, Normal, Background] {
-                let thread = std::thread::spawn(move || {
-                    priority.set_for_current_thread();
-                    (nice(), crate::sys::linux::time_slice())
-                });
-                let (actual, slice) = thread.join().unwrap();
-                let expected = Settings::new(priority, inherited);
-                assert_eq!(actual, if may_raise { expected.nice } else { inherited });
-                // Kernels without configurable time slices report zero.
-                assert!(slice.is_zero() || slice == expected.slice, "{slice:?}");
-            }
-            assert_eq!(nice(), inherited);
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
+    #[test]
+    fn settings_reach_only_the_calling_thread() {
+        let nice = || thread_nice().unwrap();
+        let inherited = nice();
+        let raise = std::thread::spawn(|| set_thread_nice(CRITICAL_NICE));
+        let may_raise = raise.join().unwrap().is_ok();
+        for priority in [Critical, Normal, Background] {
+            let thread = std::thread::spawn(move || {
+                priority.set_for_current_thread();
+                (nice(), crate::sys::linux::time_slice())
+            });
+            let (actual, slice) = thread.join().unwrap();
+            let expected = Settings::new(priority, inherited);
+            assert_eq!(actual, if may_raise { expected.nice } else { inherited });
+            // Kernels without configurable time slices report zero.
+            assert!(slice.is_zero() || slice == expected.slice, "{slice:?}");
         }
+        assert_eq!(nice(), inherited);
     }
 }

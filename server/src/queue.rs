@@ -40,7 +40,6 @@ pub(crate) trait InlineWorker<T>: Send {
     fn deadline(&self) -> Option<Instant>;
 
     /// Called once after the queue has been closed and drained.
-    #[cfg(not(madsim))]
     fn on_close(self: Box<Self>);
 }
 
@@ -188,7 +187,6 @@ impl<T> Queue<T> {
     ///
     /// Returns the worker and a flag. The flag is `false` if the queue is closed and has no items
     /// left.
-    #[cfg(not(madsim))]
     pub(crate) fn take_or_park(
         &self,
         into: &mut Vec<T>,
@@ -273,7 +271,7 @@ impl<T> Queue<T> {
     }
 }
 
-#[cfg(all(test, not(madsim)))]
+#[cfg(test)]
 mod tests {
     use std::sync::Arc;
     use std::time::Duration;

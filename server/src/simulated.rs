@@ -2,12 +2,13 @@
 
 use tokio::time::{Instant, sleep};
 
-use crate::config::{Config, MemberConfig};
+pub use crate::compat::run::run;
+use crate::config::MemberConfig;
+pub use crate::config::tuning::Tuning;
 pub use crate::director::{Director, EXITED, ThreadBody, direct};
 use crate::host;
 use crate::lifecycle::{self, Control, Stage};
 use crate::log::lines;
-pub use crate::member::Tuning;
 use crate::shutdown::SHUTDOWN_TIMEOUT;
 pub use crate::simulated_target::BackupTarget;
 pub use crate::start_error::StartError;
@@ -16,11 +17,14 @@ pub use crate::start_error::StartError;
 pub const SHUTDOWN_TIMED_OUT: &str = "shutdown timed out";
 
 /// Runs a member on a simulated machine until it receives a signal or stops itself.
-pub async fn run<D>(config: Config, tuning: Tuning, disk: D) -> Result<(), StartError>
+pub async fn run_member<D>(config: MemberConfig, disk: D) -> Result<(), StartError>
 where
     D: quorate_core::disk::Disk + Clone + 'static,
 {
-    let (config, control) = (MemberConfig::from(&config), Control::default());
+    if let Some(url) = config.listen_urls().find(|url| url.scheme.is_tls()) {
+        return Err(StartError::NotOffered(url.to_string()));
+    }
+    let control = Control::default();
     let started = Instant::now();
     let signal = async {
         // The simulated signal handler cannot fail.
@@ -37,7 +41,7 @@ where
     let result = tokio::select! {
         biased;
         never = signal => never,
-        result = lifecycle::run(&config, &control, tuning, disk) => result,
+        result = lifecycle::run(&config, &control, &[], |_, _| Ok(disk)) => result,
         () = hang => Err(StartError::Stopped(SHUTDOWN_TIMED_OUT.to_owned())),
     };
     if let Some(delay) = lifecycle::restart_delay(&config, &result, started.elapsed()) {

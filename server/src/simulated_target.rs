@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use bytes::Bytes;
 use quorate_backup::{BackupTargetError, ObjectStore};
@@ -28,6 +29,10 @@ pub(crate) struct Upload {
 impl BackupTarget {
     pub(crate) fn open(_address: &str) -> std::result::Result<Self, String> {
         Ok(Self)
+    }
+
+    pub(crate) fn directory(&self) -> Option<&Path> {
+        None
     }
 
     pub(crate) fn start_upload(&self, path: &str, bytes: u64) -> Result<Upload> {

@@ -20,11 +20,9 @@ pub enum StartError {
     #[error("quorate: listening on {0} is not supported")]
     NotOffered(String),
     /// The client TLS configuration is invalid or cannot be loaded.
-    #[cfg(not(madsim))]
     #[error("{0}")]
     ClientSecurity(quorate_net::tls::TlsError),
     /// The peer TLS configuration is invalid or cannot be loaded.
-    #[cfg(not(madsim))]
     #[error("{0}")]
     PeerSecurity(quorate_net::tls::TlsError),
     /// The data directory cannot be used.

@@ -5,8 +5,6 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-#[cfg(not(madsim))]
-use quorate_backup::BackupTarget;
 use quorate_backup::Observation;
 use quorate_backup::writer::{Action, Lane, Outcome, Writer};
 use quorate_core::types::Index;
@@ -19,8 +17,7 @@ use super::observer::Observer;
 use super::report::Reporter;
 use super::snapshots::{CapturedSnapshot, SnapshotSource, upload_snapshot};
 use super::wal::WalReader;
-#[cfg(madsim)]
-use crate::simulated_target::BackupTarget;
+use crate::host::{self, BackupTarget};
 use crate::state::ServerState;
 
 /// How often the backup task samples the member's Raft status and passes it to `Writer`, the
@@ -119,15 +116,11 @@ async fn run_action(
     lane: Lane,
     action: Action,
 ) -> (Lane, Result<Outcome, String>) {
-    #[cfg(not(madsim))]
     let is_blocking =
         executor.target.directory().is_some() && !matches!(action, Action::CopyLog { .. });
     let execution = async move { executor.execute(action).await.map_err(|it| it.to_string()) };
-    #[cfg(madsim)]
-    let task = tokio::spawn(execution);
-    #[cfg(not(madsim))]
     let task = if is_blocking {
-        tokio::task::spawn_blocking(move || tokio::runtime::Handle::current().block_on(execution))
+        host::spawn_blocking(execution)
     } else {
         tokio::spawn(execution)
     };

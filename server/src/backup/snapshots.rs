@@ -5,17 +5,14 @@ use std::error::Error;
 use std::io::Read as _;
 
 use bytes::Bytes;
-#[cfg(not(madsim))]
-use quorate_backup::{BackupTarget, Upload};
 use quorate_backup::{BackupTargetError, Moment};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::event_loop::EventLoop;
 use crate::host;
+use crate::host::{BackupTarget, Upload};
 use crate::metrics::BackupMetrics;
 use crate::services::{SnapshotChunk, SnapshotReceiver, StreamedSnapshot, start_snapshot};
-#[cfg(madsim)]
-use crate::simulated_target::{BackupTarget, Upload};
 
 /// The size of each read from a spill file, the temporary file that buffers a snapshot when the
 /// upload is too slow.

@@ -47,7 +47,6 @@ pub enum DiscoveryError {
     #[error(transparent)]
     Refused(#[from] ClientError),
     /// The TLS files for the discovery service cannot be loaded.
-    #[cfg(not(madsim))]
     #[error(transparent)]
     Security(#[from] quorate_net::tls::TlsError),
 }
@@ -105,7 +104,6 @@ async fn connect(discovery: &Discovery) -> Result<Client, DiscoveryError> {
 }
 
 fn security(discovery: &Discovery) -> Result<Security, DiscoveryError> {
-    #[cfg(not(madsim))]
     if let Some(info) = &discovery.security {
         return Ok(Security::tls(info)?);
     }

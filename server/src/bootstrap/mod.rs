@@ -20,9 +20,7 @@
 mod discovery;
 mod join;
 pub(crate) mod peer_checks;
-#[cfg(not(madsim))]
 mod prefetch;
-#[cfg(not(madsim))]
 mod srv;
 
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -46,7 +44,6 @@ use quorate_net::peer::TransportConfig;
 use tracing::{info, warn};
 
 pub(crate) use discovery::DiscoveryError;
-#[cfg(not(madsim))]
 pub(crate) use srv::discover_by_srv;
 
 use crate::config::{ConfigError, MemberConfig, has_duplicate_url, parse_cluster};
@@ -200,7 +197,6 @@ async fn open<D: SharedDisk>(
     progress: &StartupProgress,
 ) -> Result<Outcome<D>, BootstrapError> {
     progress.enter(Phase::Log);
-    #[cfg(not(madsim))]
     let prefetched = prefetch::spawn(disk.clone(), lease_config(config));
     let opened = replica::open_directory(disk, log)?;
     progress.enter(match opened {
@@ -210,10 +206,7 @@ async fn open<D: SharedDisk>(
     if let Some(cause) = cause_of_opened(&opened).filter(|_| config.repair.auto_rejoin) {
         return Ok(Outcome::Rejoin(Journal::new(cause)));
     }
-    #[cfg(madsim)]
-    if let Opened::Begun(found) | Opened::Ready(found) = &opened {
-        crate::director::with(|it| it.on_recovery(found.replica.metadata().member, &found.log));
-    }
+    host::on_recovery(&opened);
     let state = match opened {
         Opened::Empty(empty) if config.joins_existing_cluster => {
             join::join(config, transport, empty).await
@@ -229,10 +222,7 @@ async fn open<D: SharedDisk>(
             let log = &existing.log;
             let has_voted = log.hard_state.term > 1;
             let request_ids_start_ms = log.request_ids_begin_ms(member, unix_ms(), host::entropy());
-            #[cfg(not(madsim))]
             let prefetched = prefetched.recv().ok();
-            #[cfg(madsim)]
-            let prefetched = None;
             let state = restart(config, existing, prefetched, request_ids_start_ms)?;
             // Only a restore creates data without an election.
             if !has_voted && !config.force_new_cluster && state.recovered.view().revision().0 > 1 {
@@ -379,9 +369,7 @@ pub(crate) async fn create_cluster<D: Disk + Clone>(
 async fn initial_members(
     config: &MemberConfig,
 ) -> Result<(Vec<MemberRecord>, Metadata), BootstrapError> {
-    #[cfg(not(madsim))]
     let from_dns = discover_by_srv(config).await?;
-    #[cfg(not(madsim))]
     let config = from_dns.as_ref().unwrap_or(config);
     let (members, metadata) = config.initial_members()?;
     let local = metadata.member;

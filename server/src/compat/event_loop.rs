@@ -57,7 +57,7 @@ impl InlineWorker<internal::Input> for Forwarder {
     fn can_run_inline(&self, _: &[internal::Input]) -> bool { true }
     fn work(&mut self, batch: &mut Vec<internal::Input>) { self.0.append(&mut batch.drain(..).map(Into::into).collect()) }
     fn deadline(&self) -> Option<Instant> { None }
-    #[cfg(not(madsim))] fn on_close(self: Box<Self>) {}
+    fn on_close(self: Box<Self>) {}
 }
 
 #[cfg(test)]

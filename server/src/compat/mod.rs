@@ -7,6 +7,7 @@
 //! type alias cannot name a trait or a module, call a tuple constructor, or import enum variants.
 
 pub(crate) mod config;
+pub mod run;
 
 #[rustfmt::skip]
 pub(crate) mod auth {
@@ -34,7 +35,6 @@ pub(crate) mod io {
     #[doc(hidden)] pub use super::event_loop::{LoopParts, mailbox};
 }
 
-#[cfg(not(madsim))]
 #[rustfmt::skip]
 pub(crate) mod io_handshakes {
     #[doc(hidden)] #[deprecated = "use `ListenerTls`"] pub type Gate = crate::io::handshakes::ListenerTls;
@@ -85,7 +85,7 @@ impl crate::auth::Authenticator {
 }
 
 #[rustfmt::skip]
-#[cfg(not(madsim))] impl crate::disk::MmapDisk {
+impl crate::disk::MmapDisk {
     #[doc(hidden)] #[deprecated = "use `with_activity`"] pub fn noting(self, activity: crate::vitals::Activity) -> Self { self.with_activity(activity) }
 }
 

@@ -2,14 +2,10 @@
 
 use std::time::Duration;
 
-#[cfg(not(madsim))]
-use quorate_backup::BackupTarget;
-
 use super::ConfigError;
 use super::member::positive;
 use super::settings::Settings;
-#[cfg(madsim)]
-use crate::simulated_target::BackupTarget;
+use crate::host::BackupTarget;
 
 /// Minimum interval between full snapshots, because each snapshot copies all data.
 const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(60);

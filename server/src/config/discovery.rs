@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-#[cfg(not(madsim))]
 use quorate_net::tls::TlsInfo;
 
 use super::MemberConfig;
@@ -29,7 +28,6 @@ pub struct Discovery {
     pub password: String,
     /// TLS settings for the discovery service. If `None`, each endpoint's scheme determines whether
     /// TLS is used.
-    #[cfg(not(madsim))]
     pub security: Option<TlsInfo>,
 }
 
@@ -50,7 +48,6 @@ impl Discovery {
                 .zip(duration("discovery-keepalive-timeout")),
             user: settings.text("discovery-user"),
             password: settings.text("discovery-password"),
-            #[cfg(not(madsim))]
             security: security(settings),
         })
     }
@@ -59,7 +56,6 @@ impl Discovery {
 /// Returns the TLS settings for the discovery client. Setting a TLS file, a server name or
 /// `--discovery-insecure-skip-tls-verify` enables TLS regardless of
 /// `--discovery-insecure-transport`.
-#[cfg(not(madsim))]
 fn security(settings: &Settings) -> Option<TlsInfo> {
     let info = TlsInfo {
         cert_file: settings.text("discovery-cert"),

@@ -176,7 +176,7 @@ fn help_has_etcds_flags_in_etcds_groups_with_etcds_defaults() {
     let (ours, mut theirs) = (parse_help(&super::help::flags_text()), etcd_flags());
     for name in ONLY_IN_ETCD_HELP {
         assert!(theirs.remove(name).is_some(), "{name}");
-        let outcome = super::parse(&[format!("--{name}=a")], &[]);
+        let outcome = super::load(&[format!("--{name}=a")], &[]);
         assert!(
             matches!(outcome, Err(super::NotRunnable::Misused(_))),
             "{name}"

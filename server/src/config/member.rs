@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_core::policy::Policies;
-use quorate_core::wal;
 use quorate_etcd_cli::go::duration;
 use quorate_net::peer::limits;
 
@@ -14,11 +13,11 @@ use super::checks::{self, Origin};
 use super::repair::Repair;
 use super::required_auth::RequiredAuth;
 use super::settings::Settings;
+use super::tuning::Tuning;
 use super::{
-    Backups, ConfigError, Discovery, FeatureGates, LogConfig, LogLevel, Notice, SrvDiscovery, Url,
-    logged_flags, logging,
+    Backups, ConfigError, Discovery, FeatureGates, LogConfig, LogLevel, Notice, Security,
+    SrvDiscovery, Tracing, Url, logged_flags, logging,
 };
-use super::{Security, Tracing};
 use crate::retention::Retention;
 
 /// The validated configuration of one member. Add new settings here.
@@ -28,7 +27,7 @@ pub struct MemberConfig {
     pub name: String,
     /// The data directory (`--data-dir`). Defaults to `NAME.etcd`.
     pub data_dir: PathBuf,
-    /// The value of `--wal-dir`, if set. [`MemberConfig::wal_dir`] returns the effective directory.
+    /// The value of `--wal-dir`, if set. [`Self::wal_dir`] returns the effective directory.
     pub dedicated_wal_dir: Option<PathBuf>,
 
     /// The URLs to listen on for peers (`--listen-peer-urls`). TCP hosts are IP addresses or
@@ -47,7 +46,7 @@ pub struct MemberConfig {
     /// The URLs at which clients reach this member (`--advertise-client-urls`).
     pub advertise_client_urls: Vec<Url>,
 
-    /// The unparsed value of `--initial-cluster`. [`MemberConfig::initial_peer_urls`] parses it when the
+    /// The unparsed value of `--initial-cluster`. [`Self::initial_peer_urls`] parses it when the
     /// member has no data yet.
     pub initial_cluster: String,
     /// Whether `--initial-cluster-state` is `existing` rather than `new`.
@@ -68,8 +67,8 @@ pub struct MemberConfig {
     pub memory_mlock: bool,
     /// The size of the value cache (`--value-cache-bytes`), or `None` for the default budget.
     pub value_cache_bytes: Option<usize>,
-    /// The preallocated size of a WAL segment.
-    pub segment_bytes: u64,
+    /// The size thresholds that have no flag.
+    pub tuning: Tuning,
 
     /// `--heartbeat-interval`: the length of one Raft tick.
     pub heartbeat_interval: Duration,
@@ -212,7 +211,7 @@ impl MemberConfig {
             memory_mlock: settings.bool("memory-mlock"),
             value_cache_bytes: Some(saturating_usize(settings.unsigned("value-cache-bytes")))
                 .filter(|&bytes| bytes > 0),
-            segment_bytes: wal::Options::default().segment_bytes,
+            tuning: Tuning::default(),
             heartbeat_interval: Duration::from_millis(heartbeat_ms),
             election_ticks: u32::try_from(settings.unsigned("election-timeout") / heartbeat_ms)
                 .expect("the election timeout has an upper bound"),
@@ -313,6 +312,14 @@ impl MemberConfig {
     /// leader.
     pub fn leader_loss_timeout(&self) -> Duration {
         3 * self.election_timeout()
+    }
+
+    /// Returns the URLs of all listeners.
+    pub(crate) fn listen_urls(&self) -> impl Iterator<Item = &Url> {
+        let urls = self.listen_client_urls.iter();
+        urls.chain(&self.listen_client_http_urls)
+            .chain(&self.listen_metrics_urls)
+            .chain(&self.listen_peer_urls)
     }
 
     /// Returns the directory of the WAL segments.

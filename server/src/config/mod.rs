@@ -35,6 +35,7 @@ pub(crate) mod sources;
 #[cfg(test)]
 pub(crate) mod testing;
 mod tracing;
+pub(crate) mod tuning;
 mod unenforced;
 mod url;
 

@@ -1,4 +1,4 @@
-//! Tests of flag parsing and validation, from the arguments to the resulting `MemberConfig` or error.
+//! Tests of flag parsing and validation, from the arguments to the `MemberConfig` or error.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -12,7 +12,7 @@ mod repair;
 pub(crate) mod scrubber;
 mod segments;
 pub(crate) mod snapshots;
-#[cfg(all(test, not(madsim)))]
+#[cfg(test)]
 mod tests;
 pub mod tickets;
 pub(crate) mod wal_writer;

@@ -275,7 +275,7 @@ mod simulated {
     }
 }
 
-#[cfg(all(test, not(madsim)))]
+#[cfg(test)]
 mod tests {
     use std::sync::mpsc::channel;
 

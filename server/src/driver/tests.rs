@@ -22,7 +22,7 @@ use crate::clock::Clock;
 use crate::config::testing::config;
 use crate::event_loop::tests::{MEMBER, state};
 use crate::host::Worker as _;
-use crate::member::{Tuning, node_config};
+use crate::member::node_config;
 use crate::state::{Limits, ServerState};
 
 const LEADER: MemberId = MemberId(2);
@@ -44,7 +44,7 @@ fn follower(state: &Arc<ServerState>) -> Consensus {
     });
     let recovered = Recovered::fresh(&members, lease_config(&config));
     let ids = RequestIds::new(MEMBER, 0, 0, 1);
-    let config = node_config(&config, Tuning::default(), METADATA, ids);
+    let config = node_config(&config, METADATA, ids);
     let clock = Clock::start();
     let identity = Identity {
         member: MEMBER,

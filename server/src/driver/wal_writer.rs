@@ -168,7 +168,7 @@ fn report_damage<D: SharedDisk>(replica: &mut Replica<D>, state: &ServerState) {
     }
 }
 
-#[cfg(all(test, not(madsim)))]
+#[cfg(test)]
 mod tests {
     use quorate_core::boundary::Write;
     use quorate_core::node::Status;

@@ -128,7 +128,7 @@ impl Builder {
         let variable = |password| ("QUORATE_INITIAL_ROOT_PASSWORD".to_owned(), password);
         let environment = self.root_password.map(variable);
         let mut config = config::load(&arguments, environment.as_slice()).map_err(describe)?;
-        config.segment_bytes = SEGMENT_BYTES;
+        config.tuning.segment_bytes = SEGMENT_BYTES;
         if !has_clients {
             config.listen_client_urls.clear();
         }

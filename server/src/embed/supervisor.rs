@@ -15,6 +15,7 @@ use super::{Error, ErrorKind};
 use crate::config::MemberConfig;
 use crate::host::ThreadGroup;
 use crate::io::{IoThreadSender, Traffic, assign};
+use crate::lifecycle::disk::open_disk;
 use crate::lifecycle::{self, Control, Exit, Stage};
 use crate::log::lines;
 use crate::start_error::StartError;
@@ -108,7 +109,7 @@ impl Supervisor {
                 tokio::select! {
                     biased;
                     failure = self.threads.failed() => Err(StartError::Stopped(failure.to_string())),
-                    result = lifecycle::run(config, &self.control, arguments) => result,
+                    result = lifecycle::run(config, &self.control, arguments, open_disk) => result,
                 }
             });
             let delay = lifecycle::restart_delay(config, &result, started.elapsed());

@@ -21,7 +21,7 @@ pub(crate) mod scheduler;
 mod session;
 mod socket;
 mod teardown;
-#[cfg(all(test, not(madsim)))]
+#[cfg(test)]
 pub(crate) mod tests;
 mod watches;
 

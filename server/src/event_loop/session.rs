@@ -1,122 +1,76 @@
 //! The TLS record layer of a client connection whose handshake has finished.
 //!
-//! A `TlsSession` converts between plaintext and TLS records, but does not own the socket. The
-//! build for the madsim simulator has no TLS.
+//! A `TlsSession` converts between plaintext and TLS records, but does not own the socket.
 
-#[cfg(not(madsim))]
-pub(crate) use self::real::TlsSession;
-#[cfg(madsim)]
-pub(crate) use self::simulated::TlsSession;
+use std::io::{self, IoSlice, Read as _, Write};
 
-#[cfg(not(madsim))]
-mod real {
-    use std::io::{self, IoSlice, Read as _, Write};
+use quorate_net::rt::Stream;
+use quorate_net::tls::ServerConnection;
 
-    use quorate_net::rt::Stream;
-    use quorate_net::tls::ServerConnection;
+/// The TLS keys and buffered records of one connection.
+#[derive(Debug)]
+pub(crate) struct TlsSession(Box<ServerConnection>);
 
-    /// The TLS keys and buffered records of one connection.
-    #[derive(Debug)]
-    pub(crate) struct TlsSession(Box<ServerConnection>);
-
-    impl TlsSession {
-        pub(crate) fn new(connection: ServerConnection) -> Self {
-            Self(Box::new(connection))
-        }
-
-        /// Reads decrypted plaintext. Returns 0 at the end of the stream.
-        pub(crate) fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-            self.0.reader().read(into)
-        }
-
-        /// Reads and decrypts records from the socket. Returns 0 at EOF.
-        pub(crate) fn receive(&mut self, stream: &Stream) -> io::Result<usize> {
-            let received = self.0.read_tls(&mut NonBlockingIo(stream))?;
-            self.0
-                .process_new_packets()
-                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-            Ok(received)
-        }
-
-        /// Encrypts as much of `bytes` as fits in the send buffer, and returns the number of bytes
-        /// consumed.
-        pub(crate) fn encrypt(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.writer().write(bytes)
-        }
-
-        /// Returns whether there are TLS records to send.
-        pub(crate) fn wants_write(&self) -> bool {
-            self.0.wants_write()
-        }
-
-        /// Writes pending TLS records to the socket.
-        pub(crate) fn send(&mut self, stream: &Stream) -> io::Result<usize> {
-            self.0.write_tls(&mut NonBlockingIo(stream))
-        }
-
-        /// Queues a TLS `close_notify` alert.
-        pub(crate) fn send_close_notify(&mut self) {
-            self.0.send_close_notify();
-        }
+impl TlsSession {
+    pub(crate) fn new(connection: ServerConnection) -> Self {
+        Self(Box::new(connection))
     }
 
-    /// Adapts the socket to the `Read` and `Write` traits that rustls uses. Its calls never block.
-    struct NonBlockingIo<'a>(&'a Stream);
-
-    impl io::Read for NonBlockingIo<'_> {
-        fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-            self.0.try_read(into)
-        }
+    /// Reads decrypted plaintext. Returns 0 at the end of the stream.
+    pub(crate) fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.0.reader().read(into)
     }
 
-    impl Write for NonBlockingIo<'_> {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.try_write(bytes)
-        }
+    /// Reads and decrypts records from the socket. Returns 0 at EOF.
+    pub(crate) fn receive(&mut self, stream: &Stream) -> io::Result<usize> {
+        let received = self.0.read_tls(&mut NonBlockingIo(stream))?;
+        self.0
+            .process_new_packets()
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        Ok(received)
+    }
 
-        fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-            self.0.try_write_vectored(slices)
-        }
+    /// Encrypts as much of `bytes` as fits in the send buffer, and returns the number of bytes
+    /// consumed.
+    pub(crate) fn encrypt(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.writer().write(bytes)
+    }
 
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
+    /// Returns whether there are TLS records to send.
+    pub(crate) fn wants_write(&self) -> bool {
+        self.0.wants_write()
+    }
+
+    /// Writes pending TLS records to the socket.
+    pub(crate) fn send(&mut self, stream: &Stream) -> io::Result<usize> {
+        self.0.write_tls(&mut NonBlockingIo(stream))
+    }
+
+    /// Queues a TLS `close_notify` alert.
+    pub(crate) fn send_close_notify(&mut self) {
+        self.0.send_close_notify();
     }
 }
 
-#[cfg(madsim)]
-mod simulated {
-    use std::io;
+/// Adapts the socket to the `Read` and `Write` traits that rustls uses. Its calls never block.
+struct NonBlockingIo<'a>(&'a Stream);
 
-    use quorate_net::rt::Stream;
+impl io::Read for NonBlockingIo<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.0.try_read(into)
+    }
+}
 
-    /// An uninhabited type, because there is no TLS under madsim.
-    #[derive(Debug)]
-    pub(crate) enum TlsSession {}
+impl Write for NonBlockingIo<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.try_write(bytes)
+    }
 
-    impl TlsSession {
-        pub(crate) fn read(&mut self, _into: &mut [u8]) -> io::Result<usize> {
-            match *self {}
-        }
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.0.try_write_vectored(slices)
+    }
 
-        pub(crate) fn receive(&mut self, _stream: &Stream) -> io::Result<usize> {
-            match *self {}
-        }
-
-        pub(crate) fn encrypt(&mut self, _bytes: &[u8]) -> io::Result<usize> {
-            match *self {}
-        }
-
-        pub(crate) fn wants_write(&self) -> bool {
-            match *self {}
-        }
-
-        pub(crate) fn send(&mut self, _stream: &Stream) -> io::Result<usize> {
-            match *self {}
-        }
-
-        pub(crate) fn send_close_notify(&mut self) {
-            match *self {}
-        }
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }

@@ -17,6 +17,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use quorate_net::internal::shutdown_write;
 use quorate_net::rt::tunable;
 use quorate_net::rt::{ConnectionPermit, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -178,7 +179,7 @@ impl Outgoing {
 
 /// Writes whenever the socket becomes writable, until the buffer is empty or the socket fails.
 async fn drain_in_background(socket: Arc<Socket>) {
-    let timeout = set_user_timeout(&socket.stream, socket.write_timeout);
+    let timeout = host::set_user_timeout(&socket.stream, socket.write_timeout);
     loop {
         let writable = socket.stream.writable();
         let writable = match timeout {
@@ -200,7 +201,7 @@ async fn drain_in_background(socket: Arc<Socket>) {
         let is_done = outgoing.is_done();
         if is_done {
             outgoing.scheduled = false;
-            set_user_timeout(&socket.stream, None);
+            host::set_user_timeout(&socket.stream, None);
         }
         drop(outgoing);
         if let Some(blocked) = blocked {
@@ -510,37 +511,6 @@ impl AsyncWrite for CoalescingStream {
             other => Poll::Ready(other),
         }
     }
-}
-
-/// Sets `TCP_USER_TIMEOUT`, so that the kernel closes the connection if the client accepts no data
-/// for `timeout`. `None` disables the timeout.
-///
-/// HTTP/2 keepalive pings cannot replace this option. Even after a ping has timed out, the
-/// connection stays open until its buffered data has been written.
-///
-/// The server sets the option only while data is waiting to be sent. The reason is that the option
-/// also affects TCP keepalive probes (see `io::listener`). On an idle connection, it would delay
-/// the detection of a dead client.
-///
-/// Returns the timeout if the platform lacks the option, so that the caller must enforce it.
-#[cfg(not(madsim))]
-fn set_user_timeout(stream: &Stream, timeout: Option<Duration>) -> Option<Duration> {
-    crate::platform::set_user_timeout(stream, timeout)
-}
-
-#[cfg(madsim)]
-fn set_user_timeout(_stream: &Stream, _timeout: Option<Duration>) -> Option<Duration> {
-    None
-}
-
-#[cfg(not(madsim))]
-fn shutdown_write(stream: &Stream) -> io::Result<()> {
-    socket2::SockRef::from(stream).shutdown(std::net::Shutdown::Write)
-}
-
-#[cfg(madsim)]
-fn shutdown_write(stream: &Stream) -> io::Result<()> {
-    stream.shutdown_write()
 }
 
 #[cfg(test)]

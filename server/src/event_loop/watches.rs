@@ -166,7 +166,7 @@ impl Watches {
     }
 }
 
-#[cfg(all(test, not(madsim)))]
+#[cfg(test)]
 mod tests {
     use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 

@@ -1,5 +1,6 @@
-//! Threads, entropy and fatal errors, with real and madsim implementations. A member starts all its
-//! threads here, so that it can join them when it stops.
+//! Everything that a member needs from its host: threads, entropy, fatal errors and resource
+//! limits. `real` and `simulated` have the same interface, and a build contains only one of them.
+//! A member starts all its threads here, so that it can join them when it stops.
 //!
 //! A member has two kinds of threads:
 //!
@@ -16,7 +17,7 @@ mod group;
 mod real;
 #[cfg(madsim)]
 mod simulated;
-#[cfg(all(test, not(madsim)))]
+#[cfg(test)]
 mod tests;
 
 #[cfg(not(madsim))]
@@ -35,7 +36,6 @@ use crate::priority::ThreadPriority;
 const DEFAULT_STACK_BYTES: usize = 2 << 20;
 
 /// The logic of a thread that processes batches from a [`Queue`](crate::queue::Queue).
-#[cfg_attr(madsim, expect(dead_code, reason = "simulated workers share a thread"))]
 pub(crate) trait Worker: MaybeSend + 'static {
     /// The type of the queued items.
     type Item: Send + 'static;

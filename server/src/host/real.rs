@@ -1,12 +1,23 @@
-//! Threads of the operating system.
+//! The host of a real member: the operating system.
 
+use std::fs::File;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
+pub(crate) use quorate_backup::{BackupTarget, Upload};
+use quorate_core::disk::Disk;
+use quorate_core::replica::Opened;
+use quorate_daemon::open_files;
+use quorate_net::rt::Stream;
+use tokio::task::JoinHandle;
+
 use super::{DEFAULT_STACK_BYTES, Thread, ThreadGroup, Worker};
 use crate::allocator::{IdleCollector, collect_when_idle};
+use crate::disk::space;
+pub(crate) use crate::memory::monitor::start as monitor_memory;
 use crate::priority::ThreadPriority;
 use crate::queue::{InlineWorker, Queue};
 
@@ -178,3 +189,45 @@ impl Runtime {
 pub(crate) fn entropy() -> u64 {
     rand::random()
 }
+
+/// Runs `task`, which may block its thread, on the blocking thread pool.
+pub(crate) fn spawn_blocking<F>(task: F) -> JoinHandle<F::Output>
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    tokio::task::spawn_blocking(move || tokio::runtime::Handle::current().block_on(task))
+}
+
+/// Returns the number of file descriptors that the process can still open.
+pub(crate) fn available_descriptors() -> usize {
+    open_files::limit().saturating_sub(open_files::count())
+}
+
+/// Returns the size of a file, or zero if it is missing.
+pub(crate) fn file_bytes(path: &Path) -> u64 {
+    path.metadata().map_or(0, |file| file.len())
+}
+
+/// Returns whether each directory has space for `bytes`, with `reserve` bytes left over.
+pub(crate) fn has_space(directories: &[PathBuf], bytes: u64, reserve: u64) -> bool {
+    let fits = |directory| space::check(&directory, bytes, reserve).is_ok();
+    directories.iter().all(|it| File::open(it).is_ok_and(fits))
+}
+
+/// Sets `TCP_USER_TIMEOUT`, so that the kernel closes the connection if the client accepts no data
+/// for `timeout`. `None` disables the timeout.
+///
+/// HTTP/2 keepalive pings cannot replace this option. Even after a ping has timed out, the
+/// connection stays open until its buffered data has been written.
+///
+/// The server sets the option only while data is waiting to be sent. The reason is that the option
+/// also affects TCP keepalive probes (see `io::listener`). On an idle connection, it would delay
+/// the detection of a dead client.
+///
+/// Returns the timeout if the platform lacks the option, so that the caller must enforce it.
+pub(crate) fn set_user_timeout(stream: &Stream, timeout: Option<Duration>) -> Option<Duration> {
+    crate::platform::set_user_timeout(stream, timeout)
+}
+
+/// Does nothing. Only the simulator observes the result of recovery.
+pub(crate) fn on_recovery<D: Disk>(_: &Opened<D>) {}

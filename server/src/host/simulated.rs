@@ -1,14 +1,22 @@
-//! Threads as madsim tasks.
+//! The host of a simulated member: a madsim machine, whose threads are tasks.
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use quorate_core::disk::Disk;
+use quorate_core::replica::Opened;
+use quorate_net::rt::Stream;
+pub(crate) use tokio::spawn as spawn_blocking;
 use tokio::task::JoinHandle;
 
 use super::Worker;
-use crate::director::{simulate_work_time, spawn_thread};
+use crate::director::{self, simulate_work_time, spawn_thread};
+use crate::event_loop::EventLoop;
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
+pub(crate) use crate::simulated_target::{BackupTarget, Upload};
 
 /// Replaces `Send` in simulation builds. Every type implements this trait, because a
 /// simulation runs on a single thread.
@@ -26,6 +34,28 @@ impl Thread {
         // The join fails if the task was killed along with its simulated machine.
         let _ = self.0.await;
     }
+}
+
+/// Fails, because `body` may block on other threads, which a task cannot do. The caller then does
+/// the work itself, as in a process that has run out of threads.
+pub(crate) fn start_thread(_name: &str, _body: impl FnOnce()) -> io::Result<Thread> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+/// The handle of a periodic thread. These threads measure the real process, so none runs here.
+pub(crate) struct Periodic;
+
+pub(crate) fn start_periodic(
+    _name: &str,
+    _priority: ThreadPriority,
+    _delay: Duration,
+    _step: impl FnMut() -> Duration,
+) -> io::Result<Periodic> {
+    Ok(Periodic)
+}
+
+pub(crate) fn monitor_memory(_: &EventLoop, _data_dir: &Path) -> io::Result<Periodic> {
+    Ok(Periodic)
 }
 
 /// Starts a task that feeds `worker` from `queue` until the queue is closed.
@@ -90,7 +120,7 @@ pub(crate) fn entropy() -> u64 {
 
 /// Exits the simulated process by panicking. The simulator then restarts it.
 pub(crate) fn exit(code: i32) -> ! {
-    panic!("{}{code}", crate::director::EXITED)
+    panic!("{}{code}", director::EXITED)
 }
 
 /// Exits the simulated process, because the state of its WAL on disk is unknown.
@@ -102,4 +132,29 @@ pub(crate) fn fail(error: quorate_core::wal::WalError) {
 /// Returns `task`, because any panic already ends the simulated process.
 pub(crate) fn guarded<F: Future>(task: F) -> F {
     task
+}
+
+pub(crate) fn available_descriptors() -> usize {
+    1 << 20
+}
+
+pub(crate) fn file_bytes(_: &Path) -> u64 {
+    0
+}
+
+/// Lets the simulation's seed decide.
+pub(crate) fn has_space(_: &[PathBuf], _bytes: u64, _reserve: u64) -> bool {
+    entropy().is_multiple_of(2)
+}
+
+/// Does nothing, because the simulator decides when a silent connection fails.
+pub(crate) fn set_user_timeout(_: &Stream, _: Option<Duration>) -> Option<Duration> {
+    None
+}
+
+/// Shows the simulator what a starting member has read from its WAL.
+pub(crate) fn on_recovery<D: Disk>(opened: &Opened<D>) {
+    if let Opened::Begun(found) | Opened::Ready(found) = opened {
+        director::with(|it| it.on_recovery(found.replica.metadata().member, &found.log));
+    }
 }

@@ -17,7 +17,6 @@ mod compression;
 #[doc(hidden)]
 pub mod gateway;
 mod health;
-#[cfg(not(madsim))]
 pub(crate) mod starting;
 
 use std::sync::{Arc, LazyLock};
@@ -93,7 +92,6 @@ struct Shared {
     /// The process's command line, reported by `/debug/vars`.
     arguments: Vec<String>,
     /// Whether `/debug/pprof/` is served.
-    #[cfg(not(madsim))]
     pprof_enabled: bool,
 }
 
@@ -117,7 +115,6 @@ impl HttpEndpoints {
                 metrics,
                 render_permit: Arc::new(Semaphore::new(1)),
                 arguments,
-                #[cfg(not(madsim))]
                 pprof_enabled: config.profiles,
             }),
         }
@@ -158,7 +155,6 @@ impl HttpEndpoints {
         let request_headers = request.headers().clone();
         let mut response = match &self.shared.gateway {
             _ if request.method() == Method::OPTIONS => Response::new(Body::default()),
-            #[cfg(not(madsim))]
             Some(gateway) if gateway::websocket::is_upgrade_request(&request) => {
                 gateway::websocket::accept(gateway, services, request, body_bytes_max)
             }

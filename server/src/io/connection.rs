@@ -28,7 +28,6 @@ use tracing::debug;
 use super::{ClientIdentity, ConnectionSetup, Traffic, endpoints, http2};
 use crate::accounting;
 use crate::event_loop::{CoalescingStream, scheduler};
-#[cfg(not(madsim))]
 use crate::http::gateway::websocket::UpgradeSlot;
 use crate::services::Services;
 
@@ -128,7 +127,6 @@ async fn serve_http1(
     mut closing: watch::Receiver<bool>,
 ) -> Result<(), hyper::Error> {
     let (identity, services) = (&identity, &services);
-    #[cfg(not(madsim))]
     let upgrade_slot = UpgradeSlot::default();
     let half_close = HalfClose::default();
     let connection = http1::Builder::new()
@@ -137,11 +135,11 @@ async fn serve_http1(
         .max_buf_size(HTTP1_HEADER_BYTES_MAX)
         .serve_connection(
             TokioIo::new(half_close.wrap(io)),
-            service_fn(|request: http::Request<Incoming>| {
+            service_fn(|mut request: http::Request<Incoming>| {
                 accounting::count_request(request.headers());
                 let guard = half_close.guard(&request);
-                #[cfg(not(madsim))]
-                let request = with_upgrade_slot(request, &upgrade_slot);
+                // A handler that upgrades the connection stores its WebSocket in the slot.
+                request.extensions_mut().insert(upgrade_slot.clone());
                 let request = request.map(Body::new);
                 async move {
                     let _guard = guard;
@@ -153,9 +151,8 @@ async fn serve_http1(
                     Ok::<_, Infallible>(response)
                 }
             }),
-        );
-    #[cfg(not(madsim))]
-    let connection = connection.with_upgrades();
+        )
+        .with_upgrades();
     let mut connection = pin!(connection);
     let served = {
         let closing = pin!(closing.wait_for(|closing| *closing));
@@ -168,21 +165,9 @@ async fn serve_http1(
         connection.as_mut().graceful_shutdown();
         return connection.await;
     };
-    #[cfg(not(madsim))]
     if let Some(websocket) = upgrade_slot.take() {
         let closing = pin!(closing.wait_for(|closing| *closing));
         select(pin!(websocket.run()), closing).await;
     }
     result
-}
-
-/// Attaches `upgrade_slot` to the request. A handler that upgrades the connection to a WebSocket
-/// stores that WebSocket in the slot, for the connection's task to run.
-#[cfg(not(madsim))]
-fn with_upgrade_slot(
-    mut request: http::Request<Incoming>,
-    upgrade_slot: &UpgradeSlot,
-) -> http::Request<Incoming> {
-    request.extensions_mut().insert(upgrade_slot.clone());
-    request
 }

@@ -7,7 +7,6 @@
 mod connection;
 mod endpoints;
 mod exchange;
-#[cfg(not(madsim))]
 pub mod handshakes;
 mod http2;
 pub mod listener;

@@ -120,7 +120,7 @@ impl Streams {
     }
 }
 
-#[cfg(all(test, not(madsim)))]
+#[cfg(test)]
 mod tests {
     use std::future::pending;
     use std::sync::atomic::{AtomicUsize, Ordering};

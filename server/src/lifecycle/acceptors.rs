@@ -5,10 +5,8 @@ use quorate_net::rt::{self, ConnectionLimit, JoinSet, Listener};
 use tracing::warn;
 
 use super::listeners::ClientListener;
-#[cfg(not(madsim))]
 use crate::client_security::ClientTls;
 use crate::host;
-#[cfg(not(madsim))]
 use crate::io::handshakes::{Handshakes, ListenerTls};
 use crate::io::{IoThreadSender, Traffic, assign_with_permit};
 use crate::log::lines;
@@ -17,7 +15,6 @@ use crate::start_error::StartError;
 /// Starts the accept loops of the client and metrics listeners.
 pub(super) struct Acceptors {
     io_threads: Vec<IoThreadSender>,
-    #[cfg(not(madsim))]
     secure: Option<(Handshakes, ClientTls)>,
 }
 
@@ -26,7 +23,6 @@ enum Destination {
     /// Connections go directly to an IO thread.
     Plain(Vec<IoThreadSender>),
     /// Connections go to the TLS handshake thread first.
-    #[cfg(not(madsim))]
     Secure(Handshakes, ListenerTls),
 }
 
@@ -34,18 +30,13 @@ impl Acceptors {
     /// Starts the handshake thread if TLS is configured. No connections are accepted yet.
     pub(super) fn new(
         io_threads: Vec<IoThreadSender>,
-        #[cfg(not(madsim))] security: Option<ClientTls>,
+        security: Option<ClientTls>,
     ) -> std::io::Result<Self> {
-        #[cfg(not(madsim))]
         let secure = match security {
             Some(security) => Some((Handshakes::start(io_threads.clone())?, security)),
             None => None,
         };
-        Ok(Self {
-            io_threads,
-            #[cfg(not(madsim))]
-            secure,
-        })
+        Ok(Self { io_threads, secure })
     }
 
     /// Spawns an accept loop in `acceptors` for each of `listeners`.
@@ -65,7 +56,6 @@ impl Acceptors {
             } = listener;
             let address = bound.local_address()?;
             let destination = Destination::Plain(self.io_threads.clone());
-            #[cfg(not(madsim))]
             let destination = match &self.secure {
                 Some((handshakes, security)) if is_secure => Destination::Secure(
                     handshakes.clone(),
@@ -118,7 +108,6 @@ async fn accept_forever(
             Destination::Plain(io_threads) => {
                 assign_with_permit(io_threads, stream, remote, traffic, permit).await
             }
-            #[cfg(not(madsim))]
             Destination::Secure(handshakes, tls_config) => {
                 handshakes
                     .begin_with_permit(stream, remote, traffic, tls_config.clone(), Some(permit))

@@ -16,10 +16,6 @@ pub(crate) enum Stage {
     #[default]
     Starting,
     /// The member serves clients on these threads.
-    #[cfg_attr(
-        madsim,
-        expect(dead_code, reason = "simulated clients use the network")
-    )]
     Ready(Vec<IoThreadSender>),
     Stopping,
 }

@@ -6,6 +6,8 @@
 
 use quorate_net::peer::limits::CONNECTIONS_MAX;
 
+use crate::host;
+
 /// The minimum number of file descriptors to reserve for files and outgoing connections. Incoming
 /// connections cannot use the reserved descriptors. etcd reserves the same number.
 const RESERVE_MIN: usize = 150;
@@ -30,14 +32,7 @@ impl Budget {
     /// Divides the free file descriptors among the client, peer and metrics listeners, after
     /// setting some aside for files and outgoing connections.
     pub(super) fn of_process() -> Self {
-        #[cfg(not(madsim))]
-        let available = {
-            use quorate_daemon::open_files;
-            open_files::limit().saturating_sub(open_files::count())
-        };
-        #[cfg(madsim)]
-        let available = 1 << 20;
-        Self::new(available)
+        Self::new(host::available_descriptors())
     }
 
     fn new(available: usize) -> Self {

@@ -1,27 +1,18 @@
 //! Opens and locks the data and WAL directories before recovery.
 
-#[cfg(not(madsim))]
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-#[cfg(not(madsim))]
 use quorate_core::disk::{Disk as _, DiskError, DiskErrorKind};
-use quorate_core::wal;
-#[cfg(not(madsim))]
-use quorate_core::{checkpoint, replica};
-#[cfg(not(madsim))]
+use quorate_core::{checkpoint, replica, wal};
 use tracing::warn;
 
 use crate::config::MemberConfig;
-#[cfg(not(madsim))]
 use crate::disk::MmapDisk;
-use crate::member::Tuning;
 use crate::start_error::StartError;
-#[cfg(not(madsim))]
 use crate::vitals::Activity;
 
-#[cfg(not(madsim))]
-pub(super) fn open_disk(config: &MemberConfig, activity: Activity) -> Result<MmapDisk, StartError> {
+/// Opens the data directory. Every disk operation is recorded in `activity`.
+pub(crate) fn open_disk(config: &MemberConfig, activity: Activity) -> Result<MmapDisk, StartError> {
     let to_start_error = |error: DiskError| StartError::DataDirectory {
         path: config.data_dir.clone(),
         error: match error.kind {
@@ -43,7 +34,7 @@ pub(super) fn open_disk(config: &MemberConfig, activity: Activity) -> Result<Mma
     checkpoint::remove_temporary_files(&mut disk).map_err(to_start_error)?;
     replica::prepare(&mut disk).map_err(to_start_error)?;
     if let Some(path) = &config.dedicated_wal_dir {
-        let options = wal_options(config, Tuning::default())?;
+        let options = wal_options(config)?;
         open_wal_directory(&mut disk, &options, config.repair.auto_rejoin).map_err(|error| {
             StartError::DataDirectory {
                 path: config.data_dir.clone(),
@@ -55,7 +46,6 @@ pub(super) fn open_disk(config: &MemberConfig, activity: Activity) -> Result<Mma
 }
 
 /// Creates and locks the directory that `--wal-dir` names.
-#[cfg(not(madsim))]
 fn open_wal_directory(
     disk: &mut MmapDisk,
     options: &wal::Options,
@@ -109,7 +99,6 @@ fn open_wal_directory(
 ///
 /// A segment that a restore has written is recognized by its size: it is smaller than a regular
 /// segment until a member opens it.
-#[cfg(not(madsim))]
 fn is_freshly_restored(default: &Path, dedicated: &Path) -> bool {
     let newest = |directory: &Path| {
         let entries = directory.read_dir().into_iter().flatten().flatten();
@@ -126,13 +115,10 @@ fn is_freshly_restored(default: &Path, dedicated: &Path) -> bool {
 }
 
 /// Returns the WAL options. The WAL is in the data directory unless `--wal-dir` is set.
-pub(super) fn wal_options(
-    config: &MemberConfig,
-    tuning: Tuning,
-) -> Result<wal::Options, StartError> {
+pub(super) fn wal_options(config: &MemberConfig) -> Result<wal::Options, StartError> {
     let Some(directory) = &config.dedicated_wal_dir else {
         return Ok(wal::Options {
-            segment_bytes: tuning.segment_bytes,
+            segment_bytes: config.tuning.segment_bytes,
             ..wal::Options::default()
         });
     };
@@ -144,6 +130,6 @@ pub(super) fn wal_options(
     })?;
     Ok(wal::Options {
         directory: directory.to_owned(),
-        segment_bytes: tuning.segment_bytes,
+        segment_bytes: config.tuning.segment_bytes,
     })
 }

@@ -1,23 +1,25 @@
 //! Binds a member's listening sockets. This happens before the data directory is opened.
 
-use quorate_net::rt::{Bound, ConnectionLimit};
-#[cfg(not(madsim))]
-use quorate_net::rt::{ListenOptions, listen};
+use quorate_net::internal::bind_tcp;
+use quorate_net::rt::{Bound, ConnectionLimit, ListenOptions};
 
 use super::descriptors::Budget;
 use crate::config::{MemberConfig, Url};
 use crate::io::Traffic;
-#[cfg(madsim)]
-use crate::io::listener;
 use crate::start_error::StartError;
 
-/// All listening sockets of a member, and their connection limits.
+/// All listening sockets of a member.
 pub(super) struct Listeners {
-    pub(super) clients: Vec<ClientListener>,
+    pub(super) clients: ClientListeners,
     /// The bound peer sockets, each with a flag that is true if it serves TLS.
     pub(super) peers: Vec<(Bound, bool)>,
     /// The connection limit of each peer listener.
     pub(super) peer_connections_max: usize,
+}
+
+/// The client and metrics sockets, and their connection limits.
+pub(super) struct ClientListeners {
+    pub(super) sockets: Vec<ClientListener>,
     pub(super) client_limit: ConnectionLimit,
     pub(super) metrics_limit: ConnectionLimit,
 }
@@ -54,9 +56,6 @@ impl Listeners {
         }
         let mut peers = Vec::new();
         for url in &config.listen_peer_urls {
-            if cfg!(madsim) && url.scheme.is_tls() {
-                return Err(StartError::NotOffered(url.to_string()));
-            }
             peers.push((bind(config, url).await?, url.scheme.is_tls()));
         }
         let budget = Budget::of_process();
@@ -66,9 +65,11 @@ impl Listeners {
         let limit = |kind, share: usize| ConnectionLimit::new(kind, share.max(clients.len()));
         Ok(Self {
             peer_connections_max: budget.peers / peers.len().max(1),
-            client_limit: limit("client", budget.clients),
-            metrics_limit: limit("metrics", budget.metrics),
-            clients,
+            clients: ClientListeners {
+                client_limit: limit("client", budget.clients),
+                metrics_limit: limit("metrics", budget.metrics),
+                sockets: clients,
+            },
             peers,
         })
     }
@@ -84,9 +85,6 @@ async fn add_client(
     traffic: Traffic,
 ) -> Result<(), StartError> {
     let is_secure = url.scheme.is_tls();
-    if cfg!(madsim) && is_secure {
-        return Err(StartError::NotOffered(url.to_string()));
-    }
     let existing = clients
         .iter_mut()
         .find(|existing| existing.traffic == traffic && existing.url.address() == url.address());
@@ -107,19 +105,13 @@ async fn add_client(
 
 async fn bind(config: &MemberConfig, url: &Url) -> Result<Bound, StartError> {
     let address = url.address();
-    #[cfg(not(madsim))]
     let bound = if url.scheme.is_unix() {
         Bound::unix(address.as_ref())
     } else {
         let mut options = ListenOptions::default();
         options.reuse_port = config.socket_reuse_port;
         options.ipv4_only = has_ipv6_listener(config, url.port);
-        listen(&address, options).map(Bound::Tcp)
-    };
-    #[cfg(madsim)]
-    let bound = {
-        let _ = config;
-        listener::bind(&address).await
+        bind_tcp(&address, options).await
     };
     bound.map_err(|source| StartError::Listen {
         url: url.to_string(),
@@ -129,15 +121,8 @@ async fn bind(config: &MemberConfig, url: &Url) -> Result<Bound, StartError> {
 
 /// Returns whether any listen URL binds `port` on a specific IPv6 address. A listener on `0.0.0.0`
 /// must then be IPv4-only, because a dual-stack socket would conflict with that URL.
-#[cfg(not(madsim))]
 fn has_ipv6_listener(config: &MemberConfig, port: u16) -> bool {
-    let lists = [
-        &config.listen_client_urls,
-        &config.listen_client_http_urls,
-        &config.listen_metrics_urls,
-        &config.listen_peer_urls,
-    ];
-    let urls = lists.into_iter().flatten();
+    let urls = config.listen_urls();
     let mut addresses = urls.filter(|url| url.port == port).filter_map(Url::ip);
     port != 0 && addresses.any(|ip| ip.is_ipv6() && !ip.is_unspecified())
 }

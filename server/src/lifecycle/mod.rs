@@ -9,13 +9,14 @@
 mod acceptors;
 mod control;
 mod descriptors;
-mod disk;
+pub(crate) mod disk;
+mod frontend;
 mod listeners;
+mod recovery;
 mod rejoin;
-#[cfg(not(madsim))]
 mod startup_server;
 
-use std::convert::Infallible;
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,35 +27,22 @@ use quorate_core::rejoin::Journal;
 use quorate_core::types::MemberId;
 use quorate_core::wal;
 use quorate_net::peer::TransportConfig;
-use quorate_net::rt::JoinSet;
 use tokio::sync::mpsc;
 use tracing::{error, warn};
 
-use self::acceptors::Acceptors;
 pub(crate) use self::control::{Control, Stage};
-use self::disk::wal_options;
+use self::frontend::Frontend;
 use self::listeners::Listeners;
-#[cfg(not(madsim))]
-use self::startup_server::StartupServer;
-use crate::bootstrap::{self, BootstrapError, BootstrapState, Outcome};
+use self::recovery::recover;
+use crate::bootstrap::{self, BootstrapError};
 use crate::config::MemberConfig;
-use crate::corruption_check;
-use crate::host::SharedDisk;
-use crate::io::{IoThread, Traffic};
+use crate::host::{self, SharedDisk};
 use crate::log::lines;
-use crate::member::{LaunchContext, Member, PeerNetwork, Tuning};
-#[cfg(not(madsim))]
-use crate::memory::monitor;
-use crate::peer_security;
-use crate::services::initialize_auth;
-use crate::shutdown;
+use crate::member::{LaunchContext, Member, PeerNetwork};
 use crate::start_error::StartError;
 use crate::state::ServerState;
-#[cfg(not(madsim))]
-use crate::vitals::Watchdog;
-use crate::vitals::{Phase, StartupProgress};
-#[cfg(not(madsim))]
-use crate::{certificates, client_security};
+use crate::vitals::{Activity, Phase, Watchdog};
+use crate::{certificates, memory, shutdown};
 
 /// The minimum time between two starts, so that a failing disk cannot cause a busy loop.
 const UPTIME_MIN: Duration = Duration::from_secs(3);
@@ -76,48 +64,28 @@ impl Exit {
     }
 }
 
-/// Runs a member until `control` requests a stop or the member stops itself.
-#[cfg(not(madsim))]
-pub(crate) async fn run(
+/// Runs a member until `control` requests a stop or the member stops itself. `open_disk` is called
+/// once the listeners are bound, and is all that differs for a simulated member.
+pub(crate) async fn run<D: SharedDisk>(
     config: &MemberConfig,
     control: &Control,
     arguments: &[String],
+    open_disk: impl FnOnce(&MemberConfig, Activity) -> Result<D, StartError>,
 ) -> Result<Exit, StartError> {
     if config.memory_mlock {
-        crate::memory::lock().map_err(StartError::Memory)?;
+        memory::lock().map_err(StartError::Memory)?;
     }
     let listeners = Listeners::bind(config).await?;
     let vitals = Arc::default();
     let _watchdog = Watchdog::start(&vitals, certificates::files(config))?;
     vitals.start.enter(Phase::Directory);
-    let disk = disk::open_disk(config, vitals.start.activity.clone())?;
+    let disk = open_disk(config, vitals.start.activity.clone())?;
     let launch = LaunchContext {
         config,
         arguments,
         vitals,
     };
-    let tuning = Tuning {
-        segment_bytes: config.segment_bytes,
-        ..Tuning::default()
-    };
-    run_on(launch, control, tuning, disk, listeners).await
-}
-
-/// Runs a member on a simulated machine until `control` requests a stop or the member stops itself.
-#[cfg(madsim)]
-pub(crate) async fn run<D: SharedDisk>(
-    config: &MemberConfig,
-    control: &Control,
-    tuning: Tuning,
-    disk: D,
-) -> Result<Exit, StartError> {
-    let listeners = Listeners::bind(config).await?;
-    let launch = LaunchContext {
-        config,
-        arguments: &[],
-        vitals: Arc::default(),
-    };
-    run_on(launch, control, tuning, disk, listeners).await
+    run_on(launch, control, disk, listeners).await
 }
 
 /// Decides whether a member that stopped with `result` restarts to repair its data or rejoin. If
@@ -141,111 +109,27 @@ pub(crate) fn restart_delay(
 async fn run_on<D: SharedDisk>(
     launch: LaunchContext<'_>,
     control: &Control,
-    tuning: Tuning,
     mut disk: D,
     listeners: Listeners,
 ) -> Result<Exit, StartError> {
-    let config = launch.config;
-    let start = &launch.vitals.start;
-    let wal_settings = wal_options(config, tuning)?;
-    #[cfg(not(madsim))]
-    let security = client_security::open(config).map_err(StartError::ClientSecurity)?;
-    #[cfg(not(madsim))]
-    let startup_server = StartupServer::open(
-        &listeners.clients,
-        &listeners.metrics_limit,
-        security.as_ref(),
-        &launch.vitals,
-    )?;
-    let initialized = wal::exists(&disk, &wal_settings).map_err(BootstrapError::from)?;
-    lines::found_data_directory(config, initialized);
-    #[cfg(not(madsim))]
-    let resolved = tokio::select! {
-        resolved = bootstrap::discover_by_srv(config), if !initialized => resolved?,
-        () = control.stop_requested(), if !initialized => return Ok(Exit::Requested),
-        else => None,
+    let frontend = Frontend::open(&launch, listeners.clients)?;
+    let recovery = match recover(&launch, control, &mut disk, &listeners.peers).await? {
+        Continue(recovery) => recovery,
+        Break(exit) => return Ok(exit),
     };
-    #[cfg(not(madsim))]
-    let config = resolved.as_ref().unwrap_or(config);
-    let transport = peer_security::transport_config(config)?;
-    lines::starting_server(config, initialized);
-    let mut initial_state = tokio::select! {
-        state = initial_state(config, &transport, &listeners, (disk.clone(), wal_settings), start) => state?,
-        // Bootstrap might wait forever for the other initial members.
-        () = control.stop_requested() => return Ok(Exit::Requested),
+    let (config, transport) = (&*recovery.config, &recovery.transport);
+    let launch = LaunchContext { config, ..launch };
+    launch.vitals.start.enter(Phase::Cluster);
+    let peers = PeerNetwork {
+        transport: transport.clone(),
+        listeners: listeners.peers,
+        connections_max: listeners.peer_connections_max,
     };
-    let metadata = initial_state.replica.metadata();
-    lines::starting_member(metadata.member, metadata.cluster);
-    if initialized && config.gates.enabled("InitialCorruptCheck") {
-        start.enter(Phase::Others);
-        let checked =
-            corruption_check::initial_check(config, &transport, metadata, &initial_state.recovered)
-                .await;
-        if let Err(failed) = checked {
-            if !config.repair.auto_rejoin || failed.peer.is_none() {
-                return Err(StartError::Inconsistent(failed.reason));
-            }
-            if let Some(cause) = failed.divergence {
-                Journal::condemn(&mut disk, cause.clone()).map_err(BootstrapError::from)?;
-                return Ok(Exit::Stopped(StopReason::LostState(cause)));
-            }
-            // If one diverged peer could keep this member down, no quorum would ever outvote it.
-            warn!("no quorum outvotes this member; starting, and raising a CORRUPT alarm");
-            initial_state.mismatched_peer = failed.peer;
-        }
-    }
-
     let (stop_sender, mut stop_receiver) = mpsc::unbounded_channel();
-    start.enter(Phase::Cluster);
-    let mut member = Member::start(
-        &LaunchContext {
-            config,
-            ..launch.clone()
-        },
-        tuning,
-        disk.clone(),
-        initial_state,
-        PeerNetwork {
-            transport: transport.clone(),
-            listeners: listeners.peers,
-            connections_max: listeners.peer_connections_max,
-        },
-        &stop_sender,
-    )?;
-    #[cfg(not(madsim))]
-    let _monitor = monitor::start(&member.event_loop, &config.data_dir)?;
-    let serving = async {
-        let io_threads: Vec<_> = member.io.iter().map(IoThread::entry).collect();
-        #[cfg(not(madsim))]
-        let acceptor_set = Acceptors::new(io_threads.clone(), security)?;
-        #[cfg(madsim)]
-        let acceptor_set = Acceptors::new(io_threads.clone())?;
-        let (metrics, clients) = listeners
-            .clients
-            .into_iter()
-            .partition(|listener| listener.traffic == Traffic::Metrics);
-        let mut acceptors = JoinSet::new();
-        #[cfg(not(madsim))]
-        if let Some(startup_server) = startup_server {
-            startup_server.close().await;
-        }
-        // Serve metrics before joining the cluster, because liveness probes must not depend on
-        // other members.
-        acceptor_set.start_accepting(metrics, &listeners.metrics_limit, &mut acceptors)?;
-        wait_until_published(member.event_loop.state()).await;
-        lines::published_member(metadata.member, metadata.cluster, config);
-        initialize_auth(&member.event_loop, config).await?;
-        lines::ready_to_serve_client_requests();
-        acceptor_set.start_accepting(clients, &listeners.client_limit, &mut acceptors)?;
-        lines::now_serving_urls(metadata.member, config);
-        start.end();
-        lines::started(&start.phase_durations());
-        control.enter(Stage::Ready(io_threads));
-        // The accept loops run until shutdown cancels this future.
-        std::future::pending::<Result<Infallible, StartError>>().await
-    };
-    let mut exit = tokio::select! {
-        served = serving => match served? {},
+    let member = Member::start(&launch, disk.clone(), recovery.state, peers, &stop_sender)?;
+    let _monitor = host::monitor_memory(&member.event_loop, &config.data_dir)?;
+    let exit = tokio::select! {
+        served = frontend.serve(&launch, &member, control) => match served? {},
         () = control.stop_requested() => Exit::Requested,
         Some(reason) = stop_receiver.recv() => {
             warn!(%reason, "the member has stopped");
@@ -253,6 +137,15 @@ async fn run_on<D: SharedDisk>(
         }
     };
     control.enter(Stage::Stopping);
+    let state = shut_down(config, member, &exit).await;
+    let exit = explain_removal(config, transport, &state, exit).await;
+    record_lost_state(config, &mut disk, &exit, stop_receiver)?;
+    Ok(exit)
+}
+
+/// Stops the member's threads. If the stop was requested, first flushes the backup, transfers
+/// leadership and writes a checkpoint.
+async fn shut_down(config: &MemberConfig, mut member: Member, exit: &Exit) -> Arc<ServerState> {
     lines::closing_server(config);
     if matches!(exit, Exit::Requested) {
         member.flush_backup().await;
@@ -260,32 +153,23 @@ async fn run_on<D: SharedDisk>(
     }
     let state = Arc::clone(member.event_loop.state());
     member.close().await;
-    #[cfg(not(madsim))]
     if let Some(spans) = &state.spans {
         spans.close();
     }
     lines::closed_server(config);
-    let auto_rejoin = config.repair.auto_rejoin;
-    if auto_rejoin && matches!(exit, Exit::Stopped(StopReason::Removed)) {
-        exit = Exit::Stopped(explain_removal(&transport, &state).await);
-    }
-    // The node may have found that it lost state after the shutdown had begun for another reason.
-    let late = std::iter::from_fn(|| stop_receiver.try_recv().ok().map(Exit::Stopped));
-    let lost_state = [exit.clone()]
-        .into_iter()
-        .chain(late)
-        .find_map(|it| match it {
-            Exit::Stopped(StopReason::LostState(cause)) => Some(cause),
-            _ => None,
-        });
-    if let Some(cause) = lost_state.filter(|it| must_condemn(it, auto_rejoin)) {
-        Journal::condemn(&mut disk, cause).map_err(BootstrapError::from)?;
-    }
-    Ok(exit)
+    state
 }
 
-/// Asks the peers whether a rejoin has replaced this member, rather than an operator removed it.
-async fn explain_removal(transport: &TransportConfig, state: &ServerState) -> StopReason {
+/// If the member was removed, asks the peers whether a rejoin replaced it, rather than an operator.
+async fn explain_removal(
+    config: &MemberConfig,
+    transport: &TransportConfig,
+    state: &ServerState,
+    exit: Exit,
+) -> Exit {
+    if !config.repair.auto_rejoin || !matches!(exit, Exit::Stopped(StopReason::Removed)) {
+        return exit;
+    }
     let status = state.status().clone();
     let members = status.members.iter().map(|it| MemberRecord {
         id: MemberId(it.id),
@@ -297,34 +181,31 @@ async fn explain_removal(transport: &TransportConfig, state: &ServerState) -> St
         cluster: state.cluster,
     };
     let members: Vec<_> = members.collect();
-    match bootstrap::peer_checks::find_successor(transport, &members, own).await {
+    let successor = bootstrap::peer_checks::find_successor(transport, &members, own).await;
+    Exit::Stopped(match successor {
         // A restore with the original token brings back the original IDs.
         Some(_) if is_freshly_restored(&status) => StopReason::PartialRestore,
         Some(cause) => StopReason::LostState(cause),
         None => StopReason::Removed,
-    }
+    })
 }
 
-/// Recovers the member, bootstraps it, or lets it rejoin its cluster.
-async fn initial_state<D: SharedDisk>(
+/// Records on disk that the member has lost state, if its next start must not use the data. The
+/// node may have found that after the shutdown had begun for another reason, so `late` counts too.
+fn record_lost_state(
     config: &MemberConfig,
-    transport: &TransportConfig,
-    listeners: &Listeners,
-    (disk, log): (D, wal::Options),
-    progress: &StartupProgress,
-) -> Result<BootstrapState<D>, StartError> {
-    match bootstrap::open_or_create(config, transport, disk.clone(), log.clone(), progress).await? {
-        Outcome::Ready(state) => Ok(*state),
-        Outcome::Rejoin(journal) => {
-            progress.enter(Phase::Others);
-            rejoin::rejoin(config, transport, &listeners.peers, (disk, log), journal).await
-        }
+    disk: &mut impl SharedDisk,
+    exit: &Exit,
+    mut late: mpsc::UnboundedReceiver<StopReason>,
+) -> Result<(), BootstrapError> {
+    let late = std::iter::from_fn(|| late.try_recv().ok().map(Exit::Stopped));
+    let mut exits = std::iter::once(exit.clone()).chain(late);
+    let lost_state = exits.find_map(|it| match it {
+        Exit::Stopped(StopReason::LostState(cause)) => Some(cause),
+        _ => None,
+    });
+    if let Some(cause) = lost_state.filter(|it| must_condemn(it, config.repair.auto_rejoin)) {
+        Journal::condemn(disk, cause)?;
     }
-}
-
-/// Waits until the cluster knows this member's name and client URLs.
-async fn wait_until_published(state: &Arc<ServerState>) {
-    let mut status = state.watch_status();
-    let known = status.wait_for(|status| status.is_published).await;
-    known.expect("the borrowed state keeps the sender alive");
+    Ok(())
 }

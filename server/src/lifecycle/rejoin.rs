@@ -144,7 +144,10 @@ fn keep_old_files_if_they_fit(
     log: &wal::Options,
 ) -> Result<(), quorate_core::disk::DiskError> {
     let paths = rejoin::old_files(disk, log)?;
-    let (bytes, fits) = measure(config, &paths, log);
+    let size = |path| host::file_bytes(&config.data_dir.join(path));
+    let bytes: u64 = paths.iter().map(size).sum();
+    let directories = [config.snap_dir(), config.wal_dir()];
+    let fits = host::has_space(&directories, 2 * bytes, 2 * log.segment_bytes);
     if paths.is_empty() {
         Ok(())
     } else if fits {
@@ -161,29 +164,4 @@ fn keep_old_files_if_they_fit(
         );
         rejoin::remove_old_files(disk, log)
     }
-}
-
-/// Returns the size of the old files at `paths`, and whether the disk has space for new ones too.
-#[cfg(not(madsim))]
-fn measure(config: &MemberConfig, paths: &[String], log: &wal::Options) -> (u64, bool) {
-    let sizes = paths
-        .iter()
-        .filter_map(|path| config.data_dir.join(path).metadata().ok());
-    let bytes: u64 = sizes.map(|file| file.len()).sum();
-    let fits = |directory| {
-        let directory = std::fs::File::open(directory);
-        directory.is_ok_and(|it| {
-            crate::disk::space::check(&it, 2 * bytes, 2 * log.segment_bytes).is_ok()
-        })
-    };
-    (
-        bytes,
-        [config.snap_dir(), config.wal_dir()].into_iter().all(fits),
-    )
-}
-
-/// Lets the simulation's seed decide whether the old files fit.
-#[cfg(madsim)]
-fn measure(_: &MemberConfig, _: &[String], _: &wal::Options) -> (u64, bool) {
-    (0, host::entropy().is_multiple_of(2))
 }

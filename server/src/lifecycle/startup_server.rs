@@ -11,9 +11,9 @@ use http::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_net::rt::{Bound, ConnectionLimit, JoinSet, Listener, Remote, Stream};
-use tokio::io::{AsyncRead, AsyncWrite};
+use hyper_util::rt::TokioIo;
+use quorate_net::rt::{Bound, ConnectionLimit, JoinSet, Listener, Remote, Stream, Timer};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::watch;
 use tracing::debug;
 
@@ -119,16 +119,15 @@ async fn accept_probes(
 }
 
 async fn serve_connection(
-    stream: Stream,
+    mut stream: Stream,
     remote: Remote,
     tls: Option<ListenerTls>,
     vitals: &Vitals,
 ) -> io::Result<()> {
-    let Stream::Tcp(stream) = stream else {
-        unreachable!("only TCP listeners are served during startup");
-    };
-    let mut first = [0];
-    stream.peek(&mut first).await?;
+    let first = [stream.read_u8().await?];
+    // Replay the byte that was read to detect TLS.
+    let (reader, writer) = tokio::io::split(stream);
+    let stream = tokio::io::join(io::Cursor::new(first).chain(reader), writer);
     match tls {
         Some(ListenerTls { tls, is_mixed, .. }) if !is_mixed || first[0] == HANDSHAKE_RECORD => {
             let address = remote.address().map(|address| address.ip());
@@ -147,7 +146,7 @@ async fn serve_http(stream: impl AsyncRead + AsyncWrite + Unpin, vitals: &Vitals
         Ok::<_, Infallible>(starting::handle(vitals, request.uri().path()))
     });
     let served = http1::Builder::new()
-        .timer(TokioTimer::new())
+        .timer(Timer::new())
         .header_read_timeout(PROBE_TIMEOUT)
         .keep_alive(false)
         // Keep serving a client that has closed its sending side. Responses are immediate, so there

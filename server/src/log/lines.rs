@@ -228,7 +228,6 @@ fn closing_line(config: &MemberConfig, done: bool) {
     );
 }
 
-#[cfg(not(madsim))]
 pub(crate) const WAL_FAILED: &str =
     "cannot write the WAL; exiting because its state on disk is unknown";
 

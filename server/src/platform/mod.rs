@@ -12,7 +12,6 @@ use std::io::{self, Read as _};
 #[cfg(all(target_os = "linux", not(feature = "portable"), not(madsim)))]
 mod linux;
 #[cfg(not(all(target_os = "linux", not(feature = "portable"), not(madsim))))]
-#[cfg_attr(madsim, expect(dead_code, reason = "madsim has no files or threads"))]
 mod portable;
 
 #[cfg(all(target_os = "linux", not(feature = "portable"), not(madsim)))]

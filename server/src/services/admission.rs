@@ -108,7 +108,6 @@ mod tests {
 
     use super::*;
 
-    #[cfg(not(madsim))]
     #[test]
     fn call_that_requires_a_leader_waits_only_as_long_as_etcd_might_have_had_one() {
         use quorate_core::availability::Availability;

@@ -62,7 +62,6 @@ pub(crate) use self::caller::CertificateName;
 pub(crate) use self::cluster::promote_forwarded;
 pub(crate) use self::divert::Diverter;
 pub(crate) use self::kv::compact_internal;
-#[cfg(not(madsim))]
 pub(crate) use self::quota::set_no_space_alarm;
 pub(crate) use self::required_auth::initialize_auth;
 pub(crate) use self::snapshot::start_snapshot;

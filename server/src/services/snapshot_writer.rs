@@ -39,7 +39,6 @@ const QUEUED_CHUNKS_MAX: usize = if cfg!(madsim) { 1 << 20 } else { 4 };
 ///
 /// A spill file buffers a snapshot on disk for a slow client. Its space is not freed until the
 /// client has read the snapshot, and WAL writes cannot wait that long.
-#[cfg(not(madsim))]
 const SPILL_RESERVE_BYTES: u64 = 128 << 20;
 
 /// A message from the snapshot writer. The sequence is `Length`, any number of `Data`, optionally
@@ -241,7 +240,6 @@ impl SpillFile {
             Some(file) => file,
             None => self.file.insert(self.create()?),
         };
-        #[cfg(not(madsim))]
         crate::disk::space::check(file, bytes.len() as u64, SPILL_RESERVE_BYTES)?;
         file.write_all(bytes)?;
         // The sync is not for durability. It prevents hundreds of MiB of dirty pages from being

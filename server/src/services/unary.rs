@@ -257,7 +257,7 @@ fn encode(message: &impl Message) -> Result<Bytes, Status> {
     Ok(framed.into())
 }
 
-#[cfg(all(test, not(madsim)))]
+#[cfg(test)]
 mod tests {
     use quorate_proto::etcdserverpb as pb;
 

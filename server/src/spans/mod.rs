@@ -32,6 +32,14 @@ mod simulated {
     pub enum CallTracer {}
 
     impl CallTracer {
+        pub(crate) fn open(_: &crate::config::Tracing) -> Result<Self, String> {
+            Err("distributed tracing is not simulated".to_owned())
+        }
+
+        pub(crate) fn close(&self) {
+            match *self {}
+        }
+
         /// Unreachable, because the type is uninhabited.
         pub fn begin(&self, _: &str, _: &HeaderMap) -> Option<Box<CallSpan>> {
             match *self {}

@@ -107,7 +107,7 @@ fn evict_if_stalled<T>(slot: &Weak<Slot<T>>) -> bool {
     })
 }
 
-#[cfg(all(test, not(madsim)))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -114,7 +114,6 @@ impl CpuWaits {
     }
 
     /// Adds a sample to each thread's one-minute window. The watchdog calls this once per second.
-    #[cfg_attr(madsim, expect(dead_code, reason = "there is no watchdog"))]
     pub(super) fn sample(&self) {
         for thread in self.threads().iter_mut() {
             // The read fails once the thread has exited.

@@ -39,7 +39,6 @@ impl Memory {
         self.cache_space_bytes.load(Ordering::Relaxed)
     }
 
-    #[cfg(not(madsim))]
     pub(crate) fn set_cache_space(&self, bytes: u64) {
         self.cache_space_bytes.store(bytes, Ordering::Relaxed);
     }
@@ -54,7 +53,6 @@ impl Memory {
         }
     }
 
-    #[cfg(not(madsim))]
     pub(crate) fn set(&self, used_bytes: u64, threshold_bytes: u64, is_full: bool) {
         self.used_bytes.store(used_bytes, Ordering::Relaxed);
         self.threshold_bytes

@@ -14,7 +14,6 @@ mod memory;
 mod repair;
 mod start;
 mod syncs;
-#[cfg(not(madsim))]
 mod watchdog;
 
 use std::sync::{Mutex, PoisonError};
@@ -24,7 +23,6 @@ pub use self::cpu::CpuWaits;
 pub(crate) use self::repair::Repair;
 pub use self::start::{Activity, Phase, STARTUP_STALL_TIMEOUT, StartupProgress};
 pub use self::syncs::SyncLatency;
-#[cfg(not(madsim))]
 pub(crate) use self::watchdog::Watchdog;
 pub use crate::compat::vitals::*;
 
@@ -65,7 +63,6 @@ impl Vitals {
         known.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    #[cfg(not(madsim))]
     pub(crate) fn set_certificates(&self, found: Vec<Certificate>) {
         *self
             .certificates

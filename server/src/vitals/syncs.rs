@@ -54,7 +54,6 @@ impl SyncLatency {
     /// Appends one sample to `window`, which holds the samples of the last minute. The sample is
     /// the duration of the longest WAL sync since the previous call. The watchdog thread calls this
     /// method once per second.
-    #[cfg_attr(madsim, expect(dead_code, reason = "there is no watchdog"))]
     pub(super) fn sample(&self) {
         let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
         if window.len() == SAMPLES_PER_MINUTE {

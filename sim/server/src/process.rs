@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use madsim::net::NetSim;
-use quorate_server::config::{self, Config, Outcome};
+use quorate_server::internal::{MemberConfig, load_config};
 use quorate_server::simulated;
 
 use crate::disk::Timed;
@@ -23,23 +23,19 @@ pub(crate) async fn run(machine: usize) {
     // madsim keeps the sockets of a process open if it exited by itself.
     NetSim::current().reset_node(madsim::plugin::node());
     world::note(|| format!("m{machine} starts"));
-    let (config, tuning, inner) = world::with(|world| {
+    let (config, inner) = world::with(|world| {
         world.starts[machine] += 1;
-        (
-            configuration(machine, world),
-            world.options.tuning,
-            world.disks[machine].clone(),
-        )
+        (configuration(machine, world), world.disks[machine].clone())
     });
     threads::run(async move {
-        let result = simulated::run(config, tuning, Timed::new(machine, inner)).await;
+        let result = simulated::run_member(config, Timed::new(machine, inner)).await;
         world::with(|world| world.members[machine].error = result.err().map(|it| it.to_string()));
     })
     .await;
 }
 
 /// Builds a member's configuration by parsing the flags that a user would pass.
-fn configuration(machine: usize, world: &World) -> Config {
+fn configuration(machine: usize, world: &World) -> MemberConfig {
     let (options, features, member) = (&world.options, &world.features, &world.members[machine]);
     let initial = (0..options.members).map(|it| format!("m{it}={}", peer_url(it, false)));
     let initial = initial.collect::<Vec<_>>().join(",");
@@ -90,9 +86,8 @@ fn configuration(machine: usize, world: &World) -> Config {
     );
     flags.extend_from_slice(&features.flags);
     let password = ("QUORATE_INITIAL_ROOT_PASSWORD".into(), ROOT_PASSWORD.into());
-    match config::parse(&flags, features.auth.then_some(password).as_slice()) {
-        Outcome::Run(config) => *config,
-        Outcome::Print(text) | Outcome::Misused(text) => panic!("{text}"),
-        Outcome::Refused(refusal) => panic!("{refusal:?}"),
-    }
+    let config = load_config(&flags, features.auth.then_some(password).as_slice());
+    let mut config = config.expect("the simulator's flags are valid");
+    config.tuning = options.tuning;
+    config
 }

@@ -349,18 +349,12 @@ pub(crate) async fn yield_to_ready() {
 }
 
 /// Yields to all ready tasks, and to those that new IO events make ready.
-#[cfg(not(madsim))]
 pub(crate) async fn yield_to_io() {
     suspend_once(|context| {
         let yielded = pin!(tokio::task::yield_now()).poll(context);
         debug_assert!(yielded.is_pending());
     })
     .await;
-}
-
-#[cfg(madsim)]
-pub(crate) async fn yield_to_io() {
-    yield_to_ready().await;
 }
 
 /// Calls `work` with the current task's context, without suspending.
@@ -381,5 +375,5 @@ async fn suspend_once(mut register: impl FnMut(&mut Context<'_>)) {
     .await;
 }
 
-#[cfg(all(test, not(madsim)))]
+#[cfg(test)]
 mod tests;

@@ -14,7 +14,6 @@ mod requests;
 mod responses;
 mod routes;
 mod scanner;
-#[cfg(not(madsim))]
 pub(crate) mod websocket;
 
 use std::sync::Arc;
@@ -133,7 +132,6 @@ impl Gateway {
     }
 
     /// Returns whether `path` routes to a client-streaming method.
-    #[cfg(not(madsim))]
     fn streams_requests(&self, path: &str) -> bool {
         self.find(path)
             .is_some_and(|transcoder| transcoder.streams_requests)

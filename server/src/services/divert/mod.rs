@@ -156,7 +156,7 @@ fn needs_quorum(rpc: Rpc, message: Bytes) -> bool {
     }
 }
 
-#[cfg(all(test, not(madsim)))]
+#[cfg(test)]
 mod tests {
     use quorate_core::availability::Availability;
     use quorate_testkit::requests::as_go_client;

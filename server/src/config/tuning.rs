@@ -1,0 +1,26 @@
+//! The size thresholds that have no flag.
+
+use quorate_core::wal;
+
+/// Size thresholds of a member. Simulations use smaller values than the defaults.
+#[derive(Clone, Copy, Debug)]
+pub struct Tuning {
+    /// The preallocated size of a WAL segment.
+    pub segment_bytes: u64,
+    /// The minimum WAL growth, in bytes, that triggers a checkpoint. If the store was larger than
+    /// this at the previous checkpoint, the WAL must grow by that larger size instead.
+    pub checkpoint_bytes_min: u64,
+    /// The size limit of the Raft log cache. Followers that need older entries are served from the
+    /// WAL.
+    pub log_bytes_in_memory_max: usize,
+}
+
+impl Default for Tuning {
+    fn default() -> Self {
+        Self {
+            segment_bytes: wal::Options::default().segment_bytes,
+            checkpoint_bytes_min: 64 << 20,
+            log_bytes_in_memory_max: 16 << 20,
+        }
+    }
+}
