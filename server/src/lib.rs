@@ -41,8 +41,6 @@ mod compat;
 #[cfg_attr(doc, doc(hidden))]
 pub mod config;
 mod corruption_check;
-#[cfg(madsim)]
-mod director;
 #[cfg_attr(doc, doc(hidden))]
 pub mod disk;
 #[doc(hidden)]
@@ -85,8 +83,6 @@ mod shutdown;
 #[cfg(madsim)]
 #[cfg_attr(doc, doc(hidden))]
 pub mod simulated;
-#[cfg(madsim)]
-mod simulated_target;
 #[doc(hidden)]
 pub mod spans;
 mod start_error;

@@ -5,12 +5,12 @@ use tokio::time::{Instant, sleep};
 pub use crate::compat::run::run;
 use crate::config::MemberConfig;
 pub use crate::config::tuning::Tuning;
-pub use crate::director::{Director, EXITED, ThreadBody, direct};
 use crate::host;
+pub use crate::host::backup::BackupTarget;
+pub use crate::host::director::{Director, EXITED, ThreadBody, direct};
 use crate::lifecycle::{self, Control, Stage};
 use crate::log::lines;
 use crate::shutdown::SHUTDOWN_TIMEOUT;
-pub use crate::simulated_target::BackupTarget;
 pub use crate::start_error::StartError;
 
 /// The error of a member whose graceful shutdown took so long that a real process would exit.

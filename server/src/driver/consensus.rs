@@ -166,14 +166,18 @@ impl Consensus {
             self.node.handle_input(now, Input::Wake);
         }
         #[cfg(madsim)]
-        crate::director::with(|it| inputs.iter_mut().for_each(|input| it.before_input(input)));
+        crate::host::director::with(|it| {
+            inputs.iter_mut().for_each(|input| it.before_input(input))
+        });
         for input in inputs.drain(..) {
             self.node.handle_input(now, input);
         }
         let mut outputs = std::mem::take(&mut self.outputs);
         self.node.flush_outputs(&mut outputs);
         #[cfg(madsim)]
-        crate::director::with(|it| it.after_step(self.state.member, self.node.status(), &outputs));
+        crate::host::director::with(|it| {
+            it.after_step(self.state.member, self.node.status(), &outputs)
+        });
         repair::report_damage(&self.node, &mut self.damage, &self.state);
         self.apply_token_changes(&mut outputs);
         self.submit_wal_work(&mut outputs);

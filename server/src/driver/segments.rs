@@ -214,8 +214,8 @@ mod simulated {
     use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
     use super::{IncrementalSyncDisk, prepare, remove_one, remove_spare};
-    use crate::director::spawn_thread;
     use crate::host::SharedDisk;
+    use crate::host::director::spawn_thread;
 
     /// The implementation for madsim, where a thread cannot block on a channel.
     #[derive(Debug)]

@@ -88,7 +88,7 @@ impl<D: SharedDisk> WalWriter<D> {
         #[cfg(madsim)]
         for work in &*batch {
             if let Work::Append(write) = work {
-                crate::director::with(|it| it.on_write(self.state.member, write));
+                host::director::with(|it| it.on_write(self.state.member, write));
             }
         }
         let installs = |work: &&Work| matches!(work, Work::Append(it) if it.install.is_some());

@@ -7,7 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use quorate_backup::{BackupTargetError, ObjectStore};
 
-use crate::director;
+use super::director;
 
 type Objects = BTreeMap<String, Bytes>;
 type Result<T> = std::result::Result<T, BackupTargetError>;

@@ -1,5 +1,8 @@
 //! The host of a simulated member: a madsim machine, whose threads are tasks.
 
+pub(crate) mod backup;
+pub(crate) mod director;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,12 +14,12 @@ use quorate_net::rt::Stream;
 pub(crate) use tokio::spawn as spawn_blocking;
 use tokio::task::JoinHandle;
 
+pub(crate) use self::backup::{BackupTarget, Upload};
+use self::director::{simulate_work_time, spawn_thread};
 use super::Worker;
-use crate::director::{self, simulate_work_time, spawn_thread};
 use crate::event_loop::EventLoop;
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
-pub(crate) use crate::simulated_target::{BackupTarget, Upload};
 
 /// Replaces `Send` in simulation builds. Every type implements this trait, because a
 /// simulation runs on a single thread.
