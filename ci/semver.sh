@@ -21,8 +21,9 @@ document() (
     mkdir "$work/$1"
     cd "$work/$1"
     tar --extract --touch
-    # The tool ignores hidden items, but aliases and internal modules must keep working too.
-    find . -name '*.rs' -exec sed -i -e 's/#\[doc(hidden)\]//' -e 's/#\[cfg_attr(doc, doc(hidden))\]//' {} +
+    # The tool ignores hidden items, but they must keep working too, unless they are marked as internal.
+    find . -name '*.rs' -exec sed -i -e '\|// Internal\.$|b' \
+        -e 's/#\[doc(hidden)\]//' -e 's/#\[cfg_attr(doc, doc(hidden))\]//' {} +
     rm -f "$CARGO_TARGET_DIR"/doc/quorate_*.json
     # The items that are no longer hidden have no documentation.
     sed -i '/^missing_docs/d' Cargo.toml

@@ -153,3 +153,26 @@ fn every_listed_etcd_bug_has_a_regression_test() {
         }
     }
 }
+
+#[test]
+fn the_architecture_diagram_shows_every_input_and_output() {
+    let page = include_str!("../../docs/architecture.md");
+    let diagram = page.split("```").nth(1).unwrap();
+    let input = include_str!("../src/interface/input.rs");
+    let output = include_str!("../src/interface/output.rs");
+    for source in [input, output] {
+        let body = source
+            .split_once("pub enum ")
+            .unwrap()
+            .1
+            .split("\n}")
+            .next()
+            .unwrap();
+        let lines = body.lines().filter_map(|line| line.strip_prefix("    "));
+        let variants = lines.filter(|line| line.starts_with(char::is_uppercase));
+        let is_separator = |it: char| !it.is_alphabetic();
+        for name in variants.filter_map(|line| line.split(is_separator).next()) {
+            assert!(diagram.split(is_separator).any(|it| it == name), "{name}");
+        }
+    }
+}

@@ -15,7 +15,7 @@ use crate::types::{MemberId, Term, Ticket, Time};
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
     /// Requests not yet submitted to Raft, by sequence number. They wait for the next call to
-    /// `Node::flush`, or for a leader that can accept them.
+    /// `Node::flush_outputs`, or for a leader that can accept them.
     requests: BTreeMap<u64, (Ticket, Proposal)>,
     /// Conf changes not yet submitted to Raft, by sequence number. They are queued separately,
     /// because Raft accepts only one at a time and requests overtake the others.

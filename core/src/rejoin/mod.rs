@@ -407,7 +407,7 @@ impl Joiner {
     }
 }
 
-/// Returns why the result of [`replica::open`] calls for a rejoin, if it does.
+/// Returns why the result of [`replica::open_directory`] calls for a rejoin, if it does.
 pub fn cause_of_opened<D: Disk>(opened: &Opened<D>) -> Option<Cause> {
     match opened {
         Opened::Ready(_) => None,

@@ -221,7 +221,7 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Removes and returns the WAL damage that recovery skipped or that a read ran into. The caller
-    /// must pass it to [`crate::node::Node::on_damage`].
+    /// must pass it to the node as [`Input::FileDamaged`].
     pub fn take_damage(&mut self) -> Vec<FileDamage> {
         std::mem::take(&mut self.damage)
     }

@@ -1,6 +1,6 @@
 //! Delivers watch events. New revisions are dispatched to the "live" watchers, which are those that
 //! have caught up (etcd calls them "synced"). A watch response is built only when the server calls
-//! [`Hub::next`].
+//! [`Hub::next_reply`].
 
 use crate::internal::CoreError;
 use quorate_proto::{etcdserverpb as pb, mvccpb};
