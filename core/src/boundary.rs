@@ -1,5 +1,5 @@
 //! The requests, WAL writes and other payloads that a node exchanges with its driver, inside
-//! [`Input`](crate::internal::Input) and [`Output`](crate::internal::Output).
+//! `internal::Input` and `internal::Output`.
 
 use bytes::Bytes;
 use quorate_proto::raftpb;

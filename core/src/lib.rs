@@ -82,6 +82,7 @@ pub mod corruption;
 #[cfg_attr(doc, doc(hidden))]
 pub mod disk;
 pub mod error;
+mod interface;
 #[cfg_attr(doc, doc(hidden))] // Internal.
 pub mod internal;
 #[cfg_attr(doc, doc(hidden))]

@@ -20,7 +20,7 @@ pub fn start_node(config: Config, recovered: Recovered, now: Time, advances_tick
 
 /// Returns whether only an operator may discard the member's data, even with `--auto-rejoin`.
 pub fn needs_operator(cause: &Cause) -> bool {
-    matches!(cause, Cause::Conflict(_))
+    cause.needs_operator()
 }
 
 /// Returns whether a member that has stopped for `cause` must record that in its rejoin journal.

@@ -52,7 +52,7 @@ pub mod half_close;
 pub mod http2;
 #[doc(hidden)]
 pub mod http_get;
-#[cfg_attr(doc, doc(hidden))]
+#[cfg_attr(doc, doc(hidden))] // Internal.
 pub mod internal;
 #[doc(hidden)]
 pub mod peer;

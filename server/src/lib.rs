@@ -54,7 +54,7 @@ mod gauges;
 mod host;
 #[doc(hidden)]
 pub mod http;
-#[cfg_attr(doc, doc(hidden))]
+#[cfg_attr(doc, doc(hidden))] // Internal.
 pub mod internal;
 #[doc(hidden)]
 pub mod io;

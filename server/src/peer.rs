@@ -13,8 +13,8 @@ use hyper::body::Body;
 use quorate_core::boundary::{Request, Response};
 use quorate_core::error::RequestError;
 use quorate_core::internal::{CoreError, Input, StopReason};
-use quorate_core::repair::{PeerState, RejoinRequest, ValueCopy, ValueId, ValueQuery};
-use quorate_core::types::{LeaseId, MemberId, Revision, Ticket};
+use quorate_core::repair::{PeerState, RejoinRequest, ValueCopy, ValueId};
+use quorate_core::types::{LeaseId, MemberId, Revision};
 use quorate_net::peer::{
     CallError, Endpoint, Identity, IncomingSnapshot, LocalNode, PeerClient, PeerEvent, PeerStatus,
     PeerTls, Service, Transport, TransportConfig, Versions,
@@ -27,7 +27,8 @@ use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use crate::config::ETCD_VERSION;
-use crate::corruption_check::{self, HashQuery};
+use crate::corruption_check;
+use crate::driver::peers::PeerTask;
 use crate::driver::snapshots::SnapshotReceiver;
 use crate::event_loop::{EventLoop, LoopParts};
 use crate::host::{self, Runtime, Thread};
@@ -79,14 +80,6 @@ pub(crate) struct PeerParts {
     /// Asks the main thread to shut down when a peer reports that this member has been removed from
     /// the cluster.
     pub(crate) stop_sender: mpsc::UnboundedSender<StopReason>,
-}
-
-/// An output of the node that the peer thread executes. The node limits how many are unfinished.
-#[derive(Debug)]
-pub(crate) enum PeerTask {
-    GatherHashes(HashQuery),
-    FetchValue(Box<ValueQuery>),
-    RejoinReply(Ticket, Box<PeerState>),
 }
 
 /// The peer listeners and their settings.

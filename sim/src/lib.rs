@@ -96,7 +96,7 @@ pub use self::search::parallel;
 
 /// Internal: the versions of the public modules that this workspace uses. Their fault plans are
 /// typed, and can gain new kinds of fault and trigger in any release.
-#[cfg_attr(doc, doc(hidden))]
+#[cfg_attr(doc, doc(hidden))] // Internal.
 pub mod internal {
     pub use crate::case::{options, plan};
     pub use crate::engine::run;

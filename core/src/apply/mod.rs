@@ -26,7 +26,7 @@ use crate::apply::kv::{Progress, ResponseMode, Step};
 use crate::auth::{self, Auth, Identity};
 use crate::checkpoint::{Contents, Downgrade, Job, STORAGE_VERSION};
 use crate::error::RequestError;
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 use crate::lease::Lessor;
 use crate::member::Membership;
 use crate::member::version::major_minor;

@@ -217,9 +217,9 @@ impl crate::replica::OpenError {
 
 #[rustfmt::skip]
 impl<D: crate::disk::Disk> crate::replica::ExistingData<D> {
-    #[doc(hidden)] #[deprecated = "call `load`"] pub fn recover(self, lease: crate::lease::Config) -> Result<(crate::node::Recovered, crate::replica::Replica<D>), crate::replica::OpenError> { self.load(lease, None).map_err(open_error) }
-    #[doc(hidden)] #[deprecated = "call `load`"] pub fn recover_preloaded(self, preloaded: crate::replica::PreloadedCheckpoint) -> Result<(crate::node::Recovered, crate::replica::Replica<D>), crate::replica::OpenError> { self.load(Default::default(), Some(preloaded)).map_err(open_error) }
-    #[doc(hidden)] #[deprecated = "use `load`"] pub fn recover_after(self, preloaded: crate::replica::PreloadedCheckpoint) -> Result<(crate::node::Recovered, crate::replica::Replica<D>), crate::replica::OpenError> { self.load(Default::default(), Some(preloaded)).map_err(open_error) }
+    #[doc(hidden)] #[deprecated = "call `recover_state`"] pub fn recover(self, lease: crate::lease::Config) -> Result<(crate::node::Recovered, crate::replica::Replica<D>), crate::replica::OpenError> { self.recover_state(lease, None).map_err(open_error) }
+    #[doc(hidden)] #[deprecated = "call `recover_state`"] pub fn recover_preloaded(self, preloaded: crate::replica::PreloadedCheckpoint) -> Result<(crate::node::Recovered, crate::replica::Replica<D>), crate::replica::OpenError> { self.recover_state(Default::default(), Some(preloaded)).map_err(open_error) }
+    #[doc(hidden)] #[deprecated = "use `recover_state`"] pub fn recover_after(self, preloaded: crate::replica::PreloadedCheckpoint) -> Result<(crate::node::Recovered, crate::replica::Replica<D>), crate::replica::OpenError> { self.recover_state(Default::default(), Some(preloaded)).map_err(open_error) }
 }
 
 #[rustfmt::skip]
@@ -260,11 +260,6 @@ impl crate::node::ProposalBatcher {
 }
 
 #[rustfmt::skip]
-impl crate::node::Recovered {
-    #[doc(hidden)] #[deprecated = "use `from_checkpoint`"] pub fn from_disk(checkpoint: Option<crate::disk::Content>, log: crate::node::LogContents, lease: crate::lease::Config) -> Result<Self, crate::node::RecoverError> { Self::from_checkpoint(checkpoint, log, lease).map_err(|it| match open_error(it) { crate::replica::OpenError::Recover(error) => error, other => unreachable!("no file was opened: {other}") }) }
-}
-
-#[rustfmt::skip]
 pub(crate) mod repair {
     #[doc(hidden)] #[deprecated = "match on `StopReason`"] pub fn is_damage_report(message: &str) -> bool { message.ends_with(crate::repair::REMEDY) }
 }
@@ -282,7 +277,7 @@ pub(crate) fn open_error(failure: crate::internal::OpenFailure) -> crate::replic
     match failure {
         crate::internal::OpenFailure::Unusable(error) => error,
         crate::internal::OpenFailure::MissingEntries(gap) => {
-            crate::node::RecoverError::Mismatch(format!("{gap}. {}", crate::repair::REMEDY)).into()
+            crate::node::RecoverError::from(gap).into()
         }
     }
 }

@@ -19,7 +19,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use super::log::entry_bytes;
 use super::{Consensus, conf_change_payload, convert, is_conf_change, send};
 use crate::boundary::{SnapshotRecord, Write};
-use crate::internal::Output;
+use crate::interface::Output;
 use crate::museum::failpoint;
 use crate::types::{Index, Time, WriteNumber};
 

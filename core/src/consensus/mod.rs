@@ -55,7 +55,7 @@ use transfer::TransferState;
 
 use crate::availability::Extension;
 use crate::boundary::Config;
-use crate::internal::Output;
+use crate::interface::Output;
 use crate::museum::failpoint;
 use crate::sizes::Size;
 use crate::types::{Index, MemberId, Term, Time};

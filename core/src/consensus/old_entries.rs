@@ -4,7 +4,7 @@
 use quorate_proto::raftpb;
 
 use super::{Consensus, convert};
-use crate::internal::Output;
+use crate::interface::Output;
 use crate::types::Index;
 
 impl Consensus {

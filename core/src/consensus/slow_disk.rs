@@ -16,7 +16,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::{COMMITTED_BYTES_PER_STEP_MAX, Consensus, StepOutcome};
 use crate::availability::Extension;
-use crate::internal::Output;
+use crate::interface::Output;
 use crate::sizes::Size;
 use crate::types::{MemberId, Time};
 

@@ -3,6 +3,8 @@
 //! Client libraries match the messages literally, so they are part of the protocol. The table
 //! mirrors `rpctypes` in etcd 3.7. Any other error has the code `Unknown`.
 
+pub(crate) mod core_error;
+
 use std::borrow::Cow;
 
 /// A gRPC status code. The discriminant is its value on the wire.

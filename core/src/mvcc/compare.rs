@@ -16,7 +16,7 @@ use super::scan::{Locked, Scan};
 use super::state::{KeyRange, Shared};
 use super::stored_record::StoredRecord;
 use crate::error::RequestError;
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 
 /// An unfinished comparison of a key range. Every call must pass the same comparison.
 #[derive(Debug)]

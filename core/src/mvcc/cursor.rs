@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::listing::Listing;
 use super::view::View;
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 
 /// The number of keys in the first response message of a `RangeStream` call.
 const FIRST_CHUNK_KEYS: i64 = 10;

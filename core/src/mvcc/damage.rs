@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 use crate::repair::{FileDamage, ValueId};
 use crate::sync::RwLock;
 

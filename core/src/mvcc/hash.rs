@@ -19,7 +19,7 @@ use super::hasher::Hasher;
 use super::state::State;
 use super::view::{PIN_BATCH_ROWS, Pin, View};
 use crate::error::RequestError;
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 use crate::types::Revision;
 
 /// Computes `HashKV` at `revision`, or returns the hash cached by a compaction to that revision.

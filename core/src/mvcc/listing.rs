@@ -19,7 +19,7 @@ use super::budget::Budget;
 use super::damage::{DamageList, Verified, expect_intact};
 use super::stored_record::{Access, StoredRecord};
 use super::{header, record};
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 
 /// The protobuf tag of `RangeResponse.kvs`.
 const TAG_KVS: u8 = 0x12;

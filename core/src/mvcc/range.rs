@@ -16,7 +16,7 @@ use super::scan::{Locked, Scan};
 use super::selection::{Selection, is_in_order};
 use super::state::{KeyRange, Shared, State};
 use super::stored_record::StoredRecord;
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 
 /// Whether a range read must count all keys in the range, including those beyond the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -21,7 +21,7 @@ use super::stored_record::StoredRecord;
 use super::view::View;
 use super::{compare, record};
 use crate::error::RequestError;
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 use crate::sizes::Size;
 use crate::sync::{SMALL_SIZES, race};
 use crate::types::{Index, LeaseId, Revision};

@@ -18,7 +18,7 @@ use super::state::{KeyRange, Shared, State};
 use super::stored_record::{Access, StoredRecord};
 use super::usage::ValueUsage;
 use super::{HashKv, Row, compare, hash};
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 use crate::repair::FileDamage;
 use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
@@ -113,14 +113,15 @@ impl View {
         self.shared.damage.check(listing.decode_cached())
     }
 
-    /// Executes a range request like [`Self::read_range`], but defers reading and encoding the values.
+    /// Executes a range request like [`Self::read_range`], but defers reading and encoding the
+    /// values.
     pub fn list_range(&self, request: &pb::RangeRequest) -> Result<Listing, CoreError> {
         range::list(&self.shared, None, request, TotalCount::Exact)
             .map(|listing| listing.deferred(&self.shared.damage))
     }
 
-    /// Like [`Self::list_range`], but the result's `count` can be lower than the number of keys in the
-    /// range. Use this method to read a range in pages, because counting all keys at a past
+    /// Like [`Self::list_range`], but the result's `count` can be lower than the number of keys in
+    /// the range. Use this method to read a range in pages, because counting all keys at a past
     /// revision takes longer than reading one page.
     pub fn list_range_uncounted(&self, request: &pb::RangeRequest) -> Result<Listing, CoreError> {
         range::list(&self.shared, None, request, TotalCount::Optional)

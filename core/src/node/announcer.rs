@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::context::Context;
 use crate::apply::State;
-use crate::internal::Output;
+use crate::interface::Output;
 use crate::types::{MemberId, Revision};
 
 /// Reports changes of the applied state to the server or simulator that runs this node. Remembers

@@ -15,7 +15,7 @@ use crate::apply::{ApplyError, ApplyResult, Applying, entry};
 use crate::boundary::Response;
 use crate::consensus::{self, JOINT_CONSENSUS_UNSUPPORTED};
 use crate::error::RequestError;
-use crate::internal::{Output, StopReason};
+use crate::interface::{Output, StopReason};
 use crate::member::is_removal_of;
 use crate::member::version::major_minor;
 use crate::mvcc::PREFETCHED_KEYS;

@@ -7,7 +7,7 @@ use quorate_proto::raftpb::Message;
 use super::Node;
 use super::context::Context;
 use crate::availability::{Availability, Condition, Extension};
-use crate::internal::Output;
+use crate::interface::Output;
 use crate::policy::health::{HealthMonitor, LocalSample, Report, is_hung};
 use crate::types::{MemberId, Term};
 

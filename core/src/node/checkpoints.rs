@@ -9,7 +9,7 @@ use crate::apply::{Reconciliation, State};
 use crate::boundary::{Response, SnapshotRecord};
 use crate::checkpoint::SharedJob;
 use crate::error::RequestError;
-use crate::internal::Output;
+use crate::interface::Output;
 use crate::repair::{DamagedData, FileDamage};
 use crate::types::{Index, Ticket, Time};
 

@@ -1,10 +1,10 @@
-//! The methods of `Node` that predate [`internal::Input`] and [`internal::Output`]. Code in this
+//! The methods of `Node` that predate `internal::Input` and `internal::Output`. Code in this
 //! workspace uses none of them.
 
-use super::phases::Observer;
+use super::phases::{self, Observer};
 use super::{Applied, Node, PhaseStart};
 use crate::boundary::{Input, Output};
-use crate::internal::{self, StopReason};
+use crate::interface::StopReason;
 use crate::policy::Decision;
 use crate::repair::{Cause, FileDamage, PeerState, RejoinRequest, ValueCopy, ValueId, ValueQuery};
 use crate::types::{MemberId, Time};
@@ -29,7 +29,7 @@ impl Node {
     pub(super) fn notify_released(
         &self,
         observer: fn(&Self, PhaseStart<'_>),
-        start: internal::PhaseStart<'_>,
+        start: phases::PhaseStart<'_>,
     ) {
         let outputs = &Output::copies_of(start.outputs);
         let (member, phase, entry) = (start.member, start.phase, start.entry);

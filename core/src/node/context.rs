@@ -14,7 +14,8 @@ use crate::apply::State;
 use crate::boundary::{Config, RequestIds, Response};
 use crate::consensus::{Consensus, Proposal};
 use crate::error::RequestError;
-use crate::internal::{CoreError, Output};
+use crate::error::core_error::CoreError;
+use crate::interface::Output;
 use crate::types::{Index, MemberId, Term, Ticket, Time};
 
 /// The data that the node passes to each of its components: the Raft instance, the replicated

@@ -28,7 +28,7 @@ use crate::corruption::{
     CompactionAgreement, Finding, InitialHash, MemberHash, PeerHash, PeerHashError,
     compare_compaction, compare_with_leader, find_divergence,
 };
-use crate::internal::{Output, StopReason};
+use crate::interface::{Output, StopReason};
 use crate::mvcc::HashKv;
 use crate::types::{MemberId, Revision, Term, Ticket, Time};
 

@@ -22,8 +22,8 @@ use crate::museum::failpoint;
 use crate::sizes::Size;
 use crate::types::{LeaseId, Term, Ticket, Time};
 
-/// The maximum number of lease revocations that one call to `Node::flush_outputs` proposes. The lessor also
-/// limits the rate of revocations.
+/// The maximum number of lease revocations that one call to `Node::flush_outputs` proposes. The
+/// lessor also limits the rate of revocations.
 const REVOKES_PER_FLUSH: Size = Size::new("leases revokes per flush", 500);
 
 /// Starts lease expiry when this member becomes leader, and stops it when the member steps down.
@@ -209,9 +209,10 @@ impl Leases {
 
     pub(super) fn check(&self, cx: &Context, has_leader: bool) {
         if cx.state.lessor.is_leader() {
-            // The lessor (the lease manager) may act as leader only if the last `Node::flush_outputs` saw a
-            // leader. Asserting that Raft is still leader would be too strict: after Raft steps
-            // down, the lessor keeps the leader role until the next `Node::flush_outputs`.
+            // The lessor (the lease manager) may act as leader only if the last
+            // `Node::flush_outputs` saw a leader. Asserting that Raft is still leader would be too
+            // strict: after Raft steps down, the lessor keeps the leader role until the next
+            // `Node::flush_outputs`.
             assert!(has_leader, "only_the_leader_expires_leases");
             assert!(
                 self.promoted_term.is_some(),

@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use crate::internal::{Output, StopReason};
+use crate::interface::{Output, StopReason};
 use crate::types::Time;
 
 /// How long a member keeps running after it has been removed from the cluster. The delay lets its
 /// peers learn that the removal is committed. etcd waits for the same time.
 const EXIT_DELAY: Duration = Duration::from_secs(1);
-/// The message of a removed member, in etcd's wording.
-pub const REMOVED: &str = "the member has been permanently removed from the cluster";
 
 /// Whether the node is running, about to exit or stopped.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 use quorate_proto::raftpb::{Message, MessageType};
 
 use super::context::Context;
-use crate::internal::StopReason;
+use crate::interface::StopReason;
 use crate::repair::Cause;
 use crate::types::{MemberId, Term};
 

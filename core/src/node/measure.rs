@@ -10,6 +10,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::apply;
 use crate::boundary::Response;
+use crate::interface::Applied;
 use crate::mvcc;
 
 /// The number of buckets in [`Counts::lease_ttls`], not counting the final overflow bucket. Each
@@ -42,17 +43,6 @@ pub struct Counts {
     pub compactions: u64,
     /// Whether a compaction is in progress.
     pub is_compacting: bool,
-}
-
-/// The latency sample of one applied request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Applied {
-    /// The operation's name in etcd's metrics.
-    pub operation: &'static str,
-    /// Whether the request succeeded.
-    pub succeeded: bool,
-    /// The time spent applying the request.
-    pub took: Duration,
 }
 
 #[derive(Debug, Default)]

@@ -2,8 +2,8 @@
 //! *driver*, performs the I/O.
 //!
 //! [`Node`] ties together Raft, the applied state and the pending requests, and decides the order
-//! of all work. [`Node::handle_input`] queues proposals and reads, and passes peer messages to Raft.
-//! [`Node::flush_outputs`] then repeats these steps until Raft has no more work:
+//! of all work. [`Node::handle_input`] queues proposals and reads, and passes peer messages to
+//! Raft. [`Node::flush_outputs`] then repeats these steps until Raft has no more work:
 //!
 //! - Run background work, such as timeouts, compaction and checkpoints.
 //! - Submit the queued proposals, and start a ReadIndex round for the queued reads.
@@ -12,7 +12,8 @@
 //! - Apply the committed entries and reply to their requests. A request that scans or deletes many
 //!   keys continues in later flushes (see `backlog`).
 //!
-//! Only `flush_outputs` releases outputs. Safety does not depend on how quickly the driver executes them.
+//! Only `flush_outputs` releases outputs. Safety does not depend on how quickly the driver executes
+//! them.
 //!
 //! The node delegates most work to its fields. Each field is a component that keeps its own state
 //! private, and whose methods receive the shared `Context`. Six other files implement parts of
@@ -64,9 +65,9 @@ use quorate_proto::raftpb;
 
 pub use batching::ProposalBatcher;
 pub use force_new_cluster::ForcedNewCluster;
-pub use lifecycle::REMOVED;
-pub use measure::{Applied, Counts, LEASE_TTL_BOUNDS};
+pub use measure::{Counts, LEASE_TTL_BOUNDS};
 pub use phases::Phase;
+pub(crate) use recover::MissingEntries;
 pub use recover::Recovered;
 pub use status::Status;
 
@@ -79,7 +80,8 @@ pub use crate::compat::node::*;
 pub use crate::consensus::LogContents;
 use crate::consensus::Proposal;
 use crate::error::RequestError;
-use crate::internal::{Input, Output};
+pub use crate::interface::{Applied, REMOVED};
+use crate::interface::{Input, Output};
 use crate::museum::failpoint;
 use crate::policy::Policies;
 use crate::types::{MemberId, Ticket, Time};
@@ -193,14 +195,14 @@ impl Node {
         self.automation.set_policies(policies, &self.cx.config);
     }
 
-    /// Sets how many keys one [`Self::flush_outputs`] may scan or delete while it applies requests. The
-    /// default suits production. A small number lets tests interrupt small requests.
+    /// Sets how many keys one [`Self::flush_outputs`] may scan or delete while it applies requests.
+    /// The default suits production. A small number lets tests interrupt small requests.
     pub fn set_rows_per_flush(&mut self, rows: NonZeroUsize) {
         self.backlog.set_rows_per_flush(rows.get());
     }
 
-    /// Returns whether committed entries are waiting for later calls to [`Self::flush_outputs`], because a
-    /// request needs more work than one call may do.
+    /// Returns whether committed entries are waiting for later calls to [`Self::flush_outputs`],
+    /// because a request needs more work than one call may do.
     pub fn has_apply_backlog(&self) -> bool {
         !self.backlog.is_empty()
     }

@@ -7,7 +7,7 @@ use raft::eraftpb;
 use super::Node;
 use crate::checkpoint::AuthContents;
 use crate::consensus::convert;
-use crate::internal::{Input, Output};
+use crate::interface::{Input, Output};
 use crate::types::{LeaseId, MemberId, Time};
 
 /// A part of the node's work.

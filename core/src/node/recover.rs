@@ -3,15 +3,15 @@
 use quorate_proto::raftpb;
 
 use crate::apply::reconcile::BaseSnapshot;
-use crate::apply::{self, Reconciliation, State};
+use crate::apply::{self, Reconciliation, RecoverError, State};
 use crate::checkpoint::MemberRecord;
 use crate::consensus::LogContents;
 use crate::disk::Content;
-use crate::internal::OpenFailure;
 use crate::lease::{self, Lessor};
 use crate::member::bootstrap_change;
 use crate::museum::failpoint;
 use crate::mvcc::{BackingFile, View};
+use crate::repair::REMEDY;
 use crate::request_ids;
 use crate::types::{Index, MemberId};
 
@@ -29,6 +29,17 @@ pub struct Recovered {
     pub(super) reconciliation: Option<Reconciliation>,
 }
 
+/// The WAL and the checkpoint are each intact, but together they lack entries.
+#[derive(Debug, thiserror::Error)]
+#[error("the WAL and snap/db are inconsistent: {0}. {REMEDY}")]
+pub struct MissingEntries(String);
+
+impl From<MissingEntries> for RecoverError {
+    fn from(MissingEntries(gap): MissingEntries) -> Self {
+        Self::Mismatch(format!("{gap}. {REMEDY}"))
+    }
+}
+
 impl LogContents {
     /// Returns whether the member crashed while writing the first entries of a new cluster. The
     /// member writes a hard state after those entries, so a WAL without a hard state indicates such
@@ -40,9 +51,9 @@ impl LogContents {
 
     /// Checks that this log is consistent with a checkpoint at index `applied`: no entries are
     /// missing between the two, and the commit index lies within the log.
-    pub(crate) fn check_against(&self, applied: Index) -> Result<(), OpenFailure> {
+    pub(crate) fn check_against(&self, applied: Index) -> Result<(), MissingEntries> {
         if applied < self.snapshot_index {
-            return Err(OpenFailure::MissingEntries(format!(
+            return Err(MissingEntries(format!(
                 "the WAL starts after index {}, but snap/db ends at index {}",
                 self.snapshot_index.0, applied.0
             )));
@@ -50,12 +61,12 @@ impl LogContents {
         let last = self.last_index().0;
         let commit = self.hard_state.commit;
         if commit > last {
-            return Err(OpenFailure::MissingEntries(format!(
+            return Err(MissingEntries(format!(
                 "entries up to index {commit} are committed, but the WAL ends at index {last}"
             )));
         }
         if commit < self.snapshot_index.0 {
-            return Err(OpenFailure::MissingEntries(format!(
+            return Err(MissingEntries(format!(
                 "the WAL records a snapshot at index {}, but its commit index is only {commit}",
                 self.snapshot_index.0
             )));
@@ -148,37 +159,33 @@ impl Recovered {
 
     /// Recovers a restarted member's state from disk. `checkpoint` is the content of the file
     /// `snap/db`, or `None` if that file does not exist.
-    pub fn from_checkpoint(
+    pub fn from_disk(
         checkpoint: Option<Content>,
         log: LogContents,
         lease: lease::Config,
-    ) -> Result<Self, OpenFailure> {
-        Self::from_files(checkpoint, log, None, lease)
+    ) -> Result<Self, RecoverError> {
+        let state = Self::load_state(checkpoint, lease)?;
+        log.check_against(state.index)?;
+        Self::from_state(state, log, None)
     }
 
-    /// Like [`Self::from_checkpoint`], but also takes `base`, the Raft snapshot that precedes the WAL's
-    /// entries. If etcd wrote the `db` file, `base` is needed to verify the membership in that
-    /// file.
-    pub(crate) fn from_files(
+    pub(crate) fn load_state(
         checkpoint: Option<Content>,
-        log: LogContents,
-        base: Option<BaseSnapshot>,
         lease: lease::Config,
-    ) -> Result<Self, OpenFailure> {
-        let state = match checkpoint {
-            Some(checkpoint) => apply::load_state(checkpoint, lease)?,
-            None => State::new(Lessor::new(lease)),
-        };
-        Self::from_state(state, log, base)
+    ) -> Result<State, RecoverError> {
+        match checkpoint {
+            Some(checkpoint) => apply::load_state(checkpoint, lease),
+            None => Ok(State::new(Lessor::new(lease))),
+        }
     }
 
-    /// Like [`Self::from_files`], with a state already loaded from the checkpoint.
+    /// Joins a loaded state and a log that has passed [`LogContents::check_against`]. If etcd wrote
+    /// the `db` file, its membership is verified from `base`, the Raft snapshot before the log.
     pub(crate) fn from_state(
         mut state: State,
         log: LogContents,
         base: Option<BaseSnapshot>,
-    ) -> Result<Self, OpenFailure> {
-        log.check_against(state.index)?;
+    ) -> Result<Self, RecoverError> {
         let unknown = raftpb::ConfState::default();
         let base = base
             .unwrap_or_else(|| BaseSnapshot::new(log.snapshot_index, log.snapshot_term, &unknown));

@@ -68,7 +68,7 @@ impl Survivor {
             return Err(OfflineError::NoMember);
         };
         let identity = found.replica.metadata();
-        let (recovered, _) = found.load(lease, None).map_err(open_error)?;
+        let (recovered, _) = found.recover_state(lease, None).map_err(open_error)?;
         let (hard_state, entries, state) = recovered.into_parts();
         let mut replay = Replay::from_state(state, learners_max);
         let record = |replay: &Replay| replay.state.membership.member(identity.member).cloned();

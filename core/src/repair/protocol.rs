@@ -24,6 +24,10 @@ pub enum Cause {
 }
 
 impl Cause {
+    pub(crate) fn needs_operator(&self) -> bool {
+        matches!(self, Self::Conflict(_))
+    }
+
     /// Describes the damage that `error` reports, without the remedy that some errors include.
     pub(crate) fn of_damage(error: &impl fmt::Display) -> Self {
         Self::Damaged(error.to_string().replace(&format!(". {REMEDY}"), ""))

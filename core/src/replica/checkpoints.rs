@@ -6,7 +6,7 @@ use quorate_proto::raftpb::Message;
 
 use crate::checkpoint::{self, CheckpointDone, CheckpointError, Job};
 use crate::disk::{Content, Disk, DiskError, DiskErrorKind};
-use crate::internal::Input;
+use crate::interface::Input;
 use crate::lease;
 use crate::node::{ReceivedSnapshot, RecoverError};
 use crate::repair::FileDamage;

@@ -20,7 +20,7 @@
 mod checkpoints;
 mod dry_run;
 mod offload;
-mod open;
+pub(crate) mod open;
 mod preflight;
 pub use crate::compat::replica::*;
 #[cfg(test)]
@@ -46,7 +46,7 @@ use crate::apply::reconcile::BaseSnapshot;
 use crate::boundary::Write;
 use crate::checkpoint::Install;
 use crate::disk::{Disk, DiskError, DiskFile as _, remove_on_error};
-use crate::internal::Input;
+use crate::interface::Input;
 use crate::repair::FileDamage;
 use crate::types::{Index, WriteNumber};
 use crate::wal::{Metadata, Options, Purge, SegmentRequest, Wal, WalError};

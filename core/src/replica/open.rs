@@ -8,9 +8,9 @@ use crate::apply::{self, State};
 use crate::boundary::SnapshotRecord;
 use crate::checkpoint::{self, DATABASE, DIRECTORY, DatabaseError, SnapshotRecoveryError};
 use crate::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile as _};
-use crate::internal::OpenFailure;
 use crate::lease;
-use crate::node::{LogContents, RecoverError, Recovered};
+use crate::node::{LogContents, MissingEntries, RecoverError, Recovered};
+use crate::repair::Cause;
 use crate::wal::{self, Metadata, Repair, Wal, WalError};
 
 /// The state of a member's disk.
@@ -49,7 +49,7 @@ pub struct PreloadedCheckpoint(pub(super) State);
 /// parallel.
 ///
 /// Returns `None` if the checkpoint is missing or unreadable, or if recovery might still replace it
-/// with a snapshot received from the leader. [`ExistingData::load`] then loads the checkpoint or
+/// with a snapshot received from the leader. [`ExistingData::recover_state`] then loads the checkpoint or
 /// reports the error.
 ///
 /// `join` must run the two closures that it receives, in parallel if possible. The first closure
@@ -76,7 +76,41 @@ pub fn preload_checkpoint<D: Disk>(
     state.filter(|_| is_intact).map(PreloadedCheckpoint)
 }
 
-/// Why a member's disk cannot be opened.
+/// Why a member cannot start from its data directory.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenFailure {
+    /// Each file is intact, but together they lack entries.
+    #[error(transparent)]
+    MissingEntries(#[from] MissingEntries),
+    /// A file cannot be read or used.
+    #[error(transparent)]
+    Unusable(OpenError),
+}
+
+impl<E: Into<OpenError>> From<E> for OpenFailure {
+    fn from(error: E) -> Self {
+        Self::Unusable(error.into())
+    }
+}
+
+impl OpenFailure {
+    /// Whether a disk operation failed, as opposed to the data being invalid.
+    pub fn is_disk_error(&self) -> bool {
+        matches!(self, Self::Unusable(error) if error.is_disk_error())
+    }
+
+    /// Returns the reason to rejoin, if the member's own data is damaged or missing. Data that only
+    /// this version cannot use does not count, because a copy from the peers would not help.
+    pub fn damage(&self) -> Option<Cause> {
+        let is_damage = match self {
+            Self::MissingEntries(_) => true,
+            Self::Unusable(error) => error.is_file_damage(),
+        };
+        is_damage.then(|| Cause::of_damage(self))
+    }
+}
+
+/// Why a file in a member's data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The WAL cannot be read.
@@ -186,16 +220,17 @@ impl<D: Disk + Clone> EmptyDisk<D> {
 impl<D: Disk> ExistingData<D> {
     /// Loads the checkpoint, unless [`preload_checkpoint`] has done so. Returns the initial state of
     /// the Raft node, and the member's storage, which is open for appends.
-    pub fn load(
+    pub fn recover_state(
         mut self,
         lease: lease::Config,
         preloaded: Option<PreloadedCheckpoint>,
     ) -> Result<(Recovered, Replica<D>), OpenFailure> {
-        let base = self.replica.base.take();
-        let recovered = match preloaded {
-            Some(preloaded) => Recovered::from_state(preloaded.0, self.log, base)?,
-            None => Recovered::from_files(self.image, self.log, base, lease)?,
+        let state = match preloaded {
+            Some(preloaded) => preloaded.0,
+            None => Recovered::load_state(self.image, lease)?,
         };
+        self.log.check_against(state.index)?;
+        let recovered = Recovered::from_state(state, self.log, self.replica.base.take())?;
         let recovered = recovered.with_segments(self.replica.wal.mapped_segments());
         Ok((recovered, self.replica))
     }

@@ -10,13 +10,12 @@ use quorate_proto::raftpb::{Entry, EntryType};
 use quorate_proto::read::{ReadError, decode};
 
 use super::dry_run::DryRun;
-use super::open::{OpenError, read_file, take_log};
+use super::open::{OpenError, OpenFailure, read_file, take_log};
 use crate::apply::reconcile::{BaseSnapshot, Reconciled, UnverifiedMembership, reconcile};
 use crate::apply::{RecoverError, entry};
 use crate::boundary::SnapshotRecord;
 use crate::checkpoint::{self, Contents, DATABASE, DIRECTORY, DatabaseError, snap};
 use crate::disk::{Disk, DiskError};
-use crate::internal::OpenFailure;
 use crate::types::Index;
 use crate::wal;
 

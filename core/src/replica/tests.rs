@@ -7,8 +7,8 @@ use super::*;
 use crate::apply;
 use crate::boundary::SnapshotRecord;
 use crate::checkpoint::{DATABASE, DIRECTORY, SnapshotFileWriter, load, write_checkpoint};
-use crate::internal::OpenFailure;
 use crate::lease;
+use crate::replica::open::OpenFailure;
 use crate::testing::{Random, TestDisk, contents};
 use crate::types::{ClusterId, MemberId, Term};
 use crate::wal::Options;
@@ -202,7 +202,7 @@ fn acknowledged_writes_survive_power_loss_at_any_point() {
                 );
                 preloads += 1;
             }
-            let recovered = found.load(lease::Config::default(), None);
+            let recovered = found.recover_state(lease::Config::default(), None);
             let (_, mut replica) = recovered.unwrap_or_else(|error| panic!("{context}: {error}"));
             let next = Work::Append(write(last + 2));
             run_batch(&mut replica, vec![next]).unwrap();

@@ -3,7 +3,7 @@
 use quorate_proto::mvccpb;
 
 use super::RESPONSE_REVISIONS_MAX;
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 
 /// The events of one response. A batch is limited in size, but never splits a revision.
 pub(super) struct Batch {

@@ -2,7 +2,7 @@
 //! have caught up (etcd calls them "synced"). A watch response is built only when the server calls
 //! [`Hub::next_reply`].
 
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 use quorate_proto::{etcdserverpb as pb, mvccpb};
 
 use super::*;

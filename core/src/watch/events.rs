@@ -7,7 +7,7 @@ use prost::Message as _;
 use quorate_proto::mvccpb;
 use quorate_proto::mvccpb::event::EventType;
 
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 use crate::mvcc::{StoredRow, View};
 use crate::types::Revision;
 

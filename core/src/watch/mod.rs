@@ -87,7 +87,8 @@ const CACHE_RESPONSES: usize = 8;
 const ADVANCE_ROWS_MAX: Size =
     Size::new("watch advance rows", if SMALL_SIZES { 8 } else { 16_384 });
 /// The maximum number of MVCC rows (versions of keys) that are scanned to build the next response
-/// of a watch stream ([`Hub::next_reply`]). At this limit, the call returns so that other work can run.
+/// of a watch stream ([`Hub::next_reply`]). At this limit, the call returns so that other work can
+/// run.
 const PULL_ROWS_MAX: Size = Size::new("watch pull rows", if SMALL_SIZES { 3 } else { 2048 });
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -206,7 +207,8 @@ impl Hub {
     /// [`QUEUED_RESPONSES_MAX`] queued responses.
     ///
     /// To apply backpressure, the caller should stop reading the stream's requests while this
-    /// returns `false`. The caller should also take as many responses as it can with [`Hub::next_reply`].
+    /// returns `false`. The caller should also take as many responses as it can with
+    /// [`Hub::next_reply`].
     pub fn accepts(&self, id: StreamId) -> bool {
         self.streams
             .get(&id)
@@ -301,9 +303,9 @@ impl Hub {
         (self.watchers.len(), behind)
     }
 
-    /// Returns the number of events that are waiting for [`Hub::next_reply`] to send them. Watches that
-    /// are behind (unsynced) are excluded, because their events have not been read from the store
-    /// yet.
+    /// Returns the number of events that are waiting for [`Hub::next_reply`] to send them. Watches
+    /// that are behind (unsynced) are excluded, because their events have not been read from the
+    /// store yet.
     pub fn events_pending(&self) -> usize {
         self.pending
     }

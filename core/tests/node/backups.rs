@@ -142,5 +142,5 @@ fn restart_from_wal_files(cluster: &mut Cluster) {
     else {
         panic!("the WAL is empty");
     };
-    cluster.start(1, found.load(Default::default(), None).unwrap().0);
+    cluster.start(1, found.recover_state(Default::default(), None).unwrap().0);
 }

@@ -206,7 +206,7 @@ impl Cluster {
         checkpoint::recover_snapshots(&mut disk.files, index).unwrap();
         let db_file = disk.files.open(DATABASE).ok();
         let db_file = db_file.map(|file| file.content().unwrap());
-        Recovered::from_checkpoint(db_file, log, lease::Config::default()).unwrap()
+        Recovered::from_disk(db_file, log, lease::Config::default()).unwrap()
     }
 
     pub(crate) fn step(&mut self) {

@@ -247,7 +247,7 @@ fn a_request_without_a_quorum_times_out_with_etcds_error() {
 
 #[test]
 fn inconsistent_wal_and_checkpoint_are_rejected() {
-    let error = |log| Recovered::from_checkpoint(None, log, lease::Config::default()).unwrap_err();
+    let error = |log| Recovered::from_disk(None, log, lease::Config::default()).unwrap_err();
     let mut log = LogContents::default();
     (log.snapshot_index, log.snapshot_term) = (Index(10), Term(1));
     let message = error(log).to_string();

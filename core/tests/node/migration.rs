@@ -148,7 +148,7 @@ fn options() -> wal::Options {
 
 fn open(disk: &TestDisk) -> Result<(Recovered, Replica<TestDisk>), OpenFailure> {
     match replica::open_directory(disk.clone(), options())? {
-        Opened::Ready(found) => found.load(lease::Config::default(), None),
+        Opened::Ready(found) => found.recover_state(lease::Config::default(), None),
         _ => panic!("the directory must contain an initialized member"),
     }
 }
@@ -457,7 +457,7 @@ fn recover(members: Vec<MemberRecord>, index: u64, log: LogContents) -> Result<R
     };
     let file = checkpoint::bolt::MemoryFile::default();
     let (file, _) = checkpoint::write_database(file, &contents, std::iter::empty()).unwrap();
-    Recovered::from_checkpoint(file.content().ok(), log, lease::Config::default())
+    Recovered::from_disk(file.content().ok(), log, lease::Config::default())
         .map_err(|error| error.to_string())
 }
 

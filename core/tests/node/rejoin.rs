@@ -101,7 +101,7 @@ impl Cluster {
         (log.snapshot_index, log.snapshot_term) = (self.checkpoint(id), Term(1));
         (log.hard_state.term, log.hard_state.commit) = (1, log.snapshot_index.0);
         let file = self.disk(id).files.open(DATABASE).unwrap().content();
-        Recovered::from_checkpoint(file.ok(), log, lease::Config::default()).unwrap()
+        Recovered::from_disk(file.ok(), log, lease::Config::default()).unwrap()
     }
 
     /// Returns three members. The first leads and has a wrong value.

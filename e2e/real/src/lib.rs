@@ -45,7 +45,7 @@ pub mod world;
 pub use self::compat::root::*;
 
 /// Internal: the entry points of [`world`], with the simulator's typed fault plan.
-#[cfg_attr(doc, doc(hidden))]
+#[cfg_attr(doc, doc(hidden))] // Internal.
 pub mod internal {
     pub use crate::world::run::{RunConfig, run, run_upgrade};
     pub use crate::world::supported::{

@@ -292,7 +292,7 @@ fn restart<D: Disk>(
     prefetched: Option<PreloadedCheckpoint>,
     request_ids_start_ms: u64,
 ) -> Result<BootstrapState<D>, BootstrapError> {
-    let (mut recovered, mut replica) = existing.load(lease_config(config), prefetched)?;
+    let (mut recovered, mut replica) = existing.recover_state(lease_config(config), prefetched)?;
     if let Some(reconciliation) = recovered.reconciliation() {
         log_reconciliation(reconciliation);
     }

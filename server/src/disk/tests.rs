@@ -460,7 +460,7 @@ fn recover_with_value(disk: &mut MmapDisk, value: &[u8]) -> quorate_core::mvcc::
     let (file, _) = checkpoint::write_database(file, &Contents::default(), rows).unwrap();
     let checkpoint_data = Some(file.content().unwrap());
     let recovered =
-        Recovered::from_checkpoint(checkpoint_data, LogContents::default(), Default::default());
+        Recovered::from_disk(checkpoint_data, LogContents::default(), Default::default());
     recovered.unwrap().view()
 }
 

@@ -27,7 +27,7 @@ use tracing::{error, info, warn};
 
 use super::availability::AvailabilityReporter;
 use super::inline::InlinePolicy;
-use super::peers::PeerOutbox;
+use super::peers::{PeerOutbox, PeerTask};
 use super::tickets::slot_of;
 use super::{checkpointer, repair};
 use crate::clock::{Clock, stopwatch};
@@ -36,7 +36,6 @@ use crate::corruption_check::{self, HashQuery};
 use crate::event_loop::mailbox::{Mailbox, Reply};
 use crate::host::Worker;
 use crate::log::lines;
-use crate::peer::PeerTask;
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
 use crate::state::ServerState;

@@ -3,9 +3,20 @@
 use std::sync::Arc;
 
 use quorate_core::boundary::Peer;
-use quorate_core::types::MemberId;
+use quorate_core::repair::{PeerState, ValueQuery};
+use quorate_core::types::{MemberId, Ticket};
 use quorate_net::peer::Transport;
 use quorate_proto::raftpb::Message;
+
+use crate::corruption_check::HashQuery;
+
+/// An output of the node that the peer thread executes. The node limits how many are unfinished.
+#[derive(Debug)]
+pub(crate) enum PeerTask {
+    GatherHashes(HashQuery),
+    FetchValue(Box<ValueQuery>),
+    RejoinReply(Ticket, Box<PeerState>),
+}
 
 /// Buffers the Raft messages that the node emits for one batch of inputs, so that they are sent
 /// together.

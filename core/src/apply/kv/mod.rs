@@ -24,7 +24,7 @@ use quorate_proto::etcdserverpb as pb;
 
 pub use crate::compat::apply_kv::*;
 use crate::error::RequestError;
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 use crate::lease::Lessor;
 use crate::mvcc::{Budget, Store, header};
 use crate::types::{LeaseId, Revision};

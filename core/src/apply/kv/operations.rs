@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::error::RequestError;
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 use crate::lease::Lessor;
 use crate::museum::failpoint;
 use crate::mvcc::{

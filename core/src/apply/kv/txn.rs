@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 
 use super::operations::{Progress, ResponseMode, Step, check_put, put_in_txn};
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 use crate::lease::Lessor;
 use crate::museum::failpoint;
 use crate::mvcc::{Budget, Store, WriteTxn, header};

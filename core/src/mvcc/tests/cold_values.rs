@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::{history, put, range};
 use crate::disk::{Content, Pager};
-use crate::internal::CoreError;
+use crate::error::core_error::CoreError;
 use crate::mvcc::{BackingFile, Budget, Store};
 use crate::types::{Index, Revision};
 use crate::watch::{Hub, HubConfig};

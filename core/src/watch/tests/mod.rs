@@ -141,10 +141,10 @@ impl World {
             if response.is_some() {
                 return response;
             }
-            // `Hub::next_reply` returns `None` both when no response is left and when it has reached its
-            // scan limit for one call. In the second case, `Hub::ready` still lists this stream,
-            // and the loop retries.
-            // It also returns `None` while watchers wait for the shared scan.
+            // `Hub::next_reply` returns `None` both when no response is left and when it has
+            // reached its scan limit for one call. In the second case, `Hub::ready` still lists
+            // this stream, and the loop retries. It also returns `None` while watchers wait for the
+            // shared scan.
             if self.hub.ready().is_empty() {
                 if self.hub.scan.is_idle() {
                     return None;

@@ -112,7 +112,7 @@ impl<S, E> Machine<S, E> {
         let (mut recovered, replica) = match opened {
             Opened::Empty(empty) => (initial_state(), empty.begin(Metadata { member, cluster })?),
             Opened::Begun(found) => (initial_state(), found.replica),
-            Opened::Ready(found) => found.load(lease, preloaded)?,
+            Opened::Ready(found) => found.recover_state(lease, preloaded)?,
         };
         let writes = recovered.close_log_gap(member, config.learners_max);
         let mut startup = StartupState {

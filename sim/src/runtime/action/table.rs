@@ -32,10 +32,11 @@ macro_rules! actions {
         $(#[$doc:meta])* $variant:ident $({ $($field:tt)+ })? = $($column:expr),+;
     )+) => {
         /// Expands to a pattern that matches the actions that only the core simulator implements.
-        #[doc(hidden)]
+        /// `Action` must be in scope.
+        #[doc(hidden)] // Internal.
         #[macro_export]
         macro_rules! __engine_only {
-            () => { $($crate::internal::plan::Action::$variant { .. })|+ };
+            () => { $(Action::$variant { .. })|+ };
         }
         pub use __engine_only as engine_only;
     };

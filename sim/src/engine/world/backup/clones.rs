@@ -132,7 +132,7 @@ fn force_new_cluster(setup: &Setup, disk: &SimDisk) {
         unreachable!("the member has committed entries");
     };
     let (mut recovered, mut replica) = found
-        .load(setup.lease_config(), None)
+        .recover_state(setup.lease_config(), None)
         .expect(DISK_IS_INTACT);
     let member = replica.metadata().member;
     let mut writes = recovered.close_log_gap(member, LEARNERS_MAX);

@@ -1,8 +1,9 @@
 //! Everything that leaves a node.
 
+use std::time::Duration;
+
 use quorate_proto::raftpb;
 
-use super::CoreError;
 #[cfg(doc)]
 use super::Input;
 use crate::apply::ApplyError;
@@ -10,8 +11,7 @@ use crate::auth::TokenChange;
 use crate::boundary::{Peer, Response, Write};
 use crate::checkpoint::{Install, Job};
 use crate::corruption::Finding;
-use crate::lifecycle::needs_operator;
-use crate::node::{Applied, REMOVED};
+use crate::error::core_error::CoreError;
 use crate::policy::Decision;
 use crate::repair::{Cause, PARTIAL_RESTORE, PeerState, ValueQuery};
 use crate::types::{Index, MemberId, Revision, Ticket};
@@ -90,6 +90,20 @@ pub enum Output {
     Stop(StopReason),
 }
 
+/// The latency sample of one applied request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Applied {
+    /// The operation's name in etcd's metrics.
+    pub operation: &'static str,
+    /// Whether the request succeeded.
+    pub succeeded: bool,
+    /// The time spent applying the request.
+    pub took: Duration,
+}
+
+/// The message of a removed member, in etcd's wording.
+pub const REMOVED: &str = "the member has been permanently removed from the cluster";
+
 /// Why a member has stopped itself.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StopReason {
@@ -111,7 +125,7 @@ impl StopReason {
     /// Returns the damage that a restart with `--auto-rejoin` would repair, if that is the reason.
     pub fn damage(&self) -> Option<&Cause> {
         match self {
-            Self::LostState(cause) => Some(cause).filter(|it| !needs_operator(it)),
+            Self::LostState(cause) => Some(cause).filter(|it| !it.needs_operator()),
             Self::Removed | Self::PartialRestore | Self::CannotApply(_) => None,
         }
     }

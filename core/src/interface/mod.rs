@@ -1,0 +1,16 @@
+//! The interface between a node and its two drivers, the server and the simulator.
+//!
+//! A driver passes each [`Input`] to `Node::handle_input`, calls `Node::flush_outputs` once per
+//! batch, and executes each [`Output`] in order. No other call changes a running node. The driver
+//! needs no knowledge of Raft, because the node holds back each message or reply until the state
+//! that it depends on is durable. The driver has one obligation: it must report [`Input::Written`]
+//! for a WAL write once that write and all earlier writes are on disk.
+//!
+//! The enums are exhaustive on purpose, so that a new variant fails to compile until both drivers
+//! handle it.
+
+mod input;
+mod output;
+
+pub use input::Input;
+pub use output::{Applied, Output, REMOVED, StopReason};

@@ -1,0 +1,16 @@
+//! Internal: the items that only this workspace uses. They can change in any release.
+
+pub use crate::error::core_error::CoreError;
+pub use crate::interface::{Input, Output, StopReason};
+pub use crate::node::phases::PhaseStart;
+pub use crate::replica::open::OpenFailure;
+pub use crate::watch::deliver::WatchReply;
+
+/// The registry of injected bugs, and the switch that enables them.
+#[cfg(feature = "museum")]
+pub mod bugs {
+    pub use crate::museum::registry::Bug;
+    pub use crate::museum::switch::{
+        injected, planted, set_injected, share_with_new_threads, strikes,
+    };
+}
