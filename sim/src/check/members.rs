@@ -64,6 +64,10 @@ impl Members {
         self.removed.iter().copied()
     }
 
+    pub(crate) fn contains(&self, member: MemberId) -> bool {
+        self.voters.contains(&member) || self.learners.contains(&member)
+    }
+
     /// Returns whether `holds` is true for a majority of the voters.
     pub fn have_quorum(&self, holds: impl Fn(MemberId) -> bool) -> bool {
         2 * self.voters.iter().filter(|voter| holds(**voter)).count() > self.voters.len()

@@ -20,7 +20,7 @@ impl Cluster {
         self.shared
             .members
             .replace(initial_members(member as u64 + 1));
-        self.act(member, World::create_machine);
+        self.act(member, World::add_machine);
         member
     }
 

@@ -292,7 +292,7 @@ impl Cluster {
 
     /// Restarts a member that is down.
     pub fn restart(&mut self, member: usize) {
-        self.act(member, |world, id| world.schedule_boot(0, id));
+        self.act(member, World::start_machine);
     }
 
     /// Pauses a member's process until [`Cluster::resume`] is called.

@@ -195,13 +195,20 @@ impl<S, E> Machine<S, E> {
         ready
     }
 
-    /// Runs `task` for a member without peers or clients, and drops its effects.
-    pub(crate) fn run_alone(&mut self, now_ns: u64, task: Task) -> Result<(), WalError> {
+    /// Runs `task` for a member that no checker observes, and passes its effects to `on_effect`.
+    pub(crate) fn run_unchecked<Error: From<WalError>>(
+        &mut self,
+        now_ns: u64,
+        task: Task,
+        mut on_effect: impl FnMut(&mut Self, Effect) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         match task {
             Task::NodeStep => {
                 if let Some(mut outputs) = self.step(now_ns, |_, _, _, _| {}) {
                     for output in outputs.drain(..) {
-                        self.execute(now_ns, output);
+                        if let Some(effect) = self.execute(now_ns, output) {
+                            on_effect(self, effect)?;
+                        }
                     }
                     self.finish_step(now_ns, outputs);
                 }
@@ -209,16 +216,19 @@ impl<S, E> Machine<S, E> {
             Task::AppendWal => self.append_wal_batch(now_ns)?,
             Task::FinishWal => {
                 let (completions, finished) = self.finish_wal_batch(now_ns);
-                completions
-                    .into_iter()
-                    .for_each(|it| self.push_input(now_ns, it));
+                for completion in completions {
+                    self.push_input(now_ns, completion);
+                }
                 finished?;
             }
             Task::PreallocateSegment(request) => drop(self.preallocate_segment(&request)),
             Task::PurgeSegment => self.purge_segment(now_ns)?,
             Task::Checkpoint => {
-                let completion = self.write_checkpoint().completion;
-                self.push_input(now_ns, completion);
+                let written = self.write_checkpoint();
+                self.push_input(now_ns, written.completion);
+                for (to, message) in written.snapshots {
+                    on_effect(self, Effect::SendSnapshot(to, message))?;
+                }
             }
         }
         Ok(())

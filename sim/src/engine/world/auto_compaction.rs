@@ -6,13 +6,14 @@ use quorate_core::error::RequestError;
 use quorate_core::policy::CompactionSchedule;
 use quorate_core::types::{MemberId, Time};
 
-use super::World;
+use super::Context;
 use super::event::ProcessEvent;
 use super::machine::PendingRequest;
-use super::workload::call::{Reply, compact};
+use super::workload::call::{Call, Reply, compact};
 use super::workload::client::OPERATOR;
 use crate::case::load::Work;
-use crate::check::{Violation, show};
+use crate::check::outcome::Checked;
+use crate::check::show;
 
 /// The fraction of processes with auto-compaction, in parts per million. Only runs whose clients
 /// also compact have any, so that the other runs keep a long history.
@@ -55,119 +56,117 @@ impl Retention {
     }
 }
 
-impl World {
-    /// Enables auto-compaction on some newly started processes.
-    pub(super) fn start_auto_compaction(&mut self, member: MemberId) {
-        let mut works = self.setup.options.load.groups.iter().map(|it| &it.work);
-        let compacts = works.any(|it| {
-            matches!(
-                it,
-                Work::Mixed {
-                    compaction_ppm: 1..,
-                    ..
-                }
-            )
-        });
-        let machine = &mut self.machines[&member];
-        if !compacts || !machine.choices.chance(ENABLED_PPM) {
-            return;
-        }
-        let now = machine.clock.read(self.now_ns);
-        let (retention, schedule) = if machine.choices.chance(500_000) {
-            let kept = machine.choices.between(5, 50) as i64;
-            (
-                Retention::Revisions(kept),
-                CompactionSchedule::by_revisions(kept),
-            )
-        } else {
-            let period = Duration::from_millis(*machine.choices.pick(&[500, 2_000]));
-            (
-                Retention::Period(period),
-                CompactionSchedule::periodic(period, now),
-            )
-        };
-        machine.process_mut().auto_compactor = Some(AutoCompactor {
-            schedule,
-            retention,
-            samples: Vec::new(),
-            due: now,
-            proposed: None,
-        });
-        self.begin_compaction_interval(member);
+/// Enables auto-compaction on some newly started processes.
+pub(super) fn start(cx: &mut Context, member: MemberId) {
+    let mut works = cx.setup.options.load.groups.iter().map(|it| &it.work);
+    let compacts = works.any(|it| {
+        matches!(
+            it,
+            Work::Mixed {
+                compaction_ppm: 1..,
+                ..
+            }
+        )
+    });
+    let machine = &mut cx.machines[&member];
+    if !compacts || !machine.choices.chance(ENABLED_PPM) {
+        return;
     }
+    let now = machine.clock.read(cx.now_ns);
+    let (retention, schedule) = if machine.choices.chance(500_000) {
+        let kept = machine.choices.between(5, 50) as i64;
+        (
+            Retention::Revisions(kept),
+            CompactionSchedule::by_revisions(kept),
+        )
+    } else {
+        let period = Duration::from_millis(*machine.choices.pick(&[500, 2_000]));
+        (
+            Retention::Period(period),
+            CompactionSchedule::periodic(period, now),
+        )
+    };
+    machine.process_mut().auto_compactor = Some(AutoCompactor {
+        schedule,
+        retention,
+        samples: Vec::new(),
+        due: now,
+        proposed: None,
+    });
+    begin_compaction_interval(cx, member);
+}
 
-    fn begin_compaction_interval(&mut self, member: MemberId) {
-        let machine = &mut self.machines[&member];
-        let now = machine.clock.read(self.now_ns);
-        let revision = machine.process().node.view().revision().0;
-        let compactor = machine.process_mut().auto_compactor.as_mut();
-        let compactor = compactor.expect("auto-compaction is enabled");
-        compactor.schedule.record_revision(revision);
-        compactor.samples.push((now, revision));
-        let interval = compactor.schedule.interval().min(INTERVAL_MAX);
-        compactor.due = now.after(interval);
-        self.sleep_before_compaction(member, interval);
-    }
+fn begin_compaction_interval(cx: &mut Context, member: MemberId) {
+    let machine = &mut cx.machines[&member];
+    let now = machine.clock.read(cx.now_ns);
+    let revision = machine.process().node.view().revision().0;
+    let compactor = machine.process_mut().auto_compactor.as_mut();
+    let compactor = compactor.expect("auto-compaction is enabled");
+    compactor.schedule.record_revision(revision);
+    compactor.samples.push((now, revision));
+    let interval = compactor.schedule.interval().min(INTERVAL_MAX);
+    compactor.due = now.after(interval);
+    sleep_before_compaction(cx, member, interval);
+}
 
-    fn sleep_before_compaction(&mut self, member: MemberId, duration: Duration) {
-        // The lower bound keeps a slow clock from causing ever shorter sleeps.
-        let at_ns = self.now_ns + (duration.as_nanos() as u64).max(1_000_000);
-        self.schedule_in_process(at_ns, member, ProcessEvent::AutoCompact);
-    }
+fn sleep_before_compaction(cx: &mut Context, member: MemberId, duration: Duration) {
+    // The lower bound keeps a slow clock from causing ever shorter sleeps.
+    let at_ns = cx.now_ns + (duration.as_nanos() as u64).max(1_000_000);
+    cx.schedule_in_process(at_ns, member, ProcessEvent::AutoCompact);
+}
 
-    /// Proposes a compaction if the member is the leader and its schedule asks for one.
-    pub(super) fn auto_compact(&mut self, member: MemberId) -> Result<(), Violation> {
-        if !self.healing.is_injecting_faults() {
-            return Ok(());
-        }
-        let machine = &mut self.machines[&member];
-        let now = machine.clock.read(self.now_ns);
-        let process = machine.process_mut();
-        let (revision, leads) = (process.node.view().revision().0, process.node.is_leader());
-        let compactor = process.auto_compactor.as_mut();
-        let compactor = compactor.expect("auto-compaction is enabled");
-        if now < compactor.due {
-            let remaining = compactor.due.since(now);
-            self.sleep_before_compaction(member, remaining);
-            return Ok(());
-        }
-        let target = leads.then(|| compactor.schedule.due_revision(now, revision));
-        let Some(target) = target.flatten() else {
-            self.begin_compaction_interval(member);
-            return Ok(());
-        };
-        compactor.proposed = Some((self.now_ns, now, target));
-        let retention = compactor.retention;
-        let is_right = retention.allows(&compactor.samples, now, revision, target);
-        self.checks.expect("contract.retention", is_right, || {
-            format!(
-                "auto-compaction on {} keeps the wrong history: it compacts to revision {target} \
-                 at revision {revision}, with a retention of {retention:?}",
-                show::member(member)
-            )
-        })?;
-        self.submit_as(OPERATOR, member, compact(target, false))
+/// Returns a compaction to propose, if the member is the leader and its schedule asks for one.
+pub(super) fn poll(cx: &mut Context, member: MemberId) -> Checked<Option<Call>> {
+    if !cx.is_injecting_faults {
+        return Ok(None);
     }
+    let machine = &mut cx.machines[&member];
+    let now = machine.clock.read(cx.now_ns);
+    let process = machine.process_mut();
+    let (revision, leads) = (process.node.view().revision().0, process.node.is_leader());
+    let compactor = process.auto_compactor.as_mut();
+    let compactor = compactor.expect("auto-compaction is enabled");
+    if now < compactor.due {
+        let remaining = compactor.due.since(now);
+        sleep_before_compaction(cx, member, remaining);
+        return Ok(None);
+    }
+    let target = leads.then(|| compactor.schedule.due_revision(now, revision));
+    let Some(target) = target.flatten() else {
+        begin_compaction_interval(cx, member);
+        return Ok(None);
+    };
+    compactor.proposed = Some((cx.now_ns, now, target));
+    let retention = compactor.retention;
+    let is_right = retention.allows(&compactor.samples, now, revision, target);
+    cx.checks.expect("contract.retention", is_right, || {
+        format!(
+            "auto-compaction on {} keeps the wrong history: it compacts to revision {target} \
+             at revision {revision}, with a retention of {retention:?}",
+            show::member(member)
+        )
+    })?;
+    Ok(Some(compact(target, false)))
+}
 
-    /// Resumes auto-compaction if `pending` is the compaction that it proposed.
-    pub(super) fn on_compaction_reply(
-        &mut self,
-        member: MemberId,
-        pending: &PendingRequest,
-        result: &Reply,
-    ) {
-        let Some(compactor) = &mut self.machines.process_mut(member).auto_compactor else {
-            return;
-        };
-        let is_own = |it: &mut (u64, _, _)| pending.client == OPERATOR && pending.operation == it.0;
-        let Some((_, at, revision)) = compactor.proposed.take_if(is_own) else {
-            return;
-        };
-        if matches!(result, Ok(_) | Err(RequestError::Compacted)) {
-            compactor.schedule.on_compacted(at, revision);
-        }
-        self.begin_compaction_interval(member);
+/// Resumes auto-compaction if `pending` is the compaction that it proposed.
+pub(super) fn on_reply(
+    cx: &mut Context,
+    member: MemberId,
+    pending: &PendingRequest,
+    result: &Reply,
+) {
+    let Some(compactor) = &mut cx.machines.process_mut(member).auto_compactor else {
+        return;
+    };
+    let is_own = |it: &mut (u64, _, _)| pending.client == OPERATOR && pending.operation == it.0;
+    let Some((_, at, revision)) = compactor.proposed.take_if(is_own) else {
+        return;
+    };
+    if matches!(result, Ok(_) | Err(RequestError::Compacted)) {
+        compactor.schedule.on_compacted(at, revision);
     }
+    begin_compaction_interval(cx, member);
 }
 
 #[cfg(test)]

@@ -6,44 +6,29 @@ use quorate_core::policy::Decision;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 
-use super::World;
 use super::event::ProcessEvent;
-use crate::check::Violation;
+use super::{Context, World};
+use crate::check::outcome::Checked;
 use crate::runtime::network::{Sent, is_proposal};
 
 /// A stream breaks after its last message, which takes at most this many typical latencies.
 const STREAM_END_DELAYS: u64 = 8;
 
 impl World {
-    /// Notifies the peers that can reach the machine of `member` that its process has exited.
-    pub(super) fn report_exit(&mut self, member: MemberId) {
-        for peer in self.machines.running() {
-            if self.network.is_linked(member, peer) {
-                let delay_ns = self.network.link_status(member, peer).delay_ns;
-                let redial_ns = self.machines[&peer].timing.with_tail(2 * delay_ns);
-                let at_ns = self.now_ns + STREAM_END_DELAYS * delay_ns + redial_ns;
-                self.schedule_in_process(at_ns, peer, ProcessEvent::PeerDown(member));
-            }
-        }
-    }
-
-    /// Falsely notifies `member` that the leader has exited. Returns `false` if no peer leads.
-    pub(super) fn report_false_exit(&mut self, member: MemberId) -> bool {
-        let Some(leader) = self.leader().filter(|it| *it != member) else {
-            return false;
-        };
-        self.schedule_in_process(self.now_ns, member, ProcessEvent::PeerDown(leader));
-        true
-    }
-
     pub(super) fn on_peer_down(&mut self, member: MemberId, peer: MemberId) {
-        self.recorder.member_event("loses a peer", member, peer.0);
-        self.checks.timeliness.health.on_disturbance(self.now_ns);
+        self.cx
+            .recorder
+            .member_event("loses a peer", member, peer.0);
+        self.cx
+            .checks
+            .timeliness
+            .health
+            .on_disturbance(self.cx.now_ns);
         self.majority.on_peer_down(member, peer);
-        if self.machines.is_running(peer) {
-            self.on_automatic_move();
+        if self.cx.machines.is_running(peer) {
+            self.majority.on_automatic_move(&self.cx);
         }
-        self.drive(member, |it, now_ns| {
+        self.cx.drive(member, |it, now_ns| {
             it.push_urgent_input(now_ns, Input::PeerDown(peer))
         });
     }
@@ -52,12 +37,17 @@ impl World {
     pub(super) fn delay_proposal(&mut self, message: &Message, sent: &mut Sent) {
         if is_proposal(message)
             && let Some(delivery) = &mut sent.first
-            && let Some(delay_ns) = self.faults.proposal_delay_ns(self.setup.election_ns())
+            && let Some(delay_ns) = self.faults.proposal_delay_ns(self.cx.setup.election_ns())
         {
             // No fault has effects after the faults have ended.
-            let left_ns = self.setup.options.safety_ns.saturating_sub(delivery.at_ns);
+            let left_ns = self
+                .cx
+                .setup
+                .options
+                .safety_ns
+                .saturating_sub(delivery.at_ns);
             delivery.at_ns += delay_ns.min(left_ns);
-            self.count("proposal delayed");
+            self.cx.count("proposal delayed");
         }
     }
 
@@ -67,33 +57,60 @@ impl World {
         &mut self,
         member: MemberId,
         decisions: &mut Vec<Decision>,
-    ) -> Result<(), Violation> {
-        let process = self.machines.process_mut(member);
+    ) -> Checked {
+        let process = self.cx.machines.process_mut(member);
         let now = process.node.availability();
         let before = std::mem::replace(&mut process.availability, now);
         if now == before {
             return Ok(());
         }
         if now.early_elections > before.early_elections {
-            self.count("early election");
+            self.cx.count("early election");
         }
         if now.proposals_retried > before.proposals_retried {
-            self.count("write proposed again");
+            self.cx.count("write proposed again");
         }
         if now.entries_applied_early > before.entries_applied_early {
-            self.count("entries applied before the local fsync");
+            self.cx.count("entries applied before the local fsync");
         }
         if before.condition.can_serve() && !now.condition.can_serve() {
-            self.count("member reported that it cannot serve");
+            self.cx.count("member reported that it cannot serve");
         }
         if now.leader_moves > before.leader_moves {
             // The policies decide at a tick, before the flush in which the node compares health.
             let decision = decisions.pop().expect("a transfer is a decision");
-            self.count("leadership moved to a healthier member");
-            self.recorder.member_event("yields leadership", member, 0);
-            self.check_leader_move(member, &decision.reason)?;
-            self.checks.timeliness.on_leader_move(self.now_ns, member);
+            self.cx.count("leadership moved to a healthier member");
+            self.cx
+                .recorder
+                .member_event("yields leadership", member, 0);
+            self.majority
+                .check_leader_move(&mut self.cx, member, &decision.reason)?;
+            self.cx
+                .checks
+                .timeliness
+                .on_leader_move(self.cx.now_ns, member);
         }
         Ok(())
     }
+}
+
+/// Notifies the peers that can reach the machine of `member` that its process has exited.
+pub(super) fn report_exit(cx: &mut Context, member: MemberId) {
+    for peer in cx.machines.running() {
+        if cx.network.is_linked(member, peer) {
+            let delay_ns = cx.network.link_status(member, peer).delay_ns;
+            let redial_ns = cx.machines[&peer].timing.with_tail(2 * delay_ns);
+            let at_ns = cx.now_ns + STREAM_END_DELAYS * delay_ns + redial_ns;
+            cx.schedule_in_process(at_ns, peer, ProcessEvent::PeerDown(member));
+        }
+    }
+}
+
+/// Falsely notifies `member` that the leader has exited. Returns `false` if no peer leads.
+pub(super) fn report_false_exit(cx: &mut Context, member: MemberId) -> bool {
+    let Some(leader) = cx.leader().filter(|it| *it != member) else {
+        return false;
+    };
+    cx.schedule_in_process(cx.now_ns, member, ProcessEvent::PeerDown(leader));
+    true
 }

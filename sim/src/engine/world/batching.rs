@@ -5,8 +5,9 @@ use std::time::Duration;
 use quorate_core::boundary::Request;
 use quorate_core::types::{MemberId, Ticket, Time};
 
-use super::World;
-use crate::check::{Violation, show};
+use super::Context;
+use crate::check::outcome::Checked;
+use crate::check::show;
 
 /// The longest time for which the server may hold a proposal back.
 const DELAY_MAX: Duration = Duration::from_millis(2);
@@ -35,32 +36,26 @@ impl HeldProposals {
     }
 }
 
-impl World {
-    /// Checks after a node step that batching has neither reordered nor starved a proposal.
-    pub(super) fn check_held_proposals(
-        &mut self,
-        member: MemberId,
-        now: Time,
-    ) -> Result<(), Violation> {
-        let state = &mut self.machines.process_mut(member).host;
-        let oldest = state.pending.iter().find(|(_, it)| it.is_held());
-        let held = &mut state.held_proposals;
-        let waited = held.on_step(oldest.map(|(ticket, _)| *ticket), now);
-        if waited.is_zero() && !held.was_overtaken {
-            return Ok(());
-        }
-        self.checks.coverage.count("proposal held for batching");
-        self.checks
-            .expect("contract.output", !held.was_overtaken, || {
-                let member = show::member(member);
-                format!("proposal batching on {member} let a request overtake an earlier proposal")
-            })?;
-        self.checks
-            .expect("contract.patience", waited < DELAY_MAX, || {
-                let member = show::member(member);
-                format!("proposal batching on {member} still holds a proposal after {waited:?}")
-            })
+/// Checks after a node step that batching has neither reordered nor starved a proposal.
+pub(super) fn check_held_proposals(cx: &mut Context, member: MemberId, now: Time) -> Checked {
+    let state = &mut cx.machines.process_mut(member).host;
+    let oldest = state.pending.iter().find(|(_, it)| it.is_held());
+    let held = &mut state.held_proposals;
+    let waited = held.on_step(oldest.map(|(ticket, _)| *ticket), now);
+    if waited.is_zero() && !held.was_overtaken {
+        return Ok(());
     }
+    cx.checks.coverage.count("proposal held for batching");
+    cx.checks
+        .expect("contract.output", !held.was_overtaken, || {
+            let member = show::member(member);
+            format!("proposal batching on {member} let a request overtake an earlier proposal")
+        })?;
+    cx.checks
+        .expect("contract.patience", waited < DELAY_MAX, || {
+            let member = show::member(member);
+            format!("proposal batching on {member} still holds a proposal after {waited:?}")
+        })
 }
 
 #[cfg(test)]

@@ -153,4 +153,15 @@ impl Event {
             _ => StepKind::Other,
         }
     }
+
+    /// Returns the member whose code handles this event, if any.
+    pub(super) fn member(&self) -> Option<MemberId> {
+        match self {
+            Self::Process(member, ..) | Self::Boot(member, _) | Self::Rejoin(member, ..) => {
+                Some(*member)
+            }
+            Self::Snapshot(transfer) => Some(transfer.delivery.to),
+            _ => None,
+        }
+    }
 }

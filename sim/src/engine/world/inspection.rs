@@ -8,10 +8,10 @@ use quorate_core::types::MemberId;
 
 use super::World;
 use super::event::Event;
-use crate::check::Violation;
 use crate::check::addresses::Addresses;
 use crate::check::ledger::Ledger;
 use crate::check::members::MembershipHistory;
+use crate::check::outcome::Checked;
 use crate::engine::machine::{Machine, Task};
 
 /// The committed log, and the state that it produces at each of its indexes.
@@ -25,85 +25,87 @@ pub(crate) struct Reference<'w> {
 impl World {
     pub(crate) fn reference(&self) -> Reference<'_> {
         Reference {
-            ledger: &self.checks.ledger,
-            history: &self.checks.raft.history,
-            addresses: &self.checks.raft.addresses,
+            ledger: &self.cx.checks.ledger,
+            history: &self.cx.checks.raft.history,
+            addresses: &self.cx.checks.raft.addresses,
         }
     }
 
     /// Returns the member's node, or `None` if the member is not running.
     pub(crate) fn node(&self, member: MemberId) -> Option<&Node> {
-        Some(&self.machines.get(&member)?.process.as_ref()?.node)
+        self.cx.machines.node(member)
     }
 
     /// Returns whether the member's memory must match the reference model, because no injected
     /// fault has corrupted its data.
     pub(crate) fn must_match_model(&self, member: MemberId) -> bool {
-        let has_bit_rot = self.has_bit_rot(member);
-        !has_bit_rot && !self.checks.corruption.is_altered(member)
+        let has_bit_rot = self.cx.machines.has_bit_rot(member);
+        !has_bit_rot && !self.cx.checks.corruption.is_altered(member)
     }
 
     /// Makes every running node report its phases to `observer`.
     pub(crate) fn observe_nodes(&mut self, observer: fn(&Node, PhaseStart<'_>)) {
         for member in self.members() {
-            if let Some(process) = &mut self.machines[&member].process {
+            if let Some(process) = &mut self.cx.machines[&member].process {
                 process.node.observe_phases(observer);
             }
         }
     }
 
     pub(crate) fn has_leader(&self) -> bool {
-        self.leader().is_some()
+        self.cx.leader().is_some()
     }
 
     /// Returns whether the next step runs the offline tools on a copy of a disk.
     pub(crate) fn is_drill_next(&self) -> bool {
-        matches!(self.queue.peek(), Some(Event::Drill))
+        matches!(self.cx.queue.peek(), Some(Event::Drill))
     }
 
     /// Returns the node with which the member would restart after a power loss, if its disk is
     /// intact and startup succeeds.
     pub(crate) fn restart_copy(&self, member: MemberId) -> Option<Node> {
-        let original = Some(&self.machines[&member]).filter(|it| !it.may_see_corruption())?;
+        let original = Some(&self.cx.machines[&member]).filter(|it| !it.may_see_corruption())?;
         let (settings, stream) = (original.settings.clone(), original.choices.clone());
         let mut copy = Machine::<(), Task>::new(member, original.number, settings, stream);
         (copy.disk, copy.joins) = (original.disk.durable_copy(), original.joins);
-        let config = self.setup.node_config(member, original, 0);
-        let startup = copy.open(config, &self.setup.initial_members).ok()?;
+        let config = self.cx.setup.node_config(member, original, 0);
+        let startup = copy.open(config, &self.cx.setup.initial_members).ok()?;
         copy.start(0, startup, ());
         Some(copy.process?.node)
     }
 
     /// Returns the newest term that the member has synced to its WAL.
     pub(crate) fn synced_term(&self, member: MemberId) -> u64 {
-        self.checks.raft.shadow(member).hard_state.term
+        self.cx.checks.raft.shadow(member).hard_state.term
     }
 
     /// Returns the metadata in the member's durable checkpoint, if there is one that no injected
     /// fault can have altered.
     pub(crate) fn checkpoint_contents(&self, member: MemberId) -> Option<Contents> {
-        if self.checks.corruption.is_altered(member) || self.machines[&member].has_lost_files {
+        if self.cx.checks.corruption.is_altered(member) || self.cx.machines[&member].has_lost_files
+        {
             return None;
         }
-        let disk = self.machines[&member].disk.durable_copy_of(DATABASE);
+        let disk = self.cx.machines[&member].disk.durable_copy_of(DATABASE);
         Some(checkpoint::load(disk.read_file(DATABASE)?).ok()?.contents)
     }
 
     /// Runs the part of [`Self::inspect`] that checks the member's WAL.
-    pub(crate) fn inspect_wal(&self, member: MemberId) -> Result<(), Violation> {
-        if self.machines[&member].has_lost_files {
+    pub(crate) fn inspect_wal(&self, member: MemberId) -> Checked {
+        if self.cx.machines[&member].has_lost_files {
             return Ok(());
         }
-        let disk = &self.machines[&member].disk;
-        self.checks.inspect_wal(member, disk)
+        let disk = &self.cx.machines[&member].disk;
+        self.cx.checks.inspect_wal(member, disk)
     }
 
     /// Runs the part of [`Self::inspect`] that checks the member's checkpoint.
-    pub(crate) fn inspect_checkpoint(&self, member: MemberId) -> Result<(), Violation> {
-        if self.checks.corruption.is_altered(member) || self.machines[&member].has_lost_files {
+    pub(crate) fn inspect_checkpoint(&self, member: MemberId) -> Checked {
+        if self.cx.checks.corruption.is_altered(member) || self.cx.machines[&member].has_lost_files
+        {
             return Ok(());
         }
-        let machine = &self.machines[&member];
-        self.checks.inspect_checkpoint(member, machine)
+        let machine = &self.cx.machines[&member];
+        self.cx.checks.inspect_checkpoint(member, machine)
     }
 }

@@ -9,8 +9,10 @@ use quorate_core::boundary::{MembersChange, Request};
 use quorate_core::error::RequestError;
 use quorate_core::internal::{Input, Output};
 use quorate_core::node::Node;
+use quorate_core::repair::is_rejoining_voter;
 use quorate_core::types::{Index, MemberId, Revision, Ticket, Time};
 use quorate_core::watch::StreamId;
+use quorate_proto::etcdserverpb as pb;
 
 use super::auto_compaction::AutoCompactor;
 use super::batching::HeldProposals;
@@ -192,6 +194,31 @@ impl Machines {
         let process = self[&member].process.as_ref();
         let is_probe = |pending: &PendingRequest| pending.client == PROBE;
         process.is_some_and(|process| !process.pending.values().any(is_probe))
+    }
+
+    /// Returns whether every member runs, knows that all others have run, and is not rejoining.
+    pub(super) fn is_formed(&self) -> bool {
+        let members = self.members();
+        let is_settled = |it: &pb::Member| {
+            let id = MemberId(it.id);
+            let is_rejoining = it.is_learner && is_rejoining_voter(id);
+            !is_rejoining && !it.client_urls.is_empty() && members.contains(&id)
+        };
+        members.iter().all(|member| {
+            let listed = self.node(*member).map(|it| it.status().members);
+            listed.is_some_and(|it| it.len() == members.len() && it.iter().all(is_settled))
+        })
+    }
+
+    /// Returns the member's node, or `None` if the member is not running.
+    pub(super) fn node(&self, member: MemberId) -> Option<&Node> {
+        Some(&self.get(&member)?.process.as_ref()?.node)
+    }
+
+    /// Returns whether a fault has damaged a value of the member's running process.
+    pub(super) fn has_bit_rot(&self, member: MemberId) -> bool {
+        let process = self[&member].process.as_ref();
+        process.is_some_and(|it| it.damage_search.has_bit_rot)
     }
 }
 

@@ -4,13 +4,16 @@
 //! without threads or async code. Each step pops one event and queues the events that result from
 //! it, so the queue order (by time, then by insertion) determines everything.
 //!
-//! For example, the arrival of a message adds an input to a member's inbox. A later event passes
-//! the inbox to the member's `Node`. The node's outputs go to the simulated network, WAL writer,
-//! checkpoint writer, clients and watches, and each of those leads to further events.
+//! The state of a run has three layers:
 //!
-//! All state belongs to the components that `World`'s fields name. A component never sees `World`
-//! or the queue; the event handlers (the `impl World` blocks) pass data between components and
-//! schedule the next events.
+//! - `Context` holds what everything shares: the time, the queue, the settings, the machines, the
+//!   network, the checkers and the recorder.
+//! - A *component* has private state and never sees `World`: `backup`, `drills`, `hash_queries`,
+//!   `majority`, `operator`, `recover` and `rejoin`. It borrows the context, or parts of it, and
+//!   returns a `Command` to start or end a process or to submit a request.
+//! - `World` owns the context and the components, routes events and executes commands. Its handlers
+//!   run the members (`lifecycle`, `node_step`, `storage`, `snapshots`), connect them to clients
+//!   (`requests`, `watches`, `application`), and inject and end faults (`faults`, `healing`).
 
 pub(crate) mod application;
 mod auto_compaction;
@@ -19,6 +22,8 @@ mod backup;
 mod batching;
 mod cancellation;
 mod checks;
+mod command;
+mod context;
 mod drills;
 mod event;
 mod faults;
@@ -52,25 +57,33 @@ use quorate_core::policy::Policies;
 use quorate_core::types::MemberId;
 
 use crate::case::options::Options;
+use crate::check::outcome::Checked;
 use crate::check::{Facts, Violation};
 use crate::engine::machine::Task;
 use crate::runtime::decisions;
 use crate::runtime::initial_members::initial_members;
-use crate::runtime::network::{Delivery, Network};
+use crate::runtime::network::Network;
 use crate::runtime::queue::EventQueue;
 use crate::runtime::random::{Purpose, Stream};
 use crate::runtime::record;
 use crate::runtime::trace::TraceHash;
+use backup::BackupRun;
 use checks::Checkers;
+use command::{Command, Commands};
+use context::Context;
+use drills::Drill;
 use event::{Event, ProcessEvent};
 use faults::state::Faults;
 use hash_queries::HashQueries;
 use healing::state::Healing;
-use machine::{Machine, Machines};
+use machine::Machine;
+use majority::Majority;
 use operator::Operator;
 use recorder::Recorder;
+use rejoin::Rejoins;
 use setup::Setup;
 use workload::Workload;
+use workload::client::OPERATOR;
 
 pub use crate::compat::world::*;
 pub use event::StepKind;
@@ -83,24 +96,16 @@ const EVENTS_MAX: u64 = 3_000_000;
 
 /// The complete state of one simulation run.
 pub struct World {
-    now_ns: u64,
-    queue: EventQueue<Event>,
-    setup: Setup,
-    machines: Machines,
-    network: Network,
+    cx: Context,
     workload: Workload,
     application: Option<application::Application>,
     faults: Faults,
     operator: Operator,
-    backups: Option<backup::BackupRun>,
+    backups: Option<BackupRun>,
     hash_queries: HashQueries,
-    rejoins: rejoin::Rejoins,
-    majority: majority::Majority,
-    /// Whether the run has reached a state that no property covers.
-    is_over: bool,
+    rejoins: Rejoins,
+    majority: Majority,
     healing: Healing,
-    checks: Checkers,
-    recorder: Recorder,
 }
 
 /// The result of a simulation run.
@@ -133,24 +138,28 @@ impl World {
         let machines = ids.zip(1..).map(machine).collect();
         let workload = Workload::new(seed, &options.load);
         let setup = Setup::new(seed, options, members, lease_checkpoints);
-        let mut world = Self {
+        let cx = Context {
             now_ns: 0,
             queue: EventQueue::default(),
             machines,
             network: Network::new(seed, setup.options.network),
-            workload,
-            application: None,
-            faults: Faults::new(seed, &setup.options.plan),
-            operator: Operator::new(seed),
-            backups: None,
-            hash_queries: HashQueries::new(seed),
-            rejoins: rejoin::Rejoins::new(&setup),
-            majority: majority::Majority::default(),
-            is_over: false,
-            healing: Healing::new(seed),
             checks: Checkers::new(&setup),
             recorder: Recorder::new(&setup, verbose),
             setup,
+            is_injecting_faults: true,
+            is_over: false,
+        };
+        let mut world = Self {
+            workload,
+            application: None,
+            faults: Faults::new(seed, &cx.setup.options.plan),
+            operator: Operator::new(seed),
+            backups: None,
+            hash_queries: HashQueries::new(seed),
+            rejoins: Rejoins::new(&cx.setup),
+            majority: Majority::new(&cx.setup),
+            healing: Healing::new(seed),
+            cx,
         };
         world.schedule_initial_events();
         world
@@ -159,7 +168,7 @@ impl World {
     /// Sets the leaders' policies for automatic membership management.
     #[must_use]
     pub fn with_policies(mut self, policies: Policies) -> Self {
-        self.setup.policies = policies;
+        self.cx.setup.policies = policies;
         self
     }
 
@@ -186,7 +195,7 @@ impl World {
             match self.step() {
                 Ok(true) => {}
 
-                Ok(false) => return self.checks.check_client_history().err(),
+                Ok(false) => return self.cx.checks.check_client_history().err(),
                 Err(violation) => return Some(violation),
             }
         }
@@ -195,105 +204,109 @@ impl World {
 
     /// Consumes the world and returns the run's outcome.
     pub(crate) fn finish(mut self, violation: Option<Violation>) -> Outcome {
-        let coverage = &mut self.checks.coverage;
-        coverage.add_fault_counts(&self.network, &self.machines);
+        let coverage = &mut self.cx.checks.coverage;
+        coverage.add_fault_counts(&self.cx.network, &self.cx.machines);
         // The linearizability check normally saves the clients' operation history for the report. A
         // failed run stops before that check, so save the history here.
-        let unchecked = self.checks.history.take();
+        let unchecked = self.cx.checks.history.take();
         if !unchecked.0.is_empty() {
             record::add(|record| record.registers = unchecked);
         }
         Outcome {
-            hash: self.recorder.hash(),
+            hash: self.cx.recorder.hash(),
             events: self.events(),
-            simulated_ns: self.now_ns,
-            facts: self.checks.facts,
-            counts: self.checks.coverage.into_counts(),
+            simulated_ns: self.cx.now_ns,
+            facts: self.cx.checks.facts,
+            counts: self.cx.checks.coverage.into_counts(),
             violation,
         }
     }
 
     /// Returns the number of events that the simulation has logged so far.
     pub(crate) fn events(&self) -> u64 {
-        self.recorder.events()
+        self.cx.recorder.events()
     }
 
     /// Returns the kind of the next step in the event queue.
     pub(crate) fn next_step_kind(&self) -> StepKind {
-        let next = self.queue.peek();
-        next.map_or(StepKind::Other, |event| event.step_kind(&self.machines))
+        let next = self.cx.queue.peek();
+        next.map_or(StepKind::Other, |event| event.step_kind(&self.cx.machines))
     }
 
     /// Returns the current members: those whose machines have joined the cluster and are not
     /// permanently gone.
     pub(crate) fn members(&self) -> Vec<MemberId> {
-        self.machines.members()
+        self.cx.machines.members()
     }
 
     /// Checks a member's WAL, checkpoint and in-memory state, without affecting the simulation. The
     /// files are checked first, because an error in a file can be the cause of an error in memory.
     /// The checks of the checkpoint and of the in-memory state are skipped if deliberately injected
     /// corruption could make them fail.
-    pub(crate) fn inspect(&mut self, member: MemberId) -> Result<(), Violation> {
-        let _sizes = self.setup.vary_sizes();
-        let machine = &self.machines[&member];
+    pub(crate) fn inspect(&mut self, member: MemberId) -> Checked {
+        let _sizes = self.cx.setup.vary_sizes();
+        let machine = &self.cx.machines[&member];
         self.inspect_wal(member)?;
         self.inspect_checkpoint(member)?;
 
         match &machine.process {
-            Some(process) if self.must_match_model(member) => {
-                self.checks.inspect_memory(process, &self.workload.watchers)
-            }
+            Some(process) if self.must_match_model(member) => self
+                .cx
+                .checks
+                .inspect_memory(process, &self.workload.watchers),
             _ => Ok(()),
         }
     }
 
     fn schedule_initial_events(&mut self) {
-        let election_ns = self.setup.election_ns();
-        for index in 0..self.setup.initial_members.len() {
-            self.schedule_boot(0, self.setup.initial_members[index].id);
+        let election_ns = self.cx.setup.election_ns();
+        for index in 0..self.cx.setup.initial_members.len() {
+            self.cx
+                .schedule_boot(0, self.cx.setup.initial_members[index].id);
         }
         for client in 0..self.workload.clients.len() {
             let pause_ns = self.workload.clients[client].think_time_ns();
-            self.schedule(pause_ns, Event::ClientStarts(client));
+            self.cx.schedule(pause_ns, Event::ClientStarts(client));
         }
         for watcher in 0..self.workload.watchers.len() {
-            self.schedule(election_ns, Event::WatcherConnects(watcher));
+            self.cx
+                .schedule(election_ns, Event::WatcherConnects(watcher));
         }
         for (number, at_ns) in self.faults.start_times().into_iter().enumerate() {
-            self.schedule(at_ns, Event::FaultBegins(number));
+            self.cx.schedule(at_ns, Event::FaultBegins(number));
         }
-        for setting in self
-            .setup
-            .options
-            .plan
-            .iter()
-            .filter(|it| it.action.is_setting())
-        {
-            self.checks.coverage.count(setting.action.name());
+        let plan = self.cx.setup.options.plan.iter();
+        for setting in plan.filter(|it| it.action.is_setting()) {
+            self.cx.checks.coverage.count(setting.action.name());
         }
-        if self.setup.has_quota() {
-            self.schedule(election_ns, Event::OperatorStep);
+        if self.cx.setup.has_quota() {
+            self.cx.schedule(election_ns, Event::OperatorStep);
         }
-        if self.setup.strict_reconfig_check {
-            self.schedule(0, Event::PollLinks);
+        if self.cx.setup.strict_reconfig_check {
+            self.cx.schedule(0, Event::PollLinks);
         }
-        self.watch_majority();
-        self.schedule_drill();
-        self.schedule_backups();
-        self.schedule(self.setup.options.safety_ns, Event::Heal);
+        self.cx.schedule(election_ns, Event::CheckMajority);
+        if let Some(at_ns) = Drill::sample_time_ns(&self.cx.setup) {
+            self.cx.schedule(at_ns, Event::Drill);
+        }
+        self.backups = BackupRun::new(&mut self.cx);
+        self.cx
+            .schedule(self.cx.setup.options.safety_ns, Event::Heal);
     }
 
     /// Processes the next event. Returns `false` when the run is over.
-    fn step(&mut self) -> Result<bool, Violation> {
-        let _sizes = self.setup.vary_sizes();
-        let Some((at_ns, event)) = self.queue.pop() else {
+    fn step(&mut self) -> Checked<bool> {
+        let _sizes = self.cx.setup.vary_sizes();
+        let Some((at_ns, event)) = self.cx.queue.pop() else {
             let detail = "the simulation has no pending events";
             return Err(Violation::new("converge.live", detail));
         };
-        assert!(at_ns >= self.now_ns, "simulation time must not go backward");
-        self.now_ns = at_ns;
-        self.recorder.set_time(at_ns);
+        assert!(
+            at_ns >= self.cx.now_ns,
+            "simulation time must not go backward"
+        );
+        self.cx.now_ns = at_ns;
+        self.cx.recorder.set_time(at_ns);
         if self.events() > EVENTS_MAX && self.application.is_none() {
             let detail = format!("the run did not finish within {EVENTS_MAX} events");
             return Err(Violation::new("converge.live", detail));
@@ -303,10 +316,10 @@ impl World {
 
         let continues = self.handle(event)?;
         self.after_step(source)?;
-        Ok(continues && !self.is_over)
+        Ok(continues && !self.cx.is_over)
     }
 
-    fn handle(&mut self, event: Event) -> Result<bool, Violation> {
+    fn handle(&mut self, event: Event) -> Checked<bool> {
         match event {
             Event::Deliver(delivery) => self.on_delivery(delivery),
             Event::Snapshot(transfer) => self.on_snapshot(*transfer)?,
@@ -327,49 +340,55 @@ impl World {
             Event::FaultSteps(fault) => self.step_fault(fault),
             Event::FaultEnds(fault) => self.end_fault(fault),
             Event::Rejoin(member, incarnation, event) => {
-                self.on_rejoin_event(member, incarnation, event)?
+                let commands = self
+                    .rejoins
+                    .on_event(&mut self.cx, member, incarnation, event)?;
+                self.execute(commands)?
             }
-            Event::RejoinQuery(query) => self.on_rejoin_query(*query)?,
-            Event::CheckMajority => self.check_majority()?,
+            Event::RejoinQuery(query) => self.rejoins.on_query(&mut self.cx, *query)?,
+            Event::CheckMajority => self.majority.check(&mut self.cx)?,
             Event::PollLinks => self.poll_links(),
             Event::Reconfigure => self.reconfigure()?,
             Event::OperatorStep => self.run_operator()?,
-            Event::HashQuery(step) => self.advance_hash_query(*step)?,
+            Event::HashQuery(step) => self.step_hash_query(*step)?,
             Event::Repair(member, incarnation) => self.repair(member, incarnation),
-            Event::Drill => self.run_drill()?,
+            Event::Drill => Drill::run(&self.cx.setup, &self.cx.machines, &mut self.cx.checks)?,
             Event::Heal => self.heal()?,
             Event::CheckConvergence => {
-                return Ok(self.poll_healing()? || self.begin_backup_liveness());
+                if !self.poll_healing()? {
+                    let (backups, works) = (self.backups.as_mut(), self.healing.has_converged());
+                    return Ok(backups.is_some_and(|it| it.begin_liveness(&mut self.cx, works)));
+                }
             }
             Event::BackupTick => return self.tick_backups(),
         }
         Ok(true)
     }
 
-    fn on_process(
-        &mut self,
-        member: MemberId,
-        incarnation: u64,
-        event: ProcessEvent,
-    ) -> Result<(), Violation> {
-        let Some(event) = self.machines[&member].admit(incarnation, event) else {
+    fn on_process(&mut self, member: MemberId, incarnation: u64, event: ProcessEvent) -> Checked {
+        let Some(event) = self.cx.machines[&member].admit(incarnation, event) else {
             return Ok(());
         };
         match event {
             ProcessEvent::Task(task) => self.run_task(member, task),
             ProcessEvent::ReadWatchStream(watcher) => self.read_watch_stream(member, watcher),
-            ProcessEvent::HashQuery(step) => self.advance_hash_query(*step),
-            ProcessEvent::Backup(download) => self.end_backup(member, &download),
-            ProcessEvent::ReadRange(read) => self.continue_slow_read(member, read),
+            ProcessEvent::HashQuery(step) => self.step_hash_query(*step),
+            ProcessEvent::Backup(download) => {
+                snapshots::end_backup(&mut self.cx, member, &download)
+            }
+            ProcessEvent::ReadRange(read) => slow_reads::resume(&mut self.cx, member, read),
             ProcessEvent::PeerDown(peer) => {
                 self.on_peer_down(member, peer);
                 Ok(())
             }
-            ProcessEvent::AutoCompact => self.auto_compact(member),
+            ProcessEvent::AutoCompact => match auto_compaction::poll(&mut self.cx, member)? {
+                Some(call) => self.submit_as(OPERATOR, member, call),
+                None => Ok(()),
+            },
         }
     }
 
-    fn run_task(&mut self, member: MemberId, task: Task) -> Result<(), Violation> {
+    fn run_task(&mut self, member: MemberId, task: Task) -> Checked {
         match task {
             Task::NodeStep => self.step_node(member),
             Task::AppendWal => self.append_wal_batch(member),
@@ -378,64 +397,5 @@ impl World {
             Task::PurgeSegment => self.purge_segment(member),
             Task::Checkpoint => self.write_checkpoint(member),
         }
-    }
-
-    /// Calls `work` with the member's machine and the current time, and queues the tasks that the
-    /// machine schedules.
-    fn drive<T>(&mut self, member: MemberId, work: impl FnOnce(&mut Machine, u64) -> T) -> T {
-        let machine = &mut self.machines[&member];
-        let stalls = machine.stalls;
-        let result = work(machine, self.now_ns);
-        for _ in stalls..machine.stalls {
-            self.checks.coverage.count("disk stalled");
-        }
-        while let Some((at_ns, task)) = self.machines[&member].next_scheduled() {
-            self.schedule_in_process(at_ns, member, ProcessEvent::Task(task));
-        }
-        result
-    }
-
-    /// Schedules `event` at `at_ns`, or immediately if that time has passed.
-    fn schedule(&mut self, at_ns: u64, event: Event) {
-        self.observe_scheduled(at_ns.max(self.now_ns), &event);
-        self.queue.push(at_ns.max(self.now_ns), event);
-    }
-
-    fn schedule_after(&mut self, delay_ns: u64, event: Event) {
-        self.schedule(self.now_ns + delay_ns, event);
-    }
-
-    /// Schedules `event` for the member's current process. The event is dropped if that process
-    /// exits first.
-    fn schedule_in_process(&mut self, at_ns: u64, member: MemberId, event: ProcessEvent) {
-        let incarnation = self.machines[&member].incarnation;
-        self.schedule(at_ns, Event::Process(member, incarnation, event));
-    }
-
-    /// Schedules a start of the member's process after `delay_ns`.
-    pub(crate) fn schedule_boot(&mut self, delay_ns: u64, member: MemberId) {
-        let incarnation = self.machines[&member].incarnation;
-        self.schedule_after(delay_ns, Event::Boot(member, incarnation));
-    }
-
-    fn schedule_deliveries(&mut self, deliveries: impl IntoIterator<Item = Delivery>) {
-        for delivery in deliveries {
-            self.schedule(delivery.at_ns, Event::Deliver(delivery));
-        }
-    }
-
-    fn count(&mut self, kind: &'static str) {
-        self.checks.coverage.count(kind);
-    }
-
-    /// Ends the run at a known limit of the product, which is counted as `exemption`.
-    fn end_early(&mut self, exemption: &'static str) {
-        self.count(exemption);
-        self.recorder.cluster_event(16, exemption, exemption);
-        self.is_over = true;
-    }
-
-    fn leader(&self) -> Option<MemberId> {
-        self.checks.leader(&self.machines)
     }
 }

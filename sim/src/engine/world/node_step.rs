@@ -7,10 +7,13 @@ use quorate_core::policy::Step;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 
-use super::World;
 use super::event::Event;
+use super::faults::bit_rot::check_exit_for_value;
+use super::faults::bit_rot::fetch_values;
 use super::links::{LINK_POLL_NS, link_changes};
 use super::machine::Promotion;
+use super::{Command, Context, World, batching, cancellation, observation};
+use crate::check::outcome::Checked;
 use crate::check::purging::CheckpointIndexes;
 use crate::check::{Violation, show};
 use crate::engine::machine::Effect;
@@ -23,32 +26,15 @@ use crate::runtime::trace::line;
 const UNREACHABLE_PPM: u32 = 300_000;
 
 impl World {
-    /// Adds `input` to the member's inbox, and schedules the simulation step in which the member's
-    /// Raft node processes the inbox. The input is dropped if the member is not running.
-    pub(super) fn push_input(&mut self, member: MemberId, input: Input) {
-        if self.machines.is_running(member) {
-            let step_ns = self.setup.options.storage.turn_ns;
-            let timeliness = &mut self.checks.timeliness;
-            timeliness.on_input(self.now_ns, step_ns, member, &input);
-            self.majority.on_input(&input);
-        }
-        self.drive(member, |it, now_ns| it.push_input(now_ns, input));
-    }
-
-    /// If the member is running, schedules its Raft state machine to run one microsecond from now.
-    pub(super) fn wake(&mut self, member: MemberId) {
-        self.drive(member, |it, now_ns| it.wake(now_ns));
-    }
-
-    pub(super) fn step_node(&mut self, member: MemberId) -> Result<(), Violation> {
-        let now_ns = self.now_ns;
-        let now = self.machines[&member].clock.read(now_ns);
-        let machine = &mut self.machines[&member];
-        if self.setup.has_quota() {
+    pub(super) fn step_node(&mut self, member: MemberId) -> Checked {
+        let now_ns = self.cx.now_ns;
+        let now = self.cx.machines[&member].clock.read(now_ns);
+        let machine = &mut self.cx.machines[&member];
+        if self.cx.setup.has_quota() {
             machine.process_mut().save_size_before_step();
         }
         let stepped = machine.step(now_ns, |it, node, input, now| {
-            if let (true, Input::Receive { from, message }) = (self.setup.auto_rejoin, input)
+            if let (true, Input::Receive { from, message }) = (self.cx.setup.auto_rejoin, input)
                 && Extension::of(message) != Some(Extension::Report)
             {
                 it.last_heard.insert(*from, now);
@@ -70,53 +56,60 @@ impl World {
             }
             false
         });
-        if self.setup.has_quota() {
+        if self.cx.setup.has_quota() {
             process.track_shrinking(&outputs);
         }
         self.observe_adaptive_actions(member, &mut decisions)?;
         for decision in &decisions {
             self.trace_policy_decision(member, decision.step);
         }
-        self.observe_damage(member)?;
-        self.fetch_values(member, queries)?;
+        observe_damage(&mut self.cx, member)?;
+        fetch_values(&mut self.cx, member, queries)?;
         let stop_reason = outputs.iter().find_map(|output| match output {
             Output::Stop(reason) => Some(reason),
             _ => None,
         });
         if let Some(reason @ StopReason::LostState(cause)) = stop_reason {
-            if self.check_exit_for_value(member, cause)? && !self.setup.auto_rejoin {
+            if check_exit_for_value(&mut self.cx, member, cause)? && !self.cx.setup.auto_rejoin {
                 self.exit_on_corruption(member, &cause.with_remedy());
                 return Ok(());
             }
-            if self.setup.auto_rejoin {
+            if self.cx.setup.auto_rejoin {
                 // The server restarts only after damage.
-                self.checks
+                self.cx
+                    .checks
                     .expect("repair.completes", reason.damage().is_some(), || {
                         let member = show::member(member);
                         format!("{member} lost its state, but did not report damage: {cause}")
                     })?;
-                return self.condemn(member, cause.clone());
+                return self.execute([Command::Condemn(member, cause.clone())]);
             }
         }
         self.observe_step(member, &outputs, &promotions)?;
-        let at = (now_ns, self.mishandled_messages());
-        self.checks
-            .check_step_timing(at, &self.machines, member, &outputs, &decisions)?;
+        let at = (now_ns, observation::mishandled_messages(&self.cx));
+        self.cx
+            .checks
+            .check_step_timing(at, &self.cx.machines, member, &outputs, &decisions)?;
         for output in outputs.drain(..) {
             self.execute_output(member, output)?;
-            if !self.machines.is_running(member) {
+            if !self.cx.machines.is_running(member) {
                 return Ok(());
             }
         }
-        let ready = self.drive(member, |it, now_ns| it.finish_step(now_ns, outputs));
+        let ready = self
+            .cx
+            .drive(member, |it, now_ns| it.finish_step(now_ns, outputs));
         self.serve_watches(member, &ready);
-        self.check_held_proposals(member, now)?;
+        batching::check_held_proposals(&mut self.cx, member, now)?;
         self.poll_triggers();
-        let machine = &self.machines[&member];
-        self.checks
+        let machine = &self.cx.machines[&member];
+        self.cx
+            .checks
             .check_watch_streams(now_ns, machine.process(), &self.workload.watchers)?;
-        self.checks.check_pending_timeouts(machine.process(), now)?;
-        self.checks.audit(machine, &mut self.recorder)
+        self.cx
+            .checks
+            .check_pending_timeouts(machine.process(), now)?;
+        self.cx.checks.audit(machine, &mut self.cx.recorder)
     }
 
     /// Runs the checkers on the result of one step of `member`'s Raft node, and adds the step to
@@ -127,52 +120,30 @@ impl World {
         member: MemberId,
         outputs: &[Output],
         promotions: &[Promotion],
-    ) -> Result<(), Violation> {
-        let process = self.machines.process_mut(member);
+    ) -> Checked {
+        let process = self.cx.machines.process_mut(member);
         let is_first_step = !std::mem::replace(&mut process.has_stepped, true);
-        let (checks, machines) = (&mut self.checks, &self.machines);
+        let (checks, machines) = (&mut self.cx.checks, &self.cx.machines);
         let (machine, before) = (&machines[&member], checks.raft.position(member));
         checks.check_writes(member, outputs)?;
         checks.check_membership_proposals(machine.process(), outputs, promotions)?;
-        let position = checks.check_position(self.now_ns, machine.process())?;
+        let position = checks.check_position(self.cx.now_ns, machine.process())?;
         if position.applied != before.applied
             && checks
                 .coverage
                 .is_new_membership(checks.raft.history.changes())
-            && self.healing.is_injecting_faults()
+            && self.cx.is_injecting_faults
             && self.faults.has_injected_failure()
         {
             checks.coverage.mark("run with changes under faults");
         }
         checks.on_progress(machines, member, before)?;
-        let has_bit_rot = machine.process().damage_search.has_bit_rot;
-        self.recorder.trace_step(member, position, outputs.len());
-        self.recorder
-            .node_step(machine, checks, before, has_bit_rot);
+        self.cx.recorder.trace_step(member, position, outputs.len());
+        self.cx.recorder.node_step(machine, checks, before);
         checks.check_peer_list(member, outputs, is_first_step)?;
-        checks.check_leases_after_step(self.now_ns, machines, member)?;
+        checks.check_leases_after_step(self.cx.now_ns, machines, member)?;
         if position.leads && !before.leads {
-            self.on_elected(member);
-        }
-        Ok(())
-    }
-
-    /// Records the damage that the member has found in its files, which must be real.
-    fn observe_damage(&mut self, member: MemberId) -> Result<(), Violation> {
-        let machine = &self.machines[&member];
-        for damage in &machine.process().damage_search.reported {
-            let text = damage.to_string();
-            self.checks.coverage.count("damage found while running");
-            self.recorder.trace(&[11, member.0], text.as_bytes(), || {
-                line(&name(member), "finds damage", &text)
-            });
-            let is_real = machine.may_see_corruption();
-            self.checks.expect("durable.recovered", is_real, || {
-                format!(
-                    "{} reported damage on an intact disk: {text}",
-                    show::member(member)
-                )
-            })?;
+            self.majority.on_elected(&self.cx, member);
         }
         Ok(())
     }
@@ -186,21 +157,24 @@ impl World {
             Step::HandOver(id) => ("slow disk left by its leader", id),
         };
         match step {
-            Step::Remove(id) => drop(self.rejoins.dismissed.insert(id)),
+            Step::Remove(id) => self.rejoins.on_dismissed(id),
             Step::HandOver(_) => {
                 self.majority.on_transfer();
-                self.on_automatic_move();
+                self.majority.on_automatic_move(&self.cx);
             }
             Step::Promote(_) => {}
         }
         self.majority.end_episode();
-        self.count(count);
-        self.recorder.member_event(count, leader, subject.0);
+        self.cx.count(count);
+        self.cx.recorder.member_event(count, leader, subject.0);
     }
 
-    fn execute_output(&mut self, member: MemberId, output: Output) -> Result<(), Violation> {
+    fn execute_output(&mut self, member: MemberId, output: Output) -> Checked {
         self.observe_output(member, &output)?;
-        let Some(effect) = self.drive(member, |it, now_ns| it.execute(now_ns, output)) else {
+        let Some(effect) = self
+            .cx
+            .drive(member, |it, now_ns| it.execute(now_ns, output))
+        else {
             return Ok(());
         };
         match effect {
@@ -211,24 +185,36 @@ impl World {
                 number,
                 revision,
                 peers,
-            } => self.gather_hashes(member, number, revision, peers)?,
-            Effect::Compared(findings) => {
-                self.checks
-                    .check_corruption_findings(member, &findings, &mut self.recorder)?
+            } => {
+                if self
+                    .hash_queries
+                    .gather(&mut self.cx, member, number, revision, peers)?
+                {
+                    self.healing.on_full_corruption_check();
+                }
             }
+            Effect::Compared(findings) => self.cx.checks.check_corruption_findings(
+                member,
+                &findings,
+                &mut self.cx.recorder,
+            )?,
             Effect::Peers(peers) if self.application.is_some() => {
                 self.connect_peers(member, &peers)
             }
-            Effect::Stop(_) if self.application.is_some() && self.checks.is_removed(member) => {
+            Effect::Stop(_) if self.application.is_some() && self.cx.checks.is_removed(member) => {
                 self.retire_machine(member)
             }
             // The simulated network reaches every machine.
             Effect::Peers(_) => {}
-            Effect::Stop(_) if self.checks.is_removed(member) && self.may_return(member) => {
-                self.resume_removed(member)?
+            Effect::Stop(_)
+                if self.cx.checks.is_removed(member)
+                    && self.rejoins.may_return(&self.cx, member) =>
+            {
+                let commands = self.rejoins.resume_removed(&mut self.cx, member)?;
+                self.execute(commands)?
             }
-            Effect::Stop(_) if self.checks.is_removed(member) => {
-                self.count("removed member said farewell");
+            Effect::Stop(_) if self.cx.checks.is_removed(member) => {
+                self.cx.count("removed member said farewell");
                 self.switch_off(member);
             }
             Effect::Stop(reason) => {
@@ -241,20 +227,26 @@ impl World {
     }
 
     /// Records and checks an output that the machine queues for one of its disk threads.
-    fn observe_output(&mut self, member: MemberId, output: &Output) -> Result<(), Violation> {
+    fn observe_output(&mut self, member: MemberId, output: &Output) -> Checked {
         match output {
-            Output::Discard(_) => self.count("snapshot discarded"),
-            Output::Write(write) => self.recorder.write(member, write),
-            Output::ReadEntries { .. } => self.count("old entries read"),
+            Output::Discard(_) => self.cx.count("snapshot discarded"),
+            Output::Write(write) => self.cx.recorder.write(member, write),
+            Output::ReadEntries { .. } => self.cx.count("old entries read"),
             Output::Checkpoint(job) => {
-                self.count("checkpoint started");
-                let (index, applied) = (job.index().0, self.checks.raft.position(member).applied);
-                CheckpointIndexes::check_requested(&mut self.checks.facts, member, index, applied)?;
-                self.checks.check_checkpoint_follows_wal(member, index)?;
+                self.cx.count("checkpoint started");
+                let (index, applied) =
+                    (job.index().0, self.cx.checks.raft.position(member).applied);
+                CheckpointIndexes::check_requested(
+                    &mut self.cx.checks.facts,
+                    member,
+                    index,
+                    applied,
+                )?;
+                self.cx.checks.check_checkpoint_follows_wal(member, index)?;
             }
             Output::SendSnapshot { to, message } => {
-                self.on_snapshot_needed(*to);
-                let checks = &mut self.checks;
+                self.majority.on_snapshot_needed(&mut self.cx, *to);
+                let checks = &mut self.cx.checks;
                 checks.raft.on_send(&mut checks.facts, member, message)?;
                 checks.check_snapshot_membership(member, message)?;
             }
@@ -263,53 +255,57 @@ impl World {
         Ok(())
     }
 
-    fn send(&mut self, from: MemberId, to: MemberId, message: &Message) -> Result<(), Violation> {
-        let checks = &mut self.checks;
+    fn send(&mut self, from: MemberId, to: MemberId, message: &Message) -> Checked {
+        let checks = &mut self.cx.checks;
         checks.raft.on_send(&mut checks.facts, from, message)?;
         checks.coverage.on_message(message);
-        self.observe_election(from, message);
-        self.observe_forwarding(from, message);
-        let before = self.network.counts();
-        let mut sent = self.network.send(self.now_ns, from, to, message);
+        self.majority.observe_election(&mut self.cx, from, message);
+        cancellation::observe_forwarding(&mut self.cx, from, message);
+        let before = self.cx.network.counts();
+        let mut sent = self.cx.network.send(self.cx.now_ns, from, to, message);
         self.delay_proposal(message, &mut sent);
-        self.recorder.trace_send(from, to, message, &sent);
-        self.recorder
-            .sent((from, to), message, &self.network, before);
+        self.cx.recorder.trace_send(from, to, message, &sent);
+        self.cx
+            .recorder
+            .sent((from, to), message, &self.cx.network, before);
         if sent.is_refused {
             self.maybe_report_unreachable(from, to);
         }
-        self.schedule_deliveries([sent.first, sent.again].into_iter().flatten());
+        self.cx
+            .schedule_deliveries([sent.first, sent.again].into_iter().flatten());
         Ok(())
     }
 
     pub(super) fn on_delivery(&mut self, delivery: Delivery) {
         let (from, to) = (delivery.from, delivery.to);
         let (number, sent_ns) = (delivery.number, delivery.sent_ns);
-        self.recorder.trace(&[3, from.0, to.0, number], &[], || {
+        self.cx.recorder.trace(&[3, from.0, to.0, number], &[], || {
             let action = format!("receives from {}", name(from));
             line(&name(to), action, format_args!("message {number}"))
         });
         let Some(message) = self.arrive(delivery) else {
             return self.maybe_report_unreachable(from, to);
         };
-        self.checks
+        self.cx
+            .checks
             .raft
             .confirmations
             .on_delivery(&message, sent_ns);
-        self.push_input(to, Input::Receive { from, message });
+        self.majority.on_receive(&message);
+        self.cx.push_input(to, Input::Receive { from, message });
     }
 
     /// Handles the arrival of a Raft message at its recipient, and returns the message. Returns
     /// `None` if the network drops the message or the recipient is down.
     pub(super) fn arrive(&mut self, delivery: Delivery) -> Option<Message> {
         let link = (delivery.from, delivery.to, delivery.number);
-        let is_up = self.machines.is_running(delivery.to);
-        let before = self.network.counts();
-        let message = self.network.arrive(delivery);
-        let counts = (before, self.network.counts());
-        self.recorder.arrival(link, counts, is_up);
+        let is_up = self.cx.machines.is_running(delivery.to);
+        let before = self.cx.network.counts();
+        let message = self.cx.network.arrive(delivery);
+        let counts = (before, self.cx.network.counts());
+        self.cx.recorder.arrival(link, counts, is_up);
         if !is_up {
-            self.deliver_to_fork(link.1, message?);
+            self.rejoins.deliver_to_fork(&mut self.cx, link.1, message?);
             return None;
         }
         message
@@ -318,17 +314,37 @@ impl World {
     /// Notifies the sender, with probability `UNREACHABLE_PPM`, that a message to `to` was not
     /// delivered.
     fn maybe_report_unreachable(&mut self, from: MemberId, to: MemberId) {
-        let sender = &mut self.machines[&from];
+        let sender = &mut self.cx.machines[&from];
         if sender.process.is_some() && sender.timing.chance(UNREACHABLE_PPM) {
-            self.push_input(from, Input::Unreachable(to));
+            self.cx.push_input(from, Input::Unreachable(to));
         }
     }
 
     /// Notifies each running member of the links that have gone up or down since the last poll.
     pub(super) fn poll_links(&mut self) {
-        for (member, change) in link_changes(&self.machines, &self.network) {
-            self.push_input(member, change);
+        for (member, change) in link_changes(&self.cx.machines, &self.cx.network) {
+            self.cx.push_input(member, change);
         }
-        self.schedule_after(LINK_POLL_NS, Event::PollLinks);
+        self.cx.schedule_after(LINK_POLL_NS, Event::PollLinks);
     }
+}
+
+/// Records the damage that the member has found in its files, which must be real.
+fn observe_damage(cx: &mut Context, member: MemberId) -> Checked {
+    let machine = &cx.machines[&member];
+    for damage in &machine.process().damage_search.reported {
+        let text = damage.to_string();
+        cx.checks.coverage.count("damage found while running");
+        cx.recorder.trace(&[11, member.0], text.as_bytes(), || {
+            line(&name(member), "finds damage", &text)
+        });
+        let is_real = machine.may_see_corruption();
+        cx.checks.expect("durable.recovered", is_real, || {
+            format!(
+                "{} reported damage on an intact disk: {text}",
+                show::member(member)
+            )
+        })?;
+    }
+    Ok(())
 }

@@ -242,13 +242,7 @@ impl Recorder {
 
     /// Records the state of the member and of the cluster, after the member's Raft node has
     /// processed a batch of inputs.
-    pub(super) fn node_step(
-        &self,
-        machine: &Machine,
-        checks: &Checkers,
-        before: Position,
-        has_bit_rot: bool,
-    ) {
+    pub(super) fn node_step(&self, machine: &Machine, checks: &Checkers, before: Position) {
         if !self.trace.is_recorded() {
             return;
         }
@@ -305,6 +299,7 @@ impl Recorder {
             // Record the store's contents, unless bit rot was injected into this member. Recording
             // reads the values, and reading a corrupted value makes the member exit. Recording
             // would therefore change the outcome of the run.
+            let has_bit_rot = process.damage_search.has_bit_rot;
             if (is_new || position.applied != before.applied) && !has_bit_rot {
                 record.record_content(member, &process.node);
             }

@@ -15,13 +15,14 @@ use quorate_core::types::{LeaseId, MemberId, Ticket, Time};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
-use super::World;
 use super::event::Event;
 use super::machine::PendingRequest;
 use super::workload::call::{Call, alarm_call};
 use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
+use super::{World, auto_compaction, cancellation, slow_reads};
 use crate::case::load::Work;
-use crate::check::{Violation, contract, show};
+use crate::check::outcome::Checked;
+use crate::check::{contract, show};
 
 /// The panic message for `expect` calls on the result of submitting a probe. A probe is a request
 /// from the simulator itself, not from a client. Use this message only where the submission runs no
@@ -30,32 +31,32 @@ pub(super) const PROBES_PASS: &str = "submitting a probe cannot violate a proper
 
 impl World {
     pub(super) fn start_client_operation(&mut self, number: usize) {
-        if !self.healing.is_injecting_faults() {
+        if !self.cx.is_injecting_faults {
             return;
         }
-        self.count("operation");
-        let (members, leader) = (self.machines.members(), self.leader());
+        self.cx.count("operation");
+        let (members, leader) = (self.cx.machines.members(), self.cx.leader());
         let client = &mut self.workload.clients[number];
-        let (member, call) = client.start_operation(self.now_ns, members, leader);
+        let (member, call) = client.start_operation(self.cx.now_ns, members, leader);
         let operation = client.operation;
-        let timeout_ns = client.stream.with_tail(self.setup.request_timeout_ns());
+        let timeout_ns = client.stream.with_tail(self.cx.setup.request_timeout_ns());
         let latency_ns = client.stream.with_tail(200_000);
         if client.group.work == Work::Register {
-            self.checks
-                .history_invoke(self.now_ns, client.number, &call);
+            self.cx
+                .checks
+                .history_invoke(self.cx.now_ns, client.number, &call);
         }
-        self.recorder
+        self.cx
+            .recorder
             .operation_start(client.operation_id(), member, &call);
-        self.schedule_after(latency_ns, Event::RequestArrives(number, operation));
-        self.schedule_after(timeout_ns, Event::ClientTimesOut(number, operation));
+        self.cx
+            .schedule_after(latency_ns, Event::RequestArrives(number, operation));
+        self.cx
+            .schedule_after(timeout_ns, Event::ClientTimesOut(number, operation));
     }
 
     /// Delivers a client's request to its member. The operation fails if the member is not running.
-    pub(super) fn on_request_arrival(
-        &mut self,
-        number: usize,
-        operation: u64,
-    ) -> Result<(), Violation> {
+    pub(super) fn on_request_arrival(&mut self, number: usize, operation: u64) -> Checked {
         let client = &self.workload.clients[number];
         let Some((member, call)) = client.awaited(operation).cloned() else {
             return Ok(());
@@ -64,7 +65,7 @@ impl World {
             Call::Renew(_) | Call::TimeToLive(_) => self.forward_to_leader(member),
             _ => Some(member),
         };
-        let member = member.filter(|member| self.machines.is_running(*member));
+        let member = member.filter(|member| self.cx.machines.is_running(*member));
         match member {
             Some(member) => self.submit(member, client.operation_id(), call),
             None => self.finish_client_operation(number, &call, &ClientResult::Failed),
@@ -75,21 +76,17 @@ impl World {
     /// as the real server does. Returns `None` if `member` is down, knows no leader or cannot reach
     /// the leader.
     pub(crate) fn forward_to_leader(&self, member: MemberId) -> Option<MemberId> {
-        let process = self.machines[&member].process.as_ref()?;
+        let process = self.cx.machines[&member].process.as_ref()?;
         let leader = process.node.status().leader?;
-        self.network.is_linked(member, leader).then_some(leader)
+        self.cx.network.is_linked(member, leader).then_some(leader)
     }
 
-    pub(super) fn on_client_timeout(
-        &mut self,
-        number: usize,
-        operation: u64,
-    ) -> Result<(), Violation> {
+    pub(super) fn on_client_timeout(&mut self, number: usize, operation: u64) -> Checked {
         let Some((member, call)) = self.workload.clients[number].awaited(operation).cloned() else {
             return Ok(());
         };
-        self.count("operation abandoned");
-        self.cancel_write(member, number, operation);
+        self.cx.count("operation abandoned");
+        cancellation::cancel_write(&mut self.cx, member, number, operation);
         self.finish_client_operation(number, &call, &ClientResult::Failed)
     }
 
@@ -100,62 +97,57 @@ impl World {
         number: usize,
         call: &Call,
         result: &ClientResult<'_>,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let Some(client) = self.workload.clients.get_mut(number) else {
             return Ok(()); // The simulator's own requests and those of the simulated operator have no `Client` to update.
         };
         // A wrong response from an altered member would spread to the checks of histories and locks.
         let server = client.current.take().map(|(member, _)| member);
-        let is_altered = server.is_some_and(|it| self.checks.corruption.is_altered(it));
+        let is_altered = server.is_some_and(|it| self.cx.checks.corruption.is_altered(it));
         let result = if is_altered {
             &ClientResult::Failed
         } else {
             result
         };
-        self.checks
-            .history_complete(self.now_ns, client.number, result);
-        self.recorder.operation_end(client.operation_id(), result);
-        let claim = client.on_result(self.now_ns, call, result);
+        self.cx
+            .checks
+            .history_complete(self.cx.now_ns, client.number, result);
+        self.cx
+            .recorder
+            .operation_end(client.operation_id(), result);
+        let claim = client.on_result(self.cx.now_ns, call, result);
         let think_time_ns = client.think_time_ns();
-        self.schedule_after(think_time_ns, Event::ClientStarts(number));
+        self.cx
+            .schedule_after(think_time_ns, Event::ClientStarts(number));
         if let Some(claim) = claim {
             let client = number as u64;
-            self.checks
-                .on_lock_acquired(&self.machines, client, &claim)?;
+            self.cx
+                .checks
+                .on_lock_acquired(&self.cx.machines, client, &claim)?;
         }
         Ok(())
     }
 
     /// Submits a request to a running member on behalf of the simulator itself, and not of a
     /// simulated client.
-    pub(super) fn probe(&mut self, member: MemberId, call: Call) -> Result<(), Violation> {
+    pub(super) fn probe(&mut self, member: MemberId, call: Call) -> Checked {
         self.submit_as(PROBE, member, call)
     }
 
     /// Submits a request to a running member. `client` is `PROBE` for the simulator's own requests,
     /// or `OPERATOR` for those of the simulated operator.
-    pub(super) fn submit_as(
-        &mut self,
-        client: usize,
-        member: MemberId,
-        call: Call,
-    ) -> Result<(), Violation> {
-        let number = self.now_ns;
+    pub(super) fn submit_as(&mut self, client: usize, member: MemberId, call: Call) -> Checked {
+        let number = self.cx.now_ns;
         self.submit(member, OperationId { client, number }, call)
     }
 
     /// Submits a request to a running member. A serializable read is served immediately. Any other
     /// request is queued as an input for the member's node, unless the quota check rejects it
     /// first.
-    pub(super) fn submit(
-        &mut self,
-        member: MemberId,
-        id: OperationId,
-        call: Call,
-    ) -> Result<(), Violation> {
+    pub(super) fn submit(&mut self, member: MemberId, id: OperationId, call: Call) -> Checked {
         let (client, operation) = (id.client, id.number);
         let mut encoded = call.digest();
-        self.recorder.request(id, member, &call, &encoded);
+        self.cx.recorder.request(id, member, &call, &encoded);
         if self.application.is_none() {
             self.expect_valid(&call, validate(&call))?;
         }
@@ -166,15 +158,15 @@ impl World {
             return self.finish_client_operation(client, &call, &ClientResult::Failed);
         }
         let identity = self.identity(member, client);
-        self.checks.track_lease_call(self.now_ns, &call);
-        let leader = self.leader();
-        let process = self.machines.process_mut(member);
-        let size_bytes = match self.setup.has_quota() {
+        self.cx.checks.track_lease_call(self.cx.now_ns, &call);
+        let leader = self.cx.leader();
+        let process = self.cx.machines.process_mut(member);
+        let size_bytes = match self.cx.setup.has_quota() {
             true => process.node.view().size_bytes(),
             false => 0,
         };
         let ticket = Ticket(process.ids.take());
-        let (facts, ledger) = (&mut self.checks.facts, &self.checks.ledger);
+        let (facts, ledger) = (&mut self.cx.checks.facts, &self.cx.checks.ledger);
         contract::check_id(facts, ledger, member, ticket.0, &process.recovered_entries)?;
         let request = match &call {
             Call::Propose(_) => {
@@ -220,38 +212,36 @@ impl World {
         {
             self.expect_valid(&call, entry::check(entry))?;
         }
-        let position = self.checks.raft.position(member);
+        let position = self.cx.checks.raft.position(member);
         let pending = PendingRequest {
             client,
             operation,
             call,
-            commit_at_arrival: self.checks.ledger.last(),
+            commit_at_arrival: self.cx.checks.ledger.last(),
             identity,
-            latest_leader_term: self.checks.raft.newest_leader_term(),
+            latest_leader_term: self.cx.checks.raft.newest_leader_term(),
             own_leader_term: position.leads.then_some(position.term),
-            arrived_ns: self.now_ns,
+            arrived_ns: self.cx.now_ns,
             handled_at: Time(0),
             size_bytes,
             expected_rejection: None,
             canceled_in_term: None,
             is_unfenced: false,
         };
-        let process = self.machines.process_mut(member);
+        let process = self.cx.machines.process_mut(member);
         process.pending.insert(ticket, pending);
-        self.recorder.ticket(id, ticket);
-        self.push_input(member, Input::Request { ticket, request });
+        self.cx.recorder.ticket(id, ticket);
+        self.majority.on_request(&request);
+        self.cx
+            .push_input(member, Input::Request { ticket, request });
         Ok(())
     }
 
     /// Checks that the server's validation accepts `call`, because the workloads send only valid
     /// requests.
-    fn expect_valid(
-        &mut self,
-        call: &Call,
-        result: Result<(), RequestError>,
-    ) -> Result<(), Violation> {
+    fn expect_valid(&mut self, call: &Call, result: Result<(), RequestError>) -> Checked {
         result.or_else(|error| {
-            self.checks.expect("contract.error", false, || {
+            self.cx.checks.expect("contract.error", false, || {
                 format!(
                     "validation rejected a valid request ({call}): {}",
                     show::error(&error)
@@ -261,19 +251,15 @@ impl World {
     }
 
     /// Returns whether the member allows `identity` to make the read `call`.
-    fn may_read(
-        &mut self,
-        member: MemberId,
-        identity: &Identity,
-        call: &Call,
-    ) -> Result<bool, Violation> {
-        let process = self.machines.process(member);
-        let is_allowed = self.checks.may_read(process, identity, call)?;
+    fn may_read(&mut self, member: MemberId, identity: &Identity, call: &Call) -> Checked<bool> {
+        let process = self.cx.machines.process(member);
+        let is_allowed = self.cx.checks.may_read(process, identity, call)?;
         if let Call::ReadTxn(txn) = call
-            && self.setup.options.load.has_auth()
+            && self.cx.setup.options.load.has_auth()
         {
             let decision = permit_read_txn(&process.node.auth().rules(), identity, txn);
-            self.checks
+            self.cx
+                .checks
                 .expect("auth.decision", decision.is_ok() == is_allowed, || {
                     format!(
                         "{} made the wrong decision on a read-only transaction ({call}) by {:?}: \
@@ -289,46 +275,44 @@ impl World {
     /// Returns the identity that `member` attaches to a request from `client`: the authenticated
     /// user and the auth revision.
     fn identity(&self, member: MemberId, client: usize) -> Identity {
-        if !self.setup.options.load.has_auth() {
+        if !self.cx.setup.options.load.has_auth() {
             return Identity::default();
         }
-        let process = self.machines.process(member);
+        let process = self.cx.machines.process(member);
         self.workload.identity(process, client)
     }
 
     /// Serves a serializable read from the member's store, and passes the result to the client.
-    fn local_read(
-        &mut self,
-        member: MemberId,
-        client: usize,
-        call: &Call,
-    ) -> Result<(), Violation> {
+    fn local_read(&mut self, member: MemberId, client: usize, call: &Call) -> Checked {
         let identity = self.identity(member, client);
         let mut result = None;
-        if !self.machines[&member].is_paused && self.may_read(member, &identity, call)? {
-            let process = self.machines.process_mut(member);
+        if !self.cx.machines[&member].is_paused && self.may_read(member, &identity, call)? {
+            let process = self.cx.machines.process_mut(member);
             let revision = process.node.view().revision().0;
             let last_read_revision = std::mem::replace(&mut process.last_read_revision, revision);
-            result = self.checks.local_read(process, call, last_read_revision)?;
-            self.maybe_start_slow_read(member, call)?;
+            result = self
+                .cx
+                .checks
+                .local_read(process, call, last_read_revision)?;
+            slow_reads::maybe_start(&mut self.cx, member, call)?;
         }
         self.finish_client_operation(client, call, &result.as_ref().into())
     }
 
     /// Checks the storage quota before a request is proposed, as the real server does. If the
     /// request would exceed the quota, raises the NOSPACE alarm and returns `true`.
-    fn reject_over_quota(&mut self, member: MemberId, call: &Call) -> Result<bool, Violation> {
+    fn reject_over_quota(&mut self, member: MemberId, call: &Call) -> Checked<bool> {
         let Call::Propose(request) = call else {
             return Ok(false);
         };
-        if !self.setup.has_quota() || self.checks.is_quota_bypassed {
+        if !self.cx.setup.has_quota() || self.cx.checks.is_quota_bypassed {
             return Ok(false);
         }
-        let size_bytes = self.machines.process(member).node.view().size_bytes();
-        if fits_quota(size_bytes, cost_bytes(request), self.setup.quota_bytes()) {
+        let size_bytes = self.cx.machines.process(member).node.view().size_bytes();
+        if fits_quota(size_bytes, cost_bytes(request), self.cx.setup.quota_bytes()) {
             return Ok(false);
         }
-        self.count("refused: over the quota");
+        self.cx.count("refused: over the quota");
         let raise = alarm_call(AlarmAction::Activate, member.0, pb::AlarmType::Nospace);
         self.submit_as(OPERATOR, member, raise)?;
         Ok(true)
@@ -340,23 +324,25 @@ impl World {
         member: MemberId,
         ticket: Ticket,
         result: Result<Response, CoreError>,
-    ) -> Result<(), Violation> {
-        let process = self.machines.process(member);
+    ) -> Checked {
+        let process = self.cx.machines.process(member);
         let is_excused = result.as_ref().is_err_and(|it| process.is_excused(it));
         let result = result.map_err(CoreError::into_client_error);
-        self.recorder.response(member, ticket, &result);
-        let pending = self.machines.process_mut(member).pending.remove(&ticket);
+        self.cx.recorder.response(member, ticket, &result);
+        let pending = self.cx.machines.process_mut(member).pending.remove(&ticket);
         let pending = self
+            .cx
             .checks
             .match_response(member, ticket, pending, &result)?;
-        self.check_availability(member, &pending)?;
-        self.check_canceled_write(member, ticket, &pending, &result)?;
-        let is_fault_free = self.healing.is_injecting_faults()
-            && self.setup.options.is_fault_free()
+        self.majority
+            .check_availability(&mut self.cx, member, &pending)?;
+        cancellation::check_canceled_write(&mut self.cx, member, ticket, &pending, &result)?;
+        let is_fault_free = self.cx.is_injecting_faults
+            && self.cx.setup.options.is_fault_free()
             && self.application.is_none();
-        let (checks, machine) = (&mut self.checks, &self.machines[&member]);
+        let (checks, machine) = (&mut self.cx.checks, &self.cx.machines[&member]);
         checks.check_response(
-            self.now_ns,
+            self.cx.now_ns,
             machine,
             &pending,
             &result,
@@ -377,20 +363,20 @@ impl World {
                     self.healing.count_served(member, true);
                 }
                 if request.compaction.is_some() {
-                    self.on_compaction_reply(member, &pending, &result);
+                    auto_compaction::on_reply(&mut self.cx, member, &pending, &result);
                 }
             }
             (Call::Read(_) | Call::ReadTxn(_), Ok(_)) => {
                 if self.may_read(member, &pending.identity, &pending.call)? {
-                    let process = self.machines.process(member);
-                    read_result = self.checks.linearizable_read(process, &pending)?;
-                    self.maybe_start_slow_read(member, &pending.call)?;
+                    let process = self.cx.machines.process(member);
+                    read_result = self.cx.checks.linearizable_read(process, &pending)?;
+                    slow_reads::maybe_start(&mut self.cx, member, &pending.call)?;
                     self.healing.count_served(member, false);
                 }
                 client_result = read_result.as_ref().into();
             }
             (Call::Leases | Call::TimeToLive(_), _) => {
-                checks.check_lease_query(self.now_ns, process, &pending, &result)?
+                checks.check_lease_query(self.cx.now_ns, process, &pending, &result)?
             }
             (&Call::Permit(lease, writes), _) => checks.check_lease_permission(
                 process,

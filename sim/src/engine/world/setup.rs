@@ -6,6 +6,7 @@ use quorate_core::boundary::{Config, RequestIds};
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::member::cluster_id;
 use quorate_core::mvcc::Store;
+use quorate_core::offline::RestorePlan;
 use quorate_core::policy::Policies;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::{lease, sizes, wal};
@@ -22,6 +23,9 @@ const STRICT_RECONFIG_PPM: u32 = 600_000;
 /// The same fraction for runs that resize the cluster. It is lower because the check rejects most
 /// changes until the members have been connected for 5 s, which is longer than most faults last.
 const STRICT_RESIZE_PPM: u32 = 250_000;
+
+/// No delay exceeds this many typical delays without a fault.
+pub(super) const OUTLIER_DELAYS: u64 = 8;
 
 /// The settings of a run.
 #[derive(Clone)]
@@ -173,6 +177,24 @@ impl Setup {
             client_urls: vec![format!("http://10.0.0.{}:2379", machine.number)],
             request_ids: RequestIds::new(member, ids_begin_ms, 0, 2),
         }
+    }
+
+    /// Returns the plan that restores a backup as `member`, with the original flags.
+    pub(super) fn restore_plan(&self, member: MemberId) -> RestorePlan {
+        let cluster = self.cluster;
+        RestorePlan {
+            members: self.initial_members.clone(),
+            own: wal::Metadata { member, cluster },
+            log: self.wal_options(),
+            bumped: None,
+        }
+    }
+
+    /// Returns the longest typical delay of the network, the disks and the nodes.
+    pub(super) fn typical_delay_ns(&self) -> u64 {
+        let (options, disk) = (&self.options, self.options.disk);
+        let local_ns = disk.sync_ns.max(disk.write_ns).max(options.storage.turn_ns);
+        local_ns.max(options.network.delay_ns)
     }
 }
 

@@ -12,10 +12,11 @@ use quorate_core::request::check_range_stream;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 
-use super::World;
+use super::Context;
 use super::event::ProcessEvent;
 use super::workload::call::Call;
-use crate::check::{Violation, show};
+use crate::check::outcome::Checked;
+use crate::check::show;
 
 /// The fraction of range reads that a slow client repeats, in parts per million.
 const SLOW_READ_PPM: u32 = 30_000;
@@ -100,142 +101,130 @@ impl SlowRead {
     }
 }
 
-impl World {
-    /// Sometimes repeats the read `call`, which `member` has just served, with a slow client.
-    pub(super) fn maybe_start_slow_read(
-        &mut self,
-        member: MemberId,
-        call: &Call,
-    ) -> Result<(), Violation> {
-        let (property, request) = match call {
-            Call::Read(request) => ("linearizable.read", request),
-            Call::SerializableRead(request) => ("serializable.read", request),
-            _ => return Ok(()),
-        };
-        let machine = &mut self.machines[&member];
-        let ppm = match machine.process().eviction.offloads() {
-            true => SLOW_READ_WITH_FILES_PPM,
-            false => SLOW_READ_PPM,
-        };
-        if !machine.choices.chance(ppm) || self.checks.exempts_altered(member) {
-            return Ok(());
-        }
-        let (view, polls) = (
-            machine.process().node.view(),
-            machine.process().eviction.polls,
-        );
-        let (mut request, choices) = (request.clone(), &mut machine.choices);
-        if choices.chance(500_000) {
-            (request.key, request.range_end) = ("\0".into(), "\0".into());
-        }
-        let (revision, compacted) = (view.revision().0, view.compact_revision().0);
-        let Ok(expected) = self
-            .checks
-            .ledger
-            .model()
-            .range(&request, revision, compacted)
-        else {
-            return Ok(());
-        };
-        let mut read = Box::new(SlowRead {
-            property,
-            revision: if request.revision > 0 {
-                request.revision
-            } else {
-                revision
-            },
-            expected,
-            cursor: None,
-            rows: None,
-            received: Vec::new(),
-            pause_ns: *choices.pick(&PAUSES_NS),
-            polls,
-            request: request.clone(),
-        });
-        if choices.chance(400_000) && check_range_stream(&request).is_ok() {
-            let (bytes, keys) = (*choices.pick(&[1, 200, 1 << 20]), choices.between(1, 4));
-            read.cursor = Some(match keys {
-                4 => RangeCursor::new(request, bytes),
-                _ => RangeCursor::with_first_chunk(request, bytes, keys as i64),
-            });
+/// Sometimes repeats the read `call`, which `member` has just served, with a slow client.
+pub(super) fn maybe_start(cx: &mut Context, member: MemberId, call: &Call) -> Checked {
+    let (property, request) = match call {
+        Call::Read(request) => ("linearizable.read", request),
+        Call::SerializableRead(request) => ("serializable.read", request),
+        _ => return Ok(()),
+    };
+    let machine = &mut cx.machines[&member];
+    let ppm = match machine.process().eviction.offloads() {
+        true => SLOW_READ_WITH_FILES_PPM,
+        false => SLOW_READ_PPM,
+    };
+    if !machine.choices.chance(ppm) || cx.checks.exempts_altered(member) {
+        return Ok(());
+    }
+    let (view, polls) = (
+        machine.process().node.view(),
+        machine.process().eviction.polls,
+    );
+    let (mut request, choices) = (request.clone(), &mut machine.choices);
+    if choices.chance(500_000) {
+        (request.key, request.range_end) = ("\0".into(), "\0".into());
+    }
+    let (revision, compacted) = (view.revision().0, view.compact_revision().0);
+    let Ok(expected) = cx
+        .checks
+        .ledger
+        .model()
+        .range(&request, revision, compacted)
+    else {
+        return Ok(());
+    };
+    let mut read = Box::new(SlowRead {
+        property,
+        revision: if request.revision > 0 {
+            request.revision
         } else {
-            let rows = match view.list_range(&request) {
-                Ok(rows) => rows,
-                Err(error) => return self.end_slow_read(member, &read, Err(Failure::Error(error))),
-            };
-            // The server decodes a whole response at once for a client that wants compression.
-            if !is_in_order(&request) && view.has_out_of_line_values() {
-                let decoded = rows.decode_all().map_err(Failure::Error);
-                let result = decoded.map(|it| read.received = it.encode_to_vec());
-                return self.end_slow_read(member, &read, result);
-            }
-            read.begin_message(Some(rows.header()), rows);
-        }
-        self.continue_slow_read(member, read)
-    }
-
-    pub(super) fn continue_slow_read(
-        &mut self,
-        member: MemberId,
-        mut read: Box<SlowRead>,
-    ) -> Result<(), Violation> {
-        if self.checks.exempts_altered(member) {
-            return Ok(());
-        }
-        let machine = &mut self.machines[&member];
-        // At least one row, and at most the whole response.
-        let bytes = machine
-            .choices
-            .between(1, read.expected.encoded_len() as u64 / 2 + 1);
-        match read.read(&machine.process().node.view(), bytes as usize) {
-            Ok(false) => {
-                read.polls = machine.process().eviction.polls;
-                let at_ns = self.now_ns + machine.choices.with_tail(read.pause_ns);
-                self.schedule_in_process(at_ns, member, ProcessEvent::ReadRange(read));
-                Ok(())
-            }
-            result => self.end_slow_read(member, &read, result.map(drop)),
-        }
-    }
-
-    fn end_slow_read(
-        &mut self,
-        member: MemberId,
-        read: &SlowRead,
-        result: Result<(), Failure>,
-    ) -> Result<(), Violation> {
-        let process = self.machines.process(member);
-        let is_compacted = process.node.view().compact_revision().0 > read.revision;
-        let has_stalled = process.eviction.polls - read.polls >= STALLED_POLLS;
-        let problem = match result {
-            Ok(()) => match pb::RangeResponse::decode(&read.received[..]) {
-                Ok(found) if found == read.expected => None,
-                Ok(found) => Some(show::range_difference(&found, &read.expected).to_string()),
-                Err(error) => Some(error.to_string()),
-            },
-            Err(Failure::Error(CoreError::Request(RequestError::Compacted))) if is_compacted => {
-                None
-            }
-            Err(Failure::Error(error)) if process.is_excused(&error) => None,
-            Err(Failure::Error(error)) => Some(format!(
-                "it failed with {}",
-                show::error(&error.into_client_error())
-            )),
-            Err(Failure::Canceled) if is_compacted && has_stalled => None,
-            Err(Failure::Canceled) => Some("it was canceled without cause".to_owned()),
-            Err(Failure::WrongLength) => Some("a message has the wrong length".to_owned()),
+            revision
+        },
+        expected,
+        cursor: None,
+        rows: None,
+        received: Vec::new(),
+        pause_ns: *choices.pick(&PAUSES_NS),
+        polls,
+        request: request.clone(),
+    });
+    if choices.chance(400_000) && check_range_stream(&request).is_ok() {
+        let (bytes, keys) = (*choices.pick(&[1, 200, 1 << 20]), choices.between(1, 4));
+        read.cursor = Some(match keys {
+            4 => RangeCursor::new(request, bytes),
+            _ => RangeCursor::with_first_chunk(request, bytes, keys as i64),
+        });
+    } else {
+        let rows = match view.list_range(&request) {
+            Ok(rows) => rows,
+            Err(error) => return finish(cx, member, &read, Err(Failure::Error(error))),
         };
-        if is_compacted {
-            self.count("compacted under a slow read");
+        // The server decodes a whole response at once for a client that wants compression.
+        if !is_in_order(&request) && view.has_out_of_line_values() {
+            let decoded = rows.decode_all().map_err(Failure::Error);
+            let result = decoded.map(|it| read.received = it.encode_to_vec());
+            return finish(cx, member, &read, result);
         }
-        self.checks.expect(read.property, problem.is_none(), || {
-            format!(
-                "a streamed range response is wrong: {} read {} at revision {}: {}",
-                show::member(member),
-                show::keys(&read.request.key, &read.request.range_end),
-                read.revision,
-                problem.unwrap_or_default()
-            )
-        })
+        read.begin_message(Some(rows.header()), rows);
     }
+    resume(cx, member, read)
+}
+
+pub(super) fn resume(cx: &mut Context, member: MemberId, mut read: Box<SlowRead>) -> Checked {
+    if cx.checks.exempts_altered(member) {
+        return Ok(());
+    }
+    let machine = &mut cx.machines[&member];
+    // At least one row, and at most the whole response.
+    let bytes = machine
+        .choices
+        .between(1, read.expected.encoded_len() as u64 / 2 + 1);
+    match read.read(&machine.process().node.view(), bytes as usize) {
+        Ok(false) => {
+            read.polls = machine.process().eviction.polls;
+            let at_ns = cx.now_ns + machine.choices.with_tail(read.pause_ns);
+            cx.schedule_in_process(at_ns, member, ProcessEvent::ReadRange(read));
+            Ok(())
+        }
+        result => finish(cx, member, &read, result.map(drop)),
+    }
+}
+
+fn finish(
+    cx: &mut Context,
+    member: MemberId,
+    read: &SlowRead,
+    result: Result<(), Failure>,
+) -> Checked {
+    let process = cx.machines.process(member);
+    let is_compacted = process.node.view().compact_revision().0 > read.revision;
+    let has_stalled = process.eviction.polls - read.polls >= STALLED_POLLS;
+    let problem = match result {
+        Ok(()) => match pb::RangeResponse::decode(&read.received[..]) {
+            Ok(found) if found == read.expected => None,
+            Ok(found) => Some(show::range_difference(&found, &read.expected).to_string()),
+            Err(error) => Some(error.to_string()),
+        },
+        Err(Failure::Error(CoreError::Request(RequestError::Compacted))) if is_compacted => None,
+        Err(Failure::Error(error)) if process.is_excused(&error) => None,
+        Err(Failure::Error(error)) => Some(format!(
+            "it failed with {}",
+            show::error(&error.into_client_error())
+        )),
+        Err(Failure::Canceled) if is_compacted && has_stalled => None,
+        Err(Failure::Canceled) => Some("it was canceled without cause".to_owned()),
+        Err(Failure::WrongLength) => Some("a message has the wrong length".to_owned()),
+    };
+    if is_compacted {
+        cx.count("compacted under a slow read");
+    }
+    cx.checks.expect(read.property, problem.is_none(), || {
+        format!(
+            "a streamed range response is wrong: {} read {} at revision {}: {}",
+            show::member(member),
+            show::keys(&read.request.key, &read.request.range_end),
+            read.revision,
+            problem.unwrap_or_default()
+        )
+    })
 }

@@ -22,8 +22,9 @@ use quorate_core::replica::Work;
 use quorate_core::types::{Index, MemberId, Revision, Term};
 use quorate_proto::raftpb::Message;
 
-use super::World;
 use super::event::{Event, ProcessEvent};
+use super::{Context, World};
+use crate::check::outcome::Checked;
 use crate::check::{Violation, show};
 use crate::engine::machine::ReceiveError;
 use crate::runtime::initial_members::name;
@@ -71,28 +72,35 @@ impl World {
         from: MemberId,
         to: MemberId,
         mut message: Message,
-    ) -> Result<(), Violation> {
-        let snapshot_file = self.machines[&from].open_snapshot(&mut message);
-        if self.machines[&from].disk.is_powered_off() {
+    ) -> Checked {
+        let snapshot_file = self.cx.machines[&from].open_snapshot(&mut message);
+        if self.cx.machines[&from].disk.is_powered_off() {
             return self.lose_power(from);
         }
         let Ok(snapshot_file) = snapshot_file else {
-            self.count("damaged snapshot refused");
-            self.push_input(from, Input::SnapshotSent { to, done: false });
+            self.cx.count("damaged snapshot refused");
+            self.cx
+                .push_input(from, Input::SnapshotSent { to, done: false });
             return Ok(());
         };
-        let before = self.network.counts();
-        let delivery = self.network.send(self.now_ns, from, to, &message).first;
-        self.recorder
-            .sent((from, to), &message, &self.network, before);
+        let before = self.cx.network.counts();
+        let delivery = self
+            .cx
+            .network
+            .send(self.cx.now_ns, from, to, &message)
+            .first;
+        self.cx
+            .recorder
+            .sent((from, to), &message, &self.cx.network, before);
         let Some(delivery) = delivery else {
-            self.push_input(from, Input::SnapshotSent { to, done: false });
+            self.cx
+                .push_input(from, Input::SnapshotSent { to, done: false });
             return Ok(());
         };
-        self.count("snapshot sent");
+        self.cx.count("snapshot sent");
         let (index, bytes) = (snapshot_index(&message).0, snapshot_file.len() as u64);
         let words = [8, from.0, to.0, index, bytes];
-        self.recorder.trace(&words, &[], || {
+        self.cx.recorder.trace(&words, &[], || {
             let details = format!("snapshot at index {index}, {bytes} bytes");
             line(&name(from), format_args!("sends to {}", name(to)), details)
         });
@@ -102,69 +110,75 @@ impl World {
             snapshot_file,
             delivery,
         };
-        self.schedule(at_ns, Event::Snapshot(Box::new(transfer)));
+        self.cx.schedule(at_ns, Event::Snapshot(Box::new(transfer)));
         Ok(())
     }
 
-    pub(super) fn on_snapshot(&mut self, transfer: SnapshotTransfer) -> Result<(), Violation> {
+    pub(super) fn on_snapshot(&mut self, transfer: SnapshotTransfer) -> Checked {
         let SnapshotTransfer {
             mut message,
             snapshot_file,
             delivery,
         } = transfer;
         let (from, to) = (delivery.from, delivery.to);
-        self.recorder
+        self.cx
+            .recorder
             .member_event("is sent a snapshot", to, snapshot_index(&message).0);
         if self.arrive(delivery).is_none() {
-            self.push_input(from, Input::SnapshotSent { to, done: false });
-            if self.machines.is_running(to) {
-                self.machines[&to].receive_partial_snapshot(&message, &snapshot_file);
-                if self.machines[&to].disk.is_powered_off() {
+            self.cx
+                .push_input(from, Input::SnapshotSent { to, done: false });
+            if self.cx.machines.is_running(to) {
+                self.cx.machines[&to].receive_partial_snapshot(&message, &snapshot_file);
+                if self.cx.machines[&to].disk.is_powered_off() {
                     return self.lose_power(to);
                 }
             }
             return Ok(());
         }
-        match mix(self.setup.seed ^ self.machines[&to].snapshots_received) % SNAPSHOTS_PER_ANOMALY {
+        match mix(self.cx.setup.seed ^ self.cx.machines[&to].snapshots_received)
+            % SNAPSHOTS_PER_ANOMALY
+        {
             // Inject an invalid snapshot message, which the node must not install. Case 0 delivers
             // an extra copy of the message without its file. Case 1 changes the message's index so
             // that it does not match the file.
             0 => {
                 let message = message.clone();
-                self.push_input(to, Input::Receive { from, message });
+                self.cx.push_input(to, Input::Receive { from, message });
             }
             1 => {
-                self.count("snapshot of something else");
+                self.cx.count("snapshot of something else");
                 if let Some(snapshot) = &mut message.snapshot {
                     snapshot.metadata.index += 1;
                 }
             }
             _ => {}
         }
-        let received = self.machines[&to].receive_snapshot(from, message, &snapshot_file);
-        if self.machines[&to].disk.is_powered_off() {
-            self.push_input(from, Input::SnapshotSent { to, done: false });
+        let received = self.cx.machines[&to].receive_snapshot(from, message, &snapshot_file);
+        if self.cx.machines[&to].disk.is_powered_off() {
+            self.cx
+                .push_input(from, Input::SnapshotSent { to, done: false });
             return self.lose_power(to);
         }
         let done = received.is_ok();
-        self.push_input(from, Input::SnapshotSent { to, done });
+        self.cx.push_input(from, Input::SnapshotSent { to, done });
         match received {
             Err(ReceiveError::NotStored) => Ok(()),
             Ok((index, received)) => {
-                self.count("snapshot received");
-                if self.checks.corruption.is_altered(from) {
-                    self.count("snapshot of altered data");
-                    self.checks.corruption.alter(to);
+                self.cx.count("snapshot received");
+                if self.cx.checks.corruption.is_altered(from) {
+                    self.cx.count("snapshot of altered data");
+                    self.cx.checks.corruption.alter(to);
                 }
-                self.checks
+                self.cx
+                    .checks
                     .check_snapshot_contents(to, index.0, snapshot_file)?;
-                self.push_input(to, received);
+                self.cx.push_input(to, received);
                 Ok(())
             }
             Err(ReceiveError::Invalid(error)) => {
                 // The sender has verified the file, so only the receiver's disk can be at fault.
-                if self.machines[&to].disk.is_corrupted() {
-                    self.count("damaged snapshot refused");
+                if self.cx.machines[&to].disk.is_corrupted() {
+                    self.cx.count("damaged snapshot refused");
                     return Ok(());
                 }
                 let (from, to) = (show::member(from), show::member(to));
@@ -177,136 +191,136 @@ impl World {
     /// Updates the checkers and counters after the WAL writer has installed a received snapshot as
     /// the member's checkpoint.
     pub(super) fn on_snapshot_installed(&mut self, member: MemberId, index: Index) {
-        self.count("snapshot installed");
-        if self.healing.is_injecting_faults() && self.faults.has_injected_failure() {
-            self.checks.coverage.mark("run with snapshots under faults");
+        self.cx.count("snapshot installed");
+        if self.cx.is_injecting_faults && self.faults.has_injected_failure() {
+            self.cx
+                .checks
+                .coverage
+                .mark("run with snapshots under faults");
         }
-        self.checks.checkpoints.on_checkpoint(member, index.0);
-        let machine = &self.machines[&member];
+        self.cx.checks.checkpoints.on_checkpoint(member, index.0);
+        let machine = &self.cx.machines[&member];
         let is_watched = !machine.process().streams.is_empty();
         if machine.snapshots > 1 {
-            self.count("snapshot installed again");
+            self.cx.count("snapshot installed again");
         }
         if is_watched {
-            self.count("watch over a snapshot");
+            self.cx.count("watch over a snapshot");
         }
-        self.recorder
+        self.cx
+            .recorder
             .member_event("installs a snapshot", member, index.0);
     }
 
     /// Starts a client's backup download and schedules its completion.
     pub(super) fn begin_backup(&mut self, member: MemberId, job: SharedJob) {
-        self.count("backup begun");
+        self.cx.count("backup begun");
         let download_ns = self.workload.backup_stream.with_tail(DOWNLOAD_NS);
         let event = ProcessEvent::Backup(Box::new(Download {
             header: job.stream_header(),
             job,
-            compacted: self.compact_revision(member),
+            compacted: compact_revision(&self.cx, member),
         }));
-        self.schedule_in_process(self.now_ns + download_ns, member, event);
+        self.cx
+            .schedule_in_process(self.cx.now_ns + download_ns, member, event);
     }
+}
 
-    /// Completes a backup download and verifies the snapshot's size and contents.
-    pub(super) fn end_backup(
-        &mut self,
-        member: MemberId,
-        download: &Download,
-    ) -> Result<(), Violation> {
-        let Download {
-            job,
-            header,
-            compacted,
-        } = download;
-        let index = job.index().0;
-        let (snapshot, bytes) = match header.clone().and_then(|it| stream_body(job, &it)) {
-            Ok(sent) => sent,
-            Err(CheckpointError::Superseded) => {
-                // The member installed a snapshot from the leader, which aborts the backup.
-                self.count("backup ended by a snapshot");
-                return Ok(());
-            }
-            Err(CheckpointError::Disk(error))
-                if error.operation == "read" && self.has_bit_rot(member) =>
-            {
-                return Ok(());
-            }
-            Err(error) => {
-                let detail = format!(
-                    "a backup from {} failed before it was complete, at index {index}: {error}",
-                    show::member(member)
-                );
-                return Err(Violation::new("snapshot.content", detail));
-            }
-        };
-        let (found, expected) = (job.revision().0, self.checks.ledger.revisions_at(index));
-        let is_right =
-            expected.is_none_or(|it| it.0 == found) || self.checks.exempts_altered(member);
-        self.checks.expect("snapshot.content", is_right, || {
-            format!("a backup at index {index} reports the wrong revision {found}")
-        })?;
-        let sent = snapshot.len() as u64;
-        self.checks.expect("snapshot.content", sent == bytes, || {
-            format!(
-                "a backup from {} has the wrong size at index {index}: {sent} bytes were sent, \
-                 but {bytes} were announced",
-                show::member(member)
-            )
-        })?;
-        self.count("backup taken");
-        // Like the server, also copy the WAL entries that follow the snapshot.
-        let copy = Work::Copy {
-            first: job.index().next(),
-            last: Index(u64::MAX),
-            bytes_max: COPY_BYTES,
-        };
-        self.drive(member, |it, now_ns| it.queue_wal_work(now_ns, copy));
-        if self.compact_revision(member) > *compacted {
-            self.count("compacted under a backup");
-        }
-        self.recorder.member_event("backup", member, index);
-        if !self.setup.is_bootstrapped_at(index) {
+/// Completes a backup download and verifies the snapshot's size and contents.
+pub(super) fn end_backup(cx: &mut Context, member: MemberId, download: &Download) -> Checked {
+    let Download {
+        job,
+        header,
+        compacted,
+    } = download;
+    let index = job.index().0;
+    let (snapshot, bytes) = match header.clone().and_then(|it| stream_body(job, &it)) {
+        Ok(sent) => sent,
+        Err(CheckpointError::Superseded) => {
+            // The member installed a snapshot from the leader, which aborts the backup.
+            cx.count("backup ended by a snapshot");
             return Ok(());
         }
-        self.checks
-            .check_snapshot_contents(member, index, snapshot.clone())?;
-        if self.machines[&member].choices.chance(DATA_HASH_PPM) {
-            self.check_data_hash(member, job, snapshot)?;
+        Err(CheckpointError::Disk(error))
+            if error.operation == "read" && cx.machines.has_bit_rot(member) =>
+        {
+            return Ok(());
         }
-        Ok(())
+        Err(error) => {
+            let detail = format!(
+                "a backup from {} failed before it was complete, at index {index}: {error}",
+                show::member(member)
+            );
+            return Err(Violation::new("snapshot.content", detail));
+        }
+    };
+    let (found, expected) = (job.revision().0, cx.checks.ledger.revisions_at(index));
+    let is_right = expected.is_none_or(|it| it.0 == found) || cx.checks.exempts_altered(member);
+    cx.checks.expect("snapshot.content", is_right, || {
+        format!("a backup at index {index} reports the wrong revision {found}")
+    })?;
+    let sent = snapshot.len() as u64;
+    cx.checks.expect("snapshot.content", sent == bytes, || {
+        format!(
+            "a backup from {} has the wrong size at index {index}: {sent} bytes were sent, \
+             but {bytes} were announced",
+            show::member(member)
+        )
+    })?;
+    cx.count("backup taken");
+    // Like the server, also copy the WAL entries that follow the snapshot.
+    let copy = Work::Copy {
+        first: job.index().next(),
+        last: Index(u64::MAX),
+        bytes_max: COPY_BYTES,
+    };
+    cx.drive(member, |it, now_ns| it.queue_wal_work(now_ns, copy));
+    if compact_revision(cx, member) > *compacted {
+        cx.count("compacted under a backup");
     }
+    cx.recorder.member_event("backup", member, index);
+    if !cx.setup.is_bootstrapped_at(index) {
+        return Ok(());
+    }
+    cx.checks
+        .check_snapshot_contents(member, index, snapshot.clone())?;
+    if cx.machines[&member].choices.chance(DATA_HASH_PPM) {
+        check_data_hash(cx, member, job, snapshot)?;
+    }
+    Ok(())
+}
 
-    /// Checks the result of `Maintenance.Hash`. It must depend only on the data in `snapshot`, which
-    /// `job` produced, and not on the member's position in the log.
-    fn check_data_hash(
-        &mut self,
-        member: MemberId,
-        job: &SharedJob,
-        snapshot: Bytes,
-    ) -> Result<(), Violation> {
-        let loaded = checkpoint::load(snapshot).expect("a backup is readable");
-        let contents = Contents {
-            consistent_index: Index(0),
-            term: Term(0),
-            storage_version: None,
-            ..loaded.contents
-        };
-        let rows = loaded.rows.map(|row| row.expect("a backup is readable"));
-        let mut scratch = self.machines[&member].disk.durable_copy_of(DATABASE);
-        let written = scratch.create("hash", 0);
-        let written = written.and_then(|file| checkpoint::write_database(file, &contents, rows));
-        let expected = written.expect("a copy of a disk has no faults").1.hash;
-        let found = job.data_hash();
-        self.checks
-            .expect("snapshot.content", found == Ok(expected), || {
-                let member = show::member(member);
-                format!("{member} computed the wrong data hash: {found:?}, expected {expected}")
-            })
-    }
+/// Checks the result of `Maintenance.Hash`. It must depend only on the data in `snapshot`, which
+/// `job` produced, and not on the member's position in the log.
+fn check_data_hash(
+    cx: &mut Context,
+    member: MemberId,
+    job: &SharedJob,
+    snapshot: Bytes,
+) -> Checked {
+    let loaded = checkpoint::load(snapshot).expect("a backup is readable");
+    let contents = Contents {
+        consistent_index: Index(0),
+        term: Term(0),
+        storage_version: None,
+        ..loaded.contents
+    };
+    let rows = loaded.rows.map(|row| row.expect("a backup is readable"));
+    let mut scratch = cx.machines[&member].disk.durable_copy_of(DATABASE);
+    let written = scratch.create("hash", 0);
+    let written = written.and_then(|file| checkpoint::write_database(file, &contents, rows));
+    let expected = written.expect("a copy of a disk has no faults").1.hash;
+    let found = job.data_hash();
+    cx.checks
+        .expect("snapshot.content", found == Ok(expected), || {
+            let member = show::member(member);
+            format!("{member} computed the wrong data hash: {found:?}, expected {expected}")
+        })
+}
 
-    fn compact_revision(&self, member: MemberId) -> Revision {
-        let node = &self.machines.process(member).node;
-        node.view().compact_revision()
-    }
+fn compact_revision(cx: &Context, member: MemberId) -> Revision {
+    let node = &cx.machines.process(member).node;
+    node.view().compact_revision()
 }
 
 fn snapshot_index(message: &Message) -> Index {

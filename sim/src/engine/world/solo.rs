@@ -4,14 +4,14 @@
 use std::error::Error;
 
 use prost::Message as _;
-use quorate_core::boundary::{Peer, Request, Response};
-use quorate_core::error::RequestError;
+use quorate_core::boundary::{Peer, Request};
 use quorate_core::internal::Input;
 use quorate_core::node::{ETCD_VERSION, Node, Status};
 use quorate_core::types::Ticket;
 use quorate_proto::etcdserverpb as pb;
 
 use super::machine::{Machine, ProcessState};
+use super::workload::call::Reply;
 use crate::engine::machine::{Effect, Exit, StartupState, Task};
 use crate::runtime::queue::EventQueue;
 
@@ -19,7 +19,6 @@ use crate::runtime::queue::EventQueue;
 /// longest wait of any drill. Applying an entry can take several tasks.
 pub(super) const TASKS_MAX: u64 = 100_000;
 
-pub(super) type Reply = Result<Response, RequestError>;
 /// Fails if the member exits, or does not do what the caller waits for.
 pub(super) type Progress<T> = Result<T, Box<dyn Error>>;
 
@@ -138,49 +137,23 @@ impl Solo {
         // A task is late after a pause.
         let now_ns = now_ns.max(self.now_ns);
         self.now_ns = now_ns;
-        let (machine, mut effects) = (&mut self.machine, Vec::new());
-        match task {
-            Task::NodeStep => self.step_node(&mut effects)?,
-            Task::AppendWal => machine.append_wal_batch(now_ns)?,
-            Task::FinishWal => {
-                let (completions, finished) = machine.finish_wal_batch(now_ns);
-                finished?;
-                for completion in completions {
-                    machine.push_input(now_ns, completion);
-                }
-            }
-            Task::PreallocateSegment(request) => _ = machine.preallocate_segment(&request),
-            Task::PurgeSegment => machine.purge_segment(now_ns)?,
-            Task::Checkpoint => {
-                let written = machine.write_checkpoint();
-                machine.push_input(now_ns, written.completion);
-                let waiting = written.snapshots.into_iter();
-                effects.extend(waiting.map(|(to, message)| Effect::SendSnapshot(to, message)));
-            }
-        }
-        Ok((now_ns, effects))
-    }
-
-    fn step_node(&mut self, effects: &mut Vec<Effect>) -> Progress<()> {
-        let Some(mut outputs) = self.machine.step(self.now_ns, |_, _, _, _| {}) else {
-            return Ok(());
-        };
-        for output in outputs.drain(..) {
-            match self.machine.execute(self.now_ns, output) {
-                Some(Effect::Stop(reason)) => return Err(reason.to_string().into()),
+        let mut effects = Vec::new();
+        let on_effect = |machine: &mut Machine, effect| -> Progress<()> {
+            match effect {
+                Effect::Stop(reason) => return Err(reason.to_string().into()),
                 // The cluster version rises only once the version of every member is known.
-                Some(Effect::Peers(peers)) => {
+                Effect::Peers(peers) => {
                     for Peer { member, .. } in peers {
                         let version = Some(ETCD_VERSION.to_owned());
-                        let input = Input::PeerVersion { member, version };
-                        self.machine.push_input(self.now_ns, input);
+                        machine.push_input(now_ns, Input::PeerVersion { member, version });
                     }
                 }
-                other => effects.extend(other),
+                other => effects.push(other),
             }
-        }
-        self.machine.finish_step(self.now_ns, outputs);
-        Ok(())
+            Ok(())
+        };
+        self.machine.run_unchecked(now_ns, task, on_effect)?;
+        Ok((now_ns, effects))
     }
 }
 

@@ -7,62 +7,74 @@ use quorate_core::wal::{SegmentRequest, WalError};
 
 use super::World;
 use super::machine::Machine;
+use crate::check::outcome::Checked;
 use crate::check::{Violation, purging, show};
 
 impl World {
-    pub(super) fn append_wal_batch(&mut self, member: MemberId) -> Result<(), Violation> {
-        let appended = self.drive(member, Machine::append_wal_batch);
-        let batch = self.machines.process(member).replica.batch();
+    pub(super) fn append_wal_batch(&mut self, member: MemberId) -> Checked {
+        let appended = self.cx.drive(member, Machine::append_wal_batch);
+        let batch = self.cx.machines.process(member).replica.batch();
         for index in batch.installed.clone() {
             self.on_snapshot_installed(member, index);
         }
         appended.or_else(|error| self.on_wal_error(member, &error))
     }
 
-    pub(super) fn finish_wal_batch(&mut self, member: MemberId) -> Result<(), Violation> {
-        let (completions, finished) = self.drive(member, Machine::finish_wal_batch);
-        let batch = self.machines.process(member).replica.batch();
+    pub(super) fn finish_wal_batch(&mut self, member: MemberId) -> Checked {
+        let (completions, finished) = self.cx.drive(member, Machine::finish_wal_batch);
+        let batch = self.cx.machines.process(member).replica.batch();
         let (must_sync, purge_before, purged) = (batch.must_sync, batch.purge_before, batch.purged);
         for completion in completions {
             if let Input::Written(number) = completion {
-                self.recorder.member_event("has written", member, number.0);
+                self.cx
+                    .recorder
+                    .member_event("has written", member, number.0);
                 if must_sync {
-                    self.checks.raft.on_written(member, number);
+                    self.cx.checks.raft.on_written(member, number);
                 }
                 if let Some(before) = purge_before {
-                    let facts = &mut self.checks.facts;
-                    self.checks
+                    let facts = &mut self.cx.checks.facts;
+                    self.cx
+                        .checks
                         .checkpoints
                         .check_purge(facts, member, before.0)?;
                 }
             }
-            self.push_input(member, completion);
+            self.cx.push_input(member, completion);
         }
         if purged > 0 {
-            self.count("log purged");
-            self.recorder
+            self.cx.count("log purged");
+            self.cx
+                .recorder
                 .member_event("purges segments", member, purged as u64);
         }
         if let Err(error) = finished {
             return self.on_wal_error(member, &error);
         }
-        let process = self.machines.process_mut(member);
+        let process = self.cx.machines.process_mut(member);
         let (requested, copies) = (process.wal_copies_requested, process.replica.take_copied());
-        self.checks.check_wal_copies(member, requested, &copies)?;
+        self.cx
+            .checks
+            .check_wal_copies(member, requested, &copies)?;
         if let Some(before) = purge_before {
-            let firsts = self.machines[&member].segment_first_indexes();
-            purging::check_purged(&mut self.checks.facts, member, (before.0, purged), &firsts)?;
+            let firsts = self.cx.machines[&member].segment_first_indexes();
+            purging::check_purged(
+                &mut self.cx.checks.facts,
+                member,
+                (before.0, purged),
+                &firsts,
+            )?;
         }
         // Deleting a discarded snapshot can lose power without failing the batch.
-        if self.machines[&member].disk.is_powered_off() {
+        if self.cx.machines[&member].disk.is_powered_off() {
             return self.lose_power(member);
         }
         Ok(())
     }
 
-    pub(super) fn purge_segment(&mut self, member: MemberId) -> Result<(), Violation> {
-        self.count("segment deleted in the background");
-        let purged = self.drive(member, Machine::purge_segment);
+    pub(super) fn purge_segment(&mut self, member: MemberId) -> Checked {
+        self.cx.count("segment deleted in the background");
+        let purged = self.cx.drive(member, Machine::purge_segment);
         purged.or_else(|error| self.on_wal_error(member, &error))
     }
 
@@ -70,21 +82,22 @@ impl World {
         &mut self,
         member: MemberId,
         request: &SegmentRequest,
-    ) -> Result<(), Violation> {
-        let is_made = self.machines[&member].preallocate_segment(request);
-        if self.machines[&member].disk.is_powered_off() {
+    ) -> Checked {
+        let is_made = self.cx.machines[&member].preallocate_segment(request);
+        if self.cx.machines[&member].disk.is_powered_off() {
             return self.lose_power(member);
         }
-        self.recorder
+        self.cx
+            .recorder
             .member_event("makes a segment", member, u64::from(is_made));
         if is_made {
-            self.count("segment prepared");
+            self.cx.count("segment prepared");
         }
         Ok(())
     }
 
-    pub(super) fn write_checkpoint(&mut self, member: MemberId) -> Result<(), Violation> {
-        let machine = &mut self.machines[&member];
+    pub(super) fn write_checkpoint(&mut self, member: MemberId) -> Checked {
+        let machine = &mut self.cx.machines[&member];
         let checkpointed = machine.write_checkpoint();
         if machine.disk.is_powered_off() {
             return self.lose_power(member);
@@ -93,19 +106,20 @@ impl World {
         if checkpointed.is_written {
             machine.checkpoints += 1;
             machine.checkpoint_index = index;
-            self.checks.on_checkpoint(member, &machine.disk, index)?;
+            self.cx.checks.on_checkpoint(member, &machine.disk, index)?;
             if !machine.process().node.damage().is_empty() {
-                self.count("disk repaired");
+                self.cx.count("disk repaired");
             }
-            self.count("checkpoint written");
+            self.cx.count("checkpoint written");
         } else {
-            self.count("checkpoint failed");
+            self.cx.count("checkpoint failed");
         }
-        self.recorder
+        self.cx
+            .recorder
             .member_event("writes a checkpoint", member, index);
-        self.push_input(member, checkpointed.completion);
+        self.cx.push_input(member, checkpointed.completion);
         for (to, message) in checkpointed.snapshots {
-            if self.machines.is_running(member) {
+            if self.cx.machines.is_running(member) {
                 self.send_snapshot(member, to, message)?;
             }
         }
@@ -114,12 +128,8 @@ impl World {
 
     /// Handles a WAL error. If an injected fault explains the error, the simulated member exits.
     /// Otherwise the error indicates a bug, and is returned as a property violation.
-    pub(super) fn on_wal_error(
-        &mut self,
-        member: MemberId,
-        error: &WalError,
-    ) -> Result<(), Violation> {
-        if self.machines[&member].disk.is_powered_off() {
+    pub(super) fn on_wal_error(&mut self, member: MemberId, error: &WalError) -> Checked {
+        if self.cx.machines[&member].disk.is_powered_off() {
             return self.lose_power(member);
         }
         match error {

@@ -10,68 +10,66 @@ use quorate_core::watch::QUEUED_RESPONSES_MAX;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
-use super::World;
+use super::Context;
 use super::machine::Process;
-use crate::check::{Violation, auth, show};
+use super::workload::Workload;
+use crate::check::outcome::Checked;
+use crate::check::{auth, show};
 
 /// The probability of a test when a watcher reads its stream, in parts per million.
 const TEST_PPM: u32 = 5_000;
 
-impl World {
-    /// Sometimes requests the keys of watcher `number` again, as a random client's user.
-    pub(super) fn maybe_test_watch_admission(
-        &mut self,
-        member: MemberId,
-        number: usize,
-    ) -> Result<(), Violation> {
-        let machine = &mut self.machines[&member];
-        if !machine.choices.chance(TEST_PPM) || self.checks.exempts_altered(member) {
-            return Ok(());
-        }
-        let client = machine
-            .choices
-            .between(0, self.workload.clients.len() as u64);
-        let now = machine.clock.read(self.now_ns);
-        let watch = &self.workload.watchers[number].watches[0];
-        let create = pb::WatchCreateRequest {
-            key: watch.key.clone(),
-            range_end: watch.range_end.clone(),
-            ..pb::WatchCreateRequest::default()
-        };
-        let identity = self.workload.identity(machine.process(), client as usize);
-        self.check_watch_permission(member, &identity, &create)?;
-        let problem = fill_stream(self.machines.process_mut(member), now, create).err();
-        self.checks
-            .expect("watch.delivery", problem.is_none(), || {
-                let (member, problem) = (show::member(member), problem.unwrap_or_default());
-                format!("watch admission failed on {member}: {problem}")
-            })?;
-        self.wake(member);
-        Ok(())
+/// Sometimes requests the keys of watcher `number` again, as a random client's user.
+pub(super) fn maybe_test(
+    cx: &mut Context,
+    workload: &Workload,
+    member: MemberId,
+    number: usize,
+) -> Checked {
+    let machine = &mut cx.machines[&member];
+    if !machine.choices.chance(TEST_PPM) || cx.checks.exempts_altered(member) {
+        return Ok(());
     }
+    let client = machine.choices.between(0, workload.clients.len() as u64);
+    let now = machine.clock.read(cx.now_ns);
+    let watch = &workload.watchers[number].watches[0];
+    let create = pb::WatchCreateRequest {
+        key: watch.key.clone(),
+        range_end: watch.range_end.clone(),
+        ..pb::WatchCreateRequest::default()
+    };
+    let identity = workload.identity(machine.process(), client as usize);
+    check_watch_permission(cx, member, &identity, &create)?;
+    let problem = fill_stream(cx.machines.process_mut(member), now, create).err();
+    cx.checks.expect("watch.delivery", problem.is_none(), || {
+        let (member, problem) = (show::member(member), problem.unwrap_or_default());
+        format!("watch admission failed on {member}: {problem}")
+    })?;
+    cx.wake(member);
+    Ok(())
+}
 
-    fn check_watch_permission(
-        &mut self,
-        member: MemberId,
-        identity: &Identity,
-        create: &pb::WatchCreateRequest,
-    ) -> Result<(), Violation> {
-        let node = &self.machines.process(member).node;
-        let (rules, facts) = (node.auth().rules(), &mut self.checks.facts);
-        let model = self.checks.ledger.model().auth_at(node.applied().0);
-        let range = (&create.key[..], &create.range_end[..]);
-        let expected = auth::check_read(facts, member, (&rules, model), identity, range)?;
-        let found = permit_watch(&rules, identity, create);
-        facts.expect("auth.decision", found == expected, || {
-            format!(
-                "{} made the wrong decision on a watch of {} by {:?}: {found:?}, expected \
-                 {expected:?}",
-                show::member(member),
-                show::keys(range.0, range.1),
-                identity.user
-            )
-        })
-    }
+fn check_watch_permission(
+    cx: &mut Context,
+    member: MemberId,
+    identity: &Identity,
+    create: &pb::WatchCreateRequest,
+) -> Checked {
+    let node = &cx.machines.process(member).node;
+    let (rules, facts) = (node.auth().rules(), &mut cx.checks.facts);
+    let model = cx.checks.ledger.model().auth_at(node.applied().0);
+    let range = (&create.key[..], &create.range_end[..]);
+    let expected = auth::check_read(facts, member, (&rules, model), identity, range)?;
+    let found = permit_watch(&rules, identity, create);
+    facts.expect("auth.decision", found == expected, || {
+        format!(
+            "{} made the wrong decision on a watch of {} by {:?}: {found:?}, expected \
+             {expected:?}",
+            show::member(member),
+            show::keys(range.0, range.1),
+            identity.user
+        )
+    })
 }
 
 /// Creates one watch on a new stream, and has further ones refused until the stream is full.

@@ -7,9 +7,10 @@ use quorate_core::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
-use super::World;
 use super::event::{Event, ProcessEvent};
 use super::workload::watcher::watcher_on;
+use super::{World, watch_admission};
+use crate::check::outcome::Checked;
 use crate::check::watch::WatchOutcome;
 use crate::check::{Violation, show};
 
@@ -19,25 +20,28 @@ const RESPONSES_PER_READ: usize = 8;
 
 impl World {
     pub(super) fn watcher_connects(&mut self, number: usize) {
-        let (members, leader) = (self.machines.members(), self.leader());
+        let (members, leader) = (self.cx.machines.members(), self.cx.leader());
         let watcher = &mut self.workload.watchers[number];
         if watcher.connection.is_some() {
             return;
         }
         let member = watcher.choose_member(number, members, leader);
         let retry_ns = watcher.stream.with_tail(100_000_000);
-        let machine = &mut self.machines[&member];
+        let machine = &mut self.cx.machines[&member];
         let Some(process) = machine.process.as_mut().filter(|_| !machine.is_paused) else {
-            return self.schedule_after(retry_ns, Event::WatcherConnects(number));
+            return self
+                .cx
+                .schedule_after(retry_ns, Event::WatcherConnects(number));
         };
         let (start, revision) = (watcher.start, process.node.view().revision().0);
-        watcher.connect(number, process, machine.clock.read(self.now_ns));
+        watcher.connect(number, process, machine.clock.read(self.cx.now_ns));
         let next = watcher.watches[0].next;
-        self.checks.coverage.on_watch(start, next, revision);
-        self.recorder
+        self.cx.checks.coverage.on_watch(start, next, revision);
+        self.cx
+            .recorder
             .member_event("is watched", member, next as u64);
-        self.recorder.watcher_state(number, watcher);
-        self.wake(member);
+        self.cx.recorder.watcher_state(number, watcher);
+        self.cx.wake(member);
     }
 
     /// Resets a watcher's connection state and schedules a reconnect.
@@ -45,14 +49,15 @@ impl World {
         let watcher = &mut self.workload.watchers[number];
         watcher.disconnect();
         let after_ns = watcher.stream.with_tail(100_000_000);
-        self.recorder.watcher_state(number, watcher);
-        self.schedule_after(after_ns, Event::WatcherConnects(number));
+        self.cx.recorder.watcher_state(number, watcher);
+        self.cx
+            .schedule_after(after_ns, Event::WatcherConnects(number));
     }
 
     /// Schedules a client read for each of the member's watch streams in `ready`.
     pub(super) fn serve_watches(&mut self, member: MemberId, ready: &[StreamId]) {
         self.wake_channels(member, ready);
-        let process = self.machines.process(member);
+        let process = self.cx.machines.process(member);
         let watchers = ready.iter().filter_map(|it| process.streams.get(it));
         for number in watchers.copied().collect::<Vec<_>>() {
             self.schedule_watch_read(member, number);
@@ -61,30 +66,27 @@ impl World {
 
     fn schedule_watch_read(&mut self, member: MemberId, number: usize) {
         let watcher = &mut self.workload.watchers[number];
-        let pause_ns = match self.healing.is_injecting_faults() {
+        let pause_ns = match self.cx.is_injecting_faults {
             true => watcher.think_ns,
             false => 1_000_000,
         };
         if !std::mem::replace(&mut watcher.is_read_scheduled, true) {
-            let at_ns = self.now_ns + watcher.stream.with_tail(pause_ns);
-            self.schedule_in_process(at_ns, member, ProcessEvent::ReadWatchStream(number));
+            let at_ns = self.cx.now_ns + watcher.stream.with_tail(pause_ns);
+            self.cx
+                .schedule_in_process(at_ns, member, ProcessEvent::ReadWatchStream(number));
         }
     }
 
     /// Reads and checks up to `RESPONSES_PER_READ` responses from the watcher's stream.
-    pub(super) fn read_watch_stream(
-        &mut self,
-        member: MemberId,
-        number: usize,
-    ) -> Result<(), Violation> {
+    pub(super) fn read_watch_stream(&mut self, member: MemberId, number: usize) -> Checked {
         self.workload.watchers[number].is_read_scheduled = false;
-        self.maybe_test_watch_admission(member, number)?;
+        watch_admission::maybe_test(&mut self.cx, &self.workload, member, number)?;
         for _ in 0..RESPONSES_PER_READ {
             let watcher = &mut self.workload.watchers[number];
             let Some(stream) = watcher.stream_on(member) else {
                 return Ok(());
             };
-            let process = self.machines.process_mut(member);
+            let process = self.cx.machines.process_mut(member);
             let view = process.node.view();
             let Some(WatchReply {
                 response,
@@ -93,7 +95,7 @@ impl World {
             else {
                 // No response is ready now. The watch server scans a long history a little at a
                 // time, so wake the member to let that scan continue.
-                self.wake(member);
+                self.cx.wake(member);
                 self.maybe_churn_watcher(member, number);
                 return Ok(());
             };
@@ -102,25 +104,26 @@ impl World {
                 self.reconnect(member, stream, number);
                 return Ok(());
             }
-            self.recorder.watch_response(member, number, &response);
+            self.cx.recorder.watch_response(member, number, &response);
             watcher.events += response.events.len() as u64;
-            if self.checks.exempts_altered(member) {
+            if self.cx.checks.exempts_altered(member) {
                 continue; // The watcher later resumes from the last event that was checked.
             }
-            let bytes_max = self.setup.options.load.watch_response_bytes_max;
-            let (facts, ledger) = (&mut self.checks.facts, &self.checks.ledger);
+            let bytes_max = self.cx.setup.options.load.watch_response_bytes_max;
+            let (facts, ledger) = (&mut self.cx.checks.facts, &self.cx.checks.ledger);
             let status = watcher.on_response(facts, ledger, &response, bytes_max);
             let status = status.map_err(|it| it.with_context(&watcher_on(number, member)))?;
-            let now = self.machines[&member].clock.read(self.now_ns);
+            let now = self.cx.read_clock(member);
             let timing = self
+                .cx
                 .checks
                 .check_watch_timing(now, member, watcher, &response);
             timing.map_err(|it| it.with_context(&watcher_on(number, member)))?;
-            self.recorder.watcher_state(number, watcher);
+            self.cx.recorder.watcher_state(number, watcher);
             match status {
                 WatchOutcome::Going => {}
                 WatchOutcome::Compacted(_) => {
-                    self.count("watch compacted");
+                    self.cx.count("watch compacted");
                     self.reconnect(member, stream, number);
                 }
                 WatchOutcome::Cancelled => {
@@ -146,30 +149,30 @@ impl World {
         let Some(stream) = watcher.stream_on(member) else {
             return true;
         };
-        if !self.healing.is_injecting_faults() || !watcher.stream.chance(watcher.churn_ppm) {
+        if !self.cx.is_injecting_faults || !watcher.stream.chance(watcher.churn_ppm) {
             return false;
         }
         if watcher.stream.chance(300_000) {
-            self.count("watcher left");
+            self.cx.count("watcher left");
             self.reconnect(member, stream, number);
             return true;
         }
-        let machine = &mut self.machines[&member];
-        let now = machine.clock.read(self.now_ns);
+        let machine = &mut self.cx.machines[&member];
+        let now = machine.clock.read(self.cx.now_ns);
         let process = machine.process_mut();
         let view = process.node.view();
         let request = pb::WatchRequest {
             request_union: Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})),
         };
-        self.checks.on_progress_request(now, process, watcher);
+        self.cx.checks.on_progress_request(now, process, watcher);
         process.hub.handle(now, stream, request, &view);
         watcher.toggle_side_watch(process, now);
-        self.count("progress asked for");
+        self.cx.count("progress asked for");
         false
     }
 
     fn reconnect(&mut self, member: MemberId, stream: StreamId, number: usize) {
-        let process = self.machines.process_mut(member);
+        let process = self.cx.machines.process_mut(member);
         process.hub.close(stream);
         process.streams.remove(&stream);
         self.on_watcher_disconnected(number);

@@ -10,7 +10,7 @@ use quorate_core::types::MemberId;
 use quorate_core::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::check::Violation;
+use crate::check::outcome::Checked;
 use crate::engine::world::World;
 use crate::engine::world::event::Event;
 use crate::engine::world::workload::call::{Call, Reply};
@@ -74,21 +74,21 @@ impl World {
             ..
         }) = self.application().channels.remove(&id)
         {
-            self.machines.process_mut(member).hub.close(stream);
+            self.cx.machines.process_mut(member).hub.close(stream);
         }
     }
 
     pub(crate) fn start_timer(&mut self, id: ChannelId, after_ns: u64) {
         let event = Box::new(ApplicationEvent::Deliver(id, Message::TimerExpired));
-        self.schedule(
-            self.now_ns.saturating_add(after_ns),
+        self.cx.schedule(
+            self.cx.now_ns.saturating_add(after_ns),
             Event::Application(event),
         );
     }
 
     pub(crate) fn send_request(&mut self, id: ChannelId, member: MemberId, call: Call) {
         let operation = self.operation_id(id);
-        self.recorder.operation_start(operation, member, &call);
+        self.cx.recorder.operation_start(operation, member, &call);
         self.transmit(ApplicationEvent::Request(operation, member, call));
     }
 
@@ -106,7 +106,7 @@ impl World {
             Message::Range(response) => ClientResult::Read(response),
             _ => ClientResult::Failed,
         };
-        self.recorder.operation_end(operation, &result);
+        self.cx.recorder.operation_end(operation, &result);
         record::add(|record| {
             let index = record.operation(EventLocation::Client(operation.client), id);
             if let Some((index, rejection)) = index.zip(rejection) {
@@ -117,8 +117,8 @@ impl World {
 
     /// Turns a channel into a watch stream on a running member.
     pub(crate) fn open_watch_stream(&mut self, id: ChannelId, member: MemberId) {
-        let now = self.machines[&member].clock.read(self.now_ns);
-        let stream = self.machines.process_mut(member).hub.open(now);
+        let now = self.cx.read_clock(member);
+        let stream = self.cx.machines.process_mut(member).hub.open(now);
         let channel = self.channel(id);
         (channel.member, channel.stream) = (Some(member), Some(stream));
     }
@@ -126,12 +126,12 @@ impl World {
     pub(crate) fn send_watch_request(&mut self, id: ChannelId, request: pb::WatchRequest) {
         let channel = self.channel(id);
         if let Some((member, stream)) = channel.member.zip(channel.stream) {
-            let now = self.machines[&member].clock.read(self.now_ns);
-            let process = self.machines.process_mut(member);
+            let now = self.cx.read_clock(member);
+            let process = self.cx.machines.process_mut(member);
             process
                 .hub
                 .handle(now, stream, request, &process.node.view());
-            self.wake(member);
+            self.cx.wake(member);
         }
     }
 
@@ -147,19 +147,19 @@ impl World {
         else {
             return Poll::Pending;
         };
-        let now = self.machines[&member].clock.read(self.now_ns);
-        let process = self.machines.process_mut(member);
+        let now = self.cx.read_clock(member);
+        let process = self.cx.machines.process_mut(member);
         if let Some(response) = process
             .hub
             .next_reply(stream, &process.node.view())
             .map(|it| it.response)
         {
-            self.recorder.watch_response(member, watcher, &response);
+            self.cx.recorder.watch_response(member, watcher, &response);
             return Poll::Ready(Message::Watch(response));
         }
         // The member scans a long history a little at a time.
         if process.hub.deadline() <= now {
-            self.wake(member);
+            self.cx.wake(member);
         }
         Poll::Pending
     }
@@ -167,9 +167,9 @@ impl World {
     pub(in crate::engine::world) fn on_application_event(
         &mut self,
         event: ApplicationEvent,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         match event {
-            ApplicationEvent::Request(id, member, _) if !self.machines.is_running(member) => {
+            ApplicationEvent::Request(id, member, _) if !self.cx.machines.is_running(member) => {
                 self.transmit(ApplicationEvent::Deliver(id.number, Message::Refused));
             }
             ApplicationEvent::Request(id, member, call) => {
@@ -202,7 +202,7 @@ impl World {
         if self.application.is_none() {
             return;
         }
-        let view = self.machines.process(member).node.view();
+        let view = self.cx.machines.process(member).node.view();
         let reply = reply.clone().map_err(CoreError::Request);
         let message = reply.and_then(|response| match call {
             Call::Read(range) | Call::SerializableRead(range) => {
@@ -242,7 +242,8 @@ impl World {
         let application = self.application();
         let (min_ns, max_ns) = application.latency_ns;
         let latency_ns = application.latency_stream.between(min_ns, max_ns);
-        self.schedule_after(latency_ns, Event::Application(Box::new(event)));
+        self.cx
+            .schedule_after(latency_ns, Event::Application(Box::new(event)));
     }
 
     fn operation_id(&mut self, number: ChannelId) -> OperationId {

@@ -13,12 +13,16 @@ const FIRST_PARTITION: usize = 1 << 31;
 
 impl World {
     pub(crate) fn machine(&self, member: MemberId) -> &Machine {
-        &self.machines[&member]
+        &self.cx.machines[&member]
     }
 
     /// Ends the current healthy period. The test must call this before it acts on a machine.
     pub(crate) fn disturb(&mut self) -> &mut Self {
-        self.checks.timeliness.health.on_disturbance(self.now_ns);
+        self.cx
+            .checks
+            .timeliness
+            .health
+            .on_disturbance(self.cx.now_ns);
         self.majority.end_episode();
         self
     }
@@ -26,13 +30,13 @@ impl World {
     /// Tells the checkers that the member's process has a reason to rewrite its checkpoint.
     #[cfg(test)]
     pub(crate) fn expect_checkpoint(&mut self, member: MemberId) {
-        self.checks.timeliness.on_damaged_checkpoint(member);
+        self.cx.checks.timeliness.on_damaged_checkpoint(member);
     }
 
     /// Shuts a machine down for good.
     pub(crate) fn retire_machine(&mut self, member: MemberId) {
         self.power_off(member);
-        self.machines[&member].is_lost = true;
+        self.cx.machines[&member].is_lost = true;
     }
 
     /// Cuts all links between the members in `inside` and the others.
@@ -41,24 +45,23 @@ impl World {
             let partitions = &mut self.application().partitions;
             let number = FIRST_PARTITION + partitions.len();
             partitions.push((member, number));
-            self.recorder
+            self.cx
+                .recorder
                 .member_event("partition", member, number as u64);
-            for &other in self.machines.keys().filter(|it| !inside.contains(it)) {
-                self.network
-                    .add_fault(number, member, other, LinkFault::Cut);
-                self.network
-                    .add_fault(number, other, member, LinkFault::Cut);
-            }
+            let outside = self.cx.machines.keys().filter(|it| !inside.contains(it));
+            let outside: Vec<_> = outside.copied().collect();
+            self.cx
+                .degrade_links(number, member, &outside, LinkFault::Cut);
         }
     }
 
     /// Undoes every [`Self::cut_off`].
     pub(crate) fn end_partitions(&mut self) {
         for (member, number) in std::mem::take(&mut self.application().partitions) {
-            self.recorder
+            self.cx
+                .recorder
                 .member_event("is rid of", member, number as u64);
-            let held = self.network.end_fault(self.now_ns, number);
-            self.schedule_deliveries(held);
+            self.cx.heal_links(number);
         }
     }
 
@@ -66,7 +69,18 @@ impl World {
     pub(in crate::engine::world) fn connect_peers(&mut self, observer: MemberId, peers: &[Peer]) {
         for &Peer { member, .. } in peers {
             let is_active = true;
-            self.push_input(observer, Input::PeerActivity { member, is_active });
+            self.cx
+                .push_input(observer, Input::PeerActivity { member, is_active });
         }
+    }
+
+    /// Creates the machine of a member that the test has added, without starting it.
+    pub(crate) fn add_machine(&mut self, member: MemberId) {
+        self.cx.create_machine(member);
+    }
+
+    /// Starts the member's process in the next step.
+    pub(crate) fn start_machine(&mut self, member: MemberId) {
+        self.cx.schedule_boot(0, member);
     }
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use super::World;
 use super::checks::Checkers;
 use crate::case::options::Options;
-use crate::check::Violation;
+use crate::check::outcome::Checked;
 use crate::runtime::queue::EventQueue;
 use crate::runtime::random::{Purpose, Stream};
 use crate::runtime::record::{self, EventKind, EventLocation, Record};
@@ -38,12 +38,12 @@ impl World {
         // If a test creates several clusters, its report shows the last one.
         record::add(|record| *record = Record::default());
         let mut world = Self::create(seed, options, false);
-        let setup = &mut world.setup;
+        let setup = &mut world.cx.setup;
         (setup.lease_checkpoints, setup.strict_reconfig_check) = (false, true);
         setup.learners_max = 1;
-        world.checks = Checkers::new(setup);
-        world.checks.raft.learners_max = setup.learners_max;
-        world.network.set_latency_range(latency_ns);
+        world.cx.checks = Checkers::new(setup);
+        world.cx.checks.raft.learners_max = setup.learners_max;
+        world.cx.network.set_latency_range(latency_ns);
         world.application = Some(Application {
             channels: BTreeMap::new(),
             channels_opened: 0,
@@ -51,37 +51,37 @@ impl World {
             latency_stream: Stream::new(seed, Purpose::Network, 0),
             partitions: Vec::new(),
         });
-        world.queue = EventQueue::default();
+        world.cx.queue = EventQueue::default();
         for member in world.members() {
-            world.schedule_boot(0, member);
+            world.cx.schedule_boot(0, member);
         }
         world
     }
 
     pub(crate) fn now_ns(&self) -> u64 {
-        self.now_ns
+        self.cx.now_ns
     }
 
     #[cfg(feature = "client")]
     pub(crate) fn cluster_id(&self) -> quorate_core::types::ClusterId {
-        self.setup.cluster
+        self.cx.setup.cluster
     }
 
     pub(crate) fn hash_so_far(&self) -> TraceHash {
-        self.recorder.hash()
+        self.cx.recorder.hash()
     }
 
     /// Advances the clock to `end_ns`, but not past the next event. Returns that event's time.
     pub(crate) fn idle_until(&mut self, end_ns: u64) -> Option<u64> {
-        let next_ns = self.queue.next_ns();
-        self.now_ns = self.now_ns.max(end_ns.min(next_ns.unwrap_or(u64::MAX)));
-        self.recorder.set_time(self.now_ns);
+        let next_ns = self.cx.queue.next_ns();
+        self.cx.now_ns = self.cx.now_ns.max(end_ns.min(next_ns.unwrap_or(u64::MAX)));
+        self.cx.recorder.set_time(self.cx.now_ns);
         next_ns
     }
 
     /// Processes the next event if it is due by `end_ns`. Otherwise advances the clock to `end_ns`,
     /// and returns `false`.
-    pub(crate) fn step_until(&mut self, end_ns: u64) -> Result<bool, Violation> {
+    pub(crate) fn step_until(&mut self, end_ns: u64) -> Checked<bool> {
         match self.idle_until(end_ns) {
             Some(next_ns) if next_ns <= end_ns => self.step(),
             _ => Ok(false),
@@ -90,7 +90,7 @@ impl World {
 
     /// Adds one of the application's own events to the report.
     pub(crate) fn record_event(&self, location: EventLocation, kind: impl FnOnce() -> EventKind) {
-        self.recorder.event(location, kind);
+        self.cx.recorder.event(location, kind);
     }
 
     fn application(&mut self) -> &mut Application {

@@ -3,10 +3,8 @@
 use std::rc::Rc;
 
 use quorate_backup::RestorePoint;
-use quorate_core::offline::RestorePlan;
 use quorate_core::replica::{self, Opened, Work};
 use quorate_core::types::MemberId;
-use quorate_core::wal::Metadata;
 use quorate_proto::raftpb::EntryType;
 
 use super::restore::Listing;
@@ -108,15 +106,7 @@ pub(super) fn restore(backups: &mut Backups, schedule: Schedule) -> Checked<bool
         let (source, replay) = (&backups.sites[restored.site].history, restored.state.replay);
         history.get_or_insert_with(|| source.restored_at(replay.index().0, members.len()));
         let original = Original::new(source, replay.checkpoint())?;
-        let plan = RestorePlan {
-            members: members.clone(),
-            own: Metadata {
-                member,
-                cluster: setup.cluster,
-            },
-            log: setup.wal_options(),
-            bumped: None,
-        };
+        let plan = setup.restore_plan(member);
         let disk = empty_disk(&mut backups.random);
         let written = replay.restore(disk.clone(), &plan, &mut Observer { approves: true });
         written.or_violation("recover.works")?;

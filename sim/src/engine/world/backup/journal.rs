@@ -1,12 +1,16 @@
 //! Collects events and counters until the engine records them.
 
+use crate::engine::world::Context;
+use crate::runtime::record::{EventKind, EventLocation};
+use crate::runtime::trace::line;
+
 #[derive(Default)]
 pub(super) struct Journal {
     /// The text of each event, and further bytes for the trace hash.
     pub(super) events: Vec<(String, Vec<u8>)>,
-    pub(super) counts: Vec<&'static str>,
+    counts: Vec<&'static str>,
     /// The property of each check that has passed.
-    pub(super) passed: Vec<&'static str>,
+    passed: Vec<&'static str>,
 }
 
 impl Journal {
@@ -20,5 +24,19 @@ impl Journal {
 
     pub(super) fn pass(&mut self, property: &'static str) {
         self.passed.push(property);
+    }
+
+    pub(super) fn record(self, cx: &mut Context) {
+        for (event, content) in self.events {
+            let bytes = [event.as_bytes(), &content].concat();
+            cx.recorder
+                .trace(&[30], &bytes, || line("all", "backup", &event));
+            let remark = || EventKind::Remarks(format!("backup: {event}"));
+            cx.recorder.event(EventLocation::Everywhere, remark);
+        }
+        self.counts.into_iter().for_each(|it| cx.count(it));
+        for property in self.passed {
+            let _always_ok = cx.checks.expect(property, true, String::new);
+        }
     }
 }

@@ -64,7 +64,7 @@ pub(super) struct Promise {
 }
 
 /// Something to do to a member's machine.
-pub(super) enum Command {
+pub(crate) enum Command {
     LosePower,
     Start,
     SetPaused(bool),

@@ -150,8 +150,7 @@ impl Checkers {
 
     /// Returns whether `member` is absent from the committed membership.
     pub(crate) fn is_removed(&self, member: MemberId) -> bool {
-        let members = self.raft.history.last();
-        !members.voters.contains(&member) && !members.learners.contains(&member)
+        !self.raft.history.last().contains(member)
     }
 
     /// Returns whether the members in `healed`, which no longer have faults, form a quorum. They

@@ -24,7 +24,7 @@ use crate::check::timely::purges::Retention;
 use crate::check::timely::watches::OwedResponses;
 use crate::check::{Violation, show};
 use crate::engine::world::machine::{Machine, Machines, PendingRequest, Process};
-use crate::engine::world::setup::Setup;
+use crate::engine::world::setup::{OUTLIER_DELAYS, Setup};
 use crate::engine::world::workload::call::{Call, Reply};
 use crate::runtime::member_map::MemberMap;
 
@@ -36,6 +36,9 @@ const EXIT_DELAY: Duration = Duration::from_secs(1);
 /// The state of the timeliness checkers.
 pub(crate) struct Timeliness {
     pub(crate) health: Health,
+    /// The end of the last message or WAL operation that took longer than `outlier_ns`.
+    pub(crate) delayed_until_ns: u64,
+    outlier_ns: u64,
     leases: LeaseTimers,
     /// The timers of each member's latest process.
     pub(super) processes: MemberMap<ProcessTimers>,
@@ -77,6 +80,8 @@ impl Timeliness {
     pub(super) fn new(setup: &Setup) -> Self {
         Self {
             health: Health::new(setup.options.tick, setup.options.election()),
+            delayed_until_ns: 0,
+            outlier_ns: OUTLIER_DELAYS * setup.typical_delay_ns(),
             leases: LeaseTimers::new(setup.lease_checkpoints),
             processes: MemberMap::default(),
             committed_ns: Vec::new(),
@@ -129,6 +134,14 @@ impl Timeliness {
             timers.retention.on_input(input);
             timers.hash_checks.on_input(input);
             timers.policies.on_input(input);
+        }
+    }
+
+    /// Records a message or WAL operation that ends at `end_ns`.
+    pub(crate) fn on_delay(&mut self, end_ns: u64, length_ns: u64) {
+        self.health.on_delay(end_ns, length_ns);
+        if length_ns > self.outlier_ns {
+            self.delayed_until_ns = self.delayed_until_ns.max(end_ns);
         }
     }
 }

@@ -18,8 +18,9 @@ use quorate_proto::membershippb::DowngradeInfoSetRequest;
 
 use super::peer_urls::PeerUrl;
 use super::{Drill, step};
-use crate::check::Violation;
-use crate::engine::world::solo::{Progress, Reply, Solo};
+use crate::check::outcome::Checked;
+use crate::engine::world::solo::{Progress, Solo};
+use crate::engine::world::workload::call::Reply;
 
 /// The ID of the learner that a drill adds. It never starts.
 pub(super) const LEARNER: MemberId = MemberId(2);
@@ -31,7 +32,7 @@ const USER: &str = "drill";
 
 impl Drill<'_> {
     /// Restarts the member from a new checkpoint.
-    fn restart(&mut self, solo: &mut Solo) -> Result<(), Violation> {
+    fn restart(&mut self, solo: &mut Solo) -> Checked {
         succeed("a checkpoint", solo.request(Request::Checkpoint))?;
         solo.stop();
         let startup = self.open(&mut solo.machine)?;
@@ -39,7 +40,7 @@ impl Drill<'_> {
     }
 
     /// Starts a downgrade by one minor version, and cancels it after a restart.
-    pub(super) fn downgrade(&mut self, solo: &mut Solo) -> Result<(), Violation> {
+    pub(super) fn downgrade(&mut self, solo: &mut Solo) -> Checked {
         let current @ (major, minor) = major_minor(ETCD_VERSION).expect("the version is valid");
         step("an upgrade", solo.wait_for("upgrade", is_current))?;
         let target = format!("{major}.{}.0", minor - 1);
@@ -91,7 +92,7 @@ impl Drill<'_> {
 
     /// Renews a lease whose remaining TTL is in the log. The renewal must clear that TTL, or the
     /// next leader would expire the lease early.
-    pub(super) fn renew_checkpointed_lease(&mut self, solo: &mut Solo) -> Result<(), Violation> {
+    pub(super) fn renew_checkpointed_lease(&mut self, solo: &mut Solo) -> Checked {
         let (id, ttl, remaining_ttl) = (i64::MAX, 600, 100);
         let grant = pb::LeaseGrantRequest { id, ttl };
         let granted = solo.propose(|it| it.lease_grant = Some(grant));
@@ -117,7 +118,7 @@ impl Drill<'_> {
     }
 
     /// Adds [`LEARNER`], and tries to give it random peer URLs.
-    pub(super) fn add_learner(&mut self, solo: &mut Solo) -> Result<(), Violation> {
+    pub(super) fn add_learner(&mut self, solo: &mut Solo) -> Checked {
         let mut expected = vec!["http://learner:2380".to_owned()];
         let add = MembersChange::Add(MemberRecord {
             id: LEARNER,
@@ -163,7 +164,7 @@ impl Drill<'_> {
 
     /// Gives a user many roles, and compares the server's own permission checks with the results
     /// of applied requests.
-    pub(super) fn edit_permissions(&mut self, solo: &mut Solo) -> Result<(), Violation> {
+    pub(super) fn edit_permissions(&mut self, solo: &mut Solo) -> Checked {
         let add = pb::AuthUserAddRequest {
             name: USER.to_owned(),
             options: Some(UserAddOptions { no_password: true }),
@@ -228,7 +229,7 @@ impl Drill<'_> {
         role: &str,
         kind: Type,
         range_end: &'static str,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let granted = Permission {
             perm_type: kind as i32,
             key: role.to_owned().into(),
@@ -260,7 +261,7 @@ impl Drill<'_> {
             })
     }
 
-    fn expect_response(&mut self, holds: bool, problem: &str) -> Result<(), Violation> {
+    fn expect_response(&mut self, holds: bool, problem: &str) -> Checked {
         self.checks
             .expect("contract.error", holds, || problem.to_owned())
     }
@@ -281,6 +282,6 @@ pub(super) fn learner(status: &Status) -> Option<&pb::Member> {
 }
 
 /// Returns the response to a request that must succeed.
-pub(super) fn succeed(name: &str, reply: Progress<Reply>) -> Result<Response, Violation> {
+pub(super) fn succeed(name: &str, reply: Progress<Reply>) -> Checked<Response> {
     step(name, step(name, reply)?)
 }

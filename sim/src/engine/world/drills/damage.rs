@@ -13,7 +13,8 @@ use quorate_core::node::LogContents;
 use super::tampering::{Damage, NO_FAULTS, flip_bit, truncate};
 use super::wal_damage::Segments;
 use super::{Drill, step};
-use crate::check::{Violation, state};
+use crate::check::outcome::Checked;
+use crate::check::state;
 use crate::runtime::disk::SimDisk;
 use crate::runtime::random::Stream;
 
@@ -24,7 +25,7 @@ const PAGE_START_BYTES: u64 = 96;
 
 impl Drill<'_> {
     /// `intact` must have been opened before, so that it has no torn tail and no temporary files.
-    pub(super) fn damage_files(&mut self, intact: &SimDisk) -> Result<(), Violation> {
+    pub(super) fn damage_files(&mut self, intact: &SimDisk) -> Checked {
         let startup = self.open(&mut self.spare(intact.durable_copy()))?;
         let log = startup.wal_contents.unwrap_or_default();
         let segments = Segments::read(intact, &self.setup.wal_options().directory);
@@ -54,7 +55,7 @@ impl Drill<'_> {
         intact: &SimDisk,
         log: &LogContents,
         must_start: bool,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let before = self.files(&disk);
         let mut spare = self.spare(disk);
         spare.choices = self.stream.clone();
@@ -90,7 +91,7 @@ impl Drill<'_> {
         state::check_content(&mut self.checks.facts, &self.checks.ledger, spare.id, &view)
     }
 
-    fn expect_recovered(&mut self, holds: bool, problem: &str) -> Result<(), Violation> {
+    fn expect_recovered(&mut self, holds: bool, problem: &str) -> Checked {
         self.checks
             .expect("durable.recovered", holds, || problem.to_owned())
     }

@@ -13,7 +13,7 @@ use quorate_proto::raftpb::{Entry, EntryType, HardState};
 use super::administration::{LEARNER, is_serving, learner, succeed};
 use super::tampering::rewrite_as_etcd;
 use super::{Drill, step};
-use crate::check::Violation;
+use crate::check::outcome::Checked;
 use crate::engine::world::solo::Solo;
 
 /// A request of etcd's v2 API.
@@ -32,7 +32,7 @@ struct V2Request {
 
 impl Drill<'_> {
     /// Replays the v2 requests of etcd 3.4. [`LEARNER`] must be a member.
-    pub(super) fn replay_v2_entries(&mut self, solo: &mut Solo) -> Result<(), Violation> {
+    pub(super) fn replay_v2_entries(&mut self, solo: &mut Solo) -> Checked {
         let attributes = format!("/0/members/{:x}/attributes", LEARNER.0);
         let publish = v2("PUT", &attributes, r#"{"name":"old"}"#);
         if self.stream.chance(500_000) {
@@ -62,7 +62,7 @@ impl Drill<'_> {
 
     /// Commits an entry that cannot be applied. The member must stop and name the entry, and must
     /// start again once the operator has skipped the entry.
-    pub(super) fn skip_unsupported_entry(&mut self, solo: &mut Solo) -> Result<(), Violation> {
+    pub(super) fn skip_unsupported_entry(&mut self, solo: &mut Solo) -> Checked {
         let mut request = pb::InternalRaftRequest {
             id: u64::MAX,
             ..pb::InternalRaftRequest::default()
@@ -122,7 +122,7 @@ impl Drill<'_> {
     }
 
     /// Returns the entries in the WAL of the stopped member.
-    fn open_wal(&self, solo: &Solo) -> Result<Vec<Entry>, Violation> {
+    fn open_wal(&self, solo: &Solo) -> Checked<Vec<Entry>> {
         let recovered = wal::recover(solo.machine.disk.clone(), self.setup.wal_options());
         Ok(step("reading the WAL", recovered)?.entries)
     }
@@ -133,7 +133,7 @@ impl Drill<'_> {
         solo: &mut Solo,
         payloads: &[Bytes],
         commits: bool,
-    ) -> Result<Vec<Entry>, Violation> {
+    ) -> Checked<Vec<Entry>> {
         solo.stop();
         let mut startup = self.open(&mut solo.machine)?;
         let log = startup.wal_contents.take().unwrap_or_default();

@@ -10,12 +10,12 @@ use quorate_proto::raftpb::{ConfState, Entry, HardState, Message, Snapshot};
 use super::administration::{LEARNER, is_serving, succeed};
 use super::tampering::{NO_FAULTS, as_etcd, rewrite_as_etcd};
 use super::{Drill, Spare, damage_members, step};
-use crate::check::Violation;
+use crate::check::outcome::Checked;
 use crate::engine::world::solo::Solo;
 
 impl Drill<'_> {
     /// Runs each case on a new checkpoint of the member, whose cluster must include [`LEARNER`].
-    pub(super) fn open_etcd_files(&mut self, solo: &mut Solo) -> Result<(), Violation> {
+    pub(super) fn open_etcd_files(&mut self, solo: &mut Solo) -> Checked {
         succeed("a checkpoint", solo.request(Request::Checkpoint))?;
         let file = solo.machine.disk.read_file(checkpoint::DATABASE);
         let loaded = checkpoint::load(file.unwrap_or_default());
@@ -29,7 +29,7 @@ impl Drill<'_> {
         self.receive_snapshot(copy(self), &contents)
     }
 
-    fn refuse_other_version(&mut self, mut spare: Spare) -> Result<(), Violation> {
+    fn refuse_other_version(&mut self, mut spare: Spare) -> Checked {
         let version = *self.stream.pick(&["3.3.0", "3.99.0", "99.0.0", "none"]);
         let is_cluster_version = version.contains("99") && self.stream.chance(500_000);
         rewrite_as_etcd(&mut spare.disk, |contents| match is_cluster_version {
@@ -42,11 +42,7 @@ impl Drill<'_> {
 
     /// etcd 3.4 can apply entries that a power loss then removes from its WAL. A sole voter must
     /// continue after the checkpoint's index, or it would skip its new entries as already applied.
-    fn start_ahead_of_wal(
-        &mut self,
-        mut spare: Spare,
-        contents: &Contents,
-    ) -> Result<(), Violation> {
+    fn start_ahead_of_wal(&mut self, mut spare: Spare, contents: &Contents) -> Checked {
         let mut startup = self.open(&mut spare)?;
         let log = startup.wal_contents.take().unwrap_or_default();
         // The member rightly refuses to start if a membership change may be uncommitted.
@@ -78,11 +74,7 @@ impl Drill<'_> {
 
     /// Gives one member the wrong role, and removes the `.snap` files. In half of the cases, the
     /// WAL's snapshot record also lacks the Raft configuration, as with etcd 3.4.
-    fn start_without_history(
-        &mut self,
-        mut spare: Spare,
-        contents: &Contents,
-    ) -> Result<(), Violation> {
+    fn start_without_history(&mut self, mut spare: Spare, contents: &Contents) -> Checked {
         let mut startup = self.open(&mut spare)?;
         let state = startup.wal_contents.take().unwrap_or_default();
         let last = state.snapshot_index.0 + state.entries.len() as u64;
@@ -152,7 +144,7 @@ impl Drill<'_> {
     }
 
     /// Receives a snapshot with a wrong member list, as an etcd leader can send it.
-    fn receive_snapshot(&mut self, mut spare: Spare, contents: &Contents) -> Result<(), Violation> {
+    fn receive_snapshot(&mut self, mut spare: Spare, contents: &Contents) -> Checked {
         let (index, conf_state) = (contents.consistent_index, contents.conf_state.clone());
         let snapshot = Snapshot::new(index.0, contents.term.0, conf_state, Default::default());
         let mut message = Message {

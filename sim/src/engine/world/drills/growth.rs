@@ -5,26 +5,21 @@ use quorate_core::boundary::{MembersChange, Request};
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::offline::{Backup, RestorePlan};
 use quorate_core::types::MemberId;
-use quorate_core::wal::Metadata;
 
 use super::administration::{LEARNER, succeed};
 use super::{Drill, step};
-use crate::check::{Violation, state};
+use crate::check::outcome::Checked;
+use crate::check::state;
 use crate::engine::world::offline::Observer;
 use crate::engine::world::solo::{Progress, Solo, TASKS_MAX, step_together};
 use crate::runtime::disk::{DiskFaults, SimDisk};
 
 impl Drill<'_> {
-    pub(super) fn grow_restored_cluster(&mut self, backup: Backup) -> Result<(), Violation> {
+    pub(super) fn grow_restored_cluster(&mut self, backup: Backup) -> Checked {
         let member = self.original.id;
         let plan = RestorePlan {
             members: vec![record(member, false)],
-            own: Metadata {
-                member,
-                cluster: self.setup.cluster,
-            },
-            log: self.setup.wal_options(),
-            bumped: None,
+            ..self.setup.restore_plan(member)
         };
         let disk = || SimDisk::new(self.stream.clone(), DiskFaults::default());
         let (mut restored, mut joining) = (self.spare(disk()), self.spare(disk()));

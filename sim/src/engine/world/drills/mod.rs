@@ -20,18 +20,16 @@ use std::fmt::Display;
 
 use quorate_core::checkpoint::{self, Contents, DATABASE, MemberRecord};
 use quorate_core::mvcc::View;
-use quorate_core::offline::{self, Backup, Replay, RestorePlan};
+use quorate_core::offline::{self, Backup, Replay};
 use quorate_core::types::{MemberId, Revision};
-use quorate_core::wal::Metadata;
 use quorate_proto::etcdserverpb as pb;
 
-use super::World;
 use super::checks::Checkers;
-use super::event::Event;
-use super::machine::Machine;
+use super::machine::{Machine, Machines};
 use super::offline::Observer;
 use super::setup::Setup;
 use super::solo::Solo;
+use crate::check::outcome::Checked;
 use crate::check::{Violation, show, state};
 use crate::engine::machine::StartupState;
 use crate::runtime::disk::{DiskFaults, SimDisk};
@@ -48,35 +46,41 @@ const PART_PPM: u32 = 400_000;
 /// A machine outside the simulated cluster.
 type Spare = Machine;
 
-struct Drill<'a> {
+/// One drill. It reads the cluster's machines, and changes only copies of their disks.
+pub(super) struct Drill<'a> {
     setup: &'a Setup,
     checks: &'a mut Checkers,
     original: &'a Machine,
     stream: Stream,
 }
 
-impl World {
-    pub(super) fn schedule_drill(&mut self) {
-        let mut stream = Stream::new(self.setup.seed, Purpose::Audit, TIME_STREAM);
-        if stream.chance(DRILL_PPM) {
-            let at_ns = stream.between(0, self.setup.options.safety_ns);
-            self.schedule(at_ns, Event::Drill);
-        }
+impl<'a> Drill<'a> {
+    /// Returns the time of the run's drill, if it has one.
+    pub(super) fn sample_time_ns(setup: &Setup) -> Option<u64> {
+        let mut stream = Stream::new(setup.seed, Purpose::Audit, TIME_STREAM);
+        stream
+            .chance(DRILL_PPM)
+            .then(|| stream.between(0, setup.options.safety_ns))
     }
 
-    pub(super) fn run_drill(&mut self) -> Result<(), Violation> {
-        let mut stream = Stream::new(self.setup.seed, Purpose::Audit, MEMBER_STREAM);
-        let members = self.machines.members_where(|id, it| {
-            !self.checks.corruption.is_altered(id) && it.is_up() && !it.may_see_corruption()
+    /// Runs a drill on a copy of the disk of a random running member with intact data.
+    pub(super) fn run(
+        setup: &'a Setup,
+        machines: &'a Machines,
+        checks: &'a mut Checkers,
+    ) -> Checked {
+        let mut stream = Stream::new(setup.seed, Purpose::Audit, MEMBER_STREAM);
+        let members = machines.members_where(|id, it| {
+            !checks.corruption.is_altered(id) && it.is_up() && !it.may_see_corruption()
         });
         if members.is_empty() {
             return Ok(());
         }
         let member = *stream.pick(&members);
-        let mut drill = Drill {
-            setup: &self.setup,
-            checks: &mut self.checks,
-            original: &self.machines[&member],
+        let mut drill = Self {
+            setup,
+            checks,
+            original: &machines[&member],
             stream,
         };
         let context = format!(
@@ -84,14 +88,12 @@ impl World {
             show::member(member)
         );
         let peer = members.iter().find(|it| **it != member);
-        let peer = peer.map(|it| &self.machines[it].disk);
-        let result = drill.run().and_then(|()| drill.salvage(peer));
+        let peer = peer.map(|it| &machines[it].disk);
+        let result = drill.recover().and_then(|()| drill.salvage(peer));
         result.map_err(|it| it.with_context(&context))
     }
-}
 
-impl Drill<'_> {
-    fn run(&mut self) -> Result<(), Violation> {
+    fn recover(&mut self) -> Checked {
         let mut spare = self.spare(self.original.disk.durable_copy());
         let mut startup = self.open(&mut spare)?;
         let log = startup.wal_contents.clone().unwrap_or_default();
@@ -133,18 +135,18 @@ impl Drill<'_> {
         spare
     }
 
-    fn open(&self, spare: &mut Spare) -> Result<StartupState, Violation> {
+    fn open(&self, spare: &mut Spare) -> Checked<StartupState> {
         let config = self.setup.node_config(spare.id, self.original, 0);
         step("startup", spare.open(config, &self.setup.initial_members))
     }
 
-    fn expect(&mut self, holds: bool, problem: &str) -> Result<(), Violation> {
+    fn expect(&mut self, holds: bool, problem: &str) -> Checked {
         self.checks
             .expect("recover.kept", holds, || problem.to_owned())
     }
 
     /// Inspects the checkpoint as a backup, and restores it as a new cluster.
-    fn restore_backup(&mut self, disk: &SimDisk, contents: &Contents) -> Result<(), Violation> {
+    fn restore_backup(&mut self, disk: &SimDisk, contents: &Contents) -> Checked {
         let file = disk.read_file(DATABASE).expect("the checkpoint exists");
         let (member, index) = (self.original.id, contents.consistent_index);
         let revisions = self.checks.ledger.revisions_at(index.0);
@@ -186,13 +188,7 @@ impl Drill<'_> {
             "a replay starts from another state than its backup",
         )?;
 
-        let cluster = self.setup.cluster;
-        let plan = RestorePlan {
-            members: self.setup.initial_members.clone(),
-            own: Metadata { member, cluster },
-            log: self.setup.wal_options(),
-            bumped: None,
-        };
+        let plan = self.setup.restore_plan(member);
         let disk = SimDisk::new(self.stream.clone(), DiskFaults::default());
         step(
             "snapshot restore",
@@ -206,7 +202,7 @@ impl Drill<'_> {
         state::check_content(&mut self.checks.facts, &self.checks.ledger, member, &view)
     }
 
-    fn defragment(&mut self, disk: &mut SimDisk, contents: &Contents) -> Result<(), Violation> {
+    fn defragment(&mut self, disk: &mut SimDisk, contents: &Contents) -> Checked {
         step("defragmentation", offline::defragment(disk))?;
         let file = disk.read_file(DATABASE).unwrap_or_default();
         let index = contents.consistent_index.0;
@@ -216,11 +212,7 @@ impl Drill<'_> {
 
     /// Gives the checkpoint a wrong member list and no storage version, as etcd 3.5 can. Startup or
     /// the offline tool must rebuild the list from the Raft log.
-    fn migrate(
-        &mut self,
-        spare: &mut Spare,
-        contents: &Contents,
-    ) -> Result<StartupState, Violation> {
+    fn migrate(&mut self, spare: &mut Spare, contents: &Contents) -> Checked<StartupState> {
         let disk = &mut spare.disk;
         tampering::rewrite_as_etcd(disk, |it| {
             it.storage_version.clone_from(&contents.storage_version);
@@ -264,16 +256,9 @@ impl Drill<'_> {
 
     /// Starts the member with `--force-new-cluster`. It must elect itself, and keep every entry of
     /// its log that the old cluster has committed.
-    fn force_new_cluster(
-        &mut self,
-        mut spare: Spare,
-        mut startup: StartupState,
-    ) -> Result<(), Violation> {
+    fn force_new_cluster(&mut self, mut spare: Spare, mut startup: StartupState) -> Checked {
         let member = spare.id;
-        let learners_max = self
-            .setup
-            .node_config(member, self.original, 0)
-            .learners_max;
+        let learners_max = self.setup.learners_max;
         let forced = startup.recovered.force_new_cluster(member, learners_max);
         if forced.is_err() && (spare.joins || self.checks.is_removed(member)) {
             return Ok(());
@@ -303,7 +288,7 @@ impl Drill<'_> {
     }
 
     /// Checks that the member is alone, and has the committed data up to `revision`.
-    fn check_forced(&mut self, solo: &Solo, revision: i64) -> Result<(), Violation> {
+    fn check_forced(&mut self, solo: &Solo, revision: i64) -> Checked {
         let (member, node) = (solo.machine.id, solo.node());
         let members = node.conf_state();
         let is_alone = members.voters == [member.0] && members.learners.is_empty();
@@ -315,7 +300,7 @@ impl Drill<'_> {
     }
 
     /// Checks that the `view` that `tool` recovered has the committed data up to `revision`.
-    fn check_committed(&mut self, tool: &str, view: &View, revision: i64) -> Result<(), Violation> {
+    fn check_committed(&mut self, tool: &str, view: &View, revision: i64) -> Checked {
         self.expect(
             view.revision().0 >= revision,
             &format!("{tool} lost committed writes"),
@@ -337,7 +322,7 @@ impl Drill<'_> {
         self.expect(is_same, &format!("{tool} changed committed data"))
     }
 
-    fn administer(&mut self, solo: &mut Solo) -> Result<(), Violation> {
+    fn administer(&mut self, solo: &mut Solo) -> Checked {
         if self.stream.chance(PART_PPM) {
             self.downgrade(solo)?;
         }
@@ -356,7 +341,7 @@ impl Drill<'_> {
 }
 
 /// Turns the failure of a step that must succeed into a violation.
-fn step<T>(name: &str, result: Result<T, impl Display>) -> Result<T, Violation> {
+fn step<T>(name: &str, result: Result<T, impl Display>) -> Checked<T> {
     result.map_err(|error| Violation::new("recover.works", format!("{name} failed: {error}")))
 }
 

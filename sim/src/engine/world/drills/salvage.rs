@@ -8,14 +8,14 @@ use quorate_core::offline::{SalvageSource, salvage};
 use super::damage::damage_checkpoint;
 use super::wal_damage::Segments;
 use super::{Drill, step};
-use crate::check::Violation;
+use crate::check::outcome::Checked;
 use crate::runtime::disk::SimDisk;
 
 /// The number of copies in one drill. The first stays intact.
 const COPIES: u64 = 6;
 
 impl Drill<'_> {
-    pub(super) fn salvage(&mut self, peer: Option<&SimDisk>) -> Result<(), Violation> {
+    pub(super) fn salvage(&mut self, peer: Option<&SimDisk>) -> Checked {
         let mut spare = self.spare(self.original.disk.durable_copy());
         let log = self.open(&mut spare)?.wal_contents.unwrap_or_default();
         let revisions = self.checks.ledger.revisions_at(log.hard_state.commit);

@@ -7,12 +7,11 @@
 
 use quorate_core::checkpoint::DATABASE;
 use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::offline::{Backup, RestorePlan};
+use quorate_core::offline::Backup;
 use quorate_core::types::MemberId;
-use quorate_core::wal::Metadata;
 
 use crate::case::plan::Action;
-use crate::check::Violation;
+use crate::check::outcome::Checked;
 use crate::engine::world::World;
 use crate::engine::world::offline::{Observer, empty_disk};
 use crate::engine::world::rejoin::Data;
@@ -34,8 +33,8 @@ impl World {
         number: usize,
         member: MemberId,
         action: &Action,
-    ) -> Result<bool, Violation> {
-        if !self.setup.auto_rejoin || self.machines[&member].is_lost {
+    ) -> Checked<bool> {
+        if !self.cx.setup.auto_rejoin || self.cx.machines[&member].is_lost {
             return Ok(false);
         }
         match action {
@@ -44,15 +43,18 @@ impl World {
                 return Ok(self.damage_files(number, member, action));
             }
             // While a cluster forms, nobody can tell these mistakes from a first start.
-            _ if !self.is_formed() => return Ok(false),
-            Action::SecondProcess => return self.start_duplicate(member),
-            Action::OldVersion => self.site_mut(member).lacks_protocol = true,
-            Action::Retire if self.begin_removal(member) => {
+            _ if !self.cx.machines.is_formed() => return Ok(false),
+            Action::SecondProcess => match self.rejoins.add_duplicate(&mut self.cx, member) {
+                Some(id) => self.boot_or_rejoin(id)?,
+                None => return Ok(false),
+            },
+            Action::OldVersion => self.rejoins.set_lacks_protocol(&self.cx, member, true),
+            Action::Retire if self.operator.begin_removal(&mut self.cx, member) => {
                 self.wipe_disk(number, member);
-                self.site_mut(member).is_retired = true;
+                self.rejoins.retire_site(&self.cx, member);
             }
             Action::PartialRestore | Action::Unmount | Action::OldDisk
-                if !self.machines[&member].may_see_corruption() =>
+                if !self.cx.machines[&member].may_see_corruption() =>
             {
                 let epoch = self.epoch(member);
                 let disk = match action {
@@ -63,12 +65,14 @@ impl World {
                     },
                     // The copy must hold the member's vote in this term.
                     _ if self
+                        .cx
+                        .machines
                         .node(member)
                         .is_some_and(|it| it.status().leader.is_none()) =>
                     {
                         return Ok(false);
                     }
-                    _ => self.machines[&member].disk.durable_copy(),
+                    _ => self.cx.machines[&member].disk.durable_copy(),
                 };
                 self.faults.states[number].saved_disk = Some(SavedDisk { disk, epoch });
             }
@@ -80,44 +84,37 @@ impl World {
     /// Mounts the volume again, or replaces the disk with its old copy.
     pub(super) fn restore_disk(&mut self, number: usize, member: MemberId) {
         let saved = self.faults.states[number].saved_disk.take();
-        let Some(SavedDisk { disk, epoch }) = saved.filter(|_| !self.machines[&member].is_lost)
+        let Some(SavedDisk { disk, epoch }) = saved.filter(|_| !self.cx.machines[&member].is_lost)
         else {
             return;
         };
         if self.faults.states[number].plan.action != Action::OldDisk {
-            self.note(member, "volume mounted again", "");
+            self.cx.note(member, "volume mounted again", "");
             self.replace_disk(member, disk, Data::InUse);
         } else if epoch == self.epoch(member) && self.is_redundant(member) {
-            self.note(member, "old disk restored", "");
+            self.cx.note(member, "old disk restored", "");
             self.replace_disk(member, disk, Data::InUse);
-            self.checks.raft.add(member);
+            self.cx.checks.raft.add(member);
         }
     }
 
     /// Restores the member's checkpoint with the original flags, which give it the original IDs.
     fn restored_disk(&mut self, number: usize, member: MemberId) -> Option<SimDisk> {
-        let (members, observer) = (
-            self.setup.initial_members.clone(),
+        let (plan, observer) = (
+            self.cx.setup.restore_plan(member),
             &mut Observer { approves: true },
         );
-        let backup =
-            Backup::open(self.machines[&member].disk.read_file(DATABASE)?, observer).ok()?;
-        if members.len() == 1
-            || self.checks.raft.history.changes() > 0
+        let backup = Backup::open(
+            self.cx.machines[&member].disk.read_file(DATABASE)?,
+            observer,
+        )
+        .ok()?;
+        if plan.members.len() == 1
+            || self.cx.checks.raft.history.changes() > 0
             || backup.revision().ok()?.0 <= 1
         {
             return None;
         }
-        let own = Metadata {
-            member,
-            cluster: self.setup.cluster,
-        };
-        let plan = RestorePlan {
-            members,
-            own,
-            log: self.setup.wal_options(),
-            bumped: None,
-        };
         let disk = empty_disk(&mut self.faults.states[number].stream);
         backup.restore(disk.clone(), &plan, observer).ok()?;
         Some(disk)
@@ -127,13 +124,13 @@ impl World {
         (
             member,
             self.synced_term(member),
-            self.checks.raft.history.changes(),
+            self.cx.checks.raft.history.changes(),
         )
     }
 
     /// Returns whether `member` is a follower, and all others have committed and synced its log.
     fn is_redundant(&self, member: MemberId) -> bool {
-        let raft = &self.checks.raft;
+        let raft = &self.cx.checks.raft;
         let last = raft.shadow(member).durable.last();
         let has_all = |it: &MemberId| {
             raft.position(*it)
@@ -143,9 +140,9 @@ impl World {
         };
         raft.leader_in(self.synced_term(member))
             .is_some_and(|it| it != member)
-            && self.checks.voter_count() > 2
-            && self.machines.peers_of(member).iter().all(has_all)
-            && self.is_formed()
+            && self.cx.checks.voter_count() > 2
+            && self.cx.machines.peers_of(member).iter().all(has_all)
+            && self.cx.machines.is_formed()
     }
 
     /// Restarts the machine with an empty disk, and returns the old one.
@@ -156,11 +153,10 @@ impl World {
 
     fn replace_disk(&mut self, member: MemberId, disk: SimDisk, data: Data) -> SimDisk {
         self.power_off(member);
-        self.boot_later(member);
-        self.rejoins.has_lost_data = true;
-        self.site_mut(member).data = data;
-        disk.set_torn(self.setup.options.disk.torn_ppm);
-        let machine = &mut self.machines[&member];
+        self.cx.boot_later(member);
+        self.rejoins.on_disk_replaced(&self.cx, member, data);
+        disk.set_torn(self.cx.setup.options.disk.torn_ppm);
+        let machine = &mut self.cx.machines[&member];
         machine.has_lost_files = true;
         std::mem::replace(&mut machine.disk, disk)
     }
@@ -168,9 +164,9 @@ impl World {
     /// Deletes or truncates a file, or deletes the whole WAL, while the member is down.
     fn damage_files(&mut self, number: usize, member: MemberId, action: &Action) -> bool {
         self.power_off(member);
-        self.boot_later(member);
+        self.cx.boot_later(member);
         let (machine, stream) = (
-            &mut self.machines[&member],
+            &mut self.cx.machines[&member],
             &mut self.faults.states[number].stream,
         );
         let mut paths = machine.files_in_use();
@@ -181,7 +177,8 @@ impl World {
             paths = Vec::from_iter((!paths.is_empty()).then(|| stream.pick(&paths).clone()));
         }
         for path in &paths {
-            (machine.has_lost_files, self.rejoins.has_lost_data) = (true, true);
+            machine.has_lost_files = true;
+            self.rejoins.on_data_lost();
             if *action == Action::DeleteFile {
                 let (directory, _) = path.rsplit_once('/').expect("the path has a directory");
                 machine.disk.remove(path).expect(NO_FAULTS);
@@ -194,7 +191,8 @@ impl World {
             }
         }
         if !paths.is_empty() {
-            self.note(member, "has files deleted or truncated", &paths.join(", "));
+            self.cx
+                .note(member, "has files deleted or truncated", &paths.join(", "));
         }
         !paths.is_empty()
     }

@@ -7,7 +7,7 @@ use quorate_core::types::MemberId;
 
 use super::state::FaultStage;
 use crate::case::plan::{Target, Trigger};
-use crate::check::Violation;
+use crate::check::outcome::Checked;
 use crate::engine::world::World;
 use crate::engine::world::event::Event;
 
@@ -18,33 +18,23 @@ const IMMEDIATE_PPM: u32 = 300_000;
 const DELAY_BITS_MAX: u64 = 27;
 const DELAY_BITS_MIN: u64 = 12;
 
-impl Event {
-    /// Returns the member whose code handles this event, if any.
-    pub(in crate::engine::world) fn member(&self) -> Option<MemberId> {
-        match self {
-            Self::Process(member, ..) | Self::Boot(member, _) | Self::Rejoin(member, ..) => {
-                Some(*member)
-            }
-            Self::Snapshot(transfer) => Some(transfer.delivery.to),
-            _ => None,
-        }
-    }
-}
-
 impl World {
     /// Reacts to the effects of a simulation step. `source` is the member that took the step.
-    pub(in crate::engine::world) fn after_step(
-        &mut self,
-        source: Option<MemberId>,
-    ) -> Result<(), Violation> {
-        self.follow_membership()?;
+    pub(in crate::engine::world) fn after_step(&mut self, source: Option<MemberId>) -> Checked {
+        if self.application.is_none()
+            && self
+                .operator
+                .follow_membership(&mut self.cx, &mut self.rejoins)?
+        {
+            self.extend_convergence_deadline();
+        }
         if let Some(member) = source {
             self.note_settled(member);
         }
         if self.faults.awaiting_events.is_empty() {
             return Ok(());
         }
-        let coverage = &self.checks.coverage;
+        let coverage = &self.cx.checks.coverage;
         let states = &self.faults.states;
         let due = self.faults.awaiting_events.extract_if(.., |number| {
             matches!(states[*number].plan.from, Trigger::Event { point, occurrence, .. }
@@ -62,14 +52,14 @@ impl World {
             return;
         }
         if let (Target::Any, Some(source)) = (&fault.plan.target, source) {
-            fault.plan.target = Target::Member(self.machines[&source].number);
+            fault.plan.target = Target::Member(self.cx.machines[&source].number);
         }
         let bits = fault.stream.between(DELAY_BITS_MIN, DELAY_BITS_MAX);
         let delay_ns = match fault.stream.chance(IMMEDIATE_PPM) {
             true => 0,
             false => fault.stream.below(1 << bits),
         };
-        self.count("fault triggered by an event");
-        self.schedule_after(delay_ns, Event::FaultBegins(number));
+        self.cx.count("fault triggered by an event");
+        self.cx.schedule_after(delay_ns, Event::FaultBegins(number));
     }
 }

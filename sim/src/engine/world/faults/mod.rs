@@ -4,7 +4,7 @@
 //! dropped messages and failed syncs, are counted where they occur.
 
 pub(super) mod alteration;
-mod bit_rot;
+pub(super) mod bit_rot;
 mod data_loss;
 mod events;
 mod links;
@@ -16,12 +16,13 @@ use quorate_core::checkpoint::{self, DATABASE, Loaded};
 use quorate_core::internal::Input;
 use quorate_core::types::MemberId;
 
-use super::World;
 use super::event::Event;
+use super::recover::Recovery;
 use super::requests::PROBES_PASS;
 use super::workload::call::Call;
+use super::{World, availability, operator};
 use crate::case::plan::{Action, Alteration, Direction, RotTarget, Shape};
-use crate::check::Violation;
+use crate::check::outcome::Checked;
 use crate::runtime::initial_members::name;
 use crate::runtime::network::LinkFault;
 use crate::runtime::trace::line;
@@ -35,19 +36,17 @@ const CORRUPTION_RETRY_NS: u64 = 250_000_000;
 impl World {
     /// Chooses a target for the planned fault at index `number` and injects the fault. Does nothing
     /// if the fault has already started or the run has stopped injecting faults.
-    pub(super) fn begin_fault(&mut self, number: usize) -> Result<(), Violation> {
-        if !self.healing.is_injecting_faults()
-            || !self.faults.leave_stage(number, FaultStage::Pending)
-        {
+    pub(super) fn begin_fault(&mut self, number: usize) -> Checked {
+        if !self.cx.is_injecting_faults || !self.faults.leave_stage(number, FaultStage::Pending) {
             return Ok(());
         }
-        let leader = self.leader();
-        let Some(member) = self.faults.choose_target(number, &self.machines, leader) else {
+        let leader = self.cx.leader();
+        let Some(member) = self.faults.choose_target(number, &self.cx.machines, leader) else {
             return Ok(());
         };
         let fault = &mut self.faults.states[number];
         let (action, spec) = (fault.plan.action.clone(), fault.plan.action.spec());
-        let hits_joiner = self.machines[&member].joiner.is_some()
+        let hits_joiner = self.cx.machines[&member].joiner.is_some()
             && matches!(
                 action,
                 Action::Crash
@@ -56,75 +55,91 @@ impl World {
                     | Action::FailedSync
                     | Action::FullDisk(_)
             );
-        if !self.machines.is_running(member) && spec.needs_process && !hits_joiner {
+        if !self.cx.machines.is_running(member) && spec.needs_process && !hits_joiner {
             return Ok(()); // The target is down, so skip the fault.
         }
         fault.target = Some(member);
-        fault.incarnation = self.machines[&member].incarnation;
-        self.recorder.member_event(spec.name, member, number as u64);
+        fault.incarnation = self.cx.machines[&member].incarnation;
+        self.cx
+            .recorder
+            .member_event(spec.name, member, number as u64);
         if !fault.plan.action.is_momentary() {
             let duration_ns = self.faults.activate(number);
-            self.schedule_after(duration_ns, Event::FaultEnds(number));
+            self.cx
+                .schedule_after(duration_ns, Event::FaultEnds(number));
         }
-        let steady_leader = self.steady_leader();
+        let steady_leader = self.majority.steady_leader(&self.cx);
         let has_effect = self.inject(number, member, &action)?;
-        self.observe_fault((number, &action), member, steady_leader);
+        let steady_leader = steady_leader.filter(|_| self.faults.active().count() == 1);
+        self.majority
+            .observe_fault(&mut self.cx, (number, &action), member, steady_leader);
         if has_effect {
-            self.count(spec.name);
+            self.cx.count(spec.name);
         } else if matches!(action, Action::Alter(_)) {
             // `Action::Alter` corrupts a live (undeleted) key in the member's checkpoint. The
             // member has no checkpoint with such a key yet, so retry the fault later.
             self.faults.states[number].stage = FaultStage::Pending;
-            self.schedule_after(CORRUPTION_RETRY_NS, Event::FaultBegins(number));
+            self.cx
+                .schedule_after(CORRUPTION_RETRY_NS, Event::FaultBegins(number));
         }
         Ok(())
     }
 
     /// Injects a fault into `member`. Returns `false` if the fault had no effect.
-    fn inject(
-        &mut self,
-        number: usize,
-        member: MemberId,
-        action: &Action,
-    ) -> Result<bool, Violation> {
-        let (fault, machine) = (&mut self.faults.states[number], &mut self.machines[&member]);
+    fn inject(&mut self, number: usize, member: MemberId, action: &Action) -> Checked<bool> {
+        let (fault, machine) = (
+            &mut self.faults.states[number],
+            &mut self.cx.machines[&member],
+        );
         match *action {
             Action::Crash | Action::PowerLoss => {
                 match action {
                     Action::Crash => self.crash(member),
                     _ => self.power_off(member),
                 }
-                self.faults.states[number].incarnation = self.machines[&member].incarnation;
+                self.faults.states[number].incarnation = self.cx.machines[&member].incarnation;
             }
             Action::PowerLossAll => self.lose_all_power()?,
             Action::RollingRestart | Action::Flap(..) => self.step_fault(number),
             Action::Pause => self.pause(member),
             Action::Suspend => {
-                machine.clock.freeze(self.now_ns);
+                machine.clock.freeze(self.cx.now_ns);
                 self.pause(member);
             }
             Action::Transfer => {
-                self.count("leader transfer");
+                self.cx.count("leader transfer");
                 self.probe(member, Call::Transfer).expect(PROBES_PASS);
             }
-            Action::LostDisk => return Ok(self.begin_replacement(member, true)),
-            Action::ReplaceMember => return Ok(self.begin_replacement(member, false)),
+            Action::LostDisk | Action::ReplaceMember => {
+                if !self.operator.may_replace(&self.cx, member) {
+                    return Ok(false);
+                }
+                let is_disk_lost = *action == Action::LostDisk;
+                if is_disk_lost {
+                    self.retire_machine(member);
+                }
+                self.operator
+                    .begin_replacement(&mut self.cx, member, is_disk_lost);
+            }
             // Joiners find their peers by URL, and this fault moves no machine.
-            Action::UpdateUrls if self.setup.auto_rejoin => return Ok(false),
-            Action::UpdateUrls => self.change_urls(member)?,
+            Action::UpdateUrls if self.cx.setup.auto_rejoin => return Ok(false),
+            Action::UpdateUrls => {
+                let commands = operator::change_urls(&mut self.cx, member);
+                self.execute(commands)?
+            }
             Action::Alter(alteration) => {
                 return self.corrupt_checkpoint(number, member, alteration);
             }
             Action::LoseQuorum => {
                 let stream = fault.stream.clone();
-                return self.test_recovery(member, stream);
+                return Recovery::new(&mut self.cx, stream).run(member);
             }
             Action::ClockRate(rate) => {
-                machine.clock.set_rate(self.now_ns, rate);
+                machine.clock.set_rate(self.cx.now_ns, rate);
                 // Report the new clock rate to the lease checker immediately. The member may be
                 // paused, and then runs no code, but its leases still age at the new rate.
-                self.checks.leases.on_rate(rate);
-                self.wake(member); // Waking the member reschedules its timers for the new clock rate.
+                self.cx.checks.leases.on_rate(rate);
+                self.cx.wake(member); // Waking the member reschedules its timers for the new clock rate.
             }
             Action::WallJump(by_ms) => machine.clock.jump_wall(by_ms),
             Action::Partition(shape, direction) => {
@@ -156,14 +171,17 @@ impl World {
             | Action::CloneFault => {
                 let target = (member, fault.plan.until.latest_ns());
                 let stream = fault.stream.clone();
-                return self.inject_backup_fault(action, target, stream);
+                let backups = self.backups.as_mut();
+                return backups.map_or(Ok(false), |it| it.inject(&self.cx, action, target, stream));
             }
             Action::Backups { .. } | Action::BackupScript { .. } | Action::SmallBatches => {}
             Action::CutLink => return Ok(self.cut_link(number, member)),
-            Action::FalseSuspicion => return Ok(self.report_false_exit(member)),
+            Action::FalseSuspicion => {
+                return Ok(availability::report_false_exit(&mut self.cx, member));
+            }
             // `delay_proposal` acts while the fault is active.
             Action::LateProposals => {}
-            Action::Resize { voters } => self.begin_resize(voters, member),
+            Action::Resize { voters } => self.operator.begin_resize(&mut self.cx, voters, member),
             Action::OtherFlags => self.set_other_flags(member, true),
             Action::WipeDisk
             | Action::DeleteFile
@@ -185,17 +203,19 @@ impl World {
     }
 
     fn set_other_flags(&mut self, member: MemberId, has_other_flags: bool) {
-        if std::mem::replace(&mut self.machines[&member].has_other_flags, has_other_flags)
-            != has_other_flags
+        if std::mem::replace(
+            &mut self.cx.machines[&member].has_other_flags,
+            has_other_flags,
+        ) != has_other_flags
         {
             self.crash(member);
-            self.schedule_boot(0, member);
+            self.cx.schedule_boot(0, member);
         }
     }
 
     /// Injects a disk fault. Returns `false` if the fault had no effect.
     fn inject_disk_fault(&mut self, number: usize, member: MemberId, action: &Action) -> bool {
-        let machine = &mut self.machines[&member];
+        let machine = &mut self.cx.machines[&member];
         let disk = &machine.disk;
         match action {
             Action::Fuse(operations) => disk.set_crash_point(*operations),
@@ -204,7 +224,7 @@ impl World {
             Action::SlowDisk(factor) => machine.disk_delay_factor = *factor,
             Action::StalledDisk => {
                 let length_ns = self.faults.states[number].plan.until.latest_ns();
-                machine.stalled_until_ns = self.now_ns + length_ns;
+                machine.stalled_until_ns = self.cx.now_ns + length_ns;
             }
             Action::LostWrite => disk.lose_next_write(),
             Action::MisdirectedWrite => disk.misdirect_next_write(),
@@ -215,7 +235,7 @@ impl World {
                     RotTarget::Image => path == DATABASE,
                 });
                 let Some(sector) = sector else { return false };
-                self.recorder.trace(&[10], sector.as_bytes(), || {
+                self.cx.recorder.trace(&[10], sector.as_bytes(), || {
                     line(&name(member), "suffers bit rot in", &sector)
                 });
                 self.corrupt_file_backed_value(number, &sector);
@@ -228,15 +248,15 @@ impl World {
     /// Cuts the links of a partition on behalf of fault `number`. Returns `false` if no link was
     /// cut.
     fn partition(&mut self, number: usize, shape: Shape, direction: Direction) -> bool {
-        let members = self.machines.members();
+        let members = self.cx.machines.members();
         let links = self.faults.states[number].links_to_cut(&members, shape, direction);
         for &(from, to) in &links {
-            self.network.add_fault(number, from, to, LinkFault::Cut);
+            self.cx.network.add_fault(number, from, to, LinkFault::Cut);
         }
         if links.is_empty() {
             return false;
         }
-        self.count(match shape {
+        self.cx.count(match shape {
             Shape::Isolate => "one cut off",
             Shape::Split(_) => "some cut off",
             Shape::Halves => "halves cut apart",
@@ -244,7 +264,7 @@ impl World {
             Shape::Shatter => "all cut apart",
         });
         if direction != Direction::Both {
-            self.count("cut in one direction");
+            self.cx.count("cut in one direction");
         }
         true
     }
@@ -252,14 +272,14 @@ impl World {
     /// Cuts the link between `member` and the leader, or else a random peer. Returns `false` if the
     /// member has no peers.
     fn cut_link(&mut self, number: usize, member: MemberId) -> bool {
-        let (peers, leader) = (self.machines.peers_of(member), self.leader());
+        let (peers, leader) = (self.cx.machines.peers_of(member), self.cx.leader());
         let peer = match leader.filter(|it| *it != member) {
             Some(leader) => leader,
             None if peers.is_empty() => return false,
             None => *self.faults.states[number].stream.pick(&peers),
         };
-        self.network.add_fault(number, member, peer, LinkFault::Cut);
-        self.network.add_fault(number, peer, member, LinkFault::Cut);
+        self.cx
+            .degrade_links(number, member, &[peer], LinkFault::Cut);
         true
     }
 
@@ -267,37 +287,27 @@ impl World {
     /// targets. Returns `false` if that member has no peers.
     fn degrade(&mut self, number: usize, link_fault: LinkFault) -> bool {
         let member = self.faults.states[number].member();
-        let peers = self.machines.peers_of(member);
-        for &peer in &peers {
-            self.network.add_fault(number, member, peer, link_fault);
-            self.network.add_fault(number, peer, member, link_fault);
-        }
+        let peers = self.cx.machines.peers_of(member);
+        self.cx.degrade_links(number, member, &peers, link_fault);
         !peers.is_empty()
     }
 
     /// Resets the member's connections to one random peer or to all peers. Returns `false` if no
     /// message was in flight.
     fn reset_connections(&mut self, number: usize, member: MemberId) -> bool {
-        let mut others = self.machines.peers_of(member);
+        let mut others = self.cx.machines.peers_of(member);
         let stream = &mut self.faults.states[number].stream;
         if others.len() > 1 && stream.chance(500_000) {
             others = vec![*stream.pick(&others)];
         }
         let mut lost = 0;
         for other in others {
-            lost += self.network.reset(member, other);
+            lost += self.cx.network.reset(member, other);
             for (from, to) in [(member, other), (other, member)] {
-                self.push_input(from, Input::Unreachable(to));
+                self.cx.push_input(from, Input::Unreachable(to));
             }
         }
         lost > 0
-    }
-
-    /// Ends the effects of fault `number` on the network links. If a link buffered messages while
-    /// it was down, schedules their delivery.
-    fn heal_links(&mut self, number: usize) {
-        let held = self.network.end_fault(self.now_ns, number);
-        self.schedule_deliveries(held);
     }
 
     /// Silently corrupts one key in the member's checkpoint and restarts the member. Returns
@@ -307,8 +317,8 @@ impl World {
         number: usize,
         member: MemberId,
         alteration: Alteration,
-    ) -> Result<bool, Violation> {
-        let machine = &self.machines[&member];
+    ) -> Checked<bool> {
+        let machine = &self.cx.machines[&member];
         let checkpoint_bytes = machine.disk.read_file(DATABASE);
         let checkpoint_bytes =
             checkpoint_bytes.filter(|_| !machine.disk.is_corrupted() && !machine.has_lost_files);
@@ -322,14 +332,14 @@ impl World {
             return Ok(false);
         };
         self.crash(member);
-        self.checks.corruption.alter(member);
-        let mut disk = self.machines[&member].disk.clone();
+        self.cx.checks.corruption.alter(member);
+        let mut disk = self.cx.machines[&member].disk.clone();
         let replaced = replace_checkpoint(&mut disk, &contents, rows);
         if disk.is_powered_off() {
             self.lose_power(member)?;
             return Ok(false);
         }
-        self.boot_later(member);
+        self.cx.boot_later(member);
         Ok(replaced.is_ok())
     }
 
@@ -346,31 +356,31 @@ impl World {
             Action::Flap(shape, direction, period_ns) => {
                 if step.is_multiple_of(2) {
                     self.partition(number, shape, direction);
-                    self.drop_unhealthy_voters();
+                    self.majority.drop_unhealthy_voters(&self.cx);
                 } else {
-                    self.heal_links(number);
+                    self.cx.heal_links(number);
                 }
-                self.schedule_after(period_ns, Event::FaultSteps(number));
+                self.cx.schedule_after(period_ns, Event::FaultSteps(number));
             }
             Action::RollingRestart => {
-                let members = self.machines.members();
+                let members = self.cx.machines.members();
                 let count = members.len() as u64;
                 let period_ns = fault.plan.until.latest_ns() / count;
                 let member = members[(step % count) as usize];
-                if self.machines.is_running(member) {
+                if self.cx.machines.is_running(member) {
                     self.crash(member);
-                    self.schedule_boot(period_ns / 3, member);
+                    self.cx.schedule_boot(period_ns / 3, member);
                 }
                 if step + 1 < count {
-                    self.schedule_after(period_ns, Event::FaultSteps(number));
+                    self.cx.schedule_after(period_ns, Event::FaultSteps(number));
                 }
             }
             _ => unreachable!("only flapping partitions and rolling restarts have steps"),
         }
     }
 
-    pub(super) fn lose_all_power(&mut self) -> Result<(), Violation> {
-        let mut members = self.machines.members().into_iter();
+    pub(super) fn lose_all_power(&mut self) -> Checked {
+        let mut members = self.cx.machines.members().into_iter();
         members.try_for_each(|member| self.lose_power(member))
     }
 
@@ -379,23 +389,24 @@ impl World {
         if !self.faults.leave_stage(number, FaultStage::Active) {
             return;
         }
-        self.observe_fault_end(number);
+        self.majority.observe_fault_end(number);
         let fault = &self.faults.states[number];
         let (member, incarnation) = (fault.member(), fault.incarnation);
-        self.recorder
+        self.cx
+            .recorder
             .member_event("is rid of", member, number as u64);
-        let now_ns = self.now_ns;
-        let machine = &mut self.machines[&member];
+        let now_ns = self.cx.now_ns;
+        let machine = &mut self.cx.machines[&member];
         match fault.plan.action {
             Action::OldDisk | Action::PartialRestore | Action::Unmount => {
                 self.restore_disk(number, member)
             }
             Action::OtherFlags => self.set_other_flags(member, false),
-            Action::OldVersion if self.setup.auto_rejoin => {
-                self.site_mut(member).lacks_protocol = false
+            Action::OldVersion if self.cx.setup.auto_rejoin => {
+                self.rejoins.set_lacks_protocol(&self.cx, member, false)
             }
             Action::Crash | Action::PowerLoss => {
-                self.schedule(now_ns, Event::Boot(member, incarnation))
+                self.cx.schedule(now_ns, Event::Boot(member, incarnation))
             }
             Action::Pause | Action::Suspend => {
                 machine.clock.thaw(now_ns);
@@ -405,7 +416,7 @@ impl World {
             }
             Action::ClockRate(_) => {
                 machine.clock.set_rate(now_ns, 1_000_000);
-                self.wake(member);
+                self.cx.wake(member);
             }
             Action::SlowDisk(_) => machine.disk_delay_factor = 1,
             Action::StalledDisk => machine.stalled_until_ns = now_ns,
@@ -415,7 +426,7 @@ impl World {
             | Action::SlowLinks(_)
             | Action::LossyLinks(_)
             | Action::NarrowLinks(_)
-            | Action::CutLink => self.heal_links(number),
+            | Action::CutLink => self.cx.heal_links(number),
             _ => {}
         }
     }
@@ -431,10 +442,13 @@ impl World {
 
     /// Starts or ends each fault whose trigger condition now holds.
     pub(super) fn poll_triggers(&mut self) {
-        if self.healing.is_injecting_faults() {
-            for event in self.faults.take_triggered(&self.machines, &self.checks) {
-                self.count("condition met");
-                self.schedule(self.now_ns, event);
+        if self.cx.is_injecting_faults {
+            for event in self
+                .faults
+                .take_triggered(&self.cx.machines, &self.cx.checks)
+            {
+                self.cx.count("condition met");
+                self.cx.schedule(self.cx.now_ns, event);
             }
         }
     }

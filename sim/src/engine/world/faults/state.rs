@@ -88,9 +88,9 @@ impl Faults {
         faults.any(|it| it.stage != FaultStage::Pending && is_failure(&it.plan))
     }
 
-    pub(crate) fn active_count(&self) -> usize {
+    pub(crate) fn active(&self) -> impl Iterator<Item = &FaultState> {
         let faults = self.states.iter();
-        faults.filter(|it| it.stage == FaultStage::Active).count()
+        faults.filter(|it| it.stage == FaultStage::Active)
     }
 
     /// Samples the extra delay of a forwarded proposal, if a fault delays it.

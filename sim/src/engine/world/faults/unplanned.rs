@@ -3,9 +3,9 @@
 
 use quorate_core::types::MemberId;
 
-use super::state::{FaultStage, Faults};
+use super::state::Faults;
 use crate::case::plan::{Action, Fault, Target, Trigger};
-use crate::check::Violation;
+use crate::check::outcome::Checked;
 use crate::engine::world::World;
 
 impl World {
@@ -16,9 +16,10 @@ impl World {
         action: Action,
         member: MemberId,
         duration_ns: u64,
-    ) -> Result<bool, Violation> {
-        let faulty = self.fault_targets();
+    ) -> Checked<bool> {
+        let faulty: Vec<_> = self.faults.active().map(|it| it.member()).collect();
         let healthy = self
+            .cx
             .machines
             .members_where(|id, it| it.is_up() && !it.is_paused && !faulty.contains(&id));
         if !healthy.contains(&member) || (healthy.len() - 1) * 2 <= self.members().len() {
@@ -27,38 +28,25 @@ impl World {
         let fault = Fault {
             id: action.name().to_owned(),
             action,
-            target: Target::Member(self.machines[&member].number),
-            from: Trigger::At(self.now_ns),
+            target: Target::Member(self.cx.machines[&member].number),
+            from: Trigger::At(self.cx.now_ns),
             until: Trigger::At(duration_ns),
         };
         let number = self.faults.states.len();
         self.faults
             .states
-            .extend(Faults::new(self.setup.seed, &[fault]).states);
+            .extend(Faults::new(self.cx.setup.seed, &[fault]).states);
         self.disturb().begin_fault(number)?;
         Ok(true)
     }
 
     /// Ends all active faults, and restarts the members that they stopped.
-    pub(crate) fn end_unplanned(&mut self) -> Result<(), Violation> {
-        let active = self
-            .faults
-            .states
-            .iter()
-            .filter(|it| it.stage == FaultStage::Active);
+    pub(crate) fn end_unplanned(&mut self) -> Checked {
+        let active = self.faults.active();
         let processes: Vec<_> = active.map(|it| (it.member(), it.incarnation)).collect();
         self.disturb().end_all_faults();
         processes
             .into_iter()
             .try_for_each(|(member, incarnation)| self.boot(member, incarnation))
-    }
-
-    fn fault_targets(&self) -> Vec<MemberId> {
-        let active = self
-            .faults
-            .states
-            .iter()
-            .filter(|it| it.stage == FaultStage::Active);
-        active.map(|it| it.member()).collect()
     }
 }

@@ -15,8 +15,9 @@ use quorate_core::types::{MemberId, Revision};
 use quorate_proto::etcdserverpb as pb;
 
 use super::state::{DETECTION_STEPS, Detection, Phase};
+use crate::check::outcome::Checked;
+use crate::check::show;
 use crate::check::state::everything;
-use crate::check::{Violation, show};
 use crate::engine::world::World;
 use crate::engine::world::workload::call::{
     Call, compact, delete_key, grant_lease, probe_key, probe_put,
@@ -33,7 +34,7 @@ impl World {
     pub(super) fn begin_corruption_detection(&mut self) {
         self.heal_network_and_disks();
         self.healing.phase = Phase::DetectingCorruption(Detection::default());
-        self.checks.is_quota_bypassed = true;
+        self.cx.checks.is_quota_bypassed = true;
         self.reset_deadline();
         self.schedule_poll();
     }
@@ -48,20 +49,30 @@ impl World {
         &mut self,
         steps: u64,
         compacted: Option<Revision>,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         self.schedule_poll();
-        if self.checks.ledger.model().has_alarm(pb::AlarmType::Corrupt) {
-            self.checks.expect("corruption.found", true, String::new)?;
+        if self
+            .cx
+            .checks
+            .ledger
+            .model()
+            .has_alarm(pb::AlarmType::Corrupt)
+        {
+            self.cx
+                .checks
+                .expect("corruption.found", true, String::new)?;
             return self.check_writes_rejected();
         }
-        let is_late = self.now_ns > self.healing.deadline_ns;
-        let failed_start = self.machines.values().any(|it| it.failed_initial_check);
-        if let Some(missing) = self.checks.pending_activity(&self.machines) {
+        let is_late = self.cx.now_ns > self.healing.deadline_ns;
+        let failed_start = self.cx.machines.values().any(|it| it.failed_initial_check);
+        if let Some(missing) = self.cx.checks.pending_activity(&self.cx.machines) {
             // If a member refused to start because its hash differed from its peers', the
             // corruption has been detected. The remaining members are then not required to make
             // progress.
             let is_live = !is_late || failed_start;
-            self.checks.expect("converge.live", is_live, || missing)?;
+            self.cx
+                .checks
+                .expect("converge.live", is_live, || missing)?;
             return Ok(!is_late);
         }
         // The next step of this test compacts the store, which can remove the corrupted revision.
@@ -71,7 +82,7 @@ impl World {
         // might miss the corruption. It compares each hash only once, possibly before the
         // corruption was injected.
         if steps == COMPACTION_STEP && !failed_start {
-            let difference = self.checks.full_check_mismatch(&self.machines);
+            let difference = self.cx.checks.full_check_mismatch(&self.cx.machines);
             if self.await_corrupt_alarm(is_late, difference)? {
                 return Ok(true);
             }
@@ -81,11 +92,13 @@ impl World {
             return Ok(true);
         }
         if failed_start {
-            self.count("altered member did not start");
-            self.checks.expect("corruption.found", true, String::new)?;
+            self.cx.count("altered member did not start");
+            self.cx
+                .checks
+                .expect("corruption.found", true, String::new)?;
             return Ok(false);
         }
-        let (checks, machines) = (&self.checks, &self.machines);
+        let (checks, machines) = (&self.cx.checks, &self.cx.machines);
         // A compaction that leaves no key has no comparable hash.
         let is_hashed = compacted.is_none_or(|it| !checks.ledger.model().is_empty_at(it.0));
         let by_compaction = || {
@@ -97,7 +110,7 @@ impl World {
             .or_else(|| is_hashed.then(by_compaction)?);
         let waits = self.await_corrupt_alarm(is_late, difference)?;
         if !waits {
-            self.count("altered data not to be seen");
+            self.cx.count("altered data not to be seen");
         }
         Ok(waits)
     }
@@ -107,18 +120,14 @@ impl World {
     /// `difference` describes a hash mismatch between members, which should raise the alarm. If
     /// `difference` is `None`, no alarm is expected and the result is `false`. If an alarm is
     /// expected and its deadline has passed (`is_late`), returns a violation.
-    fn await_corrupt_alarm(
-        &mut self,
-        is_late: bool,
-        difference: Option<String>,
-    ) -> Result<bool, Violation> {
+    fn await_corrupt_alarm(&mut self, is_late: bool, difference: Option<String>) -> Checked<bool> {
         let Some(difference) = difference else {
             return Ok(false);
         };
-        self.checks.expect("corruption.found", !is_late, || {
+        self.cx.checks.expect("corruption.found", !is_late, || {
             format!("CORRUPT was not raised, although {difference}")
         })?;
-        self.count("altered data waited for");
+        self.cx.count("altered data waited for");
         Ok(true)
     }
 
@@ -131,17 +140,24 @@ impl World {
     /// - Step 2 writes a new revision.
     /// - Step 3 compacts at that revision. The compaction hash covers all data that the compaction
     ///   keeps.
-    fn run_detection_step(&mut self, steps: u64) -> Result<(), Violation> {
-        let Some(leader) = self.leader().filter(|it| self.machines.can_be_probed(*it)) else {
+    fn run_detection_step(&mut self, steps: u64) -> Checked {
+        let Some(leader) = self
+            .cx
+            .leader()
+            .filter(|it| self.cx.machines.can_be_probed(*it))
+        else {
             return Ok(());
         };
-        let has_initial_check = self.setup.options.comparisons.at_start;
-        let corrupted = self.machines.members_where(|member, machine| {
+        let has_initial_check = self.cx.setup.options.comparisons.at_start;
+        let corrupted = self.cx.machines.members_where(|member, machine| {
             has_initial_check
-                && self.checks.corruption.is_altered(member)
+                && self.cx.checks.corruption.is_altered(member)
                 && !machine.failed_initial_check
         });
-        if !corrupted.iter().all(|it| self.machines.can_be_probed(*it)) {
+        if !corrupted
+            .iter()
+            .all(|it| self.cx.machines.can_be_probed(*it))
+        {
             return Ok(());
         }
         if let Phase::DetectingCorruption(detection) = &mut self.healing.phase {
@@ -156,11 +172,14 @@ impl World {
             1 => {
                 for member in corrupted {
                     self.crash(member);
-                    self.boot_later(member);
+                    self.cx.boot_later(member);
                 }
             }
-            2 => self.probe(leader, probe_put(self.now_ns))?,
-            _ => self.probe(leader, compact(self.checks.ledger.model().revision(), true))?,
+            2 => self.probe(leader, probe_put(self.cx.now_ns))?,
+            _ => self.probe(
+                leader,
+                compact(self.cx.checks.ledger.model().revision(), true),
+            )?,
         }
         Ok(())
     }
@@ -168,18 +187,19 @@ impl World {
     /// Checks that every member reports the raised CORRUPT alarm, rejects writes and still serves
     /// reads. Returns `true` if the simulation must keep running to finish this check, and `false`
     /// if the check is finished.
-    fn check_writes_rejected(&mut self) -> Result<bool, Violation> {
-        let alarms = self.checks.ledger.model().alarms();
-        let last = self.checks.ledger.last();
-        let in_time = self.now_ns <= self.healing.deadline_ns + self.setup.convergence_timeout_ns();
+    fn check_writes_rejected(&mut self) -> Checked<bool> {
+        let alarms = self.cx.checks.ledger.model().alarms();
+        let last = self.cx.checks.ledger.last();
+        let in_time =
+            self.cx.now_ns <= self.healing.deadline_ns + self.cx.setup.convergence_timeout_ns();
         let mut pending = None;
-        for member in self.machines.members() {
-            let Some(process) = &self.machines[&member].process else {
+        for member in self.cx.machines.members() {
+            let Some(process) = &self.cx.machines[&member].process else {
                 continue;
             };
-            if self.checks.raft.position(member).applied == last {
+            if self.cx.checks.raft.position(member).applied == last {
                 let reported = process.node.status().alarms;
-                let facts = &mut self.checks.facts;
+                let facts = &mut self.cx.checks.facts;
                 facts.expect("corruption.refusal", *reported == alarms, || {
                     format!(
                         "{} reports the alarms {}, but the committed log gives {}",
@@ -195,31 +215,36 @@ impl World {
             let count = |of: &BTreeMap<_, _>| of.get(&member).copied().unwrap_or(0_u64);
             if count(&probes.rejected_writes) < 4 || count(&probes.served_reads) == 0 {
                 pending = Some(member);
-                if self.machines.can_be_probed(member) {
+                if self.cx.machines.can_be_probed(member) {
                     self.send_rejection_probes(member)?;
                 }
             }
         }
         let Some(member) = pending else {
-            self.count("corrupt cluster refused everything");
+            self.cx.count("corrupt cluster refused everything");
             return Ok(false);
         };
-        if !in_time && self.checks.lost_quorum_to_initial_checks(&self.machines) {
-            self.count("corrupt cluster without a quorum");
+        if !in_time
+            && self
+                .cx
+                .checks
+                .lost_quorum_to_initial_checks(&self.cx.machines)
+        {
+            self.cx.count("corrupt cluster without a quorum");
             return Ok(false);
         }
-        self.checks.expect("converge.live", in_time, || {
+        self.cx.checks.expect("converge.live", in_time, || {
             let member = show::member(member);
             format!("{member} did not both reject writes and serve reads while CORRUPT was raised")
         })?;
         Ok(true)
     }
 
-    fn send_rejection_probes(&mut self, member: MemberId) -> Result<(), Violation> {
+    fn send_rejection_probes(&mut self, member: MemberId) -> Checked {
         let calls = [
-            probe_put(self.now_ns),
+            probe_put(self.cx.now_ns),
             delete_key(probe_key()),
-            compact(self.checks.ledger.model().revision(), false),
+            compact(self.cx.checks.ledger.model().revision(), false),
             grant_lease(1 << 50, 1),
             Call::Read(everything()),
         ];

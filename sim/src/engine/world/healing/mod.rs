@@ -33,11 +33,13 @@ use quorate_core::checkpoint::{self, DATABASE};
 use quorate_core::types::MemberId;
 
 use super::World;
+use super::backup::BackupRun;
 use super::event::Event;
 use super::requests::PROBES_PASS;
 use super::workload::call::{Call, grant_lease, probe_put};
+use crate::check::outcome::Checked;
 use crate::check::state::everything;
-use crate::check::{Violation, convergence, show};
+use crate::check::{convergence, show};
 use crate::runtime::network::LinkFault;
 use state::{Phase, Round};
 
@@ -59,20 +61,22 @@ const POLL_NS: u64 = 100_000_000;
 impl World {
     /// Stops the workload and ends all faults. Then starts the first of the phases in which the
     /// cluster must recover.
-    pub(super) fn heal(&mut self) -> Result<(), Violation> {
+    pub(super) fn heal(&mut self) -> Checked {
         // A script ends the faults early.
-        if !self.healing.is_injecting_faults() {
+        if !std::mem::take(&mut self.cx.is_injecting_faults) {
             return Ok(());
         }
-        self.heal_backups();
-        self.recorder
+        self.backups.take_if(|it| it.is_scripted());
+        self.backups.iter_mut().for_each(BackupRun::heal);
+        self.cx
+            .recorder
             .cluster_event(9, "workload and faults stop", "load and faults end");
         self.end_all_faults();
-        self.network.make_reliable();
+        self.cx.network.make_reliable();
         self.heal_network();
-        let members = self.machines.members();
+        let members = self.cx.machines.members();
         for &member in &members {
-            let machine = &mut self.machines[&member];
+            let machine = &mut self.cx.machines[&member];
             machine.disk_delay_factor = 1;
             machine.settings.disk.stall_ppm = 0;
             machine.disk.heal();
@@ -81,17 +85,18 @@ impl World {
             }
         }
         // This applies to machines that are added later.
-        self.setup.options.disk.stall_ppm = 0;
-        if self.setup.auto_rejoin {
+        self.cx.setup.options.disk.stall_ppm = 0;
+        if self.cx.setup.auto_rejoin {
             self.begin_self_repair();
             return Ok(());
         }
-        if self.checks.corruption.any_altered() {
-            self.count("exempt: convergence, with altered data and no --auto-rejoin");
+        if self.cx.checks.corruption.any_altered() {
+            self.cx
+                .count("exempt: convergence, with altered data and no --auto-rejoin");
             self.begin_corruption_detection();
             return Ok(());
         }
-        if self.setup.options.core_first && members.len() > 2 && self.has_fixed_membership() {
+        if self.cx.setup.options.core_first && members.len() > 2 && self.has_fixed_membership() {
             return self.heal_quorum(&members);
         }
         self.heal_all();
@@ -100,27 +105,27 @@ impl World {
 
     /// Returns whether neither the operator nor a leader's policies will change the membership.
     fn has_fixed_membership(&self) -> bool {
-        let policies = self.setup.policies;
-        let has_learners = !self.checks.raft.history.last().learners.is_empty();
-        self.operator.replacements_done()
+        let policies = self.cx.setup.policies;
+        let has_learners = !self.cx.checks.raft.history.last().learners.is_empty();
+        self.operator.is_idle()
             && policies.replace_members_after.is_zero()
             && (policies.promote_learners_after.is_zero() || !has_learners)
     }
 
     /// Ends the faults on a randomly chosen quorum of members, and keeps the other members faulty.
     /// The quorum must make progress without the other members.
-    fn heal_quorum(&mut self, members: &[MemberId]) -> Result<(), Violation> {
+    fn heal_quorum(&mut self, members: &[MemberId]) -> Checked {
         let quorum = members.len() / 2 + 1;
-        let mut candidates = self.machines.intact();
+        let mut candidates = self.cx.machines.intact();
         if candidates.len() < quorum {
             return self.waive_liveness();
         }
         let mut healed = BTreeSet::new();
         let stream = &mut self.healing.stream;
         let size = stream.between(quorum as u64, candidates.len() as u64) as usize;
-        while healed.len() < size || !self.checks.has_quorum(&self.machines, &healed) {
+        while healed.len() < size || !self.cx.checks.has_quorum(&self.cx.machines, &healed) {
             if candidates.is_empty() {
-                self.count("no core could work alone");
+                self.cx.count("no core could work alone");
                 self.heal_all();
                 return Ok(());
             }
@@ -134,7 +139,7 @@ impl World {
                 self.keep_faulty(*member);
             }
         }
-        self.count("core healed alone");
+        self.cx.count("core healed alone");
         self.begin_convergence(healed, true, false);
         Ok(())
     }
@@ -144,11 +149,15 @@ impl World {
     ///
     /// Verifies that at most half of the members have intact disks. Then repairs all disks and ends
     /// all faults.
-    fn waive_liveness(&mut self) -> Result<(), Violation> {
-        let (intact, members) = (self.machines.intact().len(), self.machines.members().len());
-        convergence::check_stall_is_justified(&mut self.checks.facts, intact, members)?;
-        self.count("liveness excused by damage");
-        self.count("exempt: progress of a quorum alone, while most disks are damaged");
+    fn waive_liveness(&mut self) -> Checked {
+        let (intact, members) = (
+            self.cx.machines.intact().len(),
+            self.cx.machines.members().len(),
+        );
+        convergence::check_stall_is_justified(&mut self.cx.checks.facts, intact, members)?;
+        self.cx.count("liveness excused by damage");
+        self.cx
+            .count("exempt: progress of a quorum alone, while most disks are damaged");
         self.heal_all();
         Ok(())
     }
@@ -158,64 +167,70 @@ impl World {
     /// called for each of the other members.
     fn keep_faulty(&mut self, member: MemberId) {
         let mut fault = self.healing.stream.below(5);
-        if !self.setup.options.pre_vote {
+        if !self.cx.setup.options.pre_vote {
             fault = fault.min(1); // Allow only a crash (0) or a full partition (1). Without pre-vote, a partly connected member would depose every leader.
         }
-        if self.machines[&member].disk.is_corrupted() {
+        if self.cx.machines[&member].disk.is_corrupted() {
             fault = 0; // Keep this member down, because its disk is corrupted. As leader, it might have no intact snapshot to send to a lagging follower.
         }
-        let delay_factor = (SLOW_NS_MAX / self.setup.options.network.delay_ns).clamp(1, 20);
-        self.recorder
+        let delay_factor = (SLOW_NS_MAX / self.cx.setup.options.network.delay_ns).clamp(1, 20);
+        self.cx
+            .recorder
             .member_event("stays outside of the core", member, fault);
         if fault == 0 {
             self.crash(member);
-            self.machines[&member].is_off = true;
+            self.cx.machines[&member].is_off = true;
             return;
         }
         self.power_on(member);
-        for other in self.machines.peers_of(member) {
+        for other in self.cx.machines.peers_of(member) {
             let (out, back) = match fault {
                 1 => (LinkFault::Cut, LinkFault::Cut),
                 2 => (LinkFault::Slow(1), LinkFault::Cut),
                 3 => (LinkFault::Cut, LinkFault::Slow(1)),
                 _ => (LinkFault::Slow(delay_factor), LinkFault::Slow(delay_factor)),
             };
-            self.network.add_fault(UNHEALED_FAULT, member, other, out);
-            self.network.add_fault(UNHEALED_FAULT, other, member, back);
+            self.cx
+                .network
+                .add_fault(UNHEALED_FAULT, member, other, out);
+            self.cx
+                .network
+                .add_fault(UNHEALED_FAULT, other, member, back);
         }
     }
 
     /// Allows the machine to run again. If its process is down, repairs its disk and restarts it.
     fn power_on(&mut self, member: MemberId) {
-        let machine = &mut self.machines[&member];
+        let machine = &mut self.cx.machines[&member];
         machine.is_off = false;
         if machine.process.is_none() {
             machine.repair_disk();
-            self.schedule_boot(0, member);
+            self.cx.schedule_boot(0, member);
         }
     }
 
     /// Heals all members and starts waiting for them to converge.
     fn heal_all(&mut self) {
         let members = self.heal_network_and_disks();
-        self.begin_convergence(members, false, !self.setup.options.final_power_loss);
+        self.begin_convergence(members, false, !self.cx.setup.options.final_power_loss);
     }
 
     fn heal_network(&mut self) {
-        let held = self.network.heal(self.now_ns);
-        self.schedule_deliveries(held);
+        let held = self.cx.network.heal(self.cx.now_ns);
+        self.cx.schedule_deliveries(held);
     }
 
     /// Heals the network, repairs all disks and starts all stopped members. Returns the members.
     fn heal_network_and_disks(&mut self) -> BTreeSet<MemberId> {
-        self.recorder
+        self.cx
+            .recorder
             .cluster_event(12, "all faults heal", "everything heals");
         self.heal_network();
-        let members: BTreeSet<_> = self.machines.members().into_iter().collect();
+        let members: BTreeSet<_> = self.cx.machines.members().into_iter().collect();
         for &member in &members {
             // Repair running members too: a leader with a corrupted checkpoint cannot send a
             // snapshot to a lagging follower.
-            self.machines[&member].repair_disk();
+            self.cx.machines[&member].repair_disk();
             self.power_on(member);
         }
         members
@@ -224,61 +239,66 @@ impl World {
     /// Restarts the timeout for the current phase of the cluster's recovery from the injected
     /// faults.
     fn reset_deadline(&mut self) {
-        self.healing.deadline_ns = self.now_ns + self.setup.convergence_timeout_ns();
+        self.healing.deadline_ns = self.cx.now_ns + self.cx.setup.convergence_timeout_ns();
     }
 
     /// Grants the cluster more time to converge after a membership change. The strict
     /// reconfiguration check can delay each change by 5 s.
     pub(super) fn extend_convergence_deadline(&mut self) {
-        let deadline_ns = self.now_ns + self.setup.convergence_timeout_ns();
+        let deadline_ns = self.cx.now_ns + self.cx.setup.convergence_timeout_ns();
         self.healing.deadline_ns = self.healing.deadline_ns.max(deadline_ns);
     }
 
     /// Fails the run if the deadline of the current phase has passed. `missing` describes what the
     /// cluster has not done yet.
-    fn check_deadline(&mut self, missing: String) -> Result<(), Violation> {
-        let in_time = self.now_ns <= self.healing.deadline_ns;
-        self.checks.expect("converge.live", in_time, || missing)
+    fn check_deadline(&mut self, missing: String) -> Checked {
+        let in_time = self.cx.now_ns <= self.healing.deadline_ns;
+        self.cx.checks.expect("converge.live", in_time, || missing)
     }
 
     fn schedule_poll(&mut self) {
-        self.schedule_after(POLL_NS, Event::CheckConvergence);
+        self.cx.schedule_after(POLL_NS, Event::CheckConvergence);
     }
 
     fn begin_convergence(&mut self, healed: BTreeSet<MemberId>, is_partial: bool, is_final: bool) {
         self.start_probe_watchers(&healed);
-        let has_full_check = !self.setup.options.comparisons.everything.is_zero();
-        self.healing.awaits_corruption_check = has_full_check && self.machines.members().len() > 1;
+        let has_full_check = !self.cx.setup.options.comparisons.everything.is_zero();
+        self.healing.awaits_corruption_check =
+            has_full_check && self.cx.machines.members().len() > 1;
         self.healing.begin_round(healed, is_partial, is_final);
-        self.healing.leader = (None, self.now_ns);
+        self.healing.leader = (None, self.cx.now_ns);
         self.reset_deadline();
         if is_partial && has_full_check {
-            self.healing.deadline_ns += HASH_TIMEOUTS_MAX * self.setup.request_timeout_ns();
+            self.healing.deadline_ns += HASH_TIMEOUTS_MAX * self.cx.setup.request_timeout_ns();
         }
         self.schedule_poll();
     }
 
     fn start_probe_watchers(&mut self, members: &BTreeSet<MemberId>) {
         for &member in members {
-            let number = self.workload.start_probe_watcher(self.setup.seed, member);
-            self.schedule(self.now_ns, Event::WatcherConnects(number));
+            let number = self
+                .workload
+                .start_probe_watcher(self.cx.setup.seed, member);
+            self.cx
+                .schedule(self.cx.now_ns, Event::WatcherConnects(number));
         }
     }
 
     /// Checks whether the run's current phase is complete, and if so advances to the next phase.
     /// For example, one phase is complete when the members have converged after the faults ended.
     /// This method is called periodically, and returns `false` when the run is over.
-    pub(super) fn poll_healing(&mut self) -> Result<bool, Violation> {
+    pub(super) fn poll_healing(&mut self) -> Checked<bool> {
         // Record when the leader last changed. The leader does not have to be healthy: some runs
         // first undo the faults on only a quorum of members, and a member that is still faulty may
         // lead as long as that quorum serves requests.
-        let leader = self.leader();
+        let leader = self.cx.leader();
         if self.healing.leader.0 != leader {
-            self.healing.leader = (leader, self.now_ns);
+            self.healing.leader = (leader, self.cx.now_ns);
         }
         if self.is_stranded() {
-            self.count("cluster stranded by a removal");
-            self.count("exempt: convergence, after a leader exited before its removal was known");
+            self.cx.count("cluster stranded by a removal");
+            self.cx
+                .count("exempt: convergence, after a leader exited before its removal was known");
             return Ok(false);
         }
         self.include_new_members();
@@ -302,7 +322,7 @@ impl World {
         if let Phase::Converging(round) = &mut self.healing.phase
             && !round.is_partial
         {
-            let members: BTreeSet<_> = self.machines.members().into_iter().collect();
+            let members: BTreeSet<_> = self.cx.machines.members().into_iter().collect();
             let new = &members - &round.healed;
             // A leader that has lost its last peer has nobody to compare hashes with.
             self.healing.awaits_corruption_check &= members.len() > 1;
@@ -311,7 +331,7 @@ impl World {
         }
     }
 
-    fn poll_convergence(&mut self, round: &Round) -> Result<(), Violation> {
+    fn poll_convergence(&mut self, round: &Round) -> Checked {
         if let Some(missing) = self.unmet_condition(round) {
             if round.is_partial && self.healed_quorum_is_corrupted(round) {
                 return self.waive_liveness();
@@ -321,30 +341,31 @@ impl World {
             self.send_probes(round);
             return Ok(());
         }
-        let facts = &mut self.checks.facts;
+        let facts = &mut self.cx.checks.facts;
         facts.expect("converge.live", true, String::new)?;
         if round.is_partial {
-            self.count("core worked alone");
+            self.cx.count("core worked alone");
             self.heal_all();
             return Ok(());
         }
         for watcher in &self.workload.watchers {
-            let missing = watcher.unmet_condition(&self.checks.ledger);
+            let missing = watcher.unmet_condition(&self.cx.checks.ledger);
             let is_live = missing.is_none();
             facts.expect("watch.live", is_live, || missing.unwrap_or_default())?;
         }
-        self.checks
-            .compare_final_states(&self.machines, &mut self.recorder)?;
+        self.cx
+            .checks
+            .compare_final_states(&self.cx.machines, &mut self.cx.recorder)?;
         self.reset_deadline();
         self.request_final_checkpoints(round.is_final)
     }
 
     fn unmet_condition(&self, round: &Round) -> Option<String> {
-        if !self.operator.replacements_done() {
+        if !self.operator.is_idle() {
             return Some("a membership change has not finished".to_owned());
         }
         for member in &round.healed {
-            let process = self.machines[member].process.as_ref();
+            let process = self.cx.machines[member].process.as_ref();
             if process.is_some_and(|it| it.has_damaged_value()) {
                 return Some(format!(
                     "{} has not repaired a value",
@@ -357,8 +378,9 @@ impl World {
             }
         }
         let healing = &self.healing;
-        let unmet = healing.unmet_condition(round, &self.machines, &self.checks, &self.workload);
-        unmet.or_else(|| healing.unstable_leader(self.now_ns, self.setup.election_ns()))
+        let unmet =
+            healing.unmet_condition(round, &self.cx.machines, &self.cx.checks, &self.workload);
+        unmet.or_else(|| healing.unstable_leader(self.cx.now_ns, self.cx.setup.election_ns()))
     }
 
     /// Returns whether disk corruption prevents recovery. That is the case if both conditions hold:
@@ -366,7 +388,7 @@ impl World {
     /// - A member that must recover (a member in `round.healed`) is down and has a corrupted disk.
     /// - The members with intact disks are too few to form a quorum.
     fn healed_quorum_is_corrupted(&self, round: &Round) -> bool {
-        let machines = &self.machines;
+        let machines = &self.cx.machines;
         let is_lost = |it: &MemberId| !machines.is_running(*it) && machines[it].disk.is_corrupted();
         round.healed.iter().any(is_lost) && 2 * machines.intact().len() <= machines.members().len()
     }
@@ -382,16 +404,16 @@ impl World {
             let (writes, reads) = round.served.get(&member).copied().unwrap_or_default();
             let is_done =
                 writes > 0 && reads > 0 && self.workload.has_delivered_watch_event(member);
-            if !is_done && self.machines.can_be_probed(member) {
+            if !is_done && self.cx.machines.can_be_probed(member) {
                 let read = Call::Read(everything());
-                for call in [probe_put(self.now_ns), read, Call::Leases] {
+                for call in [probe_put(self.cx.now_ns), read, Call::Leases] {
                     self.probe(member, call).expect(PROBES_PASS);
                 }
             }
         }
         let mut healed = round.healed.iter().copied();
-        if self.checks.leases.has_ended(round.lease).is_none()
-            && let Some(member) = healed.find(|it| self.machines.can_be_probed(*it))
+        if self.cx.checks.leases.has_ended(round.lease).is_none()
+            && let Some(member) = healed.find(|it| self.cx.machines.can_be_probed(*it))
         {
             // Request a TTL of 1 second, which the cluster raises to its minimum lease TTL.
             let grant = grant_lease(round.lease, 1);
@@ -399,8 +421,8 @@ impl World {
         }
     }
 
-    fn request_final_checkpoints(&mut self, is_final: bool) -> Result<(), Violation> {
-        for member in self.machines.members() {
+    fn request_final_checkpoints(&mut self, is_final: bool) -> Checked {
+        for member in self.cx.machines.members() {
             self.probe(member, Call::Checkpoint)?;
         }
         self.healing.phase = Phase::Checkpointing { is_final };
@@ -411,20 +433,23 @@ impl World {
     /// Checks that the members' checkpoint files are byte-identical. If the members have not all
     /// written a checkpoint at the same index yet, schedules another attempt instead. Returns
     /// `true` if the simulation must continue, and `false` if it is over.
-    fn compare_final_checkpoints(&mut self, is_final: bool) -> Result<bool, Violation> {
-        let members = self.machines.members();
-        if let Some(member) = members.iter().find(|it| !self.machines.can_be_probed(**it)) {
+    fn compare_final_checkpoints(&mut self, is_final: bool) -> Checked<bool> {
+        let members = self.cx.machines.members();
+        if let Some(member) = members
+            .iter()
+            .find(|it| !self.cx.machines.can_be_probed(**it))
+        {
             let member = show::member(*member);
             self.check_deadline(format!("{member} did not write the final checkpoint"))?;
             self.schedule_poll();
             return Ok(true);
         }
         let has_stale_snapshot = |it: &&MemberId| {
-            checkpoint::has_no_pending_snapshot(&self.machines[it].disk) != Ok(true)
+            checkpoint::has_no_pending_snapshot(&self.cx.machines[it].disk) != Ok(true)
         };
         let stale = members.iter().find(has_stale_snapshot);
-        let in_time = stale.is_none() || self.now_ns <= self.healing.deadline_ns;
-        self.checks.expect("snapshot.discarded", in_time, || {
+        let in_time = stale.is_none() || self.cx.now_ns <= self.healing.deadline_ns;
+        self.cx.checks.expect("snapshot.discarded", in_time, || {
             let member = stale.map(|it| show::member(*it)).unwrap_or_default();
             format!("{member} still has a snapshot file that it never installed")
         })?;
@@ -435,7 +460,7 @@ impl World {
         // All members must have written their checkpoints at the same Raft index. They can differ
         // if an entry was committed after one member wrote its checkpoint and before another did,
         // for example because a lease expired. Request new checkpoints in that case.
-        let checkpoint_index = |member| self.machines[member].checkpoint_index;
+        let checkpoint_index = |member| self.cx.machines[member].checkpoint_index;
         let indexes: BTreeSet<_> = members.iter().map(checkpoint_index).collect();
         if indexes.len() > 1 {
             let indexes = show::list(indexes);
@@ -443,41 +468,43 @@ impl World {
             return self.request_final_checkpoints(is_final).map(|()| true);
         }
         let checkpoints = members.iter().map(|member| {
-            let bytes = self.machines[member].disk.read_file(DATABASE);
+            let bytes = self.cx.machines[member].disk.read_file(DATABASE);
             (*member, bytes.unwrap_or_default())
         });
         let checkpoints: BTreeMap<_, _> = checkpoints.collect();
-        self.count("images compared");
-        convergence::check_checkpoints(&mut self.checks.facts, &checkpoints)?;
+        self.cx.count("images compared");
+        convergence::check_checkpoints(&mut self.cx.checks.facts, &checkpoints)?;
         if let Some((member, bytes)) = checkpoints.into_iter().next() {
-            let index = self.machines[&member].checkpoint_index;
-            self.checks.check_snapshot_contents(member, index, bytes)?;
+            let index = self.cx.machines[&member].checkpoint_index;
+            self.cx
+                .checks
+                .check_snapshot_contents(member, index, bytes)?;
         }
         if is_final {
             self.begin_quiet_phase();
             return Ok(true);
         }
         self.lose_all_power()?;
-        let members = self.machines.members().into_iter().collect();
+        let members = self.cx.machines.members().into_iter().collect();
         self.begin_convergence(members, false, true);
         Ok(true)
     }
 
-    fn begin_lease_expiry(&mut self) -> Result<bool, Violation> {
+    fn begin_lease_expiry(&mut self) -> Checked<bool> {
         self.healing.phase = Phase::ExpiringLeases;
-        self.healing.leader = (self.leader(), self.now_ns);
+        self.healing.leader = (self.cx.leader(), self.cx.now_ns);
         self.reset_deadline();
-        self.healing.deadline_ns += 2 * self.checks.leases.longest_ns();
+        self.healing.deadline_ns += 2 * self.cx.checks.leases.longest_ns();
         self.await_lease_expiry()
     }
 
     /// Checks that all leases expire on time, now that no client renews them. Returns whether to
     /// keep waiting: `true` while any lease remains, and `false` once all have expired.
-    fn await_lease_expiry(&mut self) -> Result<bool, Violation> {
-        let (since_ns, election_ns) = (self.healing.leader.1, self.setup.election_ns());
-        let (facts, leases) = (&mut self.checks.facts, &self.checks.leases);
-        let all_ended = leases.check_all_expire(facts, self.now_ns, since_ns, election_ns)?;
-        let in_time = all_ended || self.now_ns <= self.healing.deadline_ns;
+    fn await_lease_expiry(&mut self) -> Checked<bool> {
+        let (since_ns, election_ns) = (self.healing.leader.1, self.cx.setup.election_ns());
+        let (facts, leases) = (&mut self.cx.checks.facts, &self.cx.checks.leases);
+        let all_ended = leases.check_all_expire(facts, self.cx.now_ns, since_ns, election_ns)?;
+        let in_time = all_ended || self.cx.now_ns <= self.healing.deadline_ns;
         let missing = || "leases never expired because the leader kept changing".to_owned();
         facts.expect("converge.live", in_time, missing)?;
         if !all_ended {

@@ -5,7 +5,7 @@
 //! bursts of overlapping requests, with a pause after each so that no later request can hide a wait.
 
 use super::state::Phase;
-use crate::check::Violation;
+use crate::check::outcome::Checked;
 use crate::check::state::everything;
 use crate::engine::world::World;
 use crate::engine::world::event::Event;
@@ -37,17 +37,17 @@ pub(crate) struct Quiet {
 
 impl World {
     pub(super) fn begin_quiet_phase(&mut self) {
-        self.network.set_delay(LATENCY_NS);
-        let options = &mut self.setup.options;
+        self.cx.network.set_delay(LATENCY_NS);
+        let options = &mut self.cx.setup.options;
         (options.disk.write_ns, options.disk.sync_ns) = (LATENCY_NS, LATENCY_NS);
         options.storage.turn_ns = STEP_NS;
-        for member in self.machines.members() {
-            let settings = &mut self.machines[&member].settings;
+        for member in self.cx.machines.members() {
+            let settings = &mut self.cx.machines[&member].settings;
             (settings.disk, settings.storage) = (options.disk, options.storage.clone());
         }
-        let wait_ns = self.checks.timeliness.health.recovery_ns() + self.setup.election_ns();
+        let wait_ns = self.cx.checks.timeliness.health.recovery_ns() + self.cx.setup.election_ns();
         self.healing.phase = Phase::Quiet(Quiet {
-            wait_until_ns: self.now_ns + wait_ns,
+            wait_until_ns: self.cx.now_ns + wait_ns,
             sent: 0,
         });
         self.reset_deadline();
@@ -55,16 +55,16 @@ impl World {
     }
 
     /// Sends the next request, or ends the phase. Returns `false` when the run is over.
-    pub(super) fn poll_quiet_phase(&mut self, mut quiet: Quiet) -> Result<bool, Violation> {
-        let members = self.machines.running();
-        let is_healthy = self.checks.timeliness.health.since_ns().is_some();
-        if !is_healthy && self.now_ns < quiet.wait_until_ns {
+    pub(super) fn poll_quiet_phase(&mut self, mut quiet: Quiet) -> Checked<bool> {
+        let members = self.cx.machines.running();
+        let is_healthy = self.cx.checks.timeliness.health.since_ns().is_some();
+        if !is_healthy && self.cx.now_ns < quiet.wait_until_ns {
             self.schedule_poll();
             return Ok(true);
         }
-        let leader = self.leader().filter(|_| quiet.sent < REQUESTS);
+        let leader = self.cx.leader().filter(|_| quiet.sent < REQUESTS);
         let Some(leader) = leader.filter(|it| members.contains(it)) else {
-            if members.iter().all(|it| self.machines.can_be_probed(*it)) {
+            if members.iter().all(|it| self.cx.machines.can_be_probed(*it)) {
                 return self.begin_lease_expiry();
             }
             self.check_deadline("a request got no response in an idle cluster".to_owned())?;
@@ -80,14 +80,14 @@ impl World {
             (_, 0) => (leader, Call::Renew(LEASE)),
             (_, 1) => (leader, Call::TimeToLive(LEASE)),
             (_, 2..5) => (any, Call::Read(everything())),
-            _ => (any, probe_put(self.now_ns)),
+            _ => (any, probe_put(self.cx.now_ns)),
         };
         let after_ns = match quiet.sent == REQUESTS || stream.chance(400_000) {
             true => PAUSE_NS,
             false => stream.with_tail(GAP_NS),
         };
         self.healing.phase = Phase::Quiet(quiet);
-        self.schedule_after(after_ns, Event::CheckConvergence);
+        self.cx.schedule_after(after_ns, Event::CheckConvergence);
         self.probe(member, call).map(|()| true)
     }
 }

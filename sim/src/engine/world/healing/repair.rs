@@ -8,10 +8,10 @@ use quorate_core::wal::{self, WalError};
 use quorate_proto::etcdserverpb as pb;
 
 use super::state::Phase;
-use crate::check::{Violation, show};
+use crate::check::outcome::Checked;
+use crate::check::show;
 use crate::engine::world::World;
 use crate::engine::world::machine::Machine;
-use crate::engine::world::rejoin::Data;
 
 /// The extra time for the delays between repeated rejoins of one member, in election timeouts.
 const BACKOFF_ELECTIONS: u64 = 120;
@@ -20,79 +20,90 @@ const OBSERVATION_NS: u64 = 12_000_000_000;
 
 impl World {
     pub(super) fn begin_self_repair(&mut self) {
-        for member in self.machines.members() {
-            self.schedule_boot(0, member);
+        for member in self.cx.machines.members() {
+            self.cx.schedule_boot(0, member);
         }
         self.healing.phase = Phase::Repairing {
-            possible_ns: self.now_ns,
+            possible_ns: self.cx.now_ns,
         };
         self.reset_deadline();
         self.schedule_poll();
     }
 
-    pub(super) fn poll_self_repair(&mut self, possible_ns: u64) -> Result<(), Violation> {
-        if self.now_ns > self.healing.deadline_ns {
-            self.switch_off_dismissed_joiners();
+    pub(super) fn poll_self_repair(&mut self, possible_ns: u64) -> Checked {
+        if self.cx.now_ns > self.healing.deadline_ns {
+            let commands = self.rejoins.switch_off_dismissed_joiners(&mut self.cx);
+            self.execute(commands)?;
         }
         let Some(missing) = self.unrepaired() else {
             self.finish_self_repair();
             // A repair that finished before the first poll also counts as checked.
-            return self.checks.expect("repair.completes", true, String::new);
+            return self.cx.checks.expect("repair.completes", true, String::new);
         };
         self.schedule_poll();
         if let Some(obstacle) = self.permanent_obstacle() {
-            if self.now_ns > possible_ns + OBSERVATION_NS {
-                self.end_early(obstacle);
+            if self.cx.now_ns > possible_ns + OBSERVATION_NS {
+                self.cx.end_early(obstacle);
             }
             return Ok(());
         }
         self.healing.phase = Phase::Repairing {
-            possible_ns: self.now_ns,
+            possible_ns: self.cx.now_ns,
         };
-        let deadline_ns = self.healing.deadline_ns + BACKOFF_ELECTIONS * self.setup.election_ns();
-        self.checks
-            .expect("repair.completes", self.now_ns <= deadline_ns, || {
+        let deadline_ns =
+            self.healing.deadline_ns + BACKOFF_ELECTIONS * self.cx.setup.election_ns();
+        self.cx
+            .checks
+            .expect("repair.completes", self.cx.now_ns <= deadline_ns, || {
                 format!("{missing}, although a quorum has its data and the faults ended long ago")
             })
     }
 
     fn finish_self_repair(&mut self) {
-        let members = self.machines.members();
+        let members = self.cx.machines.members();
         if members
             .iter()
-            .any(|it| self.checks.corruption.is_altered(*it))
+            .any(|it| self.cx.checks.corruption.is_altered(*it))
         {
             return self
+                .cx
                 .end_early("exempt: convergence, with altered data that no hash check can see");
         }
         if members
             .iter()
-            .any(|it| damaged_file(&self.machines[it]).is_some())
+            .any(|it| damaged_file(&self.cx.machines[it]).is_some())
         {
-            self.count("exempt: local repair, for damage in the active WAL segment");
+            self.cx
+                .count("exempt: local repair, for damage in the active WAL segment");
         }
-        self.count("cluster repaired itself");
+        self.cx.count("cluster repaired itself");
         self.heal_all();
     }
 
     /// Describes a repair that has not finished.
     fn unrepaired(&self) -> Option<String> {
-        let members = self.machines.members();
-        if let Some(&member) = members.iter().find(|it| !self.machines.is_running(**it)) {
+        let members = self.cx.machines.members();
+        if let Some(&member) = members.iter().find(|it| !self.cx.machines.is_running(**it)) {
             return Some(format!(
                 "{} has not rejoined ({})",
                 show::member(member),
-                self.site(member).obstacle
+                self.rejoins.obstacle(&self.cx, member)
             ));
         }
-        if !self.is_formed() || !self.operator.replacements_done() {
+        if !self.cx.machines.is_formed() || !self.operator.is_idle() {
             return Some("a rejoin or a membership change has not finished".to_owned());
         }
-        if self.checks.ledger.model().has_alarm(pb::AlarmType::Corrupt) {
+        if self
+            .cx
+            .checks
+            .ledger
+            .model()
+            .has_alarm(pb::AlarmType::Corrupt)
+        {
             return Some("the CORRUPT alarm is still raised".to_owned());
         }
         let damage = |member: &MemberId| {
-            let machine = &self.machines[member];
+            let machine = &self.cx.machines[member];
             if machine.process().has_damaged_value() {
                 return Some(format!(
                     "{} has not repaired a value",
@@ -106,26 +117,27 @@ impl World {
                 show::member(*member)
             ))
         };
-        self.checks
-            .pending_activity(&self.machines)
+        self.cx
+            .checks
+            .pending_activity(&self.cx.machines)
             .or_else(|| members.iter().find_map(damage))
-            .or_else(|| self.checks.full_check_mismatch(&self.machines))
+            .or_else(|| self.cx.checks.full_check_mismatch(&self.cx.machines))
     }
 
     /// Returns the reason why the cluster cannot be expected to recover, if there is one.
     fn permanent_obstacle(&self) -> Option<&'static str> {
-        let (raft, corruption) = (&self.checks.raft, &self.checks.corruption);
+        let (raft, corruption) = (&self.cx.checks.raft, &self.cx.checks.corruption);
         // Once data has been lost, a voter that has not started may have to be replaced too.
         let has_data = |id| {
-            !self.machines[&id].is_lost
-                && (self.site(id).data == Data::InUse || !self.rejoins.has_lost_data)
+            !self.cx.machines[&id].is_lost
+                && (self.rejoins.uses_data(&self.cx, id) || !self.rejoins.has_lost_data())
         };
-        let running = self.machines.running();
+        let running = self.cx.machines.running();
         // Raft uses a configuration once it is applied, and a member learns that from the leader.
-        let is_blocked = |it: &MemberId| !self.applied_membership(*it).have_quorum(has_data);
-        let model = self.checks.ledger.model();
+        let is_blocked = |it: &MemberId| !self.cx.applied_membership(*it).have_quorum(has_data);
+        let model = self.cx.checks.ledger.model();
         let is_incomparable = |it: &MemberId| {
-            let view = self.machines.process(*it).node.view();
+            let view = self.cx.machines.process(*it).node.view();
             let revision = view.revision().0;
             corruption.is_altered(*it)
                 && (revision > model.revision()
@@ -137,14 +149,26 @@ impl World {
         let is_disputed = running.iter().any(|it| corruption.is_altered(*it));
         let is_current = |id| {
             running.contains(&id)
-                && self.checks.ledger.revisions_at(raft.position(id).applied)
-                    == self.checks.ledger.revisions_at(self.checks.ledger.last())
+                && self
+                    .cx
+                    .checks
+                    .ledger
+                    .revisions_at(raft.position(id).applied)
+                    == self
+                        .cx
+                        .checks
+                        .ledger
+                        .revisions_at(self.cx.checks.ledger.last())
         };
         // An initial member that missed the bootstrap cannot prove that it has lost nothing.
-        let has_started = |id| self.site(id).data == Data::InUse || self.machines[&id].joins;
+        let has_started = |id| self.rejoins.uses_data(&self.cx, id) || self.cx.machines[&id].joins;
         if !raft.history.last().have_quorum(has_data) {
             Some("exempt: convergence, after a majority lost its data")
-        } else if self.machines.keys().any(|it| self.checks.is_removed(*it))
+        } else if self
+            .cx
+            .machines
+            .keys()
+            .any(|it| self.cx.checks.is_removed(*it))
             && !raft.history.last().have_quorum(has_started)
         {
             Some("exempt: convergence, after a removal left no quorum of started members")
@@ -155,7 +179,7 @@ impl World {
                 .have_quorum(|id| is_current(id) && !corruption.is_altered(id))
         {
             Some("exempt: convergence, with no quorum of unaltered members")
-        } else if !self.has_leader() && running.iter().any(is_blocked) {
+        } else if self.cx.leader().is_none() && running.iter().any(is_blocked) {
             Some("exempt: convergence, after the quorum was lost during a membership change")
         } else if running.iter().any(is_incomparable) {
             Some("exempt: convergence, with an altered member at revisions that no peer can hash")

@@ -26,11 +26,11 @@ pub(super) const DETECTION_STEPS: u64 = 4;
 
 /// The state of the cluster's recovery from the injected faults.
 pub(crate) struct Healing {
-    pub(crate) phase: Phase,
+    pub(super) phase: Phase,
     /// Whether the simulator is still waiting for a leader to start the periodic corruption check,
     /// which compares the `HashKV` results of all members. The cluster does not count as converged
     /// until that check has started.
-    pub(crate) awaits_corruption_check: bool,
+    pub(super) awaits_corruption_check: bool,
     /// Randomness for choosing which members heal first.
     pub(super) stream: Stream,
     /// The number of times that the run has started to wait for members to converge
@@ -46,7 +46,7 @@ pub(crate) struct Healing {
 }
 
 /// The current phase of a run.
-pub(crate) enum Phase {
+pub(super) enum Phase {
     /// The workload runs while faults are injected.
     FaultInjection,
     /// The injected faults have ended, and the members that are healthy again must converge to the
@@ -73,7 +73,7 @@ pub(crate) enum Phase {
 pub(crate) struct Round {
     /// The members that must catch up and serve requests again in this round: either all members or
     /// a quorum.
-    pub(crate) healed: BTreeSet<MemberId>,
+    pub(super) healed: BTreeSet<MemberId>,
     /// Whether the simulator has repaired only enough members to form a quorum. The other members
     /// stay faulty.
     pub(super) is_partial: bool,
@@ -121,8 +121,21 @@ impl Healing {
         }
     }
 
-    pub(crate) fn is_injecting_faults(&self) -> bool {
-        matches!(self.phase, Phase::FaultInjection)
+    /// Returns the members that must converge, while the run waits for that.
+    pub(crate) fn healed(&self) -> Option<&BTreeSet<MemberId>> {
+        match &self.phase {
+            Phase::Converging(round) => Some(&round.healed),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the cluster has reached the last phase, so that it is known to work.
+    pub(crate) fn has_converged(&self) -> bool {
+        matches!(self.phase, Phase::ExpiringLeases)
+    }
+
+    pub(crate) fn on_full_corruption_check(&mut self) {
+        self.awaits_corruption_check = false;
     }
 
     pub(super) fn begin_round(

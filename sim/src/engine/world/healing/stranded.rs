@@ -16,9 +16,9 @@ const LEADERLESS_ELECTIONS: u64 = 10;
 impl World {
     /// Notes how far `member` has applied the log, if it has nothing left to persist.
     pub(in crate::engine::world) fn note_settled(&mut self, member: MemberId) {
-        let raft = &self.checks.raft;
+        let raft = &self.cx.checks.raft;
         if raft.history.changes() > 0
-            && self.machines.is_running(member)
+            && self.cx.machines.is_running(member)
             && !raft.shadow(member).has_pending_hard_state()
         {
             let settled = self.healing.settled.entry(member).or_default();
@@ -30,13 +30,14 @@ impl World {
     /// has not learned that the last change is committed.
     pub(super) fn is_stranded(&self) -> bool {
         let (leader, since_ns) = self.healing.leader;
-        let waited_ns = self.now_ns - since_ns;
-        if leader.is_some() || waited_ns < LEADERLESS_ELECTIONS * self.setup.election_ns() {
+        let waited_ns = self.cx.now_ns - since_ns;
+        if leader.is_some() || waited_ns < LEADERLESS_ELECTIONS * self.cx.setup.election_ns() {
             return false;
         }
-        let raft = &self.checks.raft;
+        let raft = &self.cx.checks.raft;
         let members = raft.history.last();
-        let remains = |it: MemberId| !self.checks.is_removed(it) && self.machines.is_running(it);
+        let remains =
+            |it: MemberId| !self.cx.checks.is_removed(it) && self.cx.machines.is_running(it);
         let rank = |member: &MemberId| {
             let log = &raft.shadow(*member).memory;
             let applied = raft.position(*member).applied;

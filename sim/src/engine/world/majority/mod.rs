@@ -10,14 +10,15 @@ mod single_fault;
 use std::collections::BTreeMap;
 
 use quorate_core::boundary::Request;
-use quorate_core::internal::Input;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
 
-use super::World;
+use super::Context;
 use super::event::Event;
+use super::setup::Setup;
 use crate::case::plan::Action;
-use crate::check::{Violation, show};
+use crate::check::outcome::Checked;
+use crate::check::show;
 use single_fault::Episode;
 
 /// The checks need an election timeout of this many typical delays, so that no outlier reaches it.
@@ -29,13 +30,11 @@ const RETRY_NS: u64 = 600_000_000;
 /// The longest pause after a first automatic move, in election timeouts, with a margin for slow
 /// clocks. Each further move may double it.
 const MOVE_PAUSE_ELECTIONS: u64 = 45;
-/// No delay exceeds this many typical delays without a fault.
-const OUTLIER_DELAYS: u64 = 8;
 /// Shorter delays cannot add up to a round trip or a WAL latency that counts as slow (100 ms).
 const HARMLESS_DELAY_NS: u64 = 15_000_000;
 
 #[derive(Default)]
-pub(super) struct Majority {
+pub(crate) struct Majority {
     is_checked: bool,
     /// The leader, its term and the number of membership changes.
     tenure: Option<(MemberId, u64, usize)>,
@@ -45,8 +44,6 @@ pub(super) struct Majority {
     delay_ns: u64,
     /// The faults whose effects can outlast them, by their index in the plan.
     sick: BTreeMap<usize, Sickness>,
-    /// The end of the last message or WAL operation that a fault has delayed.
-    delayed_until_ns: u64,
     /// The highest term for which each member has granted a pre-vote.
     pre_votes: BTreeMap<MemberId, u64>,
     /// Whether any leadership transfer has been requested or decided.
@@ -67,19 +64,35 @@ struct Sickness {
 }
 
 impl Majority {
-    pub(super) fn on_input(&mut self, input: &Input) {
-        match input {
-            Input::Request { request, .. } => match request {
-                Request::TransferLeader(_) => self.on_transfer(),
-                Request::ChangeMembers(_) => self.end_episode(),
-                _ => {}
-            },
-            Input::Receive { message, .. }
-                if message.kind() == Ok(MessageType::MsgTransferLeader) =>
-            {
-                self.on_transfer()
-            }
+    /// Enables the checks, unless the run's background faults leave no member healthy.
+    pub(super) fn new(setup: &Setup) -> Self {
+        let (options, delay_ns) = (&setup.options, setup.typical_delay_ns());
+        let network = options.network;
+        let is_checked = options.pre_vote
+            && options.election_ticks >= 5
+            && (network.loss_ppm, options.disk.stall_ppm) == (0, 0)
+            && (network.bandwidth, network.queue_max) == (0, u32::MAX)
+            && delay_ns * DELAYS_PER_ELECTION_MIN <= setup.election_ns();
+        Self {
+            is_checked,
+            delay_ns,
+            ..Self::default()
+        }
+    }
+
+    /// Records a request that a running member is about to receive.
+    pub(super) fn on_request(&mut self, request: &Request) {
+        match request {
+            Request::TransferLeader(_) => self.on_transfer(),
+            Request::ChangeMembers(_) => self.end_episode(),
             _ => {}
+        }
+    }
+
+    /// Records a Raft message that a running member is about to receive.
+    pub(super) fn on_receive(&mut self, message: &Message) {
+        if message.kind() == Ok(MessageType::MsgTransferLeader) {
+            self.on_transfer();
         }
     }
 
@@ -97,70 +110,61 @@ impl Majority {
         }
     }
 
-    pub(super) fn on_delay(&mut self, end_ns: u64, length_ns: u64) {
-        if length_ns > OUTLIER_DELAYS * self.delay_ns {
-            self.delayed_until_ns = self.delayed_until_ns.max(end_ns);
-        }
-    }
-
     /// Ends the checks for a single fault, because something else has happened.
     pub(super) fn end_episode(&mut self) {
         self.episode = None;
     }
-}
 
-impl World {
     /// Records an attempt to depose a running leader, after which automatic moves may pause.
-    pub(super) fn on_automatic_move(&mut self) {
-        let (count, until_ns) = &mut self.majority.moves;
-        *until_ns =
-            self.now_ns + self.setup.election_ns() * (MOVE_PAUSE_ELECTIONS << (*count).min(6));
+    pub(super) fn on_automatic_move(&mut self, cx: &Context) {
+        let (count, until_ns) = &mut self.moves;
+        *until_ns = cx.now_ns + cx.setup.election_ns() * (MOVE_PAUSE_ELECTIONS << (*count).min(6));
         *count += 1;
     }
 
-    pub(super) fn observe_election(&mut self, from: MemberId, message: &Message) {
-        let majority = &mut self.majority;
+    pub(super) fn observe_election(&mut self, cx: &mut Context, from: MemberId, message: &Message) {
         match message.kind() {
             Ok(MessageType::MsgPreVoteResp) if !message.reject => {
-                let term = majority.pre_votes.entry(from).or_default();
+                let term = self.pre_votes.entry(from).or_default();
                 *term = message.term.max(*term);
             }
-            Ok(MessageType::MsgTimeoutNow) if majority.has_transfers => {
-                majority.yielded_term = majority.yielded_term.max(message.term);
-                majority.voters.clear();
+            Ok(MessageType::MsgTimeoutNow) if self.has_transfers => {
+                self.yielded_term = self.yielded_term.max(message.term);
+                self.voters.clear();
             }
-            Ok(MessageType::MsgVote) => self.on_candidate(from, message.term),
+            Ok(MessageType::MsgVote) => self.on_candidate(cx, from, message.term),
             _ => {}
         }
     }
 
     /// Returns the leader, if the cluster can tolerate a fault, and every member is a healthy and
     /// adaptive voter that has followed that leader for a while.
-    pub(super) fn steady_leader(&mut self) -> Option<MemberId> {
-        self.drop_unhealthy_voters();
-        let (members, options) = (self.machines.members(), &self.setup.options);
+    pub(super) fn steady_leader(&mut self, cx: &Context) -> Option<MemberId> {
+        self.drop_unhealthy_voters(cx);
+        let (members, options) = (cx.machines.members(), &cx.setup.options);
         let is_steady = |id: &MemberId| {
-            let voter = self.majority.voters.get(id);
-            voter.is_some_and(|it| it.1 <= self.now_ns)
-                && self.setup.is_adaptive(&self.machines[id])
+            let voter = self.voters.get(id);
+            voter.is_some_and(|it| it.1 <= cx.now_ns) && cx.setup.is_adaptive(&cx.machines[id])
         };
         // Reordered messages wait for a heartbeat, and small batches limit the throughput.
         let is_prompt = (options.network.repeat_ppm, options.network.overtake_ppm) == (0, 0)
             && options.actions().all(|it| it != Action::SmallBatches);
-        let is_checked = self.majority.is_checked && is_prompt && members.len() >= 3;
-        (is_checked && members.iter().all(is_steady)).then_some(self.majority.tenure?.0)
+        let is_checked = self.is_checked && is_prompt && members.len() >= 3;
+        (is_checked && members.iter().all(is_steady)).then_some(self.tenure?.0)
     }
 
-    /// Records a fault that has just been injected. `steady_leader` is from before the fault.
+    /// Records a fault that has just been injected. `steady_leader` is from before the fault, and
+    /// is `None` unless this is the only active fault.
     pub(super) fn observe_fault(
         &mut self,
+        cx: &mut Context,
         (number, action): (usize, &Action),
         target: MemberId,
         steady_leader: Option<MemberId>,
     ) {
         match action {
             // A member without pre-vote may depose the leader, and late proposals hit every member.
-            Action::OtherFlags | Action::LateProposals => self.majority.is_checked = false,
+            Action::OtherFlags | Action::LateProposals => self.is_checked = false,
             Action::CutLink
             | Action::FalseSuspicion
             | Action::Crash
@@ -174,27 +178,26 @@ impl World {
             | Action::WallJump(_) => {}
             _ => {
                 let sickness = Sickness {
-                    machine: self.machines[&target].number,
+                    machine: cx.machines[&target].number,
                     only_delays: matches!(
                         action,
                         Action::SlowDisk(_) | Action::StalledDisk | Action::SlowLinks(_)
                     ),
                     is_active: true,
                 };
-                self.majority.sick.insert(number, sickness);
+                self.sick.insert(number, sickness);
             }
         }
-        self.drop_unhealthy_voters();
-        let leader = steady_leader.filter(|_| self.faults.active_count() == 1);
-        self.majority.episode =
-            leader.and_then(|it| self.new_episode((number, action), target, it));
-        if self.majority.episode.is_some() {
-            self.count("single fault in a healthy cluster");
+        self.drop_unhealthy_voters(cx);
+        self.episode =
+            steady_leader.and_then(|it| self.new_episode(cx, (number, action), target, it));
+        if self.episode.is_some() {
+            cx.count("single fault in a healthy cluster");
         }
     }
 
     pub(super) fn observe_fault_end(&mut self, number: usize) {
-        if let Some(sickness) = self.majority.sick.get_mut(&number) {
+        if let Some(sickness) = self.sick.get_mut(&number) {
             sickness.is_active = false;
         }
         self.end_episode_fault(number);
@@ -203,90 +206,65 @@ impl World {
     /// Checks the transfer that `leader` has started because it found a peer to be healthier.
     pub(super) fn check_leader_move(
         &mut self,
+        cx: &mut Context,
         leader: MemberId,
         reason: &str,
-    ) -> Result<(), Violation> {
-        let health = &self.checks.timeliness.health;
-        let objection = match &self.majority.episode {
-            _ if health.is_faster_than(self.now_ns, HARMLESS_DELAY_NS) => {
+    ) -> Checked {
+        let health = &cx.checks.timeliness.health;
+        let objection = match &self.episode {
+            _ if health.is_faster_than(cx.now_ns, HARMLESS_DELAY_NS) => {
                 Some("the cluster was healthy".to_owned())
             }
             Some(episode) if !episode.is_faulty(leader) => Some(episode.describe()),
             _ => None,
         };
-        self.checks
+        cx.checks
             .expect("majority.stable", objection.is_none(), || {
                 let (leader, objection) = (show::member(leader), objection.unwrap_or_default());
                 format!("{leader} gave up its leadership needlessly ({reason}): {objection}")
             })?;
-        self.majority.has_transfers = true;
-        self.majority.voters.clear();
-        self.on_episode_transfer();
-        self.on_automatic_move();
+        self.has_transfers = true;
+        self.voters.clear();
+        self.on_episode_transfer(cx);
+        self.on_automatic_move(cx);
         Ok(())
     }
 
-    /// Starts the checks, unless the run's background faults leave no member healthy.
-    pub(super) fn watch_majority(&mut self) {
-        let (options, election_ns) = (&self.setup.options, self.setup.election_ns());
-        let (network, disk) = (options.network, options.disk);
-        let delay_ns = network
-            .delay_ns
-            .max(disk.sync_ns)
-            .max(disk.write_ns)
-            .max(options.storage.turn_ns);
-        self.majority.delay_ns = delay_ns;
-        self.majority.is_checked = options.pre_vote
-            && options.election_ticks >= 5
-            && (
-                network.loss_ppm,
-                network.bandwidth,
-                network.queue_max,
-                disk.stall_ppm,
-            ) == (0, 0, u32::MAX, 0)
-            && delay_ns * DELAYS_PER_ELECTION_MIN <= election_ns;
-        self.schedule_after(election_ns, Event::CheckMajority);
-    }
-
-    fn is_healthy_with(&self, member: MemberId, leader: MemberId) -> bool {
-        let machine = &self.machines[&member];
+    fn is_healthy_with(&self, cx: &Context, member: MemberId, leader: MemberId) -> bool {
+        let machine = &cx.machines[&member];
         machine.is_up()
             && !machine.is_paused
-            && self
-                .majority
-                .sick
-                .values()
-                .all(|it| it.machine != machine.number)
-            && !self.checks.corruption.is_altered(member)
-            && self.network.is_linked(member, leader)
+            && self.sick.values().all(|it| it.machine != machine.number)
+            && !cx.checks.corruption.is_altered(member)
+            && cx.network.is_linked(member, leader)
     }
 
     /// Drops the voters that a fault has reached. Call this after every change to the faults.
-    pub(super) fn drop_unhealthy_voters(&mut self) {
-        let Some((leader, _, changes)) = self.majority.tenure else {
+    pub(super) fn drop_unhealthy_voters(&mut self, cx: &Context) {
+        let Some((leader, _, changes)) = self.tenure else {
             return;
         };
-        let mut voters = std::mem::take(&mut self.majority.voters);
+        let mut voters = std::mem::take(&mut self.voters);
         voters.retain(|id, (incarnation, _)| {
-            self.is_healthy_with(*id, leader) && self.machines[id].incarnation == *incarnation
+            self.is_healthy_with(cx, *id, leader) && cx.machines[id].incarnation == *incarnation
         });
-        if voters.contains_key(&leader) && changes == self.checks.raft.history.changes() {
-            self.majority.voters = voters;
+        if voters.contains_key(&leader) && changes == cx.checks.raft.history.changes() {
+            self.voters = voters;
         }
     }
 
-    pub(super) fn check_majority(&mut self) -> Result<(), Violation> {
-        if !self.majority.is_checked || !self.healing.is_injecting_faults() {
+    pub(super) fn check(&mut self, cx: &mut Context) -> Checked {
+        if !self.is_checked || !cx.is_injecting_faults {
             return Ok(());
         }
-        self.schedule_after(self.setup.election_ns() / 2, Event::CheckMajority);
-        self.drop_unhealthy_voters();
-        if let Some((leader, term, _)) = self.majority.tenure
-            && self.had_majority_at(self.now_ns)
+        cx.schedule_after(cx.setup.election_ns() / 2, Event::CheckMajority);
+        self.drop_unhealthy_voters(cx);
+        if let Some((leader, term, _)) = self.tenure
+            && self.had_majority_at(cx, cx.now_ns)
         {
-            let position = self.checks.raft.position(leader);
-            let voters = show::members(self.majority.voters.keys().copied());
-            self.checks.expect(
+            let position = cx.checks.raft.position(leader);
+            let voters = show::members(self.voters.keys().copied());
+            cx.checks.expect(
                 "majority.leader",
                 position.leads && position.term == term,
                 || {
@@ -297,69 +275,59 @@ impl World {
                     )
                 },
             )?;
-            self.check_majority_requests()?;
-            self.check_majority_conditions()?;
+            self.check_majority_requests(cx)?;
+            self.check_majority_conditions(cx)?;
         }
-        self.check_episode()?;
-        if self.now_ns > self.majority.delayed_until_ns {
-            self.majority
-                .sick
-                .retain(|_, it| it.is_active || !it.only_delays);
+        self.check_episode(cx)?;
+        if cx.now_ns > cx.checks.timeliness.delayed_until_ns {
+            self.sick.retain(|_, it| it.is_active || !it.only_delays);
         }
-        self.add_healthy_voters();
+        self.add_healthy_voters(cx);
         Ok(())
     }
 
-    fn had_majority_at(&self, at_ns: u64) -> bool {
-        let counts = |id| {
-            self.majority
-                .voters
-                .get(&id)
-                .is_some_and(|it| it.1 <= at_ns)
-        };
-        self.checks.raft.history.last().have_quorum(counts)
+    fn had_majority_at(&self, cx: &Context, at_ns: u64) -> bool {
+        let counts = |id| self.voters.get(&id).is_some_and(|it| it.1 <= at_ns);
+        cx.checks.raft.history.last().have_quorum(counts)
     }
 
-    fn check_majority_requests(&mut self) -> Result<(), Violation> {
+    fn check_majority_requests(&mut self, cx: &mut Context) -> Checked {
         // The renewal of an expired lease waits for a revocation, which CORRUPT rejects.
-        if self.checks.are_revocations_blocked() {
+        if cx.checks.are_revocations_blocked() {
             return Ok(());
         }
-        let due_ns = self
-            .now_ns
-            .saturating_sub(self.setup.election_ns() + RETRY_NS);
-        for (&member, &(_, since_ns)) in &self.majority.voters {
-            let mut pending = self.machines.process(member).pending.values();
+        let due_ns = cx.now_ns.saturating_sub(cx.setup.election_ns() + RETRY_NS);
+        for (&member, &(_, since_ns)) in &self.voters {
+            let mut pending = cx.machines.process(member).pending.values();
             let late = pending.find(|it| {
                 it.has_timeout()
                     && (since_ns..due_ns).contains(&it.arrived_ns)
-                    && self.had_majority_at(it.arrived_ns)
+                    && self.had_majority_at(cx, it.arrived_ns)
             });
-            self.checks
-                .expect("majority.progress", late.is_none(), || {
-                    let late = late.expect("only a late request fails the check");
-                    format!(
-                        "{} is in a healthy majority, but has not responded to a \
+            cx.checks.expect("majority.progress", late.is_none(), || {
+                let late = late.expect("only a late request fails the check");
+                format!(
+                    "{} is in a healthy majority, but has not responded to a \
                      request ({}) from {}",
-                        show::member(member),
-                        late.call,
-                        show::time(late.arrived_ns)
-                    )
-                })?;
+                    show::member(member),
+                    late.call,
+                    show::time(late.arrived_ns)
+                )
+            })?;
         }
         Ok(())
     }
 
-    fn check_majority_conditions(&mut self) -> Result<(), Violation> {
-        for (&member, &(_, since_ns)) in &self.majority.voters {
-            let condition = self.machines.process(member).availability.condition;
-            let is_right = condition.can_serve() || since_ns > self.now_ns;
-            self.checks.expect("majority.condition", is_right, || {
+    fn check_majority_conditions(&mut self, cx: &mut Context) -> Checked {
+        for (&member, &(_, since_ns)) in &self.voters {
+            let condition = cx.machines.process(member).availability.condition;
+            let is_right = condition.can_serve() || since_ns > cx.now_ns;
+            cx.checks.expect("majority.condition", is_right, || {
                 let member = show::member(member);
                 format!("{member} turns clients away ({condition}) in a healthy majority")
             })?;
-            let is_right = !condition.is_blocked_by_disk() || since_ns > self.now_ns;
-            self.checks.expect("majority.condition", is_right, || {
+            let is_right = !condition.is_blocked_by_disk() || since_ns > cx.now_ns;
+            cx.checks.expect("majority.condition", is_right, || {
                 let member = show::member(member);
                 format!("{member} reports a hung disk ({condition}) in a healthy majority")
             })?;
@@ -367,39 +335,30 @@ impl World {
         Ok(())
     }
 
-    fn add_healthy_voters(&mut self) {
-        let raft = &self.checks.raft;
-        let tenure = self
+    fn add_healthy_voters(&mut self, cx: &Context) {
+        let raft = &cx.checks.raft;
+        let tenure = cx
             .leader()
             .map(|it| (it, raft.position(it).term, raft.history.changes()));
         // A member that has reached a higher term rightly deposes the leader when it returns.
-        let is_highest = |term| {
-            self.machines
-                .keys()
-                .all(|it| raft.position(*it).term <= term)
-        };
-        let tenure = tenure.filter(|it| is_highest(it.1) || self.had_majority_at(self.now_ns));
-        let tenure = tenure.filter(|it| it.1 > self.majority.yielded_term);
-        if std::mem::replace(&mut self.majority.tenure, tenure) != tenure {
-            self.majority.voters.clear();
+        let is_highest = |term| cx.machines.keys().all(|it| raft.position(*it).term <= term);
+        let tenure = tenure.filter(|it| is_highest(it.1) || self.had_majority_at(cx, cx.now_ns));
+        let tenure = tenure.filter(|it| it.1 > self.yielded_term);
+        if std::mem::replace(&mut self.tenure, tenure) != tenure {
+            self.voters.clear();
         }
         let Some((leader, term, _)) = tenure else {
             return;
         };
-        let since_ns = self.now_ns + SETTLING_ELECTIONS * self.setup.election_ns();
+        let since_ns = cx.now_ns + SETTLING_ELECTIONS * cx.setup.election_ns();
         for &id in &raft.history.last().voters {
             let position = raft.position(id);
-            let follows = (position.term, position.applied) == (term, self.checks.ledger.last())
-                && self
-                    .majority
-                    .pre_votes
-                    .get(&id)
-                    .is_none_or(|it| *it <= term);
-            if follows && is_highest(term) && self.is_healthy_with(id, leader) {
-                self.majority
-                    .voters
+            let follows = (position.term, position.applied) == (term, cx.checks.ledger.last())
+                && self.pre_votes.get(&id).is_none_or(|it| *it <= term);
+            if follows && is_highest(term) && self.is_healthy_with(cx, id, leader) {
+                self.voters
                     .entry(id)
-                    .or_insert((self.machines[&id].incarnation, since_ns));
+                    .or_insert((cx.machines[&id].incarnation, since_ns));
             }
         }
     }

@@ -18,12 +18,14 @@
 
 use quorate_core::types::MemberId;
 
-use super::OUTLIER_DELAYS;
+use super::Majority;
 use crate::case::plan::{Action, Direction, Shape};
+use crate::check::outcome::Checked;
+use crate::check::show;
 use crate::check::timely::health::DELAYS_PER_OPERATION;
-use crate::check::{Violation, show};
-use crate::engine::world::World;
+use crate::engine::world::Context;
 use crate::engine::world::machine::PendingRequest;
+use crate::engine::world::setup::OUTLIER_DELAYS;
 use crate::runtime::action::label_and_preposition;
 
 /// The election timeouts in which a silent leader must be replaced. A follower campaigns within
@@ -90,28 +92,27 @@ impl Episode {
     }
 }
 
-impl World {
+impl Majority {
     /// Returns the episode that starts with fault `number`, which has just been injected into
     /// `target` while every member followed `leader`.
     pub(super) fn new_episode(
         &self,
+        cx: &Context,
         (number, action): (usize, &Action),
         target: MemberId,
         leader: MemberId,
     ) -> Option<Episode> {
-        let members = self.machines.members();
-        let outlier_ns = OUTLIER_DELAYS * self.setup.options.network.delay_ns;
-        let is_cut = |it: &&MemberId| !self.network.is_linked(leader, **it);
-        let may_be_paused = self.now_ns < self.majority.moves.1;
+        let members = cx.machines.members();
+        let outlier_ns = OUTLIER_DELAYS * cx.setup.options.network.delay_ns;
+        let is_cut = |it: &&MemberId| !cx.network.is_linked(leader, **it);
+        let may_be_paused = cx.now_ns < self.moves.1;
         let (failure, member) = match action {
             Action::CutLink => (Failure::Link(*members.iter().find(is_cut)?), leader),
             Action::SlowDisk(_) | Action::StalledDisk => (Failure::Disk, target),
             Action::Crash if !may_be_paused => (Failure::Killed, target),
             Action::Crash | Action::Pause | Action::PowerLoss => (Failure::Frozen, target),
             // With longer outliers, each link acts as a separate partition that comes and goes.
-            Action::SlowLinks(factor)
-                if factor * outlier_ns <= self.setup.election_ns() * 2 / 3 =>
-            {
+            Action::SlowLinks(factor) if factor * outlier_ns <= cx.setup.election_ns() * 2 / 3 => {
                 (Failure::SlowLinks, target)
             }
             Action::Partition(Shape::Isolate, Direction::Both) => (Failure::Isolated, target),
@@ -123,28 +124,28 @@ impl World {
             Failure::Killed => self.usual_latency_ns(),
             Failure::SlowLinks => NEVER_NS,
             Failure::Link(_) if may_be_paused => NEVER_NS,
-            _ => FAILOVER_ELECTIONS * self.setup.election_ns(),
+            _ => FAILOVER_ELECTIONS * cx.setup.election_ns(),
         };
         Some(Episode {
             fault: (number, action.spec().name),
             failure,
             member,
             voters: members.len(),
-            began_ns: self.now_ns,
+            began_ns: cx.now_ns,
             is_active: true,
             awaits_leader,
-            recovered_ns: self.now_ns + outage_ns,
+            recovered_ns: cx.now_ns + outage_ns,
             elected_ns: 0,
             candidate: (0, leader),
         })
     }
 
     fn usual_latency_ns(&self) -> u64 {
-        DELAYS_PER_OPERATION * self.majority.delay_ns + BATCHING_NS
+        DELAYS_PER_OPERATION * self.delay_ns + BATCHING_NS
     }
 
     pub(super) fn end_episode_fault(&mut self, number: usize) {
-        let episode = &mut self.majority.episode;
+        let episode = &mut self.episode;
         if let Some(episode) = episode.as_mut().filter(|it| it.fault.0 == number) {
             episode.is_active = false;
         }
@@ -153,16 +154,16 @@ impl World {
     }
 
     /// Allows for the leadership transfer that is starting.
-    pub(super) fn on_episode_transfer(&mut self) {
-        let elected_ns = self.now_ns + self.usual_latency_ns();
-        if let Some(episode) = &mut self.majority.episode {
+    pub(super) fn on_episode_transfer(&mut self, cx: &Context) {
+        let elected_ns = cx.now_ns + self.usual_latency_ns();
+        if let Some(episode) = &mut self.episode {
             episode.elected_ns = elected_ns;
         }
     }
 
     /// Records that `member` requests votes. A split vote costs another timeout.
-    pub(super) fn on_candidate(&mut self, member: MemberId, term: u64) {
-        let Some(episode) = &mut self.majority.episode else {
+    pub(super) fn on_candidate(&mut self, cx: &mut Context, member: MemberId, term: u64) {
+        let Some(episode) = &mut self.episode else {
             return;
         };
         // The two followers of a killed leader must agree on one candidate.
@@ -170,49 +171,49 @@ impl World {
         if term > episode.candidate.0 {
             episode.candidate = (term, member);
         } else if episode.candidate != (term, member) && episode.awaits_leader && may_split {
-            episode.elected_ns = self.now_ns + FAILOVER_ELECTIONS * self.setup.election_ns();
-            self.checks
+            episode.elected_ns = cx.now_ns + FAILOVER_ELECTIONS * cx.setup.election_ns();
+            cx.checks
                 .coverage
                 .mark("exempt: the failover bound, in an election with two candidates");
         }
     }
 
-    pub(in crate::engine::world) fn on_elected(&mut self, leader: MemberId) {
-        if let Some(episode) = &mut self.majority.episode
+    pub(crate) fn on_elected(&mut self, cx: &Context, leader: MemberId) {
+        if let Some(episode) = &mut self.episode
             && !episode.is_faulty(leader)
             && std::mem::take(&mut episode.awaits_leader)
         {
             // A follower may receive the entries that it has missed one at a time.
-            let last = |id| self.checks.raft.shadow(id).memory.last();
-            let shortest = self.machines.members().into_iter().map(last).min();
+            let last = |id| cx.checks.raft.shadow(id).memory.last();
+            let shortest = cx.machines.members().into_iter().map(last).min();
             let missed = last(leader) - shortest.unwrap_or(0);
-            let catch_up_ns = missed * OUTLIER_DELAYS * self.majority.delay_ns;
-            episode.recovered_ns = episode.recovered_ns.min(self.now_ns) + catch_up_ns;
-            episode.elected_ns = episode.elected_ns.min(self.now_ns);
+            let catch_up_ns = missed * OUTLIER_DELAYS * self.delay_ns;
+            episode.recovered_ns = episode.recovered_ns.min(cx.now_ns) + catch_up_ns;
+            episode.elected_ns = episode.elected_ns.min(cx.now_ns);
         }
     }
 
     /// Ends the episode if `follower` has missed entries because of the fault. It cannot tell whether
     /// the snapshot includes its pending writes, so it must let them time out.
-    pub(in crate::engine::world) fn on_snapshot_needed(&mut self, follower: MemberId) {
+    pub(crate) fn on_snapshot_needed(&mut self, cx: &mut Context, follower: MemberId) {
         let has_missed = |it: &mut Episode| {
             it.failure == Failure::Link(follower)
                 || it.failure == Failure::SlowLinks && !it.is_faulty(follower)
         };
-        if self.majority.episode.take_if(has_missed).is_some() {
-            self.count("exempt: the failover bound, after a follower needed a snapshot");
+        if self.episode.take_if(has_missed).is_some() {
+            cx.count("exempt: the failover bound, after a follower needed a snapshot");
         }
     }
 
     /// Checks the pending requests, and the condition that an isolated member reports.
-    pub(super) fn check_episode(&mut self) -> Result<(), Violation> {
-        let Some(episode) = &self.majority.episode else {
+    pub(super) fn check_episode(&mut self, cx: &mut Context) -> Checked {
+        let Some(episode) = &self.episode else {
             return Ok(());
         };
-        let due_ns = episode.began_ns + ISOLATION_ELECTIONS * self.setup.election_ns();
-        if episode.failure == Failure::Isolated && episode.is_active && self.now_ns > due_ns {
-            let condition = self.machines.process(episode.member).availability.condition;
-            self.checks
+        let due_ns = episode.began_ns + ISOLATION_ELECTIONS * cx.setup.election_ns();
+        if episode.failure == Failure::Isolated && episode.is_active && cx.now_ns > due_ns {
+            let condition = cx.machines.process(episode.member).availability.condition;
+            cx.checks
                 .expect("majority.condition", !condition.can_serve(), || {
                     format!(
                         "{} still accepts clients, but has been isolated since {}",
@@ -221,18 +222,18 @@ impl World {
                     )
                 })?;
         }
-        for member in self.machines.running() {
-            let pending = self.machines.process(member).pending.values();
+        for member in cx.machines.running() {
+            let pending = cx.machines.process(member).pending.values();
             let deadlines = pending.filter_map(|it| Some((self.deadline_ns(member, it)?, it)));
             if let Some((_, request)) = deadlines.min_by_key(|it| it.0) {
-                self.check_availability(member, &request.clone())?;
+                self.check_availability(cx, member, &request.clone())?;
             }
         }
         Ok(())
     }
 
     fn deadline_ns(&self, member: MemberId, request: &PendingRequest) -> Option<u64> {
-        let episode = self.majority.episode.as_ref()?;
+        let episode = self.episode.as_ref()?;
         let latency_ns = match episode.failure {
             Failure::Disk if episode.is_faulty(member) => self.usual_latency_ns() + BYPASS_NS,
             _ => self.usual_latency_ns(),
@@ -244,17 +245,18 @@ impl World {
     }
 
     /// Checks that `request`, which has been pending until now, is not overdue.
-    pub(in crate::engine::world) fn check_availability(
+    pub(crate) fn check_availability(
         &mut self,
+        cx: &mut Context,
         member: MemberId,
         request: &PendingRequest,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let deadline_ns = self.deadline_ns(member, request);
-        let (Some(deadline_ns), Some(episode)) = (deadline_ns, &self.majority.episode) else {
+        let (Some(deadline_ns), Some(episode)) = (deadline_ns, &self.episode) else {
             return Ok(());
         };
-        self.checks
-            .expect("majority.available", self.now_ns <= deadline_ns, || {
+        cx.checks
+            .expect("majority.available", cx.now_ns <= deadline_ns, || {
                 format!(
                     "{} did not respond in time to a request ({}): it arrived at {} and was due \
                      by {}, and {}",

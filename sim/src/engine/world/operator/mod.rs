@@ -6,20 +6,19 @@
 
 mod membership;
 
+use std::collections::{BTreeSet, VecDeque};
+
 use bytes::Bytes;
 use quorate_core::boundary::MembersChange;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
-use super::World;
 use super::event::Event;
-use super::healing::state::Phase;
 use super::workload::call::{Call, alarm_call, compact, delete, key};
-use super::workload::client::OPERATOR;
-use crate::check::Violation;
+use super::{Command, Context};
 use crate::runtime::random::{Purpose, Stream};
-use membership::Reconfiguration;
+use membership::Job;
 
 /// The typical interval between the operator's alarm checks.
 const POLL_NS: u64 = 150_000_000;
@@ -29,106 +28,108 @@ const MIN_FREE_BYTES: u64 = 4_000;
 
 /// The state of the simulated operator.
 pub(crate) struct Operator {
-    reconfiguration: Reconfiguration,
-    /// The random number generator for the simulated operator's choices when it handles a NOSPACE
-    /// alarm.
+    /// Randomness for membership changes.
     stream: Stream,
+    /// Randomness for the handling of NOSPACE alarms.
+    alarm_stream: Stream,
+    job: Option<Job>,
+    /// The resizes that have not finished, as (voters, the member to remove first).
+    resizes: VecDeque<(usize, MemberId)>,
+    replacements: usize,
+    /// The number of member IDs that the operator has generated.
+    new_members: u64,
+    /// The removed members whose machines are still on.
+    removed: Vec<MemberId>,
+    /// The number of committed membership changes that the machines reflect.
+    followed: usize,
+    is_step_scheduled: bool,
 }
 
 impl Operator {
     pub(super) fn new(seed: u64) -> Self {
         Self {
-            reconfiguration: Reconfiguration::new(seed),
-            stream: Stream::new(seed, Purpose::Operator, 1),
+            stream: Stream::new(seed, Purpose::Heal, 1),
+            alarm_stream: Stream::new(seed, Purpose::Operator, 1),
+            job: None,
+            resizes: VecDeque::new(),
+            replacements: 0,
+            new_members: 0,
+            removed: Vec::new(),
+            followed: 0,
+            is_step_scheduled: false,
         }
     }
 
     /// Returns whether all replacements and resizes have finished, and all removed members are off.
-    pub(super) fn replacements_done(&self) -> bool {
-        self.reconfiguration.is_idle()
+    pub(super) fn is_idle(&self) -> bool {
+        self.job.is_none() && self.resizes.is_empty() && self.removed.is_empty()
     }
 
-    pub(super) fn note_removed(&mut self, member: MemberId) {
-        self.reconfiguration.removed.push(member);
-    }
-
-    /// Returns a request that frees space: a compaction, or a deletion of all keys that start with
-    /// `key-`. The keys of the lock, election and linearizability workloads have other prefixes,
-    /// and are kept.
-    fn free_space(&mut self, revision: i64) -> Call {
-        if !self.stream.chance(500_000) {
-            return compact(revision, false);
+    /// Schedules the next poll. If NOSPACE is raised, returns the member to send requests to, and
+    /// whether any member is short of space. With `healed`, only those members count.
+    pub(super) fn poll_alarms(
+        &mut self,
+        cx: &mut Context,
+        healed: Option<&BTreeSet<MemberId>>,
+    ) -> Option<(MemberId, bool)> {
+        cx.schedule_after(self.alarm_stream.with_tail(POLL_NS), Event::OperatorStep);
+        let members = healed.map_or(cx.machines.members(), |it| it.iter().copied().collect());
+        let size_of = |member| Some((member, cx.machines.node(member)?.view().size_bytes()));
+        let running: Vec<_> = members.into_iter().filter_map(size_of).collect();
+        if !cx.checks.has_no_space() || running.is_empty() {
+            return None;
         }
-        delete(pb::DeleteRangeRequest {
+        let quota = cx.setup.quota_bytes() as u64;
+        let is_full = running.iter().any(|it| it.1 + MIN_FREE_BYTES >= quota);
+        Some((self.alarm_stream.pick(&running).0, is_full))
+    }
+
+    /// Returns the requests that disarm the NOSPACE alarms. If a member `is_full`, returns a
+    /// compaction instead, or a deletion of all keys that start with `key-`. The keys of the lock,
+    /// election and linearizability workloads have other prefixes, and are kept.
+    pub(super) fn clear_alarms(&mut self, cx: &mut Context, is_full: bool) -> Vec<Call> {
+        if !is_full {
+            cx.count("alarm ended by the operator");
+            let no_space = pb::AlarmType::Nospace;
+            let alarms = cx.checks.ledger.model().alarms();
+            let raised = alarms.iter().filter(|it| it.alarm == no_space as i32);
+            let disarm =
+                raised.map(|it| alarm_call(AlarmAction::Deactivate, it.member_id, no_space));
+            return disarm.collect();
+        }
+        if !self.alarm_stream.chance(500_000) {
+            return vec![compact(cx.checks.ledger.model().revision(), false)];
+        }
+        vec![delete(pb::DeleteRangeRequest {
             key: key(0),
             range_end: Bytes::from_static(b"key."),
             prev_kv: false,
-        })
+        })]
     }
 }
 
-impl World {
-    /// Requests new peer URLs for `member`. One in four requests uses the URL of member `m1`, to
-    /// exercise the rejection of duplicate URLs.
-    pub(super) fn change_urls(&mut self, member: MemberId) -> Result<(), Violation> {
-        let number = self.now_ns / 1_000 % 1_000_000;
-        let duplicate_url = self.setup.initial_members[0].peer_urls[0].clone();
-        let peer_urls = match number % 4 {
-            0 => vec![duplicate_url],
-            1 => vec![
-                format!("http://10.1.0.{number}:2380"),
-                "http://10.1.1.1:2380".to_owned(),
-            ],
-            _ => vec![format!("http://10.1.0.{number}:2380")],
-        };
-        let running = self.machines.running();
-        if running.is_empty() {
-            return Ok(());
-        }
-        self.count("change of addresses asked for");
-        let target = running[number as usize % running.len()];
-        let change = MembersChange::UpdateUrls { member, peer_urls };
-        self.probe(target, Call::ChangeMembers(change))
-    }
+/// Returns the request with which the operator lists the alarms before it acts on them.
+pub(super) fn list_alarms(is_full: bool) -> Call {
+    let alarm = [pb::AlarmType::None, pb::AlarmType::Nospace][usize::from(is_full)];
+    alarm_call(AlarmAction::Get, 0, alarm)
+}
 
-    /// Performs the next action of the simulated operator, who responds to NOSPACE alarms. While an
-    /// alarm is raised and a member is short of space, the operator deletes keys or compacts. Once
-    /// all running members have free space, the operator disarms the alarms.
-    pub(super) fn run_operator(&mut self) -> Result<(), Violation> {
-        let after_ns = self.operator.stream.with_tail(POLL_NS);
-        self.schedule_after(after_ns, Event::OperatorStep);
-        let alarms = self.checks.ledger.model().alarms();
-        let no_space = pb::AlarmType::Nospace as i32;
-        let raised: Vec<_> = alarms.iter().filter(|it| it.alarm == no_space).collect();
-        let members: Vec<_> = match &self.healing.phase {
-            Phase::Converging(round) => round.healed.iter().copied().collect(),
-            _ => self.machines.members(),
-        };
-        let size_of = |member: MemberId| {
-            let process = self.machines[&member].process.as_ref()?;
-            Some((member, process.node.view().size_bytes()))
-        };
-        let running: Vec<_> = members.into_iter().filter_map(size_of).collect();
-        if raised.is_empty() || running.is_empty() {
-            return Ok(());
-        }
-        let quota = self.setup.quota_bytes() as u64;
-        let is_full = running
-            .iter()
-            .any(|(_, size)| size + MIN_FREE_BYTES >= quota);
-        let (target, _) = *self.operator.stream.pick(&running);
-        let alarm = [pb::AlarmType::None, pb::AlarmType::Nospace][usize::from(is_full)];
-        self.submit_as(OPERATOR, target, alarm_call(AlarmAction::Get, 0, alarm))?;
-        if !is_full {
-            self.count("alarm ended by the operator");
-            for alarm in raised {
-                let call = alarm_call(AlarmAction::Deactivate, alarm.member_id, alarm.alarm());
-                self.submit_as(OPERATOR, target, call)?;
-            }
-            return Ok(());
-        }
-        let revision = self.checks.ledger.model().revision();
-        let call = self.operator.free_space(revision);
-        self.submit_as(OPERATOR, target, call)
+/// Requests new peer URLs for `member`. One in four requests uses the URL of member `m1`, to
+/// exercise the rejection of duplicate URLs.
+pub(super) fn change_urls(cx: &mut Context, member: MemberId) -> Option<Command> {
+    let number = cx.now_ns / 1_000 % 1_000_000;
+    let new_url = format!("http://10.1.0.{number}:2380");
+    let peer_urls = match number % 4 {
+        0 => vec![cx.setup.initial_members[0].peer_urls[0].clone()],
+        1 => vec![new_url, "http://10.1.1.1:2380".to_owned()],
+        _ => vec![new_url],
+    };
+    let running = cx.machines.running();
+    if running.is_empty() {
+        return None;
     }
+    cx.count("change of addresses asked for");
+    let target = running[number as usize % running.len()];
+    let change = MembersChange::UpdateUrls { member, peer_urls };
+    Some(Command::Probe(target, Call::ChangeMembers(change)))
 }

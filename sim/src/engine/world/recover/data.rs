@@ -9,19 +9,18 @@ use quorate_core::replica::{self, Opened};
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::Metadata;
 
+use super::Recovery;
 use crate::check::outcome::{Checked, OrViolation as _, violation};
 use crate::check::restored::{History, expect_equal};
 use crate::check::show;
-use crate::engine::world::World;
 use crate::engine::world::machine::Machine;
 use crate::engine::world::offline::{Observer, Original, empty_disk, read_directory};
 use crate::engine::world::snapshots::stream_snapshot;
 use crate::engine::world::solo::{Progress, Solo};
 use crate::engine::world::workload::call::{probe_key, put_key};
 use crate::runtime::disk::SimDisk;
-use crate::runtime::random::Stream;
 
-impl World {
+impl Recovery<'_> {
     /// Reads a member's durable data as recovery does, and checks that the result includes the
     /// member's whole log. Also returns the history of that log. Returns `None` if the member has
     /// not finished bootstrapping or joining, was removed, or has altered data.
@@ -110,12 +109,7 @@ impl World {
     }
 
     /// Writes the new cluster's data directory, and runs the other offline tools on that state.
-    pub(super) fn rebuild(
-        &mut self,
-        survivor: Survivor,
-        history: &History,
-        stream: &mut Stream,
-    ) -> Checked {
+    pub(super) fn rebuild(&mut self, survivor: Survivor, history: &History) -> Checked {
         history
             .check_replay(self.setup.lease_config())
             .or_violation("recover.tools")?;
@@ -135,14 +129,14 @@ impl World {
             format!("the recovered cluster reuses an ID from the old cluster ({own:x?})")
         })?;
         let revision = survivor.summary().revision;
-        let bumped = Revision(revision.0 + stream.between(1, 1_000_000) as i64);
+        let bumped = Revision(revision.0 + self.stream.between(1, 1_000_000) as i64);
         let mut plan = RestorePlan {
             members: vec![record(member, survivor.own().peer_urls.clone())],
             own,
             log: self.setup.wal_options(),
-            bumped: (!stream.chance(400_000)).then_some(bumped),
+            bumped: (!self.stream.chance(400_000)).then_some(bumped),
         };
-        let disk = empty_disk(stream);
+        let disk = empty_disk(&mut self.stream);
         let restored = survivor.restore(disk.clone(), &plan, &mut Observer { approves: true });
         restored.or_violation("recover.works")?;
         let disk = original.check_directory(&disk, &plan)?;
@@ -154,11 +148,11 @@ impl World {
             )
         })?;
         // A plan may list its members in any order.
-        let others = (1..=stream.below(3)).rev();
+        let others = (1..=self.stream.below(3)).rev();
         plan.members
             .extend(others.map(|id| record(MemberId(id), vec![format!("http://new{id}:2380")])));
         original.check_inspection()?;
-        original.check_restore(&plan, stream)?;
+        original.check_restore(&plan, &mut self.stream)?;
         self.checks.expect("recover.tools", true, String::new)
     }
 

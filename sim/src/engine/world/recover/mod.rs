@@ -20,7 +20,11 @@ use quorate_core::types::MemberId;
 use quorate_core::wal::Metadata;
 
 use self::probes::{Access, Host, OBSTACLES};
-use super::World;
+use super::Context;
+use super::checks::Checkers;
+use super::machine::Machines;
+use super::recorder::Recorder;
+use super::setup::Setup;
 use crate::check::outcome::{Checked, violation};
 use crate::runtime::initial_members::name;
 use crate::runtime::random::Stream;
@@ -32,10 +36,29 @@ const LOSSES: usize = 8;
 /// Each member's host, and its status unless the member is down or lost.
 type Hosts = BTreeMap<MemberId, (Host, Option<Status>)>;
 
-impl World {
+/// One test of the recovery tool. It reads the cluster's machines, and never changes them.
+pub(super) struct Recovery<'a> {
+    setup: &'a Setup,
+    machines: &'a Machines,
+    checks: &'a mut Checkers,
+    recorder: &'a mut Recorder,
+    stream: Stream,
+}
+
+impl<'a> Recovery<'a> {
+    pub(super) fn new(cx: &'a mut Context, stream: Stream) -> Self {
+        Self {
+            setup: &cx.setup,
+            machines: &cx.machines,
+            checks: &mut cx.checks,
+            recorder: &mut cx.recorder,
+            stream,
+        }
+    }
+
     /// Recovers from the disk of `member`, or else from another usable one. Returns `false` if
     /// there is none.
-    pub(super) fn test_recovery(&mut self, member: MemberId, mut stream: Stream) -> Checked<bool> {
+    pub(super) fn run(mut self, member: MemberId) -> Checked<bool> {
         let mut survivors = BTreeMap::new();
         for id in self.machines.intact() {
             survivors.extend(self.read_survivor(id)?.map(|it| (id, it)));
@@ -44,16 +67,16 @@ impl World {
             return Ok(false);
         };
         for _ in 0..LOSSES {
-            let (mut hosts, mut next) = (self.lose_members(&mut stream), Some(first));
+            let (mut hosts, mut next) = (self.lose_members(), Some(first));
             // The operator stops each member that it is sent to, so none comes up twice.
             while let Some((member, (survivor, _))) =
                 next.and_then(|it| survivors.get_key_value(&it))
             {
                 hosts.insert(
                     *member,
-                    (Host::sample(&mut stream, Access::Direct, true), None),
+                    (Host::sample(&mut self.stream, Access::Direct, true), None),
                 );
-                next = self.attempt_recovery(survivor, &mut hosts, &mut stream)?;
+                next = self.attempt_recovery(survivor, &mut hosts)?;
                 if next.is_some_and(|it| hosts[&it].1.is_none()) {
                     let evidence = "recovery sends the operator to a stopped member";
                     return violation("recover.works", evidence.to_owned());
@@ -61,12 +84,13 @@ impl World {
             }
         }
         let (survivor, history) = survivors.remove(&first).expect("the member was read");
-        self.rebuild(survivor, &history, &mut stream)?;
+        self.rebuild(survivor, &history)?;
         Ok(true)
     }
 
     /// Chooses the members that are lost, and how each member can be reached.
-    fn lose_members(&self, stream: &mut Stream) -> Hosts {
+    fn lose_members(&mut self) -> Hosts {
+        let stream = &mut self.stream;
         let loss_ppm = *stream.pick(&[200_000, 600_000, 700_000]);
         let obstacle_ppm = *stream.pick(&[0, 0, 300_000, 800_000]);
         let hosts = self.machines.iter().map(|(id, machine)| {
@@ -87,13 +111,12 @@ impl World {
         &mut self,
         survivor: &Survivor,
         hosts: &mut Hosts,
-        stream: &mut Stream,
     ) -> Checked<Option<MemberId>> {
         let (own, cluster) = (name(survivor.own().id), self.setup.cluster);
         let probe = |record: &MemberRecord| {
             let member = record.id;
             // A member that was added but never started has no machine.
-            let absent = || (Host::sample(stream, Access::Direct, true), None);
+            let absent = || (Host::sample(&mut self.stream, Access::Direct, true), None);
             let (host, status) = hosts.entry(member).or_insert_with(absent);
             host.probe(record, Metadata { member, cluster }, status.clone())
         };
@@ -102,7 +125,7 @@ impl World {
             ProbeResult::assume_down(&mut probes, &format!("{:x}", id.0));
         }
         let decision = check_recovery(survivor.summary(), &ProbeResult::evidence_of(&probes));
-        self.count(outcome(&decision));
+        self.checks.coverage.count(outcome(&decision));
         self.recorder
             .trace(&[31], outcome(&decision).as_bytes(), || {
                 let probes = probes
@@ -156,7 +179,9 @@ impl World {
         let is_available =
             |id| id == survivor.own().id || hosts.get(&id).is_some_and(|it| it.1.is_some());
         if !self.knows_membership(survivor) {
-            self.count("exempt: quorum check of a recovery from an outdated member list");
+            self.checks
+                .coverage
+                .count("exempt: quorum check of a recovery from an outdated member list");
         } else if self.checks.raft.history.last().have_quorum(is_available) {
             return Some("the running voters can still form a quorum".to_owned());
         }

@@ -7,12 +7,17 @@
 
 use quorate_core::internal::{Input, StopReason};
 use quorate_core::types::{MemberId, Term};
+use quorate_core::wal::WalError;
 use quorate_proto::raftpb::{Message, MessageType};
 
-use super::{Data, RejoinEvent};
-use crate::check::{Violation, show};
+use super::safety::expect_of;
+use super::schedule_at_site;
+use super::startup::condemn;
+use super::{Data, RejoinEvent, Rejoins};
+use crate::check::outcome::Checked;
+use crate::check::show;
 use crate::engine::machine::{Machine, StartupState, Task};
-use crate::engine::world::World;
+use crate::engine::world::{Command, Commands, Context};
 
 /// A fork must stop once it has received heartbeats for this many election timeouts. It may first
 /// have to elect itself.
@@ -24,55 +29,56 @@ pub(super) struct Fork {
     heartbeats: u32,
 }
 
-impl World {
-    pub(super) fn fork(&mut self, member: MemberId) -> Option<&mut Fork> {
-        let host = &self.machines[&member];
-        let fork = self
-            .rejoins
-            .sites
-            .get_mut(&host.number)?
-            .fork
-            .as_deref_mut();
+impl Rejoins {
+    pub(super) fn fork(&mut self, cx: &Context, member: MemberId) -> Option<&mut Fork> {
+        let host = &cx.machines[&member];
+        let fork = self.sites.get_mut(&host.number)?.fork.as_deref_mut();
         fork.filter(|it| !host.is_lost && it.machine.incarnation == host.incarnation)
     }
 
-    pub(super) fn start_fork(&mut self, member: MemberId, startup: StartupState) {
-        self.note(member, "runs a second cluster", "");
-        let host = &self.machines[&member];
+    pub(super) fn start_fork(&mut self, cx: &mut Context, member: MemberId, startup: StartupState) {
+        cx.note(member, "runs a second cluster", "");
+        let host = &cx.machines[&member];
         let (mut settings, stream) = (host.settings.clone(), host.choices.clone());
         settings.disk.stall_ppm = 0;
         let mut machine = Machine::new(startup.member(), host.number, settings, stream);
         (machine.disk, machine.incarnation) = (host.disk.clone(), host.incarnation);
-        machine.start(self.now_ns, startup, ());
-        self.site_mut(member).fork = Some(Box::new(Fork {
+        machine.start(cx.now_ns, startup, ());
+        self.site_mut(cx, member).fork = Some(Box::new(Fork {
             machine,
             heartbeats: 0,
         }));
-        self.queue_fork_tasks(member);
+        self.queue_fork_tasks(cx, member);
     }
 
     /// Passes a message for a member that is not running to its fork, if it has one.
-    pub(in crate::engine::world) fn deliver_to_fork(&mut self, member: MemberId, message: Message) {
-        let (now_ns, from) = (self.now_ns, MemberId(message.from));
-        if let Some(fork) = self.fork(member) {
+    pub(crate) fn deliver_to_fork(&mut self, cx: &mut Context, member: MemberId, message: Message) {
+        let (now_ns, from) = (cx.now_ns, MemberId(message.from));
+        if let Some(fork) = self.fork(cx, member) {
             // A heartbeat with a context belongs to a read, and is no measure of time.
             fork.heartbeats += u32::from(
                 message.kind() == Ok(MessageType::MsgHeartbeat) && message.context.is_empty(),
             );
             fork.machine
                 .push_input(now_ns, Input::Receive { from, message });
-            self.queue_fork_tasks(member);
+            self.queue_fork_tasks(cx, member);
         }
     }
 
-    pub(super) fn run_fork_task(&mut self, member: MemberId, task: Task) -> Result<(), Violation> {
-        let (now_ns, election_ticks) = (self.now_ns, self.setup.options.election_ticks);
+    pub(super) fn run_fork_task(
+        &mut self,
+        cx: &mut Context,
+        member: MemberId,
+        task: Task,
+    ) -> Checked<Commands> {
+        let (now_ns, election_ticks) = (cx.now_ns, cx.setup.options.election_ticks);
         let Fork {
             machine,
             heartbeats,
-        } = self.fork(member).expect("the process has not exited");
-        if machine.run_alone(now_ns, task).is_err() || machine.disk.is_powered_off() {
-            return self.exit_on_disk_error(member);
+        } = self.fork(cx, member).expect("the process has not exited");
+        let result = machine.run_unchecked::<WalError>(now_ns, task, |_, _| Ok(()));
+        if result.is_err() || machine.disk.is_powered_off() {
+            return Ok(vec![Command::ExitOnDiskError(member)]);
         }
         let (heartbeats, process) = (*heartbeats, machine.process());
         let (cause, has_stopped) = match &process.stop_reason {
@@ -80,41 +86,37 @@ impl World {
             reason => (None, reason.is_some()),
         };
         let is_unchanged = process.node.status().last.1 == Term(1);
-        let is_restored = self.site(member).data == Data::Restored;
+        let is_restored = self.site(cx, member).data == Data::Restored;
         if is_restored && has_stopped {
-            self.note(member, "exits after a partial restore", "");
-            self.abort_startup(member);
-            return self.checks.expect(
-                "repair.justified",
-                cause.is_none() || !is_unchanged,
-                || {
-                    format!(
-                        "{} gave up the data that an operator had restored",
-                        show::member(member)
-                    )
-                },
-            );
+            cx.note(member, "exits after a partial restore", "");
+            let is_kept = cause.is_none() || !is_unchanged;
+            let problem = "gave up the data that an operator had restored";
+            expect_of(cx, "repair.justified", member, is_kept, problem)?;
+            return Ok(vec![Command::AbortStartup(member)]);
         }
         if let Some(cause) = cause {
-            self.count("second cluster stopped");
-            return self.condemn(member, cause);
+            cx.count("second cluster stopped");
+            return condemn(cx, member, cause);
         }
-        self.queue_fork_tasks(member);
+        self.queue_fork_tasks(cx, member);
         // Only a leader that knew its old log can tell that a member was restored.
         let is_in_time = is_restored || heartbeats <= ELECTIONS_MAX * election_ticks;
-        self.checks.expect("repair.one-cluster", is_in_time, || {
+        cx.checks.expect("repair.one-cluster", is_in_time, || {
             format!(
                 "{} still runs a second cluster after {heartbeats} heartbeats from the \
                  leader of the first",
                 show::member(member)
             )
-        })
+        })?;
+        Ok(Vec::new())
     }
 
-    fn queue_fork_tasks(&mut self, member: MemberId) {
-        while let Some((at_ns, task)) = self.fork(member).and_then(|it| it.machine.next_scheduled())
+    fn queue_fork_tasks(&mut self, cx: &mut Context, member: MemberId) {
+        while let Some((at_ns, task)) = self
+            .fork(cx, member)
+            .and_then(|it| it.machine.next_scheduled())
         {
-            self.schedule_at_site(at_ns, member, RejoinEvent::ForkTask(task));
+            schedule_at_site(cx, at_ns, member, RejoinEvent::ForkTask(task));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Runs the members that have `--auto-rejoin`.
 //!
 //! A *site* is a machine with its name and peer URLs. It outlasts the member IDs that it runs under.
-//! The checkers track each ID separately, so `World::machines` has one entry per ID. The site's
+//! The checkers track each ID separately, so `Context::machines` has one entry per ID. The site's
 //! machine is in the entry of the ID that it last started under, and its other entries are lost.
 
 mod fork;
@@ -12,35 +12,31 @@ mod startup;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::checkpoint::MemberRecord;
-use quorate_core::repair::{PeerState, is_rejoining_voter};
+use quorate_core::repair::PeerState;
 use quorate_core::types::MemberId;
-use quorate_proto::etcdserverpb as pb;
 
-use super::World;
 use super::event::Event;
-use super::machine::Machine;
 use super::setup::Setup;
-use crate::check::Violation;
+use super::{Command, Commands, Context};
+use crate::check::outcome::Checked;
 use crate::engine::machine::Task;
-use crate::runtime::initial_members::name;
 use crate::runtime::random::{Purpose, Stream};
-use crate::runtime::trace::line;
 
 /// The state of all rejoins. A run without `--auto-rejoin` has no sites.
-pub(super) struct Rejoins {
+pub(crate) struct Rejoins {
     /// The sites, by machine number.
     sites: BTreeMap<u64, Site>,
     stream: Stream,
     /// The IDs whose removal the operator or a policy has requested.
-    pub(super) dismissed: BTreeSet<MemberId>,
+    dismissed: BTreeSet<MemberId>,
     /// The IDs that a site has offered to give up.
     abandoned: BTreeSet<MemberId>,
     /// Whether any member has lost data after it had started.
-    pub(super) has_lost_data: bool,
+    has_lost_data: bool,
 }
 
 #[derive(Default)]
-pub(super) struct Site {
+struct Site {
     /// The name, the peer URLs and the current ID.
     own: MemberRecord,
     /// The members in `--initial-cluster`.
@@ -50,15 +46,15 @@ pub(super) struct Site {
     /// Whether the peer URLs lead to another site with the same flags.
     is_duplicate: bool,
     /// Whether the operator is removing the site for good, and will then start it by mistake.
-    pub(super) is_retired: bool,
+    is_retired: bool,
     /// Whether the site responds to rejoin requests as etcd does.
-    pub(super) lacks_protocol: bool,
+    lacks_protocol: bool,
     /// The number of the joiner's current round, and the responses in it.
     round: (u64, Vec<Option<PeerState>>),
     /// The last obstacle that the joiner reported.
-    pub(super) obstacle: String,
+    obstacle: String,
     fork: Option<Box<fork::Fork>>,
-    pub(super) data: Data,
+    data: Data,
     attempt: Attempt,
 }
 
@@ -103,6 +99,7 @@ pub(crate) enum RejoinEvent {
 }
 
 pub(super) use polling::Query;
+pub(super) use startup::condemn;
 
 impl Rejoins {
     pub(super) fn new(setup: &Setup) -> Self {
@@ -122,54 +119,56 @@ impl Rejoins {
         let site = self.sites.values().find(|it| it.own.peer_urls == peer_urls);
         site.map(|it| it.own.id)
     }
-}
 
-impl Site {
-    fn new(own: MemberRecord, listed: Vec<MemberRecord>) -> Self {
-        Self {
-            newest_id: own.id,
-            own,
-            listed,
-            ..Self::default()
-        }
-    }
-}
-
-impl World {
-    pub(super) fn site(&self, member: MemberId) -> &Site {
-        &self.rejoins.sites[&self.machines[&member].number]
+    /// Records that the operator or a policy has requested the removal of `id`.
+    pub(super) fn on_dismissed(&mut self, id: MemberId) {
+        self.dismissed.insert(id);
     }
 
-    pub(super) fn site_mut(&mut self, member: MemberId) -> &mut Site {
-        let site = self.rejoins.sites.get_mut(&self.machines[&member].number);
+    pub(super) fn on_data_lost(&mut self) {
+        self.has_lost_data = true;
+    }
+
+    pub(super) fn has_lost_data(&self) -> bool {
+        self.has_lost_data
+    }
+
+    fn site(&self, cx: &Context, member: MemberId) -> &Site {
+        &self.sites[&cx.machines[&member].number]
+    }
+
+    fn site_mut(&mut self, cx: &Context, member: MemberId) -> &mut Site {
+        let site = self.sites.get_mut(&cx.machines[&member].number);
         site.expect("the run has --auto-rejoin")
     }
 
-    pub(super) fn on_rejoin_event(
+    pub(super) fn on_event(
         &mut self,
+        cx: &mut Context,
         member: MemberId,
         incarnation: u64,
         event: RejoinEvent,
-    ) -> Result<(), Violation> {
-        if self.machines[&member].incarnation != incarnation || self.site(member).own.id != member {
-            return Ok(());
+    ) -> Checked<Commands> {
+        if cx.machines[&member].incarnation != incarnation || self.site(cx, member).own.id != member
+        {
+            return Ok(Vec::new());
         }
         match event {
-            RejoinEvent::Poll => self.poll_joiner(member),
-            RejoinEvent::ForkTask(task) => self.run_fork_task(member, task),
+            RejoinEvent::Poll => self.poll_joiner(cx, member),
+            RejoinEvent::ForkTask(task) => self.run_fork_task(cx, member, task),
         }
-    }
-
-    fn schedule_at_site(&mut self, at_ns: u64, member: MemberId, event: RejoinEvent) {
-        let incarnation = self.machines[&member].incarnation;
-        self.schedule(at_ns, Event::Rejoin(member, incarnation, event));
     }
 
     /// Assigns the new machine entry of `member` to the site at its peer URLs, or creates that site.
-    pub(super) fn place_member(&mut self, member: MemberId) -> Result<(), Violation> {
-        let urls = self.checks.raft.addresses.at(u64::MAX);
-        let Some(current) = self.rejoins.member_at(&urls[&member]) else {
-            let number = self.machines[&member].number;
+    /// Returns the site's current ID if its machine was off, and is now being switched on again.
+    pub(super) fn place_member(
+        &mut self,
+        cx: &mut Context,
+        member: MemberId,
+    ) -> Checked<Option<MemberId>> {
+        let urls = cx.checks.raft.addresses.at(u64::MAX);
+        let Some(current) = self.member_at(&urls[&member]) else {
+            let number = cx.machines[&member].number;
             let record = |id: &MemberId| MemberRecord {
                 id: *id,
                 peer_urls: urls[id].clone(),
@@ -179,83 +178,89 @@ impl World {
                 name: format!("m{number}"),
                 ..record(&member)
             };
-            self.rejoins
-                .sites
+            self.sites
                 .insert(number, Site::new(own, urls.keys().map(record).collect()));
-            return Ok(());
+            return Ok(None);
         };
-        self.machines[&member].number = self.machines[&current].number;
-        self.machines[&member].is_lost = true;
-        self.site_mut(current).newest_id = member;
+        cx.machines[&member].number = cx.machines[&current].number;
+        cx.machines[&member].is_lost = true;
+        self.site_mut(cx, current).newest_id = member;
         // The operator may have switched the machine off while this change was in flight.
-        if std::mem::take(&mut self.machines[&current].is_lost) {
-            self.operator.note_removed(current);
-            self.boot_later(current);
+        let was_off = std::mem::take(&mut cx.machines[&current].is_lost);
+        if was_off {
+            cx.boot_later(current);
         }
-        self.check_is_wanted(current, "was added to the cluster again")
+        self.check_is_wanted(cx, current, "was added to the cluster again")?;
+        Ok(was_off.then_some(current))
     }
 
-    /// Moves a site's machine and its faults from the entry `old` to the entry `new`.
-    fn change_id(&mut self, old: MemberId, new: MemberId) {
-        if old == new {
-            return;
-        }
-        self.recorder.member_event("gives its place to", old, new.0);
-        self.machines.swap(old, new);
-        (self.machines[&old].id, self.machines[&new].id) = (old, new);
-        self.site_mut(new).own.id = new;
-        self.faults.retarget(old, new);
-        self.network.copy_faults(old, new);
-        self.workload.unpin_probe_watcher(old);
-        self.on_id_changed(old, new);
+    /// Moves a site's machine and its link faults from the entry `old` to the entry `new`.
+    fn change_id(&mut self, cx: &mut Context, old: MemberId, new: MemberId) -> Command {
+        cx.recorder.member_event("gives its place to", old, new.0);
+        cx.machines.swap(old, new);
+        (cx.machines[&old].id, cx.machines[&new].id) = (old, new);
+        self.site_mut(cx, new).own.id = new;
+        cx.network.copy_faults(old, new);
+        Command::FollowNewId { old, new }
     }
 
-    /// Starts a second process with the flags of `member`, on an empty disk. It runs until it gives
-    /// up. A process whose flags list no peer has nobody to ask, and is not simulated.
-    pub(super) fn start_duplicate(&mut self, member: MemberId) -> Result<bool, Violation> {
-        let (site, number) = (self.site(member), self.machines.next_number());
+    /// Adds a machine with the flags of `member` and an empty disk, and returns its ID. Its process
+    /// runs until it gives up. One whose flags list no peer has nobody to ask, and is not added.
+    pub(super) fn add_duplicate(&mut self, cx: &mut Context, member: MemberId) -> Option<MemberId> {
+        let (site, number) = (self.site(cx, member), cx.machines.next_number());
         if site.listed.len() == 1 {
-            return Ok(false);
+            return None;
         }
         let id = MemberId(number << 48);
-        let mut site = Site::new(
-            MemberRecord {
-                id,
-                ..site.own.clone()
-            },
-            site.listed.clone(),
-        );
-        site.is_duplicate = true;
-        self.rejoins.sites.insert(number, site);
-        let mut machine = Machine::with_options(id, self.setup.seed, number, &self.setup.options);
-        (machine.is_lost, machine.joins) = (true, self.machines[&member].joins);
-        self.machines.insert(id, machine);
-        self.checks.raft.add(id);
-        self.boot_or_rejoin(id).map(|()| true)
+        let mut site = Site::new(site.own.clone(), site.listed.clone());
+        (site.own.id, site.newest_id, site.is_duplicate) = (id, id, true);
+        self.sites.insert(number, site);
+        cx.create_machine(id);
+        cx.machines[&id].is_lost = true;
+        cx.machines[&id].joins = cx.machines[&member].joins;
+        Some(id)
     }
 
-    /// Returns whether every member runs, knows that all others have run, and is not rejoining.
-    pub(super) fn is_formed(&self) -> bool {
-        let members = self.machines.members();
-        let is_settled = |it: &pb::Member| {
-            let id = MemberId(it.id);
-            let is_rejoining = it.is_learner && is_rejoining_voter(id);
-            !is_rejoining && !it.client_urls.is_empty() && members.contains(&id)
-        };
-        members.iter().all(|member| {
-            let listed = self.node(*member).map(|it| it.status().members);
-            listed.is_some_and(|it| it.len() == members.len() && it.iter().all(is_settled))
-        })
+    pub(super) fn on_disk_replaced(&mut self, cx: &Context, member: MemberId, data: Data) {
+        self.has_lost_data = true;
+        self.site_mut(cx, member).data = data;
     }
 
-    /// Counts and records an event of the kind `kind`. Only the trace shows its `details`.
-    pub(super) fn note(&mut self, member: MemberId, kind: &'static str, details: &str) {
-        self.count(kind);
-        self.recorder.member_event(kind, member, 0);
-        if !details.is_empty() {
-            let text = || line(&name(member), "reports", details);
-            self.recorder
-                .trace(&[11, member.0], details.as_bytes(), text);
+    pub(super) fn set_lacks_protocol(
+        &mut self,
+        cx: &Context,
+        member: MemberId,
+        lacks_protocol: bool,
+    ) {
+        self.site_mut(cx, member).lacks_protocol = lacks_protocol;
+    }
+
+    pub(super) fn retire_site(&mut self, cx: &Context, member: MemberId) {
+        self.site_mut(cx, member).is_retired = true;
+    }
+
+    /// Returns whether the site of `member` has usable data of the run's cluster.
+    pub(super) fn uses_data(&self, cx: &Context, member: MemberId) -> bool {
+        self.site(cx, member).data == Data::InUse
+    }
+
+    pub(super) fn obstacle(&self, cx: &Context, member: MemberId) -> &str {
+        &self.site(cx, member).obstacle
+    }
+}
+
+fn schedule_at_site(cx: &mut Context, at_ns: u64, member: MemberId, event: RejoinEvent) {
+    let incarnation = cx.machines[&member].incarnation;
+    cx.schedule(at_ns, Event::Rejoin(member, incarnation, event));
+}
+
+impl Site {
+    fn new(own: MemberRecord, listed: Vec<MemberRecord>) -> Self {
+        Self {
+            newest_id: own.id,
+            own,
+            listed,
+            ..Self::default()
         }
     }
 }

@@ -4,9 +4,10 @@ use quorate_core::internal::Input;
 use quorate_core::repair::{PeerState, RejoinRequest};
 use quorate_core::types::MemberId;
 
-use super::RejoinEvent;
-use crate::check::Violation;
-use crate::engine::world::World;
+use super::schedule_at_site;
+use super::{RejoinEvent, Rejoins};
+use crate::check::outcome::Checked;
+use crate::engine::world::Context;
 use crate::engine::world::event::Event;
 
 /// The shortest round. A response that takes longer than its round has timed out.
@@ -36,19 +37,19 @@ enum Stage {
     Response(Box<PeerState>),
 }
 
-impl World {
-    pub(super) fn start_round(&mut self, member: MemberId) {
-        let contacts = self.contacts(member);
-        let joiner = self.machines[&member]
+impl Rejoins {
+    pub(super) fn start_round(&mut self, cx: &mut Context, member: MemberId) {
+        let contacts = self.contacts(cx, member);
+        let joiner = cx.machines[&member]
             .joiner
             .as_mut()
             .expect("the member is waiting");
         contacts.iter().for_each(|urls| joiner.on_contact(urls));
         let (request, peers) = (joiner.request(), joiner.peers());
-        let (round, network) = (self.site(member).round.0 + 1, self.setup.options.network);
-        self.site_mut(member).round = (round, vec![None; peers.len()]);
+        let (round, network) = (self.site(cx, member).round.0 + 1, cx.setup.options.network);
+        self.site_mut(cx, member).round = (round, vec![None; peers.len()]);
         for (position, urls) in peers.iter().enumerate() {
-            let Some(to) = self.rejoins.member_at(urls) else {
+            let Some(to) = self.member_at(urls) else {
                 continue;
             };
             let query = Query {
@@ -59,49 +60,45 @@ impl World {
                 request: request.clone(),
                 stage: Stage::Request,
             };
-            if self.healing.is_injecting_faults() && self.rejoins.stream.chance(network.repeat_ppm)
-            {
-                let after_ns = self.rejoins.stream.with_tail(DUPLICATE_DELAY_NS);
-                self.schedule_after(after_ns, Event::RejoinQuery(Box::new(query.clone())));
+            if cx.is_injecting_faults && self.stream.chance(network.repeat_ppm) {
+                let after_ns = self.stream.with_tail(DUPLICATE_DELAY_NS);
+                cx.schedule_after(after_ns, Event::RejoinQuery(Box::new(query.clone())));
             }
-            self.send_query(member, to, query);
+            self.send_query(cx, member, to, query);
         }
         let round_ns = ROUND_NS_MIN.max(ROUND_DELAYS_MIN * network.delay_ns);
-        let at_ns = self.now_ns + self.rejoins.stream.between(round_ns, 2 * round_ns);
-        self.schedule_at_site(at_ns, member, RejoinEvent::Poll);
+        let at_ns = cx.now_ns + self.stream.between(round_ns, 2 * round_ns);
+        schedule_at_site(cx, at_ns, member, RejoinEvent::Poll);
     }
 
     /// Returns the peer URLs of the running members that try to open Raft streams to `member`.
-    fn contacts(&self, member: MemberId) -> Vec<Vec<String>> {
+    fn contacts(&self, cx: &Context, member: MemberId) -> Vec<Vec<String>> {
         let dials = |peer: &MemberId| {
-            let listed = self.machines.process(*peer).node.status().members;
-            self.network.is_linked(*peer, member)
+            let listed = cx.machines.process(*peer).node.status().members;
+            cx.network.is_linked(*peer, member)
                 && listed
                     .iter()
-                    .any(|it| self.rejoins.member_at(&it.peer_urls) == Some(member))
+                    .any(|it| self.member_at(&it.peer_urls) == Some(member))
         };
-        let peers = self.machines.running().into_iter().filter(dials);
+        let peers = cx.machines.running().into_iter().filter(dials);
         peers
-            .map(|peer| self.site(peer).own.peer_urls.clone())
+            .map(|peer| self.site(cx, peer).own.peer_urls.clone())
             .collect()
     }
 
-    fn send_query(&mut self, from: MemberId, to: MemberId, query: Query) {
-        let link = self.network.link_status(from, to);
-        if !link.is_cut && !self.rejoins.stream.chance(link.loss_ppm) {
-            let after_ns = self.rejoins.stream.with_tail(link.delay_ns);
-            self.schedule_after(after_ns, Event::RejoinQuery(Box::new(query)));
+    fn send_query(&mut self, cx: &mut Context, from: MemberId, to: MemberId, query: Query) {
+        let link = cx.network.link_status(from, to);
+        if !link.is_cut && !self.stream.chance(link.loss_ppm) {
+            let after_ns = self.stream.with_tail(link.delay_ns);
+            cx.schedule_after(after_ns, Event::RejoinQuery(Box::new(query)));
         }
     }
 
-    pub(in crate::engine::world) fn on_rejoin_query(
-        &mut self,
-        mut query: Query,
-    ) -> Result<(), Violation> {
-        let [from, to] = [query.from, query.to].map(|it| self.site(it).own.id);
+    pub(crate) fn on_query(&mut self, cx: &mut Context, mut query: Query) -> Checked {
+        let [from, to] = [query.from, query.to].map(|it| self.site(cx, it).own.id);
         let is_at_address = match query.stage {
             Stage::Response(state) => {
-                let (round, responses) = &mut self.site_mut(from).round;
+                let (round, responses) = &mut self.site_mut(cx, from).round;
                 if let Some(slot) = responses
                     .get_mut(query.position)
                     .filter(|_| *round == query.round)
@@ -110,22 +107,22 @@ impl World {
                 }
                 return Ok(());
             }
-            Stage::Request if self.node(to).is_some_and(|it| it.is_leader()) => {
-                let owner = self.rejoins.member_at(&query.request.peer_urls);
-                let owner = owner.filter(|it| self.network.is_linked(to, *it));
-                let joiner = owner.and_then(|it| self.machines[&it].joiner.as_ref());
+            Stage::Request if cx.machines.node(to).is_some_and(|it| it.is_leader()) => {
+                let owner = self.member_at(&query.request.peer_urls);
+                let owner = owner.filter(|it| cx.network.is_linked(to, *it));
+                let joiner = owner.and_then(|it| cx.machines[&it].joiner.as_ref());
                 query.stage = Stage::Checked(
                     joiner.is_some_and(|it| query.request.is_confirmed_by(&it.state())),
                 );
-                self.send_query(from, to, query);
+                self.send_query(cx, from, to, query);
                 return Ok(());
             }
             Stage::Request => false,
             Stage::Checked(is_confirmed) => is_confirmed,
         };
-        if let Some(state) = self.serve_joiner((from, to), &query.request, is_at_address)? {
+        if let Some(state) = self.serve_joiner(cx, (from, to), &query.request, is_at_address)? {
             query.stage = Stage::Response(Box::new(state));
-            self.send_query(to, from, query);
+            self.send_query(cx, to, from, query);
         }
         Ok(())
     }
@@ -137,36 +134,37 @@ impl World {
     )]
     fn serve_joiner(
         &mut self,
+        cx: &mut Context,
         (from, to): (MemberId, MemberId),
         request: &RejoinRequest,
         is_at_address: bool,
-    ) -> Result<Option<PeerState>, Violation> {
-        if let Some(joiner) = &mut self.machines[&to].joiner {
+    ) -> Checked<Option<PeerState>> {
+        if let Some(joiner) = &mut cx.machines[&to].joiner {
             joiner.on_request(request);
             return Ok(Some(joiner.state()));
         }
-        let Some(node) = self.node(to).filter(|_| !self.machines[&to].is_paused) else {
+        let Some(node) = cx.machines.node(to).filter(|_| !cx.machines[&to].is_paused) else {
             return Ok(None);
         };
         let before = node.status();
-        self.on_request_served(from, to, &before.members);
-        if self.site(to).lacks_protocol {
+        self.on_request_served(cx, from, to, &before.members);
+        if self.site(cx, to).lacks_protocol {
             return Ok(Some(PeerState::unsupported(
-                self.setup.cluster,
+                cx.setup.cluster,
                 &before.members,
             )));
         }
-        let now = self.machines[&to].clock.read(self.now_ns);
-        let node = &mut self.machines.process_mut(to).node;
+        let now = cx.read_clock(to);
+        let node = &mut cx.machines.process_mut(to).node;
         let state = node.on_rejoin_request(now, request, is_at_address);
         if node.is_leader() {
             let is_listed = |old: &u64| before.members.iter().any(|it| it.id == *old);
             let has_proposed = node.status().last != before.last;
             if let Some(old) = request.replaces.filter(|it| has_proposed && is_listed(it)) {
-                self.check_replacement(to, MemberId(old))?;
+                self.check_replacement(cx, to, MemberId(old))?;
             }
-            self.checks.timeliness.on_rejoin_request(to, now);
-            self.push_input(to, Input::Wake);
+            cx.checks.timeliness.on_rejoin_request(to, now);
+            cx.push_input(to, Input::Wake);
         }
         Ok(Some(state))
     }

@@ -5,109 +5,49 @@ use quorate_core::repair::{Cause, is_rejoining_voter};
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 
-use super::Data;
-use crate::check::{Facts, Violation, show, state};
-use crate::engine::world::World;
+use super::{Data, Rejoins};
+use crate::check::outcome::Checked;
+use crate::check::{Facts, show, state};
+use crate::engine::world::Context;
 
-impl World {
-    /// Checks `property`. The message of a violation is the name of `member`, then `problem`.
-    fn expect_of(
-        &mut self,
-        property: &'static str,
-        member: MemberId,
-        holds: bool,
-        problem: &str,
-    ) -> Result<(), Violation> {
-        self.checks.expect(property, holds, || {
-            format!("{} {problem}", show::member(member))
-        })
-    }
-
-    /// Returns whether `id` has synced a vote or a leader's entries, which others may rely on.
-    pub(super) fn has_promised(&self, id: MemberId) -> bool {
-        let shadow = self.checks.raft.shadow(id);
-        shadow.hard_state.term > 1 && (shadow.hard_state.vote != 0 || shadow.durable.last() > 0)
-    }
-
+impl Rejoins {
     /// Returns the members whose disks prove that the cluster exists.
-    fn holders(&self) -> Vec<MemberId> {
-        let has_data = |id| !matches!(self.site(id).data, Data::Missing | Data::Forked);
-        self.machines
-            .members_where(|id, _| has_data(id) && self.has_promised(id))
-    }
-
-    pub(super) fn check_amnesia(
-        &mut self,
-        id: MemberId,
-        has_lost_state: bool,
-    ) -> Result<(), Violation> {
-        self.expect_of(
-            "repair.new-id",
-            id,
-            !has_lost_state,
-            "has lost its state, but runs Raft under its old ID",
-        )
+    fn holders(&self, cx: &Context) -> Vec<MemberId> {
+        let has_data = |id| !matches!(self.site(cx, id).data, Data::Missing | Data::Forked);
+        cx.machines
+            .members_where(|id, _| has_data(id) && has_promised(cx, id))
     }
 
     pub(super) fn check_is_wanted(
         &mut self,
+        cx: &mut Context,
         member: MemberId,
         action: &str,
-    ) -> Result<(), Violation> {
-        let is_wanted = !self.site(member).is_duplicate && !self.site(member).is_retired;
+    ) -> Checked {
+        let is_wanted = !self.site(cx, member).is_duplicate && !self.site(cx, member).is_retired;
         let problem =
             format!("{action}, but it is a duplicate process or was removed by the operator");
-        self.expect_of("repair.stays-out", member, is_wanted, &problem)
-    }
-
-    /// Checks that a fault explains why `member` gives up its data.
-    pub(super) fn check_cause(&mut self, member: MemberId, cause: &Cause) -> Result<(), Violation> {
-        let is_damaged = self.machines[&member].may_see_corruption() || self.has_bit_rot(member);
-        let is_justified = match cause {
-            Cause::Missing => is_damaged || !self.has_promised(member),
-            Cause::Diverged(_) => {
-                self.checks.corruption.is_altered(member) || self.is_outvoted_by_altered(member)
-            }
-            _ => is_damaged,
-        };
-        self.expect_of(
-            "repair.justified",
-            member,
-            is_justified,
-            &format!("gave up its intact data: {cause}"),
-        )
-    }
-
-    /// Returns whether faults and snapshots have altered a quorum, which no hash check can notice.
-    fn is_outvoted_by_altered(&mut self, member: MemberId) -> bool {
-        let (raft, corruption) = (&self.checks.raft, &self.checks.corruption);
-        let is_outvoted = raft
-            .history
-            .since(self.machines[&member].checkpoint_index)
-            .any(|it| it.have_quorum(|id| corruption.is_altered(id)));
-        self.checks.coverage.exempts(
-            is_outvoted,
-            "exempt: one hash vote, because a quorum has altered data",
-        )
+        expect_of(cx, "repair.stays-out", member, is_wanted, &problem)
     }
 
     /// Records that a site has started a joiner in place of its node.
     pub(super) fn on_data_abandoned(
         &mut self,
+        cx: &mut Context,
         member: MemberId,
         cause: &Cause,
         has_journal: bool,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         if !has_journal {
-            self.check_cause(member, cause)?;
+            check_cause(cx, member, cause)?;
         }
-        if self.has_promised(member) || *cause != Cause::Missing {
-            self.count("rejoin started");
-            self.rejoins.has_lost_data = true;
+        if has_promised(cx, member) || *cause != Cause::Missing {
+            cx.count("rejoin started");
+            self.has_lost_data = true;
         }
-        self.machines[&member].has_lost_files = true;
-        let (files, holders) = (self.machines[&member].files(), self.holders());
-        let site = self.site_mut(member);
+        cx.machines[&member].has_lost_files = true;
+        let (files, holders) = (cx.machines[&member].files(), self.holders(cx));
+        let site = self.site_mut(cx, member);
         let (attempt, is_unreadable) = (&mut site.attempt, cause.to_string().starts_with(JOURNAL));
         attempt.has_lost_journal |= is_unreadable || attempt.has_set_aside && !has_journal;
         attempt.holders = holders;
@@ -131,89 +71,61 @@ impl World {
     /// Records that `peer`, whose member list is `listed`, handles a request of the joiner `from`.
     pub(super) fn on_request_served(
         &mut self,
+        cx: &Context,
         from: MemberId,
         peer: MemberId,
         listed: &[pb::Member],
     ) {
-        if self.site(from).data == Data::InUse {
+        if self.site(cx, from).data == Data::InUse {
             return;
         }
-        let is_healthy = self.has_healthy_quorum(peer);
+        let is_healthy = has_healthy_quorum(cx, peer);
         let is_voter = listed.iter().any(|it| it.id == peer.0 && !it.is_learner);
         let entry = listed
             .iter()
-            .find(|it| self.rejoins.member_at(&it.peer_urls) == Some(from));
-        self.rejoins
-            .abandoned
-            .extend(entry.map(|it| MemberId(it.id)));
-        let attempt = &mut self.site_mut(from).attempt;
+            .find(|it| self.member_at(&it.peer_urls) == Some(from));
+        self.abandoned.extend(entry.map(|it| MemberId(it.id)));
+        let attempt = &mut self.site_mut(cx, from).attempt;
         attempt.has_reached_quorum |= is_healthy;
         attempt.is_listed_as_new |= is_voter && entry.is_some_and(|it| it.name.is_empty());
-    }
-
-    /// Returns whether `member` has handled a message from `peer` within an election timeout.
-    fn has_heard(&self, member: MemberId, peer: MemberId) -> bool {
-        let (machine, options) = (&self.machines[&member], &self.setup.options);
-        let (now, heard) = (
-            machine.clock.read(self.now_ns),
-            machine.process().last_heard.get(&peer),
-        );
-        peer == member || heard.is_some_and(|at| now.since(*at) < options.election() + options.tick)
-    }
-
-    fn has_healthy_quorum(&self, member: MemberId) -> bool {
-        self.checks.raft.position(member).leads
-            && self
-                .applied_membership(member)
-                .have_quorum(|id| self.has_heard(member, id))
     }
 
     /// Checks that `leader` may propose the removal of `old` on behalf of a joiner.
     pub(super) fn check_replacement(
         &mut self,
+        cx: &mut Context,
         leader: MemberId,
         old: MemberId,
-    ) -> Result<(), Violation> {
-        self.site_mut(old).attempt.has_set_aside = true;
+    ) -> Checked {
+        self.site_mut(cx, old).attempt.has_set_aside = true;
         let problem =
             "began to replace a member, but has not heard from a quorum for an election timeout";
-        self.expect_of(
+        expect_of(
+            cx,
             "repair.quorum",
             leader,
-            self.has_healthy_quorum(leader),
+            has_healthy_quorum(cx, leader),
             problem,
         )?;
-        let mut learners = self.applied_membership(leader).learners.iter();
+        let mut learners = cx.applied_membership(leader).learners.iter();
         let is_alone = !learners.any(|it| *it != old && is_rejoining_voter(*it));
-        self.expect_of(
+        expect_of(
+            cx,
             "repair.one-at-a-time",
             leader,
             is_alone,
             "began to replace a member while another one is rejoining",
         )?;
-        let is_sound = !self.serves_altered_data(leader) || self.is_outvoted_by_altered(leader);
+        let is_sound = !serves_altered_data(cx, leader) || is_outvoted_by_altered(cx, leader);
         let problem = "began to replace a member, which will copy corrupt data that no quorum has";
-        self.expect_of("repair.source", leader, is_sound, problem)
-    }
-
-    fn serves_altered_data(&self, member: MemberId) -> bool {
-        if !self.checks.corruption.is_altered(member) || self.has_bit_rot(member) {
-            return false;
-        }
-        let (node, ledger) = (&self.machines.process(member).node, &self.checks.ledger);
-        let (facts, view) = (&mut Facts::new(), node.view());
-        state::check_revisions(facts, ledger, member, node.applied().0, &view).is_err()
-            || state::check_content(facts, ledger, member, &view).is_err()
+        expect_of(cx, "repair.source", leader, is_sound, problem)
     }
 
     /// Checks the committed removal of `member`.
-    pub(in crate::engine::world) fn check_removal(
-        &mut self,
-        member: MemberId,
-    ) -> Result<(), Violation> {
-        let is_wanted =
-            self.rejoins.dismissed.contains(&member) || self.rejoins.abandoned.contains(&member);
-        self.expect_of(
+    pub(crate) fn check_removal(&mut self, cx: &mut Context, member: MemberId) -> Checked {
+        let is_wanted = self.dismissed.contains(&member) || self.abandoned.contains(&member);
+        expect_of(
+            cx,
             "repair.eviction",
             member,
             is_wanted,
@@ -221,15 +133,16 @@ impl World {
         )
     }
 
-    pub(super) fn check_set_aside(&mut self, member: MemberId) -> Result<(), Violation> {
-        self.check_is_wanted(member, "began to take a place in the cluster")?;
-        let site = self.site_mut(member);
+    pub(super) fn check_set_aside(&mut self, cx: &mut Context, member: MemberId) -> Checked {
+        self.check_is_wanted(cx, member, "began to take a place in the cluster")?;
+        let site = self.site_mut(cx, member);
         if site.data != Data::Missing {
             site.data = Data::Discarded;
         }
         site.attempt.has_set_aside = true;
         let is_allowed = site.attempt.has_reached_quorum || site.attempt.is_listed_as_new;
-        self.expect_of(
+        expect_of(
+            cx,
             "repair.last-copy",
             member,
             is_allowed,
@@ -238,21 +151,27 @@ impl World {
     }
 
     /// Checks a join under `id`. Returns `false` if the run cannot continue.
-    pub(super) fn check_join(&mut self, member: MemberId, id: MemberId) -> Result<bool, Violation> {
-        let is_added = self.machines.contains_key(&id);
-        self.expect_of(
+    pub(super) fn check_join(
+        &mut self,
+        cx: &mut Context,
+        member: MemberId,
+        id: MemberId,
+    ) -> Checked<bool> {
+        let is_added = cx.machines.contains_key(&id);
+        expect_of(
+            cx,
             "repair.new-id",
             member,
             is_added,
             "joined under an ID that the cluster has not added",
         )?;
-        let attempt = &self.site(member).attempt;
+        let attempt = &self.site(cx, member).attempt;
         // The leader cannot tell this member from one that has never started.
-        if attempt.is_listed_as_new && self.has_promised(id) {
-            self.end_early("exempt: rest of the run, after an added member lost its data before it published its name");
+        if attempt.is_listed_as_new && has_promised(cx, id) {
+            cx.end_early("exempt: rest of the run, after an added member lost its data before it published its name");
             return Ok(false);
         }
-        let mut old = self.machines[&member].files();
+        let mut old = cx.machines[&member].files();
         old.retain(|it| it.ends_with(OLD_SUFFIX));
         let existed = |path: &str| attempt.files.iter().any(|it| it == path);
         let is_one_set = old
@@ -260,36 +179,39 @@ impl World {
             .all(|it| existed(it.trim_end_matches(OLD_SUFFIX)))
             || old.iter().all(|it| existed(it));
         if !old.is_empty() {
-            self.count("keeps old files");
+            cx.count("keeps old files");
         }
-        self.expect_of(
+        expect_of(
+            cx,
             "repair.old-files",
             member,
             is_one_set,
             &format!("keeps the files of several rejoins: {old:?}"),
         )?;
-        self.check_amnesia(id, self.has_promised(id)).map(|()| true)
+        check_amnesia(cx, id, has_promised(cx, id)).map(|()| true)
     }
 
     /// A member may bootstrap late, but it may fork the cluster only if no peer that it knows has
     /// data. Returns `false` if the run cannot continue.
     pub(super) fn check_bootstrap(
         &mut self,
+        cx: &mut Context,
         member: MemberId,
         is_fork: bool,
-    ) -> Result<bool, Violation> {
-        let joiner = self.machines[&member]
+    ) -> Checked<bool> {
+        let joiner = cx.machines[&member]
             .joiner
             .as_ref()
             .expect("the member is waiting");
-        let (peers, mut holders) = (joiner.peers(), self.holders());
-        holders.retain(|it| self.site(member).attempt.holders.contains(it));
+        let (peers, mut holders) = (joiner.peers(), self.holders(cx));
+        holders.retain(|it| self.site(cx, member).attempt.holders.contains(it));
         let known = holders
             .iter()
-            .find(|it| peers.contains(&self.site(**it).own.peer_urls));
+            .find(|it| peers.contains(&self.site(cx, **it).own.peer_urls));
         let holder = known.map(|it| show::member(*it)).unwrap_or_default();
         let problem = format!("bootstrapped a cluster, but its peer {holder} has the data of one");
-        self.expect_of(
+        expect_of(
+            cx,
             "repair.one-cluster",
             member,
             !is_fork || known.is_none(),
@@ -298,19 +220,107 @@ impl World {
         if !is_fork {
             return Ok(true);
         }
-        let was_alone = self
+        let was_alone = cx
             .setup
             .initial_members
             .iter()
             .map(|it| it.id)
-            .eq([self.site(member).newest_id]);
+            .eq([self.site(cx, member).newest_id]);
         if holders.is_empty() {
-            self.end_early("exempt: rest of the run, after every disk was lost");
-        } else if !was_alone || self.checks.is_removed(member) {
-            self.end_early(
+            cx.end_early("exempt: rest of the run, after every disk was lost");
+        } else if !was_alone || cx.checks.is_removed(member) {
+            cx.end_early(
                 "exempt: rest of the run, after a bootstrap that the first cluster cannot stop",
             );
         }
-        Ok(!self.is_over)
+        Ok(!cx.is_over)
     }
+}
+
+/// Checks `property`. The message of a violation is the name of `member`, then `problem`.
+pub(super) fn expect_of(
+    cx: &mut Context,
+    property: &'static str,
+    member: MemberId,
+    holds: bool,
+    problem: &str,
+) -> Checked {
+    cx.checks.expect(property, holds, || {
+        format!("{} {problem}", show::member(member))
+    })
+}
+
+/// Returns whether `id` has synced a vote or a leader's entries, which others may rely on.
+pub(super) fn has_promised(cx: &Context, id: MemberId) -> bool {
+    let shadow = cx.checks.raft.shadow(id);
+    shadow.hard_state.term > 1 && (shadow.hard_state.vote != 0 || shadow.durable.last() > 0)
+}
+
+pub(super) fn check_amnesia(cx: &mut Context, id: MemberId, has_lost_state: bool) -> Checked {
+    expect_of(
+        cx,
+        "repair.new-id",
+        id,
+        !has_lost_state,
+        "has lost its state, but runs Raft under its old ID",
+    )
+}
+
+/// Checks that a fault explains why `member` gives up its data.
+pub(super) fn check_cause(cx: &mut Context, member: MemberId, cause: &Cause) -> Checked {
+    let is_damaged = cx.machines[&member].may_see_corruption() || cx.machines.has_bit_rot(member);
+    let is_justified = match cause {
+        Cause::Missing => is_damaged || !has_promised(cx, member),
+        Cause::Diverged(_) => {
+            cx.checks.corruption.is_altered(member) || is_outvoted_by_altered(cx, member)
+        }
+        _ => is_damaged,
+    };
+    expect_of(
+        cx,
+        "repair.justified",
+        member,
+        is_justified,
+        &format!("gave up its intact data: {cause}"),
+    )
+}
+
+/// Returns whether faults and snapshots have altered a quorum, which no hash check can notice.
+fn is_outvoted_by_altered(cx: &mut Context, member: MemberId) -> bool {
+    let (raft, corruption) = (&cx.checks.raft, &cx.checks.corruption);
+    let is_outvoted = raft
+        .history
+        .since(cx.machines[&member].checkpoint_index)
+        .any(|it| it.have_quorum(|id| corruption.is_altered(id)));
+    cx.checks.coverage.exempts(
+        is_outvoted,
+        "exempt: one hash vote, because a quorum has altered data",
+    )
+}
+
+/// Returns whether `member` has handled a message from `peer` within an election timeout.
+fn has_heard(cx: &Context, member: MemberId, peer: MemberId) -> bool {
+    let (machine, options) = (&cx.machines[&member], &cx.setup.options);
+    let (now, heard) = (
+        machine.clock.read(cx.now_ns),
+        machine.process().last_heard.get(&peer),
+    );
+    peer == member || heard.is_some_and(|at| now.since(*at) < options.election() + options.tick)
+}
+
+fn has_healthy_quorum(cx: &Context, member: MemberId) -> bool {
+    cx.checks.raft.position(member).leads
+        && cx
+            .applied_membership(member)
+            .have_quorum(|id| has_heard(cx, member, id))
+}
+
+fn serves_altered_data(cx: &Context, member: MemberId) -> bool {
+    if !cx.checks.corruption.is_altered(member) || cx.machines.has_bit_rot(member) {
+        return false;
+    }
+    let (node, ledger) = (&cx.machines.process(member).node, &cx.checks.ledger);
+    let (facts, view) = (&mut Facts::new(), node.view());
+    state::check_revisions(facts, ledger, member, node.applied().0, &view).is_err()
+        || state::check_content(facts, ledger, member, &view).is_err()
 }

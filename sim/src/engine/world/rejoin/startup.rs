@@ -5,10 +5,15 @@ use quorate_core::rejoin::{JOURNAL, Journal};
 use quorate_core::repair::Cause;
 use quorate_core::types::MemberId;
 
+use super::Rejoins;
+use super::safety::check_amnesia;
+use super::safety::check_cause;
+use super::safety::has_promised;
 use super::{Attempt, Data};
-use crate::check::{Violation, show};
+use crate::check::outcome::Checked;
+use crate::check::show;
 use crate::engine::machine::{Boot, JoinStep, StartupState};
-use crate::engine::world::World;
+use crate::engine::world::{Command, Commands, Context};
 
 /// A part of a joiner's message, and the name under which that obstacle is counted.
 const OBSTACLES: [(&str, &str); 5] = [
@@ -19,228 +24,246 @@ const OBSTACLES: [(&str, &str); 5] = [
     ("no quorum confirms", "finds a disputed leader"),
 ];
 
-impl World {
-    pub(in crate::engine::world) fn boot_or_rejoin(
-        &mut self,
-        member: MemberId,
-    ) -> Result<(), Violation> {
-        let is_held_back = self.site(member).is_retired && !self.checks.is_removed(member);
-        if is_held_back || self.fork(member).is_some() {
-            return Ok(());
+impl Rejoins {
+    /// Opens the data directory, and starts a joiner or a fork unless a node can use the data.
+    pub(crate) fn boot(&mut self, cx: &mut Context, member: MemberId) -> Checked<Commands> {
+        let is_held_back = self.site(cx, member).is_retired && !cx.checks.is_removed(member);
+        if is_held_back || self.fork(cx, member).is_some() {
+            return Ok(Vec::new());
         }
-        let machine = &mut self.machines[&member];
-        let opened = machine.open_or_rejoin(self.setup.node_config(member, machine, 0));
+        let machine = &mut cx.machines[&member];
+        let opened = machine.open_or_rejoin(cx.setup.node_config(member, machine, 0));
         match opened {
-            _ if machine.disk.is_powered_off() => self.lose_power(member),
-            Err(error) => self.on_rejoin_error(member, &error),
-            Ok(Boot::Joiner(journal)) => self.start_joiner(member, journal),
+            _ if machine.disk.is_powered_off() => Ok(vec![Command::LosePower(member)]),
+            Err(error) => on_rejoin_error(cx, member, &error),
+            Ok(Boot::Joiner(journal)) => self.start_joiner(cx, member, journal),
             Ok(Boot::Node(startup))
-                if matches!(self.site(member).data, Data::Forked | Data::Restored) =>
+                if matches!(self.site(cx, member).data, Data::Forked | Data::Restored) =>
             {
-                self.start_fork(member, *startup);
-                Ok(())
+                self.start_fork(cx, member, *startup);
+                Ok(Vec::new())
             }
             Ok(Boot::Node(startup)) => {
-                self.check_amnesia(member, self.site(member).data == Data::Discarded)?;
-                self.start_at_site(member, *startup)
+                check_amnesia(cx, member, self.site(cx, member).data == Data::Discarded)?;
+                Ok(self.start_at_site(cx, member, startup))
             }
         }
     }
 
-    fn start_at_site(&mut self, member: MemberId, startup: StartupState) -> Result<(), Violation> {
-        let (id, site) = (startup.member(), self.site_mut(member));
+    fn start_at_site(
+        &mut self,
+        cx: &mut Context,
+        member: MemberId,
+        startup: Box<StartupState>,
+    ) -> Commands {
+        let (id, site) = (startup.member(), self.site_mut(cx, member));
         (site.data, site.attempt) = (Data::InUse, Attempt::default());
-        self.change_id(member, id);
-        self.on_opened(id, startup)
+        let mut commands = Vec::from_iter((id != member).then(|| self.change_id(cx, member, id)));
+        commands.push(Command::CheckAndStart(id, startup));
+        commands
     }
 
     /// Starts a node without data, under an ID that has promised nothing.
-    fn start_empty(&mut self, member: MemberId, startup: StartupState) -> Result<(), Violation> {
-        self.checks.raft.add(startup.member());
-        let machine = &mut self.machines[&member];
+    fn start_empty(
+        &mut self,
+        cx: &mut Context,
+        member: MemberId,
+        startup: Box<StartupState>,
+    ) -> Commands {
+        cx.checks.raft.add(startup.member());
+        let machine = &mut cx.machines[&member];
         // Only the files that were set aside can be damaged, and they must excuse nothing.
         machine.disk.repair();
         (machine.has_lost_files, machine.checkpoint_index) = (false, 0);
-        self.start_at_site(member, startup)
+        self.start_at_site(cx, member, startup)
     }
 
-    fn on_rejoin_error(&mut self, member: MemberId, error: &OpenFailure) -> Result<(), Violation> {
-        if self.machines[&member].disk.is_powered_off() {
-            self.count("loses power during a rejoin");
-            return self.lose_power(member);
-        }
-        self.checks
-            .expect("repair.completes", error.is_disk_error(), || {
-                format!(
-                    "{} exited instead of repairing itself: {error}",
-                    show::member(member)
-                )
-            })?;
-        self.exit_on_disk_error(member)
-    }
-
-    fn start_joiner(&mut self, member: MemberId, journal: Journal) -> Result<(), Violation> {
-        let has_journal = self.machines[&member].disk.read_file(JOURNAL).is_some();
+    fn start_joiner(
+        &mut self,
+        cx: &mut Context,
+        member: MemberId,
+        journal: Journal,
+    ) -> Checked<Commands> {
+        let has_journal = cx.machines[&member].disk.read_file(JOURNAL).is_some();
         let kind = match journal.cause() {
             _ if has_journal => "resumes from a journal",
             Cause::Missing => "has no data",
             _ => "cannot start from damaged data",
         };
-        self.note(member, kind, &journal.cause().to_string());
-        self.on_data_abandoned(member, journal.cause(), has_journal)?;
-        let machine = &mut self.machines[&member];
-        let site = &self.rejoins.sites[&machine.number];
-        machine.start_joiner(self.now_ns, journal, &site.own, &site.listed);
-        self.start_round(member);
-        Ok(())
+        cx.note(member, kind, &journal.cause().to_string());
+        self.on_data_abandoned(cx, member, journal.cause(), has_journal)?;
+        let machine = &mut cx.machines[&member];
+        let site = &self.sites[&machine.number];
+        machine.start_joiner(cx.now_ns, journal, &site.own, &site.listed);
+        self.start_round(cx, member);
+        Ok(Vec::new())
     }
 
-    pub(super) fn poll_joiner(&mut self, member: MemberId) -> Result<(), Violation> {
-        let responses = std::mem::take(&mut self.site_mut(member).round.1);
-        let machine = &mut self.machines[&member];
-        let config = self.setup.node_config(member, machine, 0);
-        match machine.on_peer_states(self.now_ns, responses, config) {
-            Err(error) => return self.on_rejoin_error(member, &error),
-            Ok(JoinStep::Bootstrap) => return self.bootstrap(member),
-            Ok(JoinStep::Stop(message)) => return self.on_joiner_exit(member, &message),
+    pub(super) fn poll_joiner(&mut self, cx: &mut Context, member: MemberId) -> Checked<Commands> {
+        let responses = std::mem::take(&mut self.site_mut(cx, member).round.1);
+        let machine = &mut cx.machines[&member];
+        let config = cx.setup.node_config(member, machine, 0);
+        match machine.on_peer_states(cx.now_ns, responses, config) {
+            Err(error) => return on_rejoin_error(cx, member, &error),
+            Ok(JoinStep::Bootstrap) => return self.bootstrap(cx, member),
+            Ok(JoinStep::Stop(message)) => return self.on_joiner_exit(cx, member, &message),
             Ok(JoinStep::Join(startup)) => {
-                self.note(member, "joins", "");
-                return match self.check_join(member, startup.member())? {
-                    true => self.start_empty(member, *startup),
-                    false => Ok(()),
+                cx.note(member, "joins", "");
+                return match self.check_join(cx, member, startup.member())? {
+                    true => Ok(self.start_empty(cx, member, startup)),
+                    false => Ok(Vec::new()),
                 };
             }
             Ok(JoinStep::SetAside(reason)) => {
-                self.note(member, "sets its files aside", &reason);
-                self.check_set_aside(member)?;
+                cx.note(member, "sets its files aside", &reason);
+                self.check_set_aside(cx, member)?;
             }
-            Ok(JoinStep::Wait(reason)) if reason == self.site(member).obstacle => {}
+            Ok(JoinStep::Wait(reason)) if reason == self.site(cx, member).obstacle => {}
             Ok(JoinStep::Wait(reason)) => {
                 let known = OBSTACLES.iter().find(|(text, _)| reason.contains(text));
-                self.note(member, known.map_or("waits to join", |it| it.1), &reason);
-                self.site_mut(member).obstacle = reason;
+                cx.note(member, known.map_or("waits to join", |it| it.1), &reason);
+                self.site_mut(cx, member).obstacle = reason;
             }
         }
-        self.start_round(member);
-        Ok(())
+        self.start_round(cx, member);
+        Ok(Vec::new())
     }
 
-    fn bootstrap(&mut self, member: MemberId) -> Result<(), Violation> {
-        self.note(member, "bootstraps", "");
-        let urls = &self.site(member).own.peer_urls;
-        let own = self
+    fn bootstrap(&mut self, cx: &mut Context, member: MemberId) -> Checked<Commands> {
+        cx.note(member, "bootstraps", "");
+        let urls = &self.site(cx, member).own.peer_urls;
+        let own = cx
             .setup
             .initial_members
             .iter()
             .find(|it| it.peer_urls == *urls);
         let id = own.map_or(member, |it| it.id);
-        let is_fork = id != member || self.has_promised(id);
-        if !self.check_bootstrap(member, is_fork)? {
-            return Ok(());
+        let is_fork = id != member || has_promised(cx, id);
+        if !self.check_bootstrap(cx, member, is_fork)? {
+            return Ok(Vec::new());
         }
-        let machine = &mut self.machines[&member];
+        let machine = &mut cx.machines[&member];
         machine.joiner = None;
-        let config = self.setup.node_config(id, machine, 0);
-        match machine.open(config, &self.setup.initial_members) {
-            Err(error) => return self.on_rejoin_error(member, &error),
+        let config = cx.setup.node_config(id, machine, 0);
+        match machine.open(config, &cx.setup.initial_members) {
+            Err(error) => on_rejoin_error(cx, member, &error),
             Ok(startup) if is_fork => {
-                self.site_mut(member).data = Data::Forked;
-                self.start_fork(member, startup);
+                self.site_mut(cx, member).data = Data::Forked;
+                self.start_fork(cx, member, startup);
+                Ok(Vec::new())
             }
-            Ok(startup) => self.start_empty(member, startup)?,
+            Ok(startup) => Ok(self.start_empty(cx, member, Box::new(startup))),
         }
-        Ok(())
     }
 
     /// Ends a joiner that has given up. The operator follows the instructions in its `message`.
-    fn on_joiner_exit(&mut self, member: MemberId, message: &str) -> Result<(), Violation> {
-        self.note(member, "gives up", message);
-        self.abort_startup(member);
-        let site = self.site(member);
+    fn on_joiner_exit(
+        &mut self,
+        cx: &mut Context,
+        member: MemberId,
+        message: &str,
+    ) -> Checked<Commands> {
+        cx.note(member, "gives up", message);
+        let (site, exit) = (self.site(cx, member), Command::AbortStartup(member));
         let is_unlisted =
-            message.contains("no member has its") && self.checks.is_removed(site.newest_id);
+            message.contains("no member has its") && cx.checks.is_removed(site.newest_id);
         if site.is_duplicate || !is_unlisted {
-            return Ok(());
+            return Ok(vec![exit]);
         }
-        if self.rejoins.dismissed.contains(&site.newest_id) {
-            self.switch_off(member);
-            return Ok(());
+        if self.dismissed.contains(&site.newest_id) {
+            return Ok(vec![exit, Command::SwitchOff(member)]);
         }
         // Between the removal of the old ID and the addition of the new one, only the journal
         // distinguishes this member from one that an operator has removed.
         let (is_excused, peer_urls) = (site.attempt.has_lost_journal, site.own.peer_urls.clone());
-        self.checks.expect("repair.completes", is_excused, || {
+        cx.checks.expect("repair.completes", is_excused, || {
             format!(
                 "{} was dropped from the cluster during its rejoin: {message}",
                 show::member(member)
             )
         })?;
-        self.count("exempt: rejoin, for a member that lost its journal between two IDs");
-        self.add_again(peer_urls);
-        Ok(())
+        cx.count("exempt: rejoin, for a member that lost its journal between two IDs");
+        Ok(vec![exit, Command::AddAgain(peer_urls)])
     }
 
-    /// Ends the process of a member that must not use its data again.
-    pub(in crate::engine::world) fn condemn(
-        &mut self,
-        member: MemberId,
-        cause: Cause,
-    ) -> Result<(), Violation> {
-        let kind = match cause {
-            Cause::Diverged(_) if self.machines.is_running(member) => "diverges while running",
-            Cause::Diverged(_) => "diverges at its start",
-            _ => "learns that it has lost state",
-        };
-        self.note(member, kind, &cause.to_string());
-        self.check_cause(member, &cause)?;
-        if let Err(error) = self.machines[&member].condemn(cause) {
-            return self.on_rejoin_error(member, &error.into());
-        }
-        self.abort_startup(member);
-        self.site_mut(member).attempt.files = self.machines[&member].files();
-        self.site_mut(member).data = Data::Discarded;
-        Ok(())
+    /// Records the files that the process of a condemned member has left behind.
+    pub(crate) fn on_condemned_exit(&mut self, cx: &Context, member: MemberId) {
+        let site = self.site_mut(cx, member);
+        (site.attempt.files, site.data) = (cx.machines[&member].files(), Data::Discarded);
     }
 
     /// Returns whether the machine of a removed member must stay on, because it can rejoin.
-    pub(in crate::engine::world) fn may_return(&self, member: MemberId) -> bool {
-        self.setup.auto_rejoin && {
-            let site = self.site(member);
+    pub(crate) fn may_return(&self, cx: &Context, member: MemberId) -> bool {
+        cx.setup.auto_rejoin && {
+            let site = self.site(cx, member);
             site.attempt.has_reached_quorum
                 || site.is_retired
-                || !self.checks.is_removed(site.newest_id)
+                || !cx.checks.is_removed(site.newest_id)
         }
     }
 
     /// Turns off the members that the operator has removed, and that still wait for a verdict. A
     /// joiner gives up only if it keeps reaching the leader.
-    pub(in crate::engine::world) fn switch_off_dismissed_joiners(&mut self) {
-        for member in self.machines.members_where(|_, it| it.joiner.is_some()) {
-            let id = self.site(member).newest_id;
-            if self.rejoins.dismissed.contains(&id) && self.checks.is_removed(id) {
-                self.count("exempt: rejoin, for a member that the operator has removed");
-                self.abort_startup(member);
-                self.switch_off(member);
+    pub(crate) fn switch_off_dismissed_joiners(&mut self, cx: &mut Context) -> Commands {
+        let mut commands = Vec::new();
+        for member in cx.machines.members_where(|_, it| it.joiner.is_some()) {
+            let id = self.site(cx, member).newest_id;
+            if self.dismissed.contains(&id) && cx.checks.is_removed(id) {
+                cx.count("exempt: rejoin, for a member that the operator has removed");
+                commands.extend([Command::AbortStartup(member), Command::SwitchOff(member)]);
             }
         }
+        commands
     }
 
     /// Restarts a removed member that [may return](Self::may_return). If it runs on an outdated
     /// volume, it finds its successor in a peer's member list, as the server does.
-    pub(in crate::engine::world) fn resume_removed(
+    pub(crate) fn resume_removed(
         &mut self,
+        cx: &mut Context,
         member: MemberId,
-    ) -> Result<(), Violation> {
-        if self.machines.is_running(member) {
-            self.machines[&member].has_lost_files = true;
-            return self.condemn(
+    ) -> Checked<Commands> {
+        if cx.machines.is_running(member) {
+            cx.machines[&member].has_lost_files = true;
+            return condemn(
+                cx,
                 member,
                 Cause::Damaged("this data directory is outdated".to_owned()),
             );
         }
-        if self.site(member).is_retired {
-            self.schedule_boot(0, member);
+        if self.site(cx, member).is_retired {
+            cx.schedule_boot(0, member);
         }
-        Ok(())
+        Ok(Vec::new())
     }
+}
+
+fn on_rejoin_error(cx: &mut Context, member: MemberId, error: &OpenFailure) -> Checked<Commands> {
+    if cx.machines[&member].disk.is_powered_off() {
+        cx.count("loses power during a rejoin");
+        return Ok(vec![Command::LosePower(member)]);
+    }
+    cx.checks
+        .expect("repair.completes", error.is_disk_error(), || {
+            format!(
+                "{} exited instead of repairing itself: {error}",
+                show::member(member)
+            )
+        })?;
+    Ok(vec![Command::ExitOnDiskError(member)])
+}
+
+/// Ends the process of a member that must not use its data again.
+pub(crate) fn condemn(cx: &mut Context, member: MemberId, cause: Cause) -> Checked<Commands> {
+    let kind = match cause {
+        Cause::Diverged(_) if cx.machines.is_running(member) => "diverges while running",
+        Cause::Diverged(_) => "diverges at its start",
+        _ => "learns that it has lost state",
+    };
+    cx.note(member, kind, &cause.to_string());
+    check_cause(cx, member, &cause)?;
+    if let Err(error) = cx.machines[&member].condemn(cause) {
+        return on_rejoin_error(cx, member, &error.into());
+    }
+    Ok(vec![Command::ExitCondemned(member)])
 }

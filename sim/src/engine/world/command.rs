@@ -1,0 +1,198 @@
+//! Executes what components request from the event loop.
+//!
+//! Starting or ending a process affects clients, watchers and checkers alike, and a request passes
+//! through all of them, so no component does either by itself.
+
+use quorate_core::boundary::Request;
+use quorate_core::internal::Input;
+use quorate_core::repair::Cause;
+use quorate_core::types::MemberId;
+
+use super::event::Event;
+use super::hash_queries::HashQueryStep;
+use super::workload::call::Call;
+use super::workload::client::OPERATOR;
+use super::{World, backup, operator, rejoin};
+use crate::check::outcome::Checked;
+use crate::engine::machine::StartupState;
+use crate::runtime::network::LinkFault;
+
+/// The number under which the network knows a backup script's partition. No planned fault has it.
+const SCRIPT_PARTITION: usize = 1 << 30;
+
+/// A component's request to the event loop, which executes it within the same step.
+pub(crate) enum Command {
+    /// Submits a request to a running member, as the simulator itself.
+    Probe(MemberId, Call),
+    /// Checks the state that a member has loaded, and continues its startup.
+    CheckAndStart(MemberId, Box<StartupState>),
+    /// Starts the node of a member that has finished its initial corruption check.
+    Start(MemberId, Box<StartupState>),
+    /// Tells a member that has just started that its hash differs from that of `peer`.
+    ReportMismatch {
+        member: MemberId,
+        peer: MemberId,
+    },
+    /// Ends a process that has no node, and schedules a restart.
+    AbortStartup(MemberId),
+    LosePower(MemberId),
+    ExitOnDiskError(MemberId),
+    /// Makes a member give up its data.
+    Condemn(MemberId, Cause),
+    /// Ends the process of a member that has given up its data, and schedules a restart.
+    ExitCondemned(MemberId),
+    /// Stops a member that the operator has removed.
+    SwitchOff(MemberId),
+    /// Makes the operator add a voter with these peer URLs.
+    AddAgain(Vec<String>),
+    /// Tells the other components that the machine of `old` now runs as `new`.
+    FollowNewId {
+        old: MemberId,
+        new: MemberId,
+    },
+}
+
+/// Commands in the order of their execution.
+pub(crate) type Commands = Vec<Command>;
+
+impl World {
+    pub(super) fn execute(&mut self, commands: impl IntoIterator<Item = Command>) -> Checked {
+        for command in commands {
+            match command {
+                Command::Probe(member, call) => self.probe(member, call)?,
+                Command::CheckAndStart(member, startup) => self.on_opened(member, *startup)?,
+                Command::Start(member, startup) => self.start(member, *startup)?,
+                Command::ReportMismatch { member, peer } => self.cx.drive(member, |it, now_ns| {
+                    it.push_urgent_input(now_ns, Input::HashMismatch(peer))
+                }),
+                Command::AbortStartup(member) => self.abort_startup(member),
+                Command::LosePower(member) => self.lose_power(member)?,
+                Command::ExitOnDiskError(member) => self.exit_on_disk_error(member)?,
+                Command::Condemn(member, cause) => {
+                    let commands = rejoin::condemn(&mut self.cx, member, cause)?;
+                    self.execute(commands)?;
+                }
+                Command::ExitCondemned(member) => {
+                    self.abort_startup(member);
+                    self.rejoins.on_condemned_exit(&self.cx, member);
+                }
+                Command::SwitchOff(member) => self.switch_off(member),
+                Command::AddAgain(peer_urls) => self.operator.add_again(&mut self.cx, peer_urls),
+                Command::FollowNewId { old, new } => {
+                    self.faults.retarget(old, new);
+                    self.workload.unpin_probe_watcher(old);
+                    self.operator.on_id_changed(&mut self.cx, old, new);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn step_hash_query(&mut self, step: HashQueryStep) -> Checked {
+        let commands = self.hash_queries.advance(&mut self.cx, step)?;
+        self.execute(commands)
+    }
+
+    /// Runs one step of the operator's membership changes. Each of its decisions depends on the
+    /// effects of the previous one.
+    pub(super) fn reconfigure(&mut self) -> Checked {
+        let removed = self.operator.begin_step();
+        if let Some(leader) = self
+            .cx
+            .leader()
+            .filter(|it| !self.cx.checks.is_removed(*it))
+        {
+            for member in removed {
+                let (cx, rejoins) = (&mut self.cx, &mut self.rejoins);
+                let commands = self.operator.retire(cx, rejoins, leader, member)?;
+                self.execute(commands)?;
+            }
+        }
+        for change in self.operator.next_changes(&mut self.cx) {
+            let (cx, rejoins) = (&mut self.cx, &mut self.rejoins);
+            let command = self.operator.request_change(cx, rejoins, change);
+            self.execute(command)?;
+        }
+        self.operator.schedule_step(&mut self.cx);
+        Ok(())
+    }
+
+    /// Submits the requests with which the operator responds to NOSPACE alarms.
+    pub(super) fn run_operator(&mut self) -> Checked {
+        let healed = self.healing.healed();
+        let Some((member, is_full)) = self.operator.poll_alarms(&mut self.cx, healed) else {
+            return Ok(());
+        };
+        self.submit_as(OPERATOR, member, operator::list_alarms(is_full))?;
+        let mut calls = self
+            .operator
+            .clear_alarms(&mut self.cx, is_full)
+            .into_iter();
+        calls.try_for_each(|call| self.submit_as(OPERATOR, member, call))
+    }
+
+    /// Runs the backups for one tick. Returns `false` when the run is over.
+    pub(super) fn tick_backups(&mut self) -> Checked<bool> {
+        let Some(backups) = &mut self.backups else {
+            return Ok(true);
+        };
+        let (is_over, commands) = backups.tick(&mut self.cx);
+        // The backup writers have used the nodes and the disks.
+        for member in Vec::from_iter(self.cx.machines.keys().copied()) {
+            if self
+                .cx
+                .drive(member, |it, _| it.is_up() && it.disk.is_powered_off())
+            {
+                self.lose_power(member)?;
+            }
+        }
+        for (member, command) in commands {
+            self.execute_backup_command(member, command)?;
+        }
+        if is_over? {
+            return Ok(self
+                .backups
+                .take()
+                .is_some_and(|it| it.finish(&mut self.cx)));
+        }
+        self.cx.schedule_after(backup::TICK_NS, Event::BackupTick);
+        Ok(true)
+    }
+
+    fn execute_backup_command(&mut self, member: MemberId, command: backup::Command) -> Checked {
+        use backup::Command;
+        let (cx, partition) = (&mut self.cx, SCRIPT_PARTITION as u64);
+        match command {
+            Command::Start => cx.schedule_boot(0, member),
+            Command::SetIsolated(true) => {
+                cx.recorder.member_event("partition", member, partition);
+                let peers = cx.machines.peers_of(member);
+                cx.degrade_links(SCRIPT_PARTITION, member, &peers, LinkFault::Cut);
+            }
+            Command::SetIsolated(false) => {
+                cx.recorder.member_event("is rid of", member, partition);
+                cx.heal_links(SCRIPT_PARTITION);
+            }
+            _ if !cx.machines.is_running(member) => {}
+            Command::Propose(request) => {
+                return self.submit_as(OPERATOR, member, Call::Propose(request));
+            }
+            Command::LosePower => self.power_off(member),
+            Command::SetPaused(true) => self.pause(member),
+            Command::SetPaused(false) => self.resume(member),
+            Command::TransferLeadership(to) => {
+                let (_, input) =
+                    cx.machines[&member].request_input(|_| Request::TransferLeader(to));
+                self.majority.on_transfer();
+                cx.push_input(member, input);
+            }
+        }
+        self.cx
+            .checks
+            .timeliness
+            .health
+            .on_disturbance(self.cx.now_ns);
+        self.majority.drop_unhealthy_voters(&self.cx);
+        Ok(())
+    }
+}

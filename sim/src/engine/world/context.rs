@@ -1,0 +1,192 @@
+//! The parts of a run that all components share.
+
+use quorate_core::internal::Input;
+use quorate_core::types::{MemberId, Time};
+
+use super::checks::Checkers;
+use super::event::{Event, ProcessEvent};
+use super::machine::{Machine, Machines};
+use super::recorder::Recorder;
+use super::setup::Setup;
+use crate::check::members::Members;
+use crate::engine::machine::Task;
+use crate::runtime::initial_members::name;
+use crate::runtime::network::{Delivery, LinkFault, Network};
+use crate::runtime::queue::EventQueue;
+use crate::runtime::trace::line;
+
+/// The clock, the simulated hardware and the observers of a run. It contains no component, and its
+/// methods handle no event: starting or ending a process takes a [`Command`](super::Command).
+pub(crate) struct Context {
+    pub(super) now_ns: u64,
+    pub(super) queue: EventQueue<Event>,
+    pub(super) setup: Setup,
+    pub(super) machines: Machines,
+    pub(super) network: Network,
+    pub(super) checks: Checkers,
+    pub(super) recorder: Recorder,
+    /// Whether the workload and the faults are still running.
+    pub(super) is_injecting_faults: bool,
+    /// Whether the run has reached a state that no property covers.
+    pub(super) is_over: bool,
+}
+
+impl Context {
+    /// Schedules `event` at `at_ns`, or immediately if that time has passed.
+    pub(super) fn schedule(&mut self, at_ns: u64, event: Event) {
+        self.observe_scheduled(at_ns.max(self.now_ns), &event);
+        self.queue.push(at_ns.max(self.now_ns), event);
+    }
+
+    pub(super) fn schedule_after(&mut self, delay_ns: u64, event: Event) {
+        self.schedule(self.now_ns + delay_ns, event);
+    }
+
+    /// Schedules `event` for the member's current process. The event is dropped if that process
+    /// exits first.
+    pub(super) fn schedule_in_process(
+        &mut self,
+        at_ns: u64,
+        member: MemberId,
+        event: ProcessEvent,
+    ) {
+        let incarnation = self.machines[&member].incarnation;
+        self.schedule(at_ns, Event::Process(member, incarnation, event));
+    }
+
+    /// Schedules a start of the member's process after `delay_ns`.
+    pub(super) fn schedule_boot(&mut self, delay_ns: u64, member: MemberId) {
+        let incarnation = self.machines[&member].incarnation;
+        self.schedule_after(delay_ns, Event::Boot(member, incarnation));
+    }
+
+    pub(super) fn schedule_deliveries(&mut self, deliveries: impl IntoIterator<Item = Delivery>) {
+        for delivery in deliveries {
+            self.schedule(delivery.at_ns, Event::Deliver(delivery));
+        }
+    }
+
+    /// Calls `work` with the member's machine and the current time, and queues the tasks that the
+    /// machine schedules.
+    pub(super) fn drive<T>(
+        &mut self,
+        member: MemberId,
+        work: impl FnOnce(&mut Machine, u64) -> T,
+    ) -> T {
+        let machine = &mut self.machines[&member];
+        let stalls = machine.stalls;
+        let result = work(machine, self.now_ns);
+        for _ in stalls..machine.stalls {
+            self.checks.coverage.count("disk stalled");
+        }
+        while let Some((at_ns, task)) = self.machines[&member].next_scheduled() {
+            self.schedule_in_process(at_ns, member, ProcessEvent::Task(task));
+        }
+        result
+    }
+
+    /// Schedules a restart of the member after a random delay.
+    pub(super) fn boot_later(&mut self, member: MemberId) {
+        let restart_ns = self.setup.options.restart_ns;
+        let machine = &mut self.machines[&member];
+        let after_ns = machine.restart_stream.with_tail(restart_ns);
+        self.schedule_boot(after_ns, member);
+    }
+
+    /// Adds `input` to the member's inbox, and schedules the simulation step in which the member's
+    /// Raft node processes the inbox. The input is dropped if the member is not running.
+    pub(super) fn push_input(&mut self, member: MemberId, input: Input) {
+        if self.machines.is_running(member) {
+            let step_ns = self.setup.options.storage.turn_ns;
+            let timeliness = &mut self.checks.timeliness;
+            timeliness.on_input(self.now_ns, step_ns, member, &input);
+        }
+        self.drive(member, |it, now_ns| it.push_input(now_ns, input));
+    }
+
+    /// If the member is running, schedules its Raft state machine to run one microsecond from now.
+    pub(super) fn wake(&mut self, member: MemberId) {
+        self.drive(member, |it, now_ns| it.wake(now_ns));
+    }
+
+    /// Ends the effects of fault `number` on the network links. If a link buffered messages while
+    /// it was down, schedules their delivery.
+    pub(super) fn heal_links(&mut self, number: usize) {
+        let held = self.network.end_fault(self.now_ns, number);
+        self.schedule_deliveries(held);
+    }
+
+    /// Applies `fault` to the links between `member` and `peers`, in both directions.
+    pub(super) fn degrade_links(
+        &mut self,
+        number: usize,
+        member: MemberId,
+        peers: &[MemberId],
+        fault: LinkFault,
+    ) {
+        for &peer in peers {
+            self.network.add_fault(number, member, peer, fault);
+            self.network.add_fault(number, peer, member, fault);
+        }
+    }
+
+    /// Creates the machine of a member that joins later, without starting it.
+    pub(super) fn create_machine(&mut self, member: MemberId) {
+        let number = self.machines.next_number();
+        let mut machine =
+            Machine::with_options(member, self.setup.seed, number, &self.setup.options);
+        machine.joins = true;
+        self.machines.insert(member, machine);
+        self.checks.raft.add(member);
+    }
+
+    pub(super) fn count(&mut self, kind: &'static str) {
+        self.checks.coverage.count(kind);
+    }
+
+    /// Counts and records an event of the kind `kind`. Only the trace shows its `details`.
+    pub(super) fn note(&mut self, member: MemberId, kind: &'static str, details: &str) {
+        self.count(kind);
+        self.recorder.member_event(kind, member, 0);
+        if !details.is_empty() {
+            let text = || line(&name(member), "reports", details);
+            self.recorder
+                .trace(&[11, member.0], details.as_bytes(), text);
+        }
+    }
+
+    /// Ends the run at a known limit of the product, which is counted as `exemption`.
+    pub(super) fn end_early(&mut self, exemption: &'static str) {
+        self.count(exemption);
+        self.recorder.cluster_event(16, exemption, exemption);
+        self.is_over = true;
+    }
+
+    pub(super) fn leader(&self) -> Option<MemberId> {
+        self.checks.leader(&self.machines)
+    }
+
+    pub(super) fn applied_membership(&self, member: MemberId) -> &Members {
+        let raft = &self.checks.raft;
+        raft.history.at(raft.position(member).applied)
+    }
+
+    /// Returns the current time on the member's own clock.
+    pub(super) fn read_clock(&self, member: MemberId) -> Time {
+        self.machines[&member].clock.read(self.now_ns)
+    }
+
+    /// Records an event that is being scheduled for `at_ns`, which is not in the past.
+    fn observe_scheduled(&mut self, at_ns: u64, event: &Event) {
+        match event {
+            Event::Deliver(_)
+            | Event::Process(_, _, ProcessEvent::Task(Task::AppendWal | Task::FinishWal)) => {
+                self.checks.timeliness.on_delay(at_ns, at_ns - self.now_ns);
+            }
+            Event::Process(_, _, ProcessEvent::ReadWatchStream(watcher)) => {
+                self.checks.on_watch_read_scheduled(*watcher, at_ns);
+            }
+            _ => {}
+        }
+    }
+}
