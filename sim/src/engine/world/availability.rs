@@ -16,38 +16,29 @@ const STREAM_END_DELAYS: u64 = 8;
 
 impl World {
     pub(super) fn on_peer_down(&mut self, member: MemberId, peer: MemberId) {
-        self.cx
-            .recorder
-            .member_event("loses a peer", member, peer.0);
-        self.cx
-            .checks
-            .timeliness
-            .health
-            .on_disturbance(self.cx.now_ns);
+        let cx = &mut self.cx;
+        cx.recorder.member_event("loses a peer", member, peer.0);
+        cx.disturb();
         self.majority.on_peer_down(member, peer);
-        if self.cx.machines.is_running(peer) {
-            self.majority.on_automatic_move(&self.cx);
+        if cx.machines.is_running(peer) {
+            self.majority.on_automatic_move(cx);
         }
-        self.cx.drive(member, |it, now_ns| {
+        cx.drive(member, |it, now_ns| {
             it.push_urgent_input(now_ns, Input::PeerDown(peer))
         });
     }
 
     /// Delays `message` if it is a forwarded proposal that a `late-proposals` fault selects.
     pub(super) fn delay_proposal(&mut self, message: &Message, sent: &mut Sent) {
+        let cx = &mut self.cx;
         if is_proposal(message)
             && let Some(delivery) = &mut sent.first
-            && let Some(delay_ns) = self.faults.proposal_delay_ns(self.cx.setup.election_ns())
+            && let Some(delay_ns) = self.faults.proposal_delay_ns(cx.setup.election_ns())
         {
             // No fault has effects after the faults have ended.
-            let left_ns = self
-                .cx
-                .setup
-                .options
-                .safety_ns
-                .saturating_sub(delivery.at_ns);
+            let left_ns = cx.setup.options.safety_ns.saturating_sub(delivery.at_ns);
             delivery.at_ns += delay_ns.min(left_ns);
-            self.cx.count("proposal delayed");
+            cx.count("proposal delayed");
         }
     }
 
@@ -58,37 +49,33 @@ impl World {
         member: MemberId,
         decisions: &mut Vec<Decision>,
     ) -> Checked {
-        let process = self.cx.machines.process_mut(member);
+        let cx = &mut self.cx;
+        let process = cx.machines.process_mut(member);
         let now = process.node.availability();
         let before = std::mem::replace(&mut process.availability, now);
         if now == before {
             return Ok(());
         }
         if now.early_elections > before.early_elections {
-            self.cx.count("early election");
+            cx.count("early election");
         }
         if now.proposals_retried > before.proposals_retried {
-            self.cx.count("write proposed again");
+            cx.count("write proposed again");
         }
         if now.entries_applied_early > before.entries_applied_early {
-            self.cx.count("entries applied before the local fsync");
+            cx.count("entries applied before the local fsync");
         }
         if before.condition.can_serve() && !now.condition.can_serve() {
-            self.cx.count("member reported that it cannot serve");
+            cx.count("member reported that it cannot serve");
         }
         if now.leader_moves > before.leader_moves {
             // The policies decide at a tick, before the flush in which the node compares health.
             let decision = decisions.pop().expect("a transfer is a decision");
-            self.cx.count("leadership moved to a healthier member");
-            self.cx
-                .recorder
-                .member_event("yields leadership", member, 0);
+            cx.count("leadership moved to a healthier member");
+            cx.recorder.member_event("yields leadership", member, 0);
             self.majority
-                .check_leader_move(&mut self.cx, member, &decision.reason)?;
-            self.cx
-                .checks
-                .timeliness
-                .on_leader_move(self.cx.now_ns, member);
+                .check_leader_move(cx, member, &decision.reason)?;
+            cx.checks.timeliness.on_leader_move(cx.now_ns, member);
         }
         Ok(())
     }

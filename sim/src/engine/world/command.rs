@@ -1,4 +1,4 @@
-//! Executes what components request from the event loop.
+//! Routes events to the components, and executes their commands.
 //!
 //! Starting or ending a process affects clients, watchers and checkers alike, and a request passes
 //! through all of them, so no component does either by itself.
@@ -9,10 +9,12 @@ use quorate_core::repair::Cause;
 use quorate_core::types::MemberId;
 
 use super::event::Event;
+use super::faults::bit_rot::has_lost_value;
 use super::hash_queries::HashQueryStep;
+use super::healing::POLL_NS;
 use super::workload::call::Call;
 use super::workload::client::OPERATOR;
-use super::{World, backup, operator, rejoin};
+use super::{World, backup, healing, lifecycle, operator, rejoin};
 use crate::check::outcome::Checked;
 use crate::engine::machine::StartupState;
 use crate::runtime::network::LinkFault;
@@ -35,6 +37,9 @@ pub(crate) enum Command {
     },
     /// Ends a process that has no node, and schedules a restart.
     AbortStartup(MemberId),
+    Crash(MemberId),
+    /// Kills a process, and schedules a restart.
+    Restart(MemberId),
     LosePower(MemberId),
     ExitOnDiskError(MemberId),
     /// Makes a member give up its data.
@@ -45,6 +50,10 @@ pub(crate) enum Command {
     SwitchOff(MemberId),
     /// Makes the operator add a voter with these peer URLs.
     AddAgain(Vec<String>),
+    /// Connects a watcher that checks whether the member delivers events.
+    StartProbeWatcher(MemberId),
+    /// Schedules the next healing poll, behind the events of the preceding commands.
+    PollHealing,
     /// Tells the other components that the machine of `old` now runs as `new`.
     FollowNewId {
         old: MemberId,
@@ -61,11 +70,18 @@ impl World {
             match command {
                 Command::Probe(member, call) => self.probe(member, call)?,
                 Command::CheckAndStart(member, startup) => self.on_opened(member, *startup)?,
-                Command::Start(member, startup) => self.start(member, *startup)?,
+                Command::Start(member, startup) => {
+                    lifecycle::start(&mut self.cx, member, *startup)?
+                }
                 Command::ReportMismatch { member, peer } => self.cx.drive(member, |it, now_ns| {
                     it.push_urgent_input(now_ns, Input::HashMismatch(peer))
                 }),
                 Command::AbortStartup(member) => self.abort_startup(member),
+                Command::Crash(member) => self.crash(member),
+                Command::Restart(member) => {
+                    self.crash(member);
+                    self.cx.boot_later(member);
+                }
                 Command::LosePower(member) => self.lose_power(member)?,
                 Command::ExitOnDiskError(member) => self.exit_on_disk_error(member)?,
                 Command::Condemn(member, cause) => {
@@ -78,6 +94,12 @@ impl World {
                 }
                 Command::SwitchOff(member) => self.switch_off(member),
                 Command::AddAgain(peer_urls) => self.operator.add_again(&mut self.cx, peer_urls),
+                Command::StartProbeWatcher(member) => {
+                    let seed = self.cx.setup.seed;
+                    let number = self.workload.start_probe_watcher(seed, member);
+                    self.cx.schedule_after(0, Event::WatcherConnects(number));
+                }
+                Command::PollHealing => self.cx.schedule_after(POLL_NS, Event::CheckConvergence),
                 Command::FollowNewId { old, new } => {
                     self.faults.retarget(old, new);
                     self.workload.unpin_probe_watcher(old);
@@ -96,12 +118,8 @@ impl World {
     /// Runs one step of the operator's membership changes. Each of its decisions depends on the
     /// effects of the previous one.
     pub(super) fn reconfigure(&mut self) -> Checked {
-        let removed = self.operator.begin_step();
-        if let Some(leader) = self
-            .cx
-            .leader()
-            .filter(|it| !self.cx.checks.is_removed(*it))
-        {
+        let (removed, leader) = (self.operator.begin_step(), self.cx.leader());
+        if let Some(leader) = leader.filter(|it| !self.cx.checks.is_removed(*it)) {
             for member in removed {
                 let (cx, rejoins) = (&mut self.cx, &mut self.rejoins);
                 let commands = self.operator.retire(cx, rejoins, leader, member)?;
@@ -124,10 +142,8 @@ impl World {
             return Ok(());
         };
         self.submit_as(OPERATOR, member, operator::list_alarms(is_full))?;
-        let mut calls = self
-            .operator
-            .clear_alarms(&mut self.cx, is_full)
-            .into_iter();
+        let cx = &mut self.cx;
+        let mut calls = self.operator.clear_alarms(cx, is_full).into_iter();
         calls.try_for_each(|call| self.submit_as(OPERATOR, member, call))
     }
 
@@ -139,23 +155,20 @@ impl World {
         let (is_over, commands) = backups.tick(&mut self.cx);
         // The backup writers have used the nodes and the disks.
         for member in Vec::from_iter(self.cx.machines.keys().copied()) {
-            if self
-                .cx
-                .drive(member, |it, _| it.is_up() && it.disk.is_powered_off())
-            {
+            self.cx.drive(member, |_, _| {});
+            let machine = &self.cx.machines[&member];
+            if machine.is_up() && machine.disk.is_powered_off() {
                 self.lose_power(member)?;
             }
         }
         for (member, command) in commands {
             self.execute_backup_command(member, command)?;
         }
+        let cx = &mut self.cx;
         if is_over? {
-            return Ok(self
-                .backups
-                .take()
-                .is_some_and(|it| it.finish(&mut self.cx)));
+            return Ok(self.backups.take().is_some_and(|it| it.finish(cx)));
         }
-        self.cx.schedule_after(backup::TICK_NS, Event::BackupTick);
+        cx.schedule_after(backup::TICK_NS, Event::BackupTick);
         Ok(true)
     }
 
@@ -187,12 +200,77 @@ impl World {
                 cx.push_input(member, input);
             }
         }
-        self.cx
-            .checks
-            .timeliness
-            .health
-            .on_disturbance(self.cx.now_ns);
+        self.cx.disturb();
         self.majority.drop_unhealthy_voters(&self.cx);
         Ok(())
+    }
+
+    /// Stops the workload and ends all faults. Then starts the first of the phases in which the
+    /// cluster must recover.
+    pub(super) fn heal(&mut self) -> Checked {
+        // A script ends the faults early.
+        if !std::mem::take(&mut self.cx.is_injecting_faults) {
+            return Ok(());
+        }
+        self.backups.take_if(|it| it.is_scripted());
+        self.backups.iter_mut().for_each(backup::BackupRun::heal);
+        self.cx
+            .recorder
+            .cluster_event(9, "workload and faults stop", "load and faults end");
+        self.end_all_faults();
+        self.cx.network.make_reliable();
+        healing::heal_network(&mut self.cx);
+        let members = self.cx.machines.members();
+        for &member in &members {
+            let machine = &mut self.cx.machines[&member];
+            machine.disk_delay_factor = 1;
+            machine.settings.disk.stall_ppm = 0;
+            machine.disk.heal();
+            if machine.is_paused {
+                self.resume(member);
+            }
+        }
+        // This applies to machines that are added later.
+        self.cx.setup.options.disk.stall_ppm = 0;
+        if let Some(healed) = self.healing.begin(&mut self.cx, &self.operator)? {
+            for member in members {
+                self.healing
+                    .heal_member(&mut self.cx, member, healed.contains(&member));
+                self.execute_healing()?;
+            }
+            self.healing.begin_partial_round(&mut self.cx, healed);
+        }
+        self.execute_healing()
+    }
+
+    /// Checks whether the cluster has recovered. Returns `false` when the run is over.
+    pub(super) fn poll_healing(&mut self) -> Checked<bool> {
+        if self.healing.check_stranded(&mut self.cx) {
+            return Ok(false);
+        }
+        self.healing.include_new_members(&self.cx);
+        self.execute_healing()?;
+        for member in self.cx.machines.members() {
+            if has_lost_value(&self.cx, member) {
+                self.cx
+                    .count("exempt: value repair, for a value that no member can supply");
+                self.crash(member);
+                self.cx.machines[&member].repair_disk();
+                self.cx.schedule_boot(0, member);
+            }
+        }
+        if self.healing.is_repair_late(&self.cx) {
+            let commands = self.rejoins.switch_off_dismissed_joiners(&mut self.cx);
+            self.execute(commands)?;
+        }
+        let continues =
+            self.healing
+                .poll(&mut self.cx, &self.workload, &self.operator, &self.rejoins);
+        self.execute_healing().and(continues)
+    }
+
+    fn execute_healing(&mut self) -> Checked {
+        let commands = self.healing.take_commands();
+        self.execute(commands)
     }
 }

@@ -155,6 +155,11 @@ impl Context {
         }
     }
 
+    /// Ends the current healthy period.
+    pub(super) fn disturb(&mut self) {
+        self.checks.timeliness.health.on_disturbance(self.now_ns);
+    }
+
     /// Ends the run at a known limit of the product, which is counted as `exemption`.
     pub(super) fn end_early(&mut self, exemption: &'static str) {
         self.count(exemption);

@@ -5,7 +5,7 @@ use quorate_core::types::MemberId;
 
 use super::event::Event;
 use super::machine::ProcessState;
-use super::{World, auto_compaction, availability};
+use super::{Context, World, auto_compaction, availability};
 use crate::check::durability::RecoveredLog;
 use crate::check::outcome::Checked;
 use crate::check::{Violation, show};
@@ -85,43 +85,7 @@ impl World {
                 .start_initial_check(&mut self.cx, member, Box::new(startup));
             return Ok(());
         }
-        self.start(member, startup)
-    }
-
-    /// Starts the member's process. If the initial corruption check is enabled, the member must
-    /// already have passed it.
-    pub(super) fn start(&mut self, member: MemberId, startup: StartupState) -> Checked {
-        self.start_process(member, startup);
-        let machine = &self.cx.machines[&member];
-        self.cx
-            .checks
-            .start_timers(self.cx.now_ns, machine, self.cx.setup.policies_of(machine));
-        self.cx.checks.on_start(&self.cx.machines[&member])
-    }
-
-    fn start_process(&mut self, member: MemberId, startup: StartupState) {
-        if self.cx.setup.options.clocks.forget {
-            self.cx.count("wall clock began anew");
-            self.cx.machines[&member].clock.reset_wall(self.cx.now_ns);
-        }
-        self.cx.drive(member, |it, now_ns| {
-            it.start(now_ns, startup, ProcessState::default())
-        });
-        let policies = self.cx.setup.policies_of(&self.cx.machines[&member]);
-        let is_adaptive = self.cx.setup.is_adaptive(&self.cx.machines[&member]);
-        let node = &mut self.cx.machines.process_mut(member).node;
-        if is_adaptive {
-            node.enable_adaptive_availability();
-        }
-        node.set_policies(policies);
-        if self.cx.setup.auto_rejoin {
-            node.stop_if_diverged();
-            node.pre_vote_at_bootstrap();
-        }
-        if let Some(rows) = self.cx.setup.rows_per_flush(member) {
-            node.set_rows_per_flush(rows);
-        }
-        auto_compaction::start(&mut self.cx, member);
+        start(&mut self.cx, member, startup)
     }
 
     /// Kills the process, like `kill -9`. Unsynced writes stay in the page cache.
@@ -154,13 +118,12 @@ impl World {
     /// Stops a member that has detected disk corruption, while running or at startup. The member
     /// stays down until the simulator repairs its disk, after a random delay.
     pub(super) fn exit_on_corruption(&mut self, member: MemberId, reason: &str) {
-        self.cx
-            .recorder
-            .trace(&[11, member.0], reason.as_bytes(), || {
-                line(&name(member), "exits on corrupt data", reason)
-            });
+        let cx = &mut self.cx;
+        cx.recorder.trace(&[11, member.0], reason.as_bytes(), || {
+            line(&name(member), "exits on corrupt data", reason)
+        });
         let event = || EventKind::Happens("refuses its disk", 0);
-        self.cx.recorder.event(EventLocation::Member(member), event);
+        cx.recorder.event(EventLocation::Member(member), event);
         self.end_process(member, Exit::Crash);
         let restart_ns = self.cx.setup.options.restart_ns;
         let machine = &mut self.cx.machines[&member];
@@ -173,16 +136,15 @@ impl World {
     /// nothing if the member has been restarted since the repair was scheduled, or if its machine
     /// is switched off.
     pub(super) fn repair(&mut self, member: MemberId, incarnation: u64) {
-        let machine = &self.cx.machines[&member];
+        let cx = &mut self.cx;
+        let machine = &cx.machines[&member];
         if machine.incarnation != incarnation || machine.process.is_some() || machine.is_off {
             return;
         }
-        self.cx.machines[&member].repair_disk();
-        self.cx.count("disk repaired");
-        self.cx
-            .recorder
-            .member_event("has its disk repaired", member, 0);
-        self.cx.schedule_boot(0, member);
+        cx.machines[&member].repair_disk();
+        cx.count("disk repaired");
+        cx.recorder.member_event("has its disk repaired", member, 0);
+        cx.schedule_boot(0, member);
     }
 
     /// Stops a member after a disk error and schedules a restart.
@@ -250,4 +212,39 @@ impl World {
             self.workload.unpin_probe_watcher(member);
         }
     }
+}
+
+/// Starts the member's process. If the initial corruption check is enabled, the member must
+/// already have passed it.
+pub(super) fn start(cx: &mut Context, member: MemberId, startup: StartupState) -> Checked {
+    start_process(cx, member, startup);
+    let machine = &cx.machines[&member];
+    cx.checks
+        .start_timers(cx.now_ns, machine, cx.setup.policies_of(machine));
+    cx.checks.on_start(&cx.machines[&member])
+}
+
+fn start_process(cx: &mut Context, member: MemberId, startup: StartupState) {
+    if cx.setup.options.clocks.forget {
+        cx.count("wall clock began anew");
+        cx.machines[&member].clock.reset_wall(cx.now_ns);
+    }
+    cx.drive(member, |it, now_ns| {
+        it.start(now_ns, startup, ProcessState::default())
+    });
+    let policies = cx.setup.policies_of(&cx.machines[&member]);
+    let is_adaptive = cx.setup.is_adaptive(&cx.machines[&member]);
+    let node = &mut cx.machines.process_mut(member).node;
+    if is_adaptive {
+        node.enable_adaptive_availability();
+    }
+    node.set_policies(policies);
+    if cx.setup.auto_rejoin {
+        node.stop_if_diverged();
+        node.pre_vote_at_bootstrap();
+    }
+    if let Some(rows) = cx.setup.rows_per_flush(member) {
+        node.set_rows_per_flush(rows);
+    }
+    auto_compaction::start(cx, member);
 }

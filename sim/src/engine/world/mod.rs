@@ -9,11 +9,14 @@
 //! - `Context` holds what everything shares: the time, the queue, the settings, the machines, the
 //!   network, the checkers and the recorder.
 //! - A *component* has private state and never sees `World`: `backup`, `drills`, `hash_queries`,
-//!   `majority`, `operator`, `recover` and `rejoin`. It borrows the context, or parts of it, and
-//!   returns a `Command` to start or end a process or to submit a request.
-//! - `World` owns the context and the components, routes events and executes commands. Its handlers
-//!   run the members (`lifecycle`, `node_step`, `storage`, `snapshots`), connect them to clients
-//!   (`requests`, `watches`, `application`), and inject and end faults (`faults`, `healing`).
+//!   `healing`, `majority`, `operator`, `recover` and `rejoin`. It borrows the context, or parts of
+//!   it, and returns a `Command` to start or end a process or to submit a request.
+//! - `World` owns the context and the components, routes events and executes commands (`command`).
+//!   Its handlers run the members (`lifecycle`, `node_step`, `storage`, `snapshots`), connect them
+//!   to clients (`requests`, `watches`, `application`), and inject faults (`faults`).
+//!
+//! A feature whose state lives in one process, such as `auto_compaction` or `slow_reads`, is a set
+//! of functions on the context.
 
 pub(crate) mod application;
 mod auto_compaction;
@@ -35,7 +38,6 @@ mod links;
 mod machine;
 mod majority;
 mod node_step;
-mod observation;
 mod offline;
 mod operator;
 mod recorder;
@@ -60,13 +62,12 @@ use crate::case::options::Options;
 use crate::check::outcome::Checked;
 use crate::check::{Facts, Violation};
 use crate::engine::machine::Task;
-use crate::runtime::decisions;
 use crate::runtime::initial_members::initial_members;
 use crate::runtime::network::Network;
 use crate::runtime::queue::EventQueue;
 use crate::runtime::random::{Purpose, Stream};
-use crate::runtime::record;
 use crate::runtime::trace::TraceHash;
+use crate::runtime::{decisions, record};
 use backup::BackupRun;
 use checks::Checkers;
 use command::{Command, Commands};
@@ -259,54 +260,50 @@ impl World {
     }
 
     fn schedule_initial_events(&mut self) {
-        let election_ns = self.cx.setup.election_ns();
-        for index in 0..self.cx.setup.initial_members.len() {
-            self.cx
-                .schedule_boot(0, self.cx.setup.initial_members[index].id);
+        let cx = &mut self.cx;
+        let election_ns = cx.setup.election_ns();
+        for index in 0..cx.setup.initial_members.len() {
+            cx.schedule_boot(0, cx.setup.initial_members[index].id);
         }
         for client in 0..self.workload.clients.len() {
             let pause_ns = self.workload.clients[client].think_time_ns();
-            self.cx.schedule(pause_ns, Event::ClientStarts(client));
+            cx.schedule(pause_ns, Event::ClientStarts(client));
         }
         for watcher in 0..self.workload.watchers.len() {
-            self.cx
-                .schedule(election_ns, Event::WatcherConnects(watcher));
+            cx.schedule(election_ns, Event::WatcherConnects(watcher));
         }
         for (number, at_ns) in self.faults.start_times().into_iter().enumerate() {
-            self.cx.schedule(at_ns, Event::FaultBegins(number));
+            cx.schedule(at_ns, Event::FaultBegins(number));
         }
-        let plan = self.cx.setup.options.plan.iter();
+        let plan = cx.setup.options.plan.iter();
         for setting in plan.filter(|it| it.action.is_setting()) {
-            self.cx.checks.coverage.count(setting.action.name());
+            cx.checks.coverage.count(setting.action.name());
         }
-        if self.cx.setup.has_quota() {
-            self.cx.schedule(election_ns, Event::OperatorStep);
+        if cx.setup.has_quota() {
+            cx.schedule(election_ns, Event::OperatorStep);
         }
-        if self.cx.setup.strict_reconfig_check {
-            self.cx.schedule(0, Event::PollLinks);
+        if cx.setup.strict_reconfig_check {
+            cx.schedule(0, Event::PollLinks);
         }
-        self.cx.schedule(election_ns, Event::CheckMajority);
-        if let Some(at_ns) = Drill::sample_time_ns(&self.cx.setup) {
-            self.cx.schedule(at_ns, Event::Drill);
+        cx.schedule(election_ns, Event::CheckMajority);
+        if let Some(at_ns) = Drill::sample_time_ns(&cx.setup) {
+            cx.schedule(at_ns, Event::Drill);
         }
-        self.backups = BackupRun::new(&mut self.cx);
-        self.cx
-            .schedule(self.cx.setup.options.safety_ns, Event::Heal);
+        self.backups = BackupRun::new(cx);
+        cx.schedule(cx.setup.options.safety_ns, Event::Heal);
     }
 
     /// Processes the next event. Returns `false` when the run is over.
     fn step(&mut self) -> Checked<bool> {
-        let _sizes = self.cx.setup.vary_sizes();
-        let Some((at_ns, event)) = self.cx.queue.pop() else {
+        let cx = &mut self.cx;
+        let _sizes = cx.setup.vary_sizes();
+        let Some((at_ns, event)) = cx.queue.pop() else {
             let detail = "the simulation has no pending events";
             return Err(Violation::new("converge.live", detail));
         };
-        assert!(
-            at_ns >= self.cx.now_ns,
-            "simulation time must not go backward"
-        );
-        self.cx.now_ns = at_ns;
-        self.cx.recorder.set_time(at_ns);
+        assert!(at_ns >= cx.now_ns, "simulation time must not go backward");
+        cx.now_ns = at_ns;
+        cx.recorder.set_time(at_ns);
         if self.events() > EVENTS_MAX && self.application.is_none() {
             let detail = format!("the run did not finish within {EVENTS_MAX} events");
             return Err(Violation::new("converge.live", detail));
@@ -347,7 +344,7 @@ impl World {
             }
             Event::RejoinQuery(query) => self.rejoins.on_query(&mut self.cx, *query)?,
             Event::CheckMajority => self.majority.check(&mut self.cx)?,
-            Event::PollLinks => self.poll_links(),
+            Event::PollLinks => node_step::poll_links(&mut self.cx),
             Event::Reconfigure => self.reconfigure()?,
             Event::OperatorStep => self.run_operator()?,
             Event::HashQuery(step) => self.step_hash_query(*step)?,

@@ -8,11 +8,10 @@ use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 
 use super::event::Event;
-use super::faults::bit_rot::check_exit_for_value;
-use super::faults::bit_rot::fetch_values;
+use super::faults::bit_rot::{check_exit_for_value, fetch_values};
 use super::links::{LINK_POLL_NS, link_changes};
 use super::machine::Promotion;
-use super::{Command, Context, World, batching, cancellation, observation};
+use super::{Command, Context, World, batching, cancellation};
 use crate::check::outcome::Checked;
 use crate::check::purging::CheckpointIndexes;
 use crate::check::{Violation, show};
@@ -86,7 +85,7 @@ impl World {
             }
         }
         self.observe_step(member, &outputs, &promotions)?;
-        let at = (now_ns, observation::mishandled_messages(&self.cx));
+        let at = (now_ns, mishandled_messages(&self.cx));
         self.cx
             .checks
             .check_step_timing(at, &self.cx.machines, member, &outputs, &decisions)?;
@@ -96,20 +95,17 @@ impl World {
                 return Ok(());
             }
         }
-        let ready = self
-            .cx
-            .drive(member, |it, now_ns| it.finish_step(now_ns, outputs));
+        let cx = &mut self.cx;
+        let ready = cx.drive(member, |it, now_ns| it.finish_step(now_ns, outputs));
         self.serve_watches(member, &ready);
-        batching::check_held_proposals(&mut self.cx, member, now)?;
-        self.poll_triggers();
-        let machine = &self.cx.machines[&member];
-        self.cx
-            .checks
+        let cx = &mut self.cx;
+        batching::check_held_proposals(cx, member, now)?;
+        self.faults.poll_triggers(cx);
+        let machine = &cx.machines[&member];
+        cx.checks
             .check_watch_streams(now_ns, machine.process(), &self.workload.watchers)?;
-        self.cx
-            .checks
-            .check_pending_timeouts(machine.process(), now)?;
-        self.cx.checks.audit(machine, &mut self.cx.recorder)
+        cx.checks.check_pending_timeouts(machine.process(), now)?;
+        cx.checks.audit(machine, &mut cx.recorder)
     }
 
     /// Runs the checkers on the result of one step of `member`'s Raft node, and adds the step to
@@ -171,10 +167,8 @@ impl World {
 
     fn execute_output(&mut self, member: MemberId, output: Output) -> Checked {
         self.observe_output(member, &output)?;
-        let Some(effect) = self
-            .cx
-            .drive(member, |it, now_ns| it.execute(now_ns, output))
-        else {
+        let cx = &mut self.cx;
+        let Some(effect) = cx.drive(member, |it, now_ns| it.execute(now_ns, output)) else {
             return Ok(());
         };
         match effect {
@@ -228,25 +222,20 @@ impl World {
 
     /// Records and checks an output that the machine queues for one of its disk threads.
     fn observe_output(&mut self, member: MemberId, output: &Output) -> Checked {
+        let cx = &mut self.cx;
         match output {
-            Output::Discard(_) => self.cx.count("snapshot discarded"),
-            Output::Write(write) => self.cx.recorder.write(member, write),
-            Output::ReadEntries { .. } => self.cx.count("old entries read"),
+            Output::Discard(_) => cx.count("snapshot discarded"),
+            Output::Write(write) => cx.recorder.write(member, write),
+            Output::ReadEntries { .. } => cx.count("old entries read"),
             Output::Checkpoint(job) => {
-                self.cx.count("checkpoint started");
-                let (index, applied) =
-                    (job.index().0, self.cx.checks.raft.position(member).applied);
-                CheckpointIndexes::check_requested(
-                    &mut self.cx.checks.facts,
-                    member,
-                    index,
-                    applied,
-                )?;
-                self.cx.checks.check_checkpoint_follows_wal(member, index)?;
+                cx.count("checkpoint started");
+                let (index, applied) = (job.index().0, cx.checks.raft.position(member).applied);
+                CheckpointIndexes::check_requested(&mut cx.checks.facts, member, index, applied)?;
+                cx.checks.check_checkpoint_follows_wal(member, index)?;
             }
             Output::SendSnapshot { to, message } => {
-                self.majority.on_snapshot_needed(&mut self.cx, *to);
-                let checks = &mut self.cx.checks;
+                self.majority.on_snapshot_needed(cx, *to);
+                let checks = &mut cx.checks;
                 checks.raft.on_send(&mut checks.facts, member, message)?;
                 checks.check_snapshot_membership(member, message)?;
             }
@@ -264,15 +253,13 @@ impl World {
         let before = self.cx.network.counts();
         let mut sent = self.cx.network.send(self.cx.now_ns, from, to, message);
         self.delay_proposal(message, &mut sent);
-        self.cx.recorder.trace_send(from, to, message, &sent);
-        self.cx
-            .recorder
-            .sent((from, to), message, &self.cx.network, before);
+        let cx = &mut self.cx;
+        cx.recorder.trace_send(from, to, message, &sent);
+        cx.recorder.sent((from, to), message, &cx.network, before);
         if sent.is_refused {
-            self.maybe_report_unreachable(from, to);
+            maybe_report_unreachable(cx, from, to);
         }
-        self.cx
-            .schedule_deliveries([sent.first, sent.again].into_iter().flatten());
+        cx.schedule_deliveries([sent.first, sent.again].into_iter().flatten());
         Ok(())
     }
 
@@ -284,15 +271,12 @@ impl World {
             line(&name(to), action, format_args!("message {number}"))
         });
         let Some(message) = self.arrive(delivery) else {
-            return self.maybe_report_unreachable(from, to);
+            return maybe_report_unreachable(&mut self.cx, from, to);
         };
-        self.cx
-            .checks
-            .raft
-            .confirmations
-            .on_delivery(&message, sent_ns);
+        let cx = &mut self.cx;
+        cx.checks.raft.confirmations.on_delivery(&message, sent_ns);
         self.majority.on_receive(&message);
-        self.cx.push_input(to, Input::Receive { from, message });
+        cx.push_input(to, Input::Receive { from, message });
     }
 
     /// Handles the arrival of a Raft message at its recipient, and returns the message. Returns
@@ -310,23 +294,23 @@ impl World {
         }
         message
     }
+}
 
-    /// Notifies the sender, with probability `UNREACHABLE_PPM`, that a message to `to` was not
-    /// delivered.
-    fn maybe_report_unreachable(&mut self, from: MemberId, to: MemberId) {
-        let sender = &mut self.cx.machines[&from];
-        if sender.process.is_some() && sender.timing.chance(UNREACHABLE_PPM) {
-            self.cx.push_input(from, Input::Unreachable(to));
-        }
+/// Notifies the sender, with probability `UNREACHABLE_PPM`, that a message to `to` was not
+/// delivered.
+fn maybe_report_unreachable(cx: &mut Context, from: MemberId, to: MemberId) {
+    let sender = &mut cx.machines[&from];
+    if sender.process.is_some() && sender.timing.chance(UNREACHABLE_PPM) {
+        cx.push_input(from, Input::Unreachable(to));
     }
+}
 
-    /// Notifies each running member of the links that have gone up or down since the last poll.
-    pub(super) fn poll_links(&mut self) {
-        for (member, change) in link_changes(&self.cx.machines, &self.cx.network) {
-            self.cx.push_input(member, change);
-        }
-        self.cx.schedule_after(LINK_POLL_NS, Event::PollLinks);
+/// Notifies each running member of the links that have gone up or down since the last poll.
+pub(super) fn poll_links(cx: &mut Context) {
+    for (member, change) in link_changes(&cx.machines, &cx.network) {
+        cx.push_input(member, change);
     }
+    cx.schedule_after(LINK_POLL_NS, Event::PollLinks);
 }
 
 /// Records the damage that the member has found in its files, which must be real.
@@ -347,4 +331,11 @@ fn observe_damage(cx: &mut Context, member: MemberId) -> Checked {
         })?;
     }
     Ok(())
+}
+
+/// Returns the number of messages that the network has not delivered exactly once and in order.
+fn mishandled_messages(cx: &Context) -> u64 {
+    let counts = cx.network.counts();
+    let dropped = counts.lost + counts.lost_on_bad_link + counts.cut + counts.reset;
+    dropped + counts.refused + counts.held + counts.repeated + counts.overtaken
 }

@@ -28,7 +28,11 @@ pub(super) struct Original<'a> {
 
 /// Lets a restore finish, or rejects it as a failed checksum would.
 pub(super) struct Observer {
-    pub(super) approves: bool,
+    approves: bool,
+}
+
+pub(super) fn approve() -> Observer {
+    Observer { approves: true }
 }
 
 impl RestoreObserver for Observer {
@@ -56,7 +60,7 @@ impl<'a> Original<'a> {
     /// Checks `snapshot status`, and the values from which `snapshot restore` derives its plan.
     pub(super) fn check_inspection(&self) -> Checked {
         let inspect = || {
-            let (revision, observer) = (self.state.revision(), &mut Observer { approves: true });
+            let (revision, observer) = (self.state.revision(), &mut approve());
             let keys = self.history.keys_at(revision.0).count();
             let status = offline::status(self.snapshot.clone()).map_err(text)?;
             let backup = Backup::open(self.snapshot.clone(), observer).map_err(text)?;
@@ -88,7 +92,7 @@ impl<'a> Original<'a> {
         let at = windows.position(|it| it == kv.value);
         let mut damaged = self.snapshot.to_vec();
         damaged[at.expect("a snapshot stores values verbatim")] ^= 1;
-        let (damaged, observer) = (Bytes::from(damaged), &mut Observer { approves: true });
+        let (damaged, observer) = (Bytes::from(damaged), &mut approve());
         if offline::status(damaged.clone()).is_ok() || Backup::open(damaged, observer).is_ok() {
             let evidence = "a snapshot with a flipped bit in a value was accepted".to_owned();
             return violation("recover.tools", evidence);

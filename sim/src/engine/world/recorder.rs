@@ -33,11 +33,7 @@ use crate::runtime::trace::{Trace, TraceHash, line};
 /// latency. Random jitter alone never delays a message that much.
 const LATE_DELAY_FACTOR: u64 = 10;
 
-/// Writes a run's events to two destinations:
-///
-/// - The trace, which hashes every event so that runs can be checked for determinism.
-/// - The [`Record`], a structured history from which reports are built. It is written only if
-///   recording is enabled.
+/// Writes a run's events to the trace and the [`Record`].
 pub(crate) struct Recorder {
     trace: Trace,
     /// The timestamp for new events.
@@ -45,9 +41,7 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// Creates a recorder that has traced no events yet. Some runs also collect data for reports,
-    /// in a separate `Record`. In such a run, this function adds the initial members to the
-    /// `Record`, along with the latency above which a message counts as late.
+    /// Adds the initial members to the record, with the latency at which a message counts as late.
     pub(super) fn new(setup: &Setup, verbose: bool) -> Self {
         record::add(|record| {
             let members = setup.initial_members.iter();
@@ -75,26 +69,19 @@ impl Recorder {
         self.trace.hash()
     }
 
-    /// Adds an event to the trace, a rolling hash of all events. Trace hashes are compared to check
-    /// that runs are deterministic. See [`Trace::event`].
-    ///
-    /// Does not add the event to the [`Record`], the separate event log from which reports are
-    /// built.
+    /// Adds an event to the trace only. See [`Trace::event`].
     pub(super) fn trace(&mut self, words: &[u64], bytes: &[u8], line: impl FnOnce() -> String) {
         self.trace.event(self.now_ns, words, bytes, line);
     }
 
-    /// Calls `add` with the run's [`Record`], the event log from which reports are built. Does
-    /// nothing unless recording is enabled.
+    /// Calls `add` with the record, if recording is enabled.
     fn record(&self, add: impl FnOnce(&mut Record)) {
         if self.trace.is_recorded() {
             record::add(add);
         }
     }
 
-    /// Adds an event to the [`Record`], the structured history from which reports are built. The
-    /// simulator also keeps a separate trace of events, which it hashes to check determinism. This
-    /// method does not add to that trace.
+    /// Adds an event to the record only.
     pub(super) fn event(&self, location: EventLocation, kind: impl FnOnce() -> EventKind) {
         self.record(|record| {
             record.push(self.new_event(location, kind()));
@@ -110,16 +97,13 @@ impl Recorder {
         }
     }
 
-    /// Adds a cluster-wide event to both outputs of the run. One output is the event log (the
-    /// trace), which is hashed to verify determinism. The other is the structured history from
-    /// which reports are built. `tag` is a number that represents the event's type in the hash.
+    /// Traces and records a cluster-wide event. `tag` stands for its type in the trace hash.
     pub(super) fn cluster_event(&mut self, tag: u64, description: &str, kind: &'static str) {
         self.trace(&[tag], &[], || line("all", description, ""));
         self.event(EventLocation::Everywhere, || EventKind::Happens(kind, 0));
     }
 
-    /// Adds an event at `member` to both outputs: the trace, which is hashed to check determinism,
-    /// and the `Record`, from which reports are built.
+    /// Traces and records an event at `member`.
     pub(super) fn member_event(&mut self, kind: &'static str, member: MemberId, detail: u64) {
         self.trace_member_event(kind, member, detail);
         self.event(EventLocation::Member(member), || match kind {
@@ -139,9 +123,7 @@ impl Recorder {
         });
     }
 
-    /// Adds a WAL write that `member` has requested to the run's event trace. If recording is
-    /// enabled, also adds the write to the detailed run history, which the reports and the debugger
-    /// read.
+    /// Traces and records a WAL write that `member` has requested.
     pub(super) fn write(&mut self, member: MemberId, write: &Write) {
         let entries: u64 = write.entries.iter().map(|entry| entry.index).sum();
         self.trace_member_event("wants a write", member, write.number.0 << 32 | entries);
@@ -151,8 +133,7 @@ impl Recorder {
         });
     }
 
-    /// Logs the sending of a Raft message in the run's trace. The trace is the sequence of events
-    /// that is hashed to verify that the run is deterministic.
+    /// Traces a sent Raft message.
     pub(super) fn trace_send(
         &mut self,
         from: MemberId,
@@ -220,10 +201,7 @@ impl Recorder {
         });
     }
 
-    /// Adds one step of a Raft node to the trace. In a step, the node handles one batch of inputs.
-    /// The trace is the sequence of events that is hashed to verify determinism. `position` is the
-    /// node's Raft state after the step, and `outputs` is the number of outputs that the step
-    /// produced.
+    /// Traces a node step that has ended at `position` and produced this number of `outputs`.
     pub(super) fn trace_step(&mut self, member: MemberId, position: Position, outputs: usize) {
         let Position {
             term,
@@ -332,12 +310,8 @@ impl Recorder {
         record.begin_operation(id.number, event, operation)
     }
 
-    /// Logs the arrival of a request at `member` in the event trace. If the run also collects data
-    /// for reports, adds the arrival to that data too.
-    ///
-    /// A workload client's request is already in the report data when it arrives. A request from
-    /// the simulator itself or from the simulated operator is not, so this function first adds an
-    /// event for its start.
+    /// Traces and records the arrival of a request at `member`. A request from the simulator or the
+    /// operator is not in the record yet, so its start is recorded first.
     pub(super) fn request(
         &mut self,
         id: OperationId,
@@ -366,9 +340,7 @@ impl Recorder {
         self.record(|record| record.set_ticket(client_location(id.client), id.number, ticket.0));
     }
 
-    /// Adds a member's response to the trace, which is the simulator's log of events. If recording
-    /// is enabled, also adds the response to the run's `Record`, a structured history that failure
-    /// reports and the debugger read.
+    /// Traces and records a member's response.
     pub(super) fn response(&mut self, member: MemberId, ticket: Ticket, result: &Reply) {
         let words = [5, member.0, ticket.0, u64::from(result.is_ok())];
         self.trace(&words, &digest(result), || {
@@ -404,11 +376,7 @@ impl Recorder {
         });
     }
 
-    /// Records a watch response that `member` has sent to a watcher. The response is added to two
-    /// logs:
-    ///
-    /// - The trace, whose hash is used to verify that the run is deterministic.
-    /// - The `Record`, from which reports are built.
+    /// Traces and records a watch response that `member` has sent to a watcher.
     pub(super) fn watch_response(
         &mut self,
         member: MemberId,
@@ -441,9 +409,7 @@ impl Recorder {
         });
     }
 
-    /// Logs that `member` has computed the `HashKV` result `hash`. The event goes into the run's
-    /// trace, the event sequence that is compared between runs to verify determinism. `tag` is a
-    /// number that identifies the type of event.
+    /// Traces a `HashKV` result of `member`. `tag` stands for the type of event in the trace hash.
     pub(super) fn trace_hash(&mut self, tag: u64, member: MemberId, event: &str, hash: HashKv) {
         let words = [tag, member.0, u64::from(hash.hash)];
         self.trace(&words, &[], || line(&name(member), event, show::hash(hash)));

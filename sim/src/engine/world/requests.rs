@@ -19,40 +19,31 @@ use super::event::Event;
 use super::machine::PendingRequest;
 use super::workload::call::{Call, alarm_call};
 use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
-use super::{World, auto_compaction, cancellation, slow_reads};
+use super::{Context, World, auto_compaction, cancellation, slow_reads};
 use crate::case::load::Work;
 use crate::check::outcome::Checked;
 use crate::check::{contract, show};
 
-/// The panic message for `expect` calls on the result of submitting a probe. A probe is a request
-/// from the simulator itself, not from a client. Use this message only where the submission runs no
-/// check that can fail.
-pub(super) const PROBES_PASS: &str = "submitting a probe cannot violate a property";
-
 impl World {
     pub(super) fn start_client_operation(&mut self, number: usize) {
-        if !self.cx.is_injecting_faults {
+        let cx = &mut self.cx;
+        if !cx.is_injecting_faults {
             return;
         }
-        self.cx.count("operation");
-        let (members, leader) = (self.cx.machines.members(), self.cx.leader());
+        cx.count("operation");
+        let (members, leader) = (cx.machines.members(), cx.leader());
         let client = &mut self.workload.clients[number];
-        let (member, call) = client.start_operation(self.cx.now_ns, members, leader);
+        let (member, call) = client.start_operation(cx.now_ns, members, leader);
         let operation = client.operation;
-        let timeout_ns = client.stream.with_tail(self.cx.setup.request_timeout_ns());
+        let timeout_ns = client.stream.with_tail(cx.setup.request_timeout_ns());
         let latency_ns = client.stream.with_tail(200_000);
         if client.group.work == Work::Register {
-            self.cx
-                .checks
-                .history_invoke(self.cx.now_ns, client.number, &call);
+            cx.checks.history_invoke(cx.now_ns, client.number, &call);
         }
-        self.cx
-            .recorder
+        cx.recorder
             .operation_start(client.operation_id(), member, &call);
-        self.cx
-            .schedule_after(latency_ns, Event::RequestArrives(number, operation));
-        self.cx
-            .schedule_after(timeout_ns, Event::ClientTimesOut(number, operation));
+        cx.schedule_after(latency_ns, Event::RequestArrives(number, operation));
+        cx.schedule_after(timeout_ns, Event::ClientTimesOut(number, operation));
     }
 
     /// Delivers a client's request to its member. The operation fails if the member is not running.
@@ -103,27 +94,21 @@ impl World {
         };
         // A wrong response from an altered member would spread to the checks of histories and locks.
         let server = client.current.take().map(|(member, _)| member);
-        let is_altered = server.is_some_and(|it| self.cx.checks.corruption.is_altered(it));
+        let cx = &mut self.cx;
+        let is_altered = server.is_some_and(|it| cx.checks.corruption.is_altered(it));
         let result = if is_altered {
             &ClientResult::Failed
         } else {
             result
         };
-        self.cx
-            .checks
-            .history_complete(self.cx.now_ns, client.number, result);
-        self.cx
-            .recorder
-            .operation_end(client.operation_id(), result);
-        let claim = client.on_result(self.cx.now_ns, call, result);
+        cx.checks.history_complete(cx.now_ns, client.number, result);
+        cx.recorder.operation_end(client.operation_id(), result);
+        let claim = client.on_result(cx.now_ns, call, result);
         let think_time_ns = client.think_time_ns();
-        self.cx
-            .schedule_after(think_time_ns, Event::ClientStarts(number));
+        cx.schedule_after(think_time_ns, Event::ClientStarts(number));
         if let Some(claim) = claim {
             let client = number as u64;
-            self.cx
-                .checks
-                .on_lock_acquired(&self.cx.machines, client, &claim)?;
+            cx.checks.on_lock_acquired(&cx.machines, client, &claim)?;
         }
         Ok(())
     }
@@ -149,7 +134,7 @@ impl World {
         let mut encoded = call.digest();
         self.cx.recorder.request(id, member, &call, &encoded);
         if self.application.is_none() {
-            self.expect_valid(&call, validate(&call))?;
+            expect_valid(&mut self.cx, &call, validate(&call))?;
         }
         if call.is_serializable_read() {
             return self.local_read(member, client, &call);
@@ -210,7 +195,7 @@ impl World {
         if let Request::Propose(entry) = &request
             && matches!(&call, Call::Propose(it) if it.auth_user_add.is_some() || it.auth_role_add.is_some())
         {
-            self.expect_valid(&call, entry::check(entry))?;
+            expect_valid(&mut self.cx, &call, entry::check(entry))?;
         }
         let position = self.cx.checks.raft.position(member);
         let pending = PendingRequest {
@@ -237,41 +222,6 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the server's validation accepts `call`, because the workloads send only valid
-    /// requests.
-    fn expect_valid(&mut self, call: &Call, result: Result<(), RequestError>) -> Checked {
-        result.or_else(|error| {
-            self.cx.checks.expect("contract.error", false, || {
-                format!(
-                    "validation rejected a valid request ({call}): {}",
-                    show::error(&error)
-                )
-            })
-        })
-    }
-
-    /// Returns whether the member allows `identity` to make the read `call`.
-    fn may_read(&mut self, member: MemberId, identity: &Identity, call: &Call) -> Checked<bool> {
-        let process = self.cx.machines.process(member);
-        let is_allowed = self.cx.checks.may_read(process, identity, call)?;
-        if let Call::ReadTxn(txn) = call
-            && self.cx.setup.options.load.has_auth()
-        {
-            let decision = permit_read_txn(&process.node.auth().rules(), identity, txn);
-            self.cx
-                .checks
-                .expect("auth.decision", decision.is_ok() == is_allowed, || {
-                    format!(
-                        "{} made the wrong decision on a read-only transaction ({call}) by {:?}: \
-                     {decision:?}",
-                        show::member(member),
-                        identity.user
-                    )
-                })?;
-        }
-        Ok(is_allowed)
-    }
-
     /// Returns the identity that `member` attaches to a request from `client`: the authenticated
     /// user and the auth revision.
     fn identity(&self, member: MemberId, client: usize) -> Identity {
@@ -286,7 +236,8 @@ impl World {
     fn local_read(&mut self, member: MemberId, client: usize, call: &Call) -> Checked {
         let identity = self.identity(member, client);
         let mut result = None;
-        if !self.cx.machines[&member].is_paused && self.may_read(member, &identity, call)? {
+        if !self.cx.machines[&member].is_paused && may_read(&mut self.cx, member, &identity, call)?
+        {
             let process = self.cx.machines.process_mut(member);
             let revision = process.node.view().revision().0;
             let last_read_revision = std::mem::replace(&mut process.last_read_revision, revision);
@@ -325,24 +276,21 @@ impl World {
         ticket: Ticket,
         result: Result<Response, CoreError>,
     ) -> Checked {
-        let process = self.cx.machines.process(member);
+        let cx = &mut self.cx;
+        let process = cx.machines.process(member);
         let is_excused = result.as_ref().is_err_and(|it| process.is_excused(it));
         let result = result.map_err(CoreError::into_client_error);
-        self.cx.recorder.response(member, ticket, &result);
-        let pending = self.cx.machines.process_mut(member).pending.remove(&ticket);
-        let pending = self
-            .cx
-            .checks
-            .match_response(member, ticket, pending, &result)?;
-        self.majority
-            .check_availability(&mut self.cx, member, &pending)?;
-        cancellation::check_canceled_write(&mut self.cx, member, ticket, &pending, &result)?;
-        let is_fault_free = self.cx.is_injecting_faults
-            && self.cx.setup.options.is_fault_free()
+        cx.recorder.response(member, ticket, &result);
+        let pending = cx.machines.process_mut(member).pending.remove(&ticket);
+        let pending = cx.checks.match_response(member, ticket, pending, &result)?;
+        self.majority.check_availability(cx, member, &pending)?;
+        cancellation::check_canceled_write(cx, member, ticket, &pending, &result)?;
+        let is_fault_free = cx.is_injecting_faults
+            && cx.setup.options.is_fault_free()
             && self.application.is_none();
-        let (checks, machine) = (&mut self.cx.checks, &self.cx.machines[&member]);
+        let (checks, machine) = (&mut cx.checks, &cx.machines[&member]);
         checks.check_response(
-            self.cx.now_ns,
+            cx.now_ns,
             machine,
             &pending,
             &result,
@@ -367,7 +315,7 @@ impl World {
                 }
             }
             (Call::Read(_) | Call::ReadTxn(_), Ok(_)) => {
-                if self.may_read(member, &pending.identity, &pending.call)? {
+                if may_read(&mut self.cx, member, &pending.identity, &pending.call)? {
                     let process = self.cx.machines.process(member);
                     read_result = self.cx.checks.linearizable_read(process, &pending)?;
                     slow_reads::maybe_start(&mut self.cx, member, &pending.call)?;
@@ -376,7 +324,7 @@ impl World {
                 client_result = read_result.as_ref().into();
             }
             (Call::Leases | Call::TimeToLive(_), _) => {
-                checks.check_lease_query(self.cx.now_ns, process, &pending, &result)?
+                checks.check_lease_query(cx.now_ns, process, &pending, &result)?
             }
             (&Call::Permit(lease, writes), _) => checks.check_lease_permission(
                 process,
@@ -394,6 +342,40 @@ impl World {
         }
         Ok(())
     }
+}
+
+/// Checks that the server's validation accepts `call`, because the workloads send only valid
+/// requests.
+fn expect_valid(cx: &mut Context, call: &Call, result: Result<(), RequestError>) -> Checked {
+    result.or_else(|error| {
+        cx.checks.expect("contract.error", false, || {
+            format!(
+                "validation rejected a valid request ({call}): {}",
+                show::error(&error)
+            )
+        })
+    })
+}
+
+/// Returns whether the member allows `identity` to make the read `call`.
+fn may_read(cx: &mut Context, member: MemberId, identity: &Identity, call: &Call) -> Checked<bool> {
+    let process = cx.machines.process(member);
+    let is_allowed = cx.checks.may_read(process, identity, call)?;
+    if let Call::ReadTxn(txn) = call
+        && cx.setup.options.load.has_auth()
+    {
+        let decision = permit_read_txn(&process.node.auth().rules(), identity, txn);
+        cx.checks
+            .expect("auth.decision", decision.is_ok() == is_allowed, || {
+                format!(
+                    "{} made the wrong decision on a read-only transaction ({call}) by {:?}: \
+                 {decision:?}",
+                    show::member(member),
+                    identity.user
+                )
+            })?;
+    }
+    Ok(is_allowed)
 }
 
 /// Validates `call` as the server's KV service does.

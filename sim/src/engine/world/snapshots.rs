@@ -73,34 +73,27 @@ impl World {
         to: MemberId,
         mut message: Message,
     ) -> Checked {
-        let snapshot_file = self.cx.machines[&from].open_snapshot(&mut message);
-        if self.cx.machines[&from].disk.is_powered_off() {
+        let cx = &mut self.cx;
+        let snapshot_file = cx.machines[&from].open_snapshot(&mut message);
+        if cx.machines[&from].disk.is_powered_off() {
             return self.lose_power(from);
         }
         let Ok(snapshot_file) = snapshot_file else {
-            self.cx.count("damaged snapshot refused");
-            self.cx
-                .push_input(from, Input::SnapshotSent { to, done: false });
+            cx.count("damaged snapshot refused");
+            cx.push_input(from, Input::SnapshotSent { to, done: false });
             return Ok(());
         };
-        let before = self.cx.network.counts();
-        let delivery = self
-            .cx
-            .network
-            .send(self.cx.now_ns, from, to, &message)
-            .first;
-        self.cx
-            .recorder
-            .sent((from, to), &message, &self.cx.network, before);
+        let before = cx.network.counts();
+        let delivery = cx.network.send(cx.now_ns, from, to, &message).first;
+        cx.recorder.sent((from, to), &message, &cx.network, before);
         let Some(delivery) = delivery else {
-            self.cx
-                .push_input(from, Input::SnapshotSent { to, done: false });
+            cx.push_input(from, Input::SnapshotSent { to, done: false });
             return Ok(());
         };
-        self.cx.count("snapshot sent");
+        cx.count("snapshot sent");
         let (index, bytes) = (snapshot_index(&message).0, snapshot_file.len() as u64);
         let words = [8, from.0, to.0, index, bytes];
-        self.cx.recorder.trace(&words, &[], || {
+        cx.recorder.trace(&words, &[], || {
             let details = format!("snapshot at index {index}, {bytes} bytes");
             line(&name(from), format_args!("sends to {}", name(to)), details)
         });
@@ -110,7 +103,7 @@ impl World {
             snapshot_file,
             delivery,
         };
-        self.cx.schedule(at_ns, Event::Snapshot(Box::new(transfer)));
+        cx.schedule(at_ns, Event::Snapshot(Box::new(transfer)));
         Ok(())
     }
 
@@ -135,50 +128,47 @@ impl World {
             }
             return Ok(());
         }
-        match mix(self.cx.setup.seed ^ self.cx.machines[&to].snapshots_received)
-            % SNAPSHOTS_PER_ANOMALY
-        {
+        let cx = &mut self.cx;
+        match mix(cx.setup.seed ^ cx.machines[&to].snapshots_received) % SNAPSHOTS_PER_ANOMALY {
             // Inject an invalid snapshot message, which the node must not install. Case 0 delivers
             // an extra copy of the message without its file. Case 1 changes the message's index so
             // that it does not match the file.
             0 => {
                 let message = message.clone();
-                self.cx.push_input(to, Input::Receive { from, message });
+                cx.push_input(to, Input::Receive { from, message });
             }
             1 => {
-                self.cx.count("snapshot of something else");
+                cx.count("snapshot of something else");
                 if let Some(snapshot) = &mut message.snapshot {
                     snapshot.metadata.index += 1;
                 }
             }
             _ => {}
         }
-        let received = self.cx.machines[&to].receive_snapshot(from, message, &snapshot_file);
-        if self.cx.machines[&to].disk.is_powered_off() {
-            self.cx
-                .push_input(from, Input::SnapshotSent { to, done: false });
+        let received = cx.machines[&to].receive_snapshot(from, message, &snapshot_file);
+        if cx.machines[&to].disk.is_powered_off() {
+            cx.push_input(from, Input::SnapshotSent { to, done: false });
             return self.lose_power(to);
         }
         let done = received.is_ok();
-        self.cx.push_input(from, Input::SnapshotSent { to, done });
+        cx.push_input(from, Input::SnapshotSent { to, done });
         match received {
             Err(ReceiveError::NotStored) => Ok(()),
             Ok((index, received)) => {
-                self.cx.count("snapshot received");
-                if self.cx.checks.corruption.is_altered(from) {
-                    self.cx.count("snapshot of altered data");
-                    self.cx.checks.corruption.alter(to);
+                cx.count("snapshot received");
+                if cx.checks.corruption.is_altered(from) {
+                    cx.count("snapshot of altered data");
+                    cx.checks.corruption.alter(to);
                 }
-                self.cx
-                    .checks
+                cx.checks
                     .check_snapshot_contents(to, index.0, snapshot_file)?;
-                self.cx.push_input(to, received);
+                cx.push_input(to, received);
                 Ok(())
             }
             Err(ReceiveError::Invalid(error)) => {
                 // The sender has verified the file, so only the receiver's disk can be at fault.
-                if self.cx.machines[&to].disk.is_corrupted() {
-                    self.cx.count("damaged snapshot refused");
+                if cx.machines[&to].disk.is_corrupted() {
+                    cx.count("damaged snapshot refused");
                     return Ok(());
                 }
                 let (from, to) = (show::member(from), show::member(to));
@@ -191,24 +181,21 @@ impl World {
     /// Updates the checkers and counters after the WAL writer has installed a received snapshot as
     /// the member's checkpoint.
     pub(super) fn on_snapshot_installed(&mut self, member: MemberId, index: Index) {
-        self.cx.count("snapshot installed");
-        if self.cx.is_injecting_faults && self.faults.has_injected_failure() {
-            self.cx
-                .checks
-                .coverage
-                .mark("run with snapshots under faults");
+        let cx = &mut self.cx;
+        cx.count("snapshot installed");
+        if cx.is_injecting_faults && self.faults.has_injected_failure() {
+            cx.checks.coverage.mark("run with snapshots under faults");
         }
-        self.cx.checks.checkpoints.on_checkpoint(member, index.0);
-        let machine = &self.cx.machines[&member];
+        cx.checks.checkpoints.on_checkpoint(member, index.0);
+        let machine = &cx.machines[&member];
         let is_watched = !machine.process().streams.is_empty();
         if machine.snapshots > 1 {
-            self.cx.count("snapshot installed again");
+            cx.count("snapshot installed again");
         }
         if is_watched {
-            self.cx.count("watch over a snapshot");
+            cx.count("watch over a snapshot");
         }
-        self.cx
-            .recorder
+        cx.recorder
             .member_event("installs a snapshot", member, index.0);
     }
 

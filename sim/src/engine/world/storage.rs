@@ -21,52 +21,40 @@ impl World {
     }
 
     pub(super) fn finish_wal_batch(&mut self, member: MemberId) -> Checked {
-        let (completions, finished) = self.cx.drive(member, Machine::finish_wal_batch);
-        let batch = self.cx.machines.process(member).replica.batch();
+        let cx = &mut self.cx;
+        let (completions, finished) = cx.drive(member, Machine::finish_wal_batch);
+        let batch = cx.machines.process(member).replica.batch();
         let (must_sync, purge_before, purged) = (batch.must_sync, batch.purge_before, batch.purged);
         for completion in completions {
             if let Input::Written(number) = completion {
-                self.cx
-                    .recorder
-                    .member_event("has written", member, number.0);
+                cx.recorder.member_event("has written", member, number.0);
                 if must_sync {
-                    self.cx.checks.raft.on_written(member, number);
+                    cx.checks.raft.on_written(member, number);
                 }
                 if let Some(before) = purge_before {
-                    let facts = &mut self.cx.checks.facts;
-                    self.cx
-                        .checks
-                        .checkpoints
-                        .check_purge(facts, member, before.0)?;
+                    let facts = &mut cx.checks.facts;
+                    cx.checks.checkpoints.check_purge(facts, member, before.0)?;
                 }
             }
-            self.cx.push_input(member, completion);
+            cx.push_input(member, completion);
         }
         if purged > 0 {
-            self.cx.count("log purged");
-            self.cx
-                .recorder
+            cx.count("log purged");
+            cx.recorder
                 .member_event("purges segments", member, purged as u64);
         }
         if let Err(error) = finished {
             return self.on_wal_error(member, &error);
         }
-        let process = self.cx.machines.process_mut(member);
+        let process = cx.machines.process_mut(member);
         let (requested, copies) = (process.wal_copies_requested, process.replica.take_copied());
-        self.cx
-            .checks
-            .check_wal_copies(member, requested, &copies)?;
+        cx.checks.check_wal_copies(member, requested, &copies)?;
         if let Some(before) = purge_before {
-            let firsts = self.cx.machines[&member].segment_first_indexes();
-            purging::check_purged(
-                &mut self.cx.checks.facts,
-                member,
-                (before.0, purged),
-                &firsts,
-            )?;
+            let firsts = cx.machines[&member].segment_first_indexes();
+            purging::check_purged(&mut cx.checks.facts, member, (before.0, purged), &firsts)?;
         }
         // Deleting a discarded snapshot can lose power without failing the batch.
-        if self.cx.machines[&member].disk.is_powered_off() {
+        if cx.machines[&member].disk.is_powered_off() {
             return self.lose_power(member);
         }
         Ok(())

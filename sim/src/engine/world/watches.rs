@@ -20,28 +20,25 @@ const RESPONSES_PER_READ: usize = 8;
 
 impl World {
     pub(super) fn watcher_connects(&mut self, number: usize) {
-        let (members, leader) = (self.cx.machines.members(), self.cx.leader());
+        let cx = &mut self.cx;
+        let (members, leader) = (cx.machines.members(), cx.leader());
         let watcher = &mut self.workload.watchers[number];
         if watcher.connection.is_some() {
             return;
         }
         let member = watcher.choose_member(number, members, leader);
         let retry_ns = watcher.stream.with_tail(100_000_000);
-        let machine = &mut self.cx.machines[&member];
+        let machine = &mut cx.machines[&member];
         let Some(process) = machine.process.as_mut().filter(|_| !machine.is_paused) else {
-            return self
-                .cx
-                .schedule_after(retry_ns, Event::WatcherConnects(number));
+            return cx.schedule_after(retry_ns, Event::WatcherConnects(number));
         };
         let (start, revision) = (watcher.start, process.node.view().revision().0);
-        watcher.connect(number, process, machine.clock.read(self.cx.now_ns));
+        watcher.connect(number, process, machine.clock.read(cx.now_ns));
         let next = watcher.watches[0].next;
-        self.cx.checks.coverage.on_watch(start, next, revision);
-        self.cx
-            .recorder
-            .member_event("is watched", member, next as u64);
-        self.cx.recorder.watcher_state(number, watcher);
-        self.cx.wake(member);
+        cx.checks.coverage.on_watch(start, next, revision);
+        cx.recorder.member_event("is watched", member, next as u64);
+        cx.recorder.watcher_state(number, watcher);
+        cx.wake(member);
     }
 
     /// Resets a watcher's connection state and schedules a reconnect.

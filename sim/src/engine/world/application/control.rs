@@ -18,11 +18,8 @@ impl World {
 
     /// Ends the current healthy period. The test must call this before it acts on a machine.
     pub(crate) fn disturb(&mut self) -> &mut Self {
-        self.cx
-            .checks
-            .timeliness
-            .health
-            .on_disturbance(self.cx.now_ns);
+        let cx = &mut self.cx;
+        cx.disturb();
         self.majority.end_episode();
         self
     }

@@ -13,7 +13,7 @@ use super::site::{Command, Schedule, Site};
 use super::state::Backups;
 use crate::check::outcome::{Checked, OrViolation as _};
 use crate::check::rejected_changes::LEARNERS_MAX;
-use crate::engine::world::offline::{Observer, Original, empty_disk, read_directory};
+use crate::engine::world::offline::{Original, approve, empty_disk, read_directory};
 use crate::engine::world::setup::Setup;
 use crate::runtime::disk::SimDisk;
 use crate::runtime::random::mix;
@@ -108,7 +108,7 @@ pub(super) fn restore(backups: &mut Backups, schedule: Schedule) -> Checked<bool
         let original = Original::new(source, replay.checkpoint())?;
         let plan = setup.restore_plan(member);
         let disk = empty_disk(&mut backups.random);
-        let written = replay.restore(disk.clone(), &plan, &mut Observer { approves: true });
+        let written = replay.restore(disk.clone(), &plan, &mut approve());
         written.or_violation("recover.works")?;
         disks.push((member, original.check_directory(&disk, &plan)?));
     }

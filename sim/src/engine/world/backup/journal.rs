@@ -35,8 +35,6 @@ impl Journal {
             cx.recorder.event(EventLocation::Everywhere, remark);
         }
         self.counts.into_iter().for_each(|it| cx.count(it));
-        for property in self.passed {
-            let _always_ok = cx.checks.expect(property, true, String::new);
-        }
+        self.passed.into_iter().for_each(|it| cx.checks.pass(it));
     }
 }

@@ -5,8 +5,9 @@ use quorate_core::auth::Identity;
 use quorate_core::internal::Output;
 
 use super::Checkers;
+use crate::check::outcome::Checked;
 use crate::check::timely::NodeStep;
-use crate::check::{Violation, auth, tokens};
+use crate::check::{auth, tokens};
 use crate::engine::world::machine::Process;
 use crate::engine::world::workload::auth::ROOT;
 use crate::engine::world::workload::call::{Call, Reply, key};
@@ -20,7 +21,7 @@ impl Checkers {
         process: &Process,
         identity: &Identity,
         call: &Call,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         if !self.setup.options.load.has_auth() {
             return Ok(true);
         }
@@ -50,7 +51,7 @@ impl Checkers {
         identity: &Identity,
         (lease, writes): (Option<i64>, bool),
         result: &Reply,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let member = process.member;
         if process.applied_before != self.ledger.last() {
             return Ok(());
@@ -67,11 +68,7 @@ impl Checkers {
 
     /// Checks the token changes of a step. Entries that the member recovered from its WAL must cause
     /// none, because issuing a token again would extend its lifetime.
-    pub(super) fn check_tokens(
-        &mut self,
-        process: &Process,
-        step: &NodeStep<'_>,
-    ) -> Result<(), Violation> {
+    pub(super) fn check_tokens(&mut self, process: &Process, step: &NodeStep<'_>) -> Checked {
         if step.after.applied == step.before.applied || !self.setup.options.load.has_auth() {
             return Ok(());
         }
@@ -105,7 +102,7 @@ impl Checkers {
 
     /// Checks a member's auth state against the reference model, including each user's read
     /// permission for a sample of keys and ranges.
-    pub(crate) fn audit_auth(&mut self, process: &Process) -> Result<(), Violation> {
+    pub(crate) fn audit_auth(&mut self, process: &Process) -> Checked {
         let member = process.member;
         if !self.setup.options.load.has_auth() {
             return Ok(());

@@ -11,6 +11,7 @@ use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 
 use super::Checkers;
+use crate::check::outcome::Checked;
 use crate::check::snapshot::{self, CheckpointChecker};
 use crate::check::{Facts, Violation, configuration, durability, show};
 use crate::engine::world::machine::{Machine, Process};
@@ -24,7 +25,7 @@ const AUDIT_CHECKPOINT_PPM: u32 = 200_000;
 impl Checkers {
     /// Records the index of the checkpoint from which a member has started. On a random fraction of
     /// starts, also checks that the member's WAL would survive a power loss.
-    pub(crate) fn on_start(&mut self, machine: &Machine) -> Result<(), Violation> {
+    pub(crate) fn on_start(&mut self, machine: &Machine) -> Checked {
         let Process { member, node, .. } = machine.process();
         self.checkpoints.on_checkpoint(*member, node.applied().0);
         if node.applied().0 > 0 {
@@ -37,7 +38,7 @@ impl Checkers {
     }
 
     /// Checks that the member's WAL would keep all synced entries if power were lost now.
-    pub(crate) fn audit_durable_wal(&mut self, machine: &Machine) -> Result<(), Violation> {
+    pub(crate) fn audit_durable_wal(&mut self, machine: &Machine) -> Checked {
         let (member, disk) = (machine.id, &machine.disk);
         if self.coverage.exempts(
             machine.has_lost_files,
@@ -58,7 +59,7 @@ impl Checkers {
         member: MemberId,
         requested: usize,
         copies: &[Copied],
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let made = copies.len();
         self.facts.expect("durable.copied", made == requested, || {
             let member = show::member(member);
@@ -71,11 +72,7 @@ impl Checkers {
 
     /// Checks that the member has synced the entries of the checkpoint that it starts to write. A
     /// member may apply entries earlier, but its recovery needs them in the WAL.
-    pub(crate) fn check_checkpoint_follows_wal(
-        &mut self,
-        member: MemberId,
-        index: u64,
-    ) -> Result<(), Violation> {
+    pub(crate) fn check_checkpoint_follows_wal(&mut self, member: MemberId, index: u64) -> Checked {
         let shadow = self.raft.shadow(member);
         // An initial member can recreate the bootstrap entries from its flags.
         let is_synced = index <= self.setup.options.members
@@ -93,7 +90,7 @@ impl Checkers {
         member: MemberId,
         disk: &SimDisk,
         index: u64,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         self.checkpoints.on_checkpoint(member, index);
         if !self.checkpoint_audit_stream.chance(AUDIT_CHECKPOINT_PPM) || disk.is_corrupted() {
             return Ok(());
@@ -112,7 +109,7 @@ impl Checkers {
         member: MemberId,
         index: u64,
         bytes: Bytes,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         if self.exempts_altered(member) {
             return Ok(());
         }
@@ -128,7 +125,7 @@ impl Checkers {
         &mut self,
         from: MemberId,
         message: &Message,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let metadata = message.snapshot.as_ref().map(|it| &it.metadata);
         let Some(metadata) = metadata.filter(|it| self.setup.is_bootstrapped_at(it.index)) else {
             return Ok(());
@@ -141,7 +138,7 @@ impl Checkers {
 
     /// Checks the WAL of `member` on `disk`. Every write that the member has reported as complete
     /// must be in the WAL, and must be able to survive a power loss.
-    pub(crate) fn inspect_wal(&self, member: MemberId, disk: &SimDisk) -> Result<(), Violation> {
+    pub(crate) fn inspect_wal(&self, member: MemberId, disk: &SimDisk) -> Checked {
         let (facts, shadow) = (&mut Facts::new(), self.raft.shadow(member));
         self.raft.check_written(facts, member)?;
         durability::check_power_loss(facts, member, disk, &self.setup.wal_options(), shadow)
@@ -151,11 +148,7 @@ impl Checkers {
     /// Checks the checkpoint (`db` file) that would be on the member's disk after a power loss. The
     /// file must be valid. It must also be at least as new, by Raft index, as the last checkpoint
     /// that the member reported.
-    pub(crate) fn inspect_checkpoint(
-        &self,
-        member: MemberId,
-        machine: &Machine,
-    ) -> Result<(), Violation> {
+    pub(crate) fn inspect_checkpoint(&self, member: MemberId, machine: &Machine) -> Checked {
         let disk = &machine.disk;
         let checkpoint = disk.durable_copy_of(DATABASE).read_file(DATABASE);
         let loaded = checkpoint.clone().map(snapshot::load).transpose();

@@ -32,11 +32,12 @@ use crate::check::lease::Leases;
 use crate::check::ledger::Ledger;
 use crate::check::lock::{LockAcquisition, Locks};
 use crate::check::metadata::Metadata;
+use crate::check::outcome::Checked;
 use crate::check::purging::CheckpointIndexes;
 use crate::check::raft::Raft;
 use crate::check::snapshot::CheckpointChecker;
 use crate::check::state::Hashes;
-use crate::check::{Facts, Violation, show};
+use crate::check::{Facts, show};
 use crate::oracle::model::Model;
 use crate::runtime::initial_members::name;
 use crate::runtime::random::{Purpose, Stream};
@@ -112,8 +113,13 @@ impl Checkers {
         property: &'static str,
         holds: bool,
         detail: impl FnOnce() -> String,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         self.facts.expect(property, holds, detail)
+    }
+
+    /// Counts one check of `property` that has passed.
+    pub(crate) fn pass(&mut self, property: &'static str) {
+        let _always_ok = self.expect(property, true, String::new);
     }
 
     fn count(&mut self, kind: &'static str) {
@@ -188,7 +194,7 @@ impl Checkers {
         machines: &Machines,
         client: u64,
         acquisition: &LockAcquisition,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         self.count(acquisition.kind);
         let terms = machines.keys().map(|it| self.raft.position(*it).term);
         self.coverage
@@ -229,7 +235,7 @@ impl Checkers {
 
     /// Checks, at the end of the run, that the clients' single-key operations are linearizable.
     /// This is a black-box check, based on the responses that the clients received.
-    pub(crate) fn check_client_history(&mut self) -> Result<(), Violation> {
+    pub(crate) fn check_client_history(&mut self) -> Checked {
         let recorded = self.history.take();
         record::add(|record| record.registers = recorded.clone());
         if recorded.0.is_empty() {
@@ -249,11 +255,7 @@ impl Checkers {
 
     /// Checks that a member's key-value hash matches the hashes that other members computed at the
     /// same revision and compact revision.
-    pub(crate) fn check_hash(
-        &mut self,
-        member: MemberId,
-        hashed: MemberHash,
-    ) -> Result<(), Violation> {
+    pub(crate) fn check_hash(&mut self, member: MemberId, hashed: MemberHash) -> Checked {
         let hash = hashed.hash;
         // Skip the check if the simulator has corrupted this member's data. Also skip it if the
         // store had no keys at the hashed revision. As in etcd, such a hash depends on whether the
@@ -276,7 +278,7 @@ impl Checkers {
         member: MemberId,
         findings: &[Finding],
         recorder: &mut Recorder,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         for finding in findings {
             let kind = finding.kind.to_string();
             recorder.trace(&[14, member.0], kind.as_bytes(), || {
@@ -301,7 +303,7 @@ impl Checkers {
         (own_hash, peers): (MemberHash, &[PeerHash]),
         starts: bool,
         recorder: &mut Recorder,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let mut responses = peers.iter().filter_map(|peer| peer.answer.as_ref().ok());
         let has_mismatch = responses.any(|other| {
             other.hash.compact_revision == own_hash.hash.compact_revision

@@ -6,8 +6,9 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::Checkers;
+use crate::check::outcome::Checked;
 use crate::check::quota::{self, QuotaUsage};
-use crate::check::{Violation, show, state};
+use crate::check::{show, state};
 use crate::engine::world::machine::{Machines, PendingRequest, Process};
 
 /// A constant for estimating database growth: applying an entry adds at most
@@ -21,7 +22,7 @@ impl Checkers {
         process: &Process,
         pending: &PendingRequest,
         request: &pb::InternalRaftRequest,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let member = process.member;
         if !self.setup.has_quota() || self.is_quota_bypassed {
             return Ok(());
@@ -43,7 +44,7 @@ impl Checkers {
         process: &Process,
         id: u64,
         request: &pb::InternalRaftRequest,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         let member = process.member;
         let indexes = self.ledger.indexes_of(id);
         let was_applied = |index: &u64| {
@@ -84,11 +85,7 @@ impl Checkers {
     /// Checks a lower bound on the database size that `member` reports. The bound is the size of an
     /// empty database plus the size of the member's current keys and values. Does nothing if the
     /// run does not test the storage quota.
-    pub(crate) fn check_reported_size(
-        &mut self,
-        member: MemberId,
-        view: &View,
-    ) -> Result<(), Violation> {
+    pub(crate) fn check_reported_size(&mut self, member: MemberId, view: &View) -> Checked {
         let Some(free_bytes) = self.setup.options.quota_room_bytes else {
             return Ok(());
         };
@@ -105,7 +102,7 @@ impl Checkers {
         &mut self,
         machines: &Machines,
         member: MemberId,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let is_possible = self.setup.has_quota() && machines.contains_key(&member);
         self.facts.expect("quota.space", is_possible, || {
             let member = show::member(member);

@@ -10,7 +10,8 @@ use quorate_core::internal::CoreError;
 
 use super::Checkers;
 use crate::check::linearizability::{self, Reading, may_be_stale};
-use crate::check::{Violation, show};
+use crate::check::outcome::Checked;
+use crate::check::show;
 use crate::engine::world::machine::{PendingRequest, Process};
 use crate::engine::world::workload::call::Call;
 use crate::engine::world::workload::client::ReadResult;
@@ -26,7 +27,7 @@ impl Checkers {
         process: &Process,
         call: &Call,
         last_read_revision: i64,
-    ) -> Result<Option<ReadResult>, Violation> {
+    ) -> Checked<Option<ReadResult>> {
         if matches!(call, Call::ReadTxn(txn) if !may_be_stale(txn)) {
             let committed = self.revision_at(self.ledger.last());
             return self.read(process, call, "linearizable.read", committed);
@@ -40,7 +41,7 @@ impl Checkers {
         &mut self,
         process: &Process,
         pending: &PendingRequest,
-    ) -> Result<Option<ReadResult>, Violation> {
+    ) -> Checked<Option<ReadResult>> {
         let min_revision = self.revision_at(pending.commit_at_arrival);
         let result = self.read(process, &pending.call, "linearizable.read", min_revision)?;
         if result.is_none() && matches!(&pending.call, Call::Read(range) if range.revision > 0) {
@@ -57,7 +58,7 @@ impl Checkers {
         call: &Call,
         property: &'static str,
         min_revision: i64,
-    ) -> Result<Option<ReadResult>, Violation> {
+    ) -> Checked<Option<ReadResult>> {
         let member = process.member;
         let view = process.node.view();
         let (revision, compacted) = (view.revision().0, view.compact_revision().0);

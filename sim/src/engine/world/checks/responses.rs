@@ -14,6 +14,7 @@ use crate::case::options::Options;
 use crate::check::contract::{self, RequestCategory};
 use crate::check::lease::Promise;
 use crate::check::lease_queries::{check_attached, check_listed, check_remaining_ttl};
+use crate::check::outcome::Checked;
 use crate::check::{Violation, convergence, durability, linearizability, read_index, show, strict};
 use crate::engine::world::machine::{Machine, PendingRequest, Process};
 use crate::engine::world::workload::call::{Call, Reply};
@@ -40,7 +41,7 @@ impl Checkers {
         ticket: Ticket,
         pending: Option<PendingRequest>,
         result: &Reply,
-    ) -> Result<PendingRequest, Violation> {
+    ) -> Checked<PendingRequest> {
         let is_valid = pending
             .as_ref()
             .is_some_and(|it| it.call.is_valid_response(result));
@@ -71,7 +72,7 @@ impl Checkers {
         result: &Reply,
         is_fault_free: bool,
         is_excused: bool,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let process = machine.process();
         let member = process.member;
         match result {
@@ -113,7 +114,7 @@ impl Checkers {
         error: &RequestError,
         is_fault_free: bool,
         is_excused: bool,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let member = process.member;
         if *error == RequestError::Stopped && self.is_removed(member) {
             return Ok(()); // This error is legitimate: a removed member fails all pending requests and exits.
@@ -197,7 +198,7 @@ impl Checkers {
         member: MemberId,
         now: Time,
         pending: &PendingRequest,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         if !pending.has_timeout() {
             return Ok(());
         }
@@ -218,7 +219,7 @@ impl Checkers {
         member: MemberId,
         pending: &PendingRequest,
         result: &Reply,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let request = match result {
             Ok(Response::ReadReady) => "a linearizable read",
             Ok(Response::LeaseRenewed { .. }) => "a lease renewal",
@@ -254,7 +255,7 @@ impl Checkers {
         &mut self,
         pending: &PendingRequest,
         result: &Reply,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let promise = |lease, ttl| Promise {
             lease,
             ttl,
@@ -281,7 +282,7 @@ impl Checkers {
         pending: &PendingRequest,
         request: &pb::InternalRaftRequest,
         result: &Reply,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         // A write that exceeds the quota can take effect even though its response is a no-space
         // error. `check_no_space_error` handles that case, and returns `true` for it.
         let is_no_space = matches!(result, Err(RequestError::NoSpace));
@@ -308,7 +309,7 @@ impl Checkers {
         process: &Process,
         pending: &PendingRequest,
         result: &Reply,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         self.check_lease_list(process, result)?;
         let member = process.member;
         let (about, reported): (_, Vec<_>) = match result {
@@ -338,7 +339,7 @@ impl Checkers {
     /// Checks a `LeaseLeases` response against the reference model. The model keeps no history of
     /// leases, only the set that exists after the last committed entry. The check therefore runs
     /// only if the member had applied that entry before it started on the current batch of inputs.
-    fn check_lease_list(&mut self, process: &Process, result: &Reply) -> Result<(), Violation> {
+    fn check_lease_list(&mut self, process: &Process, result: &Reply) -> Checked {
         let member = process.member;
         let last = self.ledger.last();
         let applied = self.raft.position(member).applied;

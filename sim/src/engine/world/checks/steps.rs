@@ -11,8 +11,9 @@ use quorate_proto::{decode, etcdserverpb as pb};
 use super::Checkers;
 use crate::check::convergence::{self, FinalState};
 use crate::check::members::Members;
+use crate::check::outcome::Checked;
 use crate::check::raft::Position;
-use crate::check::{Facts, Violation, configuration, contract, show, state};
+use crate::check::{Facts, configuration, contract, show, state};
 use crate::engine::world::machine::{Machine, Machines, PendingRequest, Process, Promotion};
 use crate::engine::world::recorder::Recorder;
 use crate::engine::world::workload::watcher::{Watcher, watcher_on};
@@ -31,11 +32,7 @@ const INVARIANT_CHECK_INTERVAL: u64 = 16;
 
 impl Checkers {
     /// Checks the WAL writes in `outputs`, which the member's node emitted for one batch of inputs.
-    pub(crate) fn check_writes(
-        &mut self,
-        member: MemberId,
-        outputs: &[Output],
-    ) -> Result<(), Violation> {
+    pub(crate) fn check_writes(&mut self, member: MemberId, outputs: &[Output]) -> Checked {
         for output in outputs {
             let Output::Write(write) = output else {
                 continue;
@@ -61,7 +58,7 @@ impl Checkers {
         process: &Process,
         outputs: &[Output],
         promotions: &[Promotion],
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let member = process.member;
         let node = &process.node;
         if !node.is_leader() {
@@ -93,11 +90,7 @@ impl Checkers {
 
     /// Checks the Raft node's term, role, commit index and applied index against the safety
     /// invariants. Returns these four values as a `Position`.
-    pub(crate) fn check_position(
-        &mut self,
-        now_ns: u64,
-        process: &Process,
-    ) -> Result<Position, Violation> {
+    pub(crate) fn check_position(&mut self, now_ns: u64, process: &Process) -> Checked<Position> {
         let (member, node) = (process.member, &process.node);
         let applied = node.applied().0;
         let position = Position {
@@ -140,7 +133,7 @@ impl Checkers {
         machines: &Machines,
         member: MemberId,
         before: Position,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let position = self.raft.position(member);
         if position.leads && !before.leads {
             let leaders = self.leaders(machines).count();
@@ -150,12 +143,7 @@ impl Checkers {
         indexes.try_for_each(|index| self.on_committed(machines, index, position))
     }
 
-    fn on_committed(
-        &mut self,
-        machines: &Machines,
-        index: u64,
-        position: Position,
-    ) -> Result<(), Violation> {
+    fn on_committed(&mut self, machines: &Machines, index: u64, position: Position) -> Checked {
         let committed = self.ledger.get(index).expect("the index is committed");
         let entry = &committed.entry;
         let is_of_earlier_term = position.leads && entry.term < position.term;
@@ -190,12 +178,7 @@ impl Checkers {
 
     /// If a committed request raises a CORRUPT or NOSPACE alarm, checks that the alarm is
     /// justified.
-    fn check_alarm(
-        &mut self,
-        machines: &Machines,
-        id: u64,
-        alarm: &pb::AlarmRequest,
-    ) -> Result<(), Violation> {
+    fn check_alarm(&mut self, machines: &Machines, id: u64, alarm: &pb::AlarmRequest) -> Checked {
         let is_raised = alarm.action() == pb::alarm_request::AlarmAction::Activate;
         let member = MemberId(alarm.member_id);
         match alarm.alarm() {
@@ -217,7 +200,7 @@ impl Checkers {
         member: MemberId,
         outputs: &[Output],
         is_first_step: bool,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let reported = outputs.iter().rev().find_map(|output| match output {
             Output::Peers(peers) => Some(peers),
             _ => None,
@@ -235,7 +218,7 @@ impl Checkers {
     }
 
     /// Checks that the member's Raft configuration matches the committed log at its applied index.
-    fn check_configuration(&mut self, process: &Process) -> Result<(), Violation> {
+    fn check_configuration(&mut self, process: &Process) -> Checked {
         let member = process.member;
         let node = &process.node;
         let applied = node.applied().0;
@@ -256,7 +239,7 @@ impl Checkers {
         now_ns: u64,
         machines: &Machines,
         member: MemberId,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let machine = &machines[&member];
         let process = machine.process();
         self.leases.on_rate(machine.clock.rate());
@@ -280,11 +263,7 @@ impl Checkers {
 
     /// Checks that the member times out requests promptly: after its Raft state machine has handled
     /// a batch of inputs, no pending request may be overdue by more than one heartbeat interval.
-    pub(crate) fn check_pending_timeouts(
-        &mut self,
-        process: &Process,
-        now: Time,
-    ) -> Result<(), Violation> {
+    pub(crate) fn check_pending_timeouts(&mut self, process: &Process, now: Time) -> Checked {
         let is_timed =
             |pending: &&PendingRequest| pending.has_timeout() && pending.handled_at > Time(0);
         // `pending` is ordered by request ID and IDs increase, so the first match is the oldest
@@ -307,11 +286,7 @@ impl Checkers {
 
     /// Occasionally runs the checks that are too expensive for every node step. A member that has
     /// loaded its state from a checkpoint or snapshot is always audited once it has caught up.
-    pub(crate) fn audit(
-        &mut self,
-        machine: &Machine,
-        recorder: &mut Recorder,
-    ) -> Result<(), Violation> {
+    pub(crate) fn audit(&mut self, machine: &Machine, recorder: &mut Recorder) -> Checked {
         let process = machine.process();
         if recorder.events().is_multiple_of(INVARIANT_CHECK_INTERVAL) {
             process.node.check_content();
@@ -335,11 +310,7 @@ impl Checkers {
 
     /// Compares the member's membership, auth state and store with the reference model. Skips a
     /// member whose data the simulator has deliberately corrupted.
-    pub(crate) fn audit_content(
-        &mut self,
-        process: &Process,
-        recorder: &mut Recorder,
-    ) -> Result<(), Violation> {
+    pub(crate) fn audit_content(&mut self, process: &Process, recorder: &mut Recorder) -> Checked {
         let member = process.member;
         if self.exempts_altered(member) {
             return Ok(());
@@ -400,7 +371,7 @@ impl Checkers {
 
     /// Checks each watch on the member `process`. The member tracks the next revision to deliver to
     /// the watch. That revision must be consistent with the events that the client has received.
-    fn inspect_watches(&self, process: &Process, watchers: &[Watcher]) -> Result<(), Violation> {
+    fn inspect_watches(&self, process: &Process, watchers: &[Watcher]) -> Checked {
         let member = process.member;
         for (stream, number) in &process.streams {
             let watcher = &watchers[*number];
@@ -418,11 +389,7 @@ impl Checkers {
 
     /// Runs all checks of a member's in-memory state. These checks are too slow for a normal run.
     /// They are used only to find the event at which a failed run first went wrong.
-    pub(crate) fn inspect_memory(
-        &mut self,
-        process: &Process,
-        watchers: &[Watcher],
-    ) -> Result<(), Violation> {
+    pub(crate) fn inspect_memory(&mut self, process: &Process, watchers: &[Watcher]) -> Checked {
         let (member, node) = (process.member, &process.node);
         let (applied, view) = (node.applied().0, node.view());
         let (facts, ledger) = (&mut Facts::new(), &self.ledger);
@@ -440,7 +407,7 @@ impl Checkers {
         &mut self,
         machines: &Machines,
         recorder: &mut Recorder,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let mut states = BTreeMap::new();
         for member in machines.members() {
             let process = machines.process(member);

@@ -13,7 +13,9 @@ use quorate_proto::raftpb::MessageType;
 
 use super::Checkers;
 use crate::check::members::Members;
+use crate::check::outcome::Checked;
 use crate::check::raft::Position;
+use crate::check::show;
 use crate::check::timely::NodeStep;
 use crate::check::timely::checkpoints::CheckpointSchedule;
 use crate::check::timely::hash_checks::HashCheckSchedule;
@@ -22,7 +24,6 @@ use crate::check::timely::leases::{LeaseClock, LeaseTimers};
 use crate::check::timely::policies::PolicyTimers;
 use crate::check::timely::purges::Retention;
 use crate::check::timely::watches::OwedResponses;
-use crate::check::{Violation, show};
 use crate::engine::world::machine::{Machine, Machines, PendingRequest, Process};
 use crate::engine::world::setup::{OUTLIER_DELAYS, Setup};
 use crate::engine::world::workload::call::{Call, Reply};
@@ -187,7 +188,7 @@ impl Checkers {
         member: MemberId,
         outputs: &[Output],
         decisions: &[Decision],
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let (machine, after) = (&machines[&member], self.raft.position(member));
         let now = machine.clock.read(now_ns);
         let timers = &mut self.timeliness.processes[&member];
@@ -212,7 +213,7 @@ impl Checkers {
         let incidents = mishandled + self.raft.history.changes() as u64 + self.timeliness.exits;
         let is_new = std::mem::replace(&mut self.timeliness.incidents, incidents) != incidents;
         let is_corrupt = self.coverage.exempts(
-            self.are_revocations_blocked(),
+            self.has_corrupt_alarm(),
             "exempt: deadlines in one step, while CORRUPT is raised",
         );
         let is_stalled = self.coverage.exempts(
@@ -246,13 +247,13 @@ impl Checkers {
         Ok(())
     }
 
-    /// Returns whether a CORRUPT alarm makes the revocation of an expired lease fail.
-    pub(crate) fn are_revocations_blocked(&self) -> bool {
+    /// Returns whether CORRUPT is raised. Even the revocation of an expired lease then fails.
+    pub(crate) fn has_corrupt_alarm(&self) -> bool {
         self.ledger.model().has_alarm(pb::AlarmType::Corrupt)
     }
 
     /// Ends or begins a healthy period, and checks that the step does not unsettle the leadership.
-    fn update_health(&mut self, machines: &Machines, step: &NodeStep<'_>) -> Result<(), Violation> {
+    fn update_health(&mut self, machines: &Machines, step: &NodeStep<'_>) -> Checked {
         let NodeStep { member, now_ns, .. } = *step;
         if self.is_removed(member) && !step.before.leads {
             return Ok(()); // The members ignore a removed member, however often it campaigns.
@@ -294,7 +295,7 @@ impl Checkers {
     }
 
     /// Checks the newly committed entries, and the oldest entry that the member had not applied.
-    fn check_commits(&mut self, machine: &Machine, step: &NodeStep<'_>) -> Result<(), Violation> {
+    fn check_commits(&mut self, machine: &Machine, step: &NodeStep<'_>) -> Checked {
         let NodeStep { member, now_ns, .. } = *step;
         let (clock, is_removed) = (self.lease_clock(now_ns, machine), self.is_removed(member));
         let (facts, timely) = (&mut self.facts, &mut self.timeliness);
@@ -334,7 +335,7 @@ impl Checkers {
         process: &Process,
         step: &NodeStep<'_>,
         decisions: &[Decision],
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let (node, applied) = (&process.node, step.after.applied);
         let (facts, ledger, history) = (&mut self.facts, &self.ledger, &self.raft.history);
         let timers = &mut self.timeliness.processes[&step.member];
@@ -383,11 +384,7 @@ impl Checkers {
 
     /// Checks that the leader will expire no lease early. A deposed or lagging leader is exempt,
     /// because it may not know of a grant or renewal.
-    fn check_lease_timers(
-        &mut self,
-        leader: &Process,
-        step: &NodeStep<'_>,
-    ) -> Result<(), Violation> {
+    fn check_lease_timers(&mut self, leader: &Process, step: &NodeStep<'_>) -> Checked {
         if step.after.term < self.raft.newest_leader_term()
             || step.after.applied < self.ledger.last()
         {
@@ -404,7 +401,7 @@ impl Checkers {
     }
 
     /// Checks that a member exits `EXIT_DELAY` after it has applied its own removal.
-    fn check_exit(&mut self, step: &NodeStep<'_>) -> Result<(), Violation> {
+    fn check_exit(&mut self, step: &NodeStep<'_>) -> Checked {
         if !self.is_removed(step.member) {
             return Ok(());
         }
@@ -439,7 +436,7 @@ impl Checkers {
     }
 
     /// Checks that none of the member's timers is overdue. The cluster must be healthy.
-    fn poll_timers(&mut self, machines: &Machines, step: &NodeStep<'_>) -> Result<(), Violation> {
+    fn poll_timers(&mut self, machines: &Machines, step: &NodeStep<'_>) -> Checked {
         let NodeStep { member, now_ns, .. } = *step;
         let node = &machines.process(member).node;
         let clock = self.lease_clock(now_ns, &machines[&member]);
@@ -477,7 +474,7 @@ impl Checkers {
         machine: &Machine,
         pending: &PendingRequest,
         result: &Reply,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let process = machine.process();
         if self.is_removed(process.member) {
             return Ok(());

@@ -4,7 +4,7 @@ use quorate_core::types::{MemberId, Time};
 use quorate_proto::etcdserverpb as pb;
 
 use super::Checkers;
-use crate::check::Violation;
+use crate::check::outcome::Checked;
 use crate::check::timely::watches::OwedResponses;
 use crate::engine::world::machine::Process;
 use crate::engine::world::setup::progress_interval;
@@ -23,7 +23,7 @@ impl Checkers {
         now_ns: u64,
         process: &Process,
         watchers: &[Watcher],
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         if self.exempts_altered(process.member) {
             return Ok(());
         }
@@ -82,7 +82,7 @@ impl Checkers {
         member: MemberId,
         watcher: &Watcher,
         response: &pb::WatchResponse,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let streams = &mut self.timeliness.processes[&member].streams;
         match watcher
             .stream_on(member)

@@ -10,7 +10,7 @@ use super::administration::{LEARNER, succeed};
 use super::{Drill, step};
 use crate::check::outcome::Checked;
 use crate::check::state;
-use crate::engine::world::offline::Observer;
+use crate::engine::world::offline::approve;
 use crate::engine::world::solo::{Progress, Solo, TASKS_MAX, step_together};
 use crate::runtime::disk::{DiskFaults, SimDisk};
 
@@ -24,11 +24,7 @@ impl Drill<'_> {
         let disk = || SimDisk::new(self.stream.clone(), DiskFaults::default());
         let (mut restored, mut joining) = (self.spare(disk()), self.spare(disk()));
         (joining.id, joining.joins) = (LEARNER, true);
-        let written = backup.restore(
-            restored.disk.clone(),
-            &plan,
-            &mut Observer { approves: true },
-        );
+        let written = backup.restore(restored.disk.clone(), &plan, &mut approve());
         step("snapshot restore", written)?;
 
         let startup = self.open(&mut restored)?;

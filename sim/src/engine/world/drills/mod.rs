@@ -26,7 +26,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::checks::Checkers;
 use super::machine::{Machine, Machines};
-use super::offline::Observer;
+use super::offline::approve;
 use super::setup::Setup;
 use super::solo::Solo;
 use crate::check::outcome::Checked;
@@ -160,12 +160,9 @@ impl<'a> Drill<'a> {
 
         let backup = step(
             "opening a backup",
-            Backup::open(file.clone(), &mut Observer { approves: true }),
+            Backup::open(file.clone(), &mut approve()),
         )?;
-        let found = step(
-            "reading a backup",
-            backup.store_revision(&mut Observer { approves: true }),
-        )?;
+        let found = step("reading a backup", backup.store_revision(&mut approve()))?;
         let newest = step("reading a backup", backup.revision())?;
         let is_right = found.0 == revision && newest.0 == status.revision;
         self.expect(
@@ -173,7 +170,7 @@ impl<'a> Drill<'a> {
             "a backup has the wrong revision",
         )?;
         if self.stream.chance(PART_PPM) {
-            let copy = Backup::open(file.clone(), &mut Observer { approves: true });
+            let copy = Backup::open(file.clone(), &mut approve());
             self.grow_restored_cluster(step("opening a backup", copy)?)?;
         }
         let replay = Replay::begin(Some(file.into()), self.setup.lease_config(), 1);
@@ -192,7 +189,7 @@ impl<'a> Drill<'a> {
         let disk = SimDisk::new(self.stream.clone(), DiskFaults::default());
         step(
             "snapshot restore",
-            backup.restore(disk.clone(), &plan, &mut Observer { approves: true }),
+            backup.restore(disk.clone(), &plan, &mut approve()),
         )?;
         let view = self.open(&mut self.spare(disk))?.recovered.view();
         self.expect(

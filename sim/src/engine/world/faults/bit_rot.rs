@@ -6,58 +6,27 @@
 use quorate_core::repair::{Cause, ValueCopy, ValueQuery};
 use quorate_core::types::MemberId;
 
+use super::state::Faults;
 use crate::check::outcome::Checked;
 use crate::check::show;
-use crate::engine::world::{Context, World};
+use crate::engine::world::Context;
 
-impl World {
+impl Faults {
     /// Flips a bit in one value that the target of fault `number` reads from the file at `path`.
-    pub(super) fn corrupt_file_backed_value(&mut self, number: usize, path: &str) {
-        let fault = &mut self.faults.states[number];
-        let Some(process) = &mut self.cx.machines[&fault.member()].process else {
+    pub(super) fn corrupt_file_backed_value(
+        &mut self,
+        cx: &mut Context,
+        number: usize,
+        path: &str,
+    ) {
+        let fault = &mut self.states[number];
+        let Some(process) = &mut cx.machines[&fault.member()].process else {
             return;
         };
         let choose = |count| fault.stream.below(count as u64) as usize;
         if process.node.view().corrupt_file_backed_value(path, choose) {
             process.damage_search.has_bit_rot = true;
-            self.cx.count("borrowed value rotted");
-        }
-    }
-
-    /// Restores the files of each member that waits for a value which no member can supply, as an
-    /// operator would from a backup. A simulated value is a copy, so the member must also restart.
-    pub(crate) fn restore_lost_values(&mut self) {
-        let waiting = self
-            .cx
-            .machines
-            .members_where(|_, it| it.process.as_ref().is_some_and(|it| it.awaits_values()));
-        for member in waiting {
-            let Some(id) = self.cx.machines.process(member).damage_search.last_wanted else {
-                continue;
-            };
-            let copy = |peer| {
-                self.cx
-                    .machines
-                    .node(peer)
-                    .filter(|_| self.cx.network.is_linked(member, peer))
-                    .map(|it| it.view().copy_value(id))
-            };
-            let is_found = self
-                .cx
-                .machines
-                .keys()
-                .any(|it| copy(*it).is_some_and(|it| id.is_repaired_by(&it)));
-            let may_exit = self
-                .cx
-                .applied_membership(member)
-                .have_quorum(|it| copy(it) == Some(ValueCopy::Gone));
-            if !is_found && !may_exit {
-                self.cx
-                    .count("exempt: value repair, for a value that no member can supply");
-                self.crash(member);
-                self.cx.machines[&member].repair_disk();
-                self.cx.schedule_boot(0, member);
-            }
+            cx.count("borrowed value rotted");
         }
     }
 }
@@ -125,4 +94,25 @@ pub(crate) fn check_exit_for_value(
         )
     })?;
     Ok(true)
+}
+
+/// Returns whether `member` waits for a value that no member can supply. Its files must then be
+/// restored, as an operator would from a backup. A simulated value is a copy, so the member must
+/// also restart.
+pub(crate) fn has_lost_value(cx: &Context, member: MemberId) -> bool {
+    let process = cx.machines[&member].process.as_ref();
+    let waiting = process.filter(|it| it.awaits_values());
+    let Some(id) = waiting.and_then(|it| it.damage_search.last_wanted) else {
+        return false;
+    };
+    let copy = |peer| {
+        let node = cx.machines.node(peer)?;
+        let is_linked = cx.network.is_linked(member, peer);
+        is_linked.then(|| node.view().copy_value(id))
+    };
+    let mut copies = cx.machines.keys().filter_map(|it| copy(*it));
+    let is_found = copies.any(|it| id.is_repaired_by(&it));
+    let is_gone = |it| copy(it) == Some(ValueCopy::Gone);
+    let may_exit = cx.applied_membership(member).have_quorum(is_gone);
+    !is_found && !may_exit
 }

@@ -10,11 +10,12 @@ use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::offline::Backup;
 use quorate_core::types::MemberId;
 
+use super::state::Faults;
 use crate::case::plan::Action;
 use crate::check::outcome::Checked;
-use crate::engine::world::World;
-use crate::engine::world::offline::{Observer, empty_disk};
+use crate::engine::world::offline::{approve, empty_disk};
 use crate::engine::world::rejoin::Data;
+use crate::engine::world::{Context, World};
 use crate::runtime::disk::SimDisk;
 
 const NO_FAULTS: &str = "no fault is pending after a power loss";
@@ -56,13 +57,15 @@ impl World {
             Action::PartialRestore | Action::Unmount | Action::OldDisk
                 if !self.cx.machines[&member].may_see_corruption() =>
             {
-                let epoch = self.epoch(member);
+                let epoch = current_epoch(&self.cx, member);
                 let disk = match action {
                     Action::Unmount => self.wipe_disk(number, member),
-                    Action::PartialRestore => match self.restored_disk(number, member) {
-                        Some(disk) => self.replace_disk(member, disk, Data::Restored),
-                        None => return Ok(false),
-                    },
+                    Action::PartialRestore => {
+                        match self.faults.restored_disk(&self.cx, number, member) {
+                            Some(disk) => self.replace_disk(member, disk, Data::Restored),
+                            None => return Ok(false),
+                        }
+                    }
                     // The copy must hold the member's vote in this term.
                     _ if self
                         .cx
@@ -91,58 +94,11 @@ impl World {
         if self.faults.states[number].plan.action != Action::OldDisk {
             self.cx.note(member, "volume mounted again", "");
             self.replace_disk(member, disk, Data::InUse);
-        } else if epoch == self.epoch(member) && self.is_redundant(member) {
+        } else if epoch == current_epoch(&self.cx, member) && is_redundant(&self.cx, member) {
             self.cx.note(member, "old disk restored", "");
             self.replace_disk(member, disk, Data::InUse);
             self.cx.checks.raft.add(member);
         }
-    }
-
-    /// Restores the member's checkpoint with the original flags, which give it the original IDs.
-    fn restored_disk(&mut self, number: usize, member: MemberId) -> Option<SimDisk> {
-        let (plan, observer) = (
-            self.cx.setup.restore_plan(member),
-            &mut Observer { approves: true },
-        );
-        let backup = Backup::open(
-            self.cx.machines[&member].disk.read_file(DATABASE)?,
-            observer,
-        )
-        .ok()?;
-        if plan.members.len() == 1
-            || self.cx.checks.raft.history.changes() > 0
-            || backup.revision().ok()?.0 <= 1
-        {
-            return None;
-        }
-        let disk = empty_disk(&mut self.faults.states[number].stream);
-        backup.restore(disk.clone(), &plan, observer).ok()?;
-        Some(disk)
-    }
-
-    fn epoch(&self, member: MemberId) -> (MemberId, u64, usize) {
-        (
-            member,
-            self.synced_term(member),
-            self.cx.checks.raft.history.changes(),
-        )
-    }
-
-    /// Returns whether `member` is a follower, and all others have committed and synced its log.
-    fn is_redundant(&self, member: MemberId) -> bool {
-        let raft = &self.cx.checks.raft;
-        let last = raft.shadow(member).durable.last();
-        let has_all = |it: &MemberId| {
-            raft.position(*it)
-                .applied
-                .min(raft.shadow(*it).durable.last())
-                >= last
-        };
-        raft.leader_in(self.synced_term(member))
-            .is_some_and(|it| it != member)
-            && self.cx.checks.voter_count() > 2
-            && self.cx.machines.peers_of(member).iter().all(has_all)
-            && self.cx.machines.is_formed()
     }
 
     /// Restarts the machine with an empty disk, and returns the old one.
@@ -196,4 +152,47 @@ impl World {
         }
         !paths.is_empty()
     }
+}
+
+impl Faults {
+    /// Restores the member's checkpoint with the original flags, which give it the original IDs.
+    fn restored_disk(&mut self, cx: &Context, number: usize, member: MemberId) -> Option<SimDisk> {
+        let (plan, observer) = (cx.setup.restore_plan(member), &mut approve());
+        let backup = Backup::open(cx.machines[&member].disk.read_file(DATABASE)?, observer).ok()?;
+        if plan.members.len() == 1
+            || cx.checks.raft.history.changes() > 0
+            || backup.revision().ok()?.0 <= 1
+        {
+            return None;
+        }
+        let disk = empty_disk(&mut self.states[number].stream);
+        backup.restore(disk.clone(), &plan, observer).ok()?;
+        Some(disk)
+    }
+}
+
+fn current_epoch(cx: &Context, member: MemberId) -> (MemberId, u64, usize) {
+    let raft = &cx.checks.raft;
+    (
+        member,
+        raft.shadow(member).hard_state.term,
+        raft.history.changes(),
+    )
+}
+
+/// Returns whether `member` is a follower, and all others have committed and synced its log.
+fn is_redundant(cx: &Context, member: MemberId) -> bool {
+    let raft = &cx.checks.raft;
+    let last = raft.shadow(member).durable.last();
+    let has_all = |it: &MemberId| {
+        raft.position(*it)
+            .applied
+            .min(raft.shadow(*it).durable.last())
+            >= last
+    };
+    raft.leader_in(raft.shadow(member).hard_state.term)
+        .is_some_and(|it| it != member)
+        && cx.checks.voter_count() > 2
+        && cx.machines.peers_of(member).iter().all(has_all)
+        && cx.machines.is_formed()
 }

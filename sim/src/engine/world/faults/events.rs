@@ -5,11 +5,11 @@
 
 use quorate_core::types::MemberId;
 
-use super::state::FaultStage;
+use super::state::{FaultStage, Faults};
 use crate::case::plan::{Target, Trigger};
 use crate::check::outcome::Checked;
-use crate::engine::world::World;
 use crate::engine::world::event::Event;
+use crate::engine::world::{Context, World};
 
 /// The fraction of event-triggered faults that start before any other step, in parts per million.
 const IMMEDIATE_PPM: u32 = 300_000;
@@ -21,45 +21,60 @@ const DELAY_BITS_MIN: u64 = 12;
 impl World {
     /// Reacts to the effects of a simulation step. `source` is the member that took the step.
     pub(in crate::engine::world) fn after_step(&mut self, source: Option<MemberId>) -> Checked {
-        if self.application.is_none()
-            && self
-                .operator
-                .follow_membership(&mut self.cx, &mut self.rejoins)?
-        {
-            self.extend_convergence_deadline();
+        let cx = &mut self.cx;
+        if self.application.is_none() && self.operator.follow_membership(cx, &mut self.rejoins)? {
+            self.healing.extend_convergence_deadline(cx);
         }
         if let Some(member) = source {
-            self.note_settled(member);
+            self.healing.note_settled(cx, member);
         }
         if self.faults.awaiting_events.is_empty() {
             return Ok(());
         }
-        let coverage = &self.cx.checks.coverage;
+        let coverage = &cx.checks.coverage;
         let states = &self.faults.states;
         let due = self.faults.awaiting_events.extract_if(.., |number| {
             matches!(states[*number].plan.from, Trigger::Event { point, occurrence, .. }
                 if coverage.get(point.count) >= occurrence)
         });
         for number in due.collect::<Vec<_>>() {
-            self.trigger_after_event(number, source);
+            self.faults.trigger_after_event(cx, number, source);
         }
         Ok(())
     }
 
-    fn trigger_after_event(&mut self, number: usize, source: Option<MemberId>) {
-        let fault = &mut self.faults.states[number];
+    /// Ends the healthy period if `event`, which is about to be handled, disturbs the cluster.
+    pub(crate) fn observe_event(&mut self, event: &Event) {
+        let cx = &mut self.cx;
+        let is_disturbance = match event {
+            Event::FaultBegins(_) | Event::FaultSteps(_) | Event::FaultEnds(_) => {
+                cx.is_injecting_faults
+            }
+            Event::Heal => self.faults.has_injected_failure(),
+            Event::Snapshot(_) => true,
+            _ => false,
+        };
+        if is_disturbance {
+            cx.disturb();
+        }
+    }
+}
+
+impl Faults {
+    fn trigger_after_event(&mut self, cx: &mut Context, number: usize, source: Option<MemberId>) {
+        let fault = &mut self.states[number];
         if fault.stage != FaultStage::Pending {
             return;
         }
         if let (Target::Any, Some(source)) = (&fault.plan.target, source) {
-            fault.plan.target = Target::Member(self.cx.machines[&source].number);
+            fault.plan.target = Target::Member(cx.machines[&source].number);
         }
         let bits = fault.stream.between(DELAY_BITS_MIN, DELAY_BITS_MAX);
         let delay_ns = match fault.stream.chance(IMMEDIATE_PPM) {
             true => 0,
             false => fault.stream.below(1 << bits),
         };
-        self.cx.count("fault triggered by an event");
-        self.cx.schedule_after(delay_ns, Event::FaultBegins(number));
+        cx.count("fault triggered by an event");
+        cx.schedule_after(delay_ns, Event::FaultBegins(number));
     }
 }

@@ -18,16 +18,15 @@ use quorate_core::types::MemberId;
 
 use super::event::Event;
 use super::recover::Recovery;
-use super::requests::PROBES_PASS;
 use super::workload::call::Call;
-use super::{World, availability, operator};
+use super::{Command, Context, World, availability, operator};
 use crate::case::plan::{Action, Alteration, Direction, RotTarget, Shape};
 use crate::check::outcome::Checked;
 use crate::runtime::initial_members::name;
 use crate::runtime::network::LinkFault;
 use crate::runtime::trace::line;
 use alteration::{alter_rows, replace_checkpoint};
-use state::FaultStage;
+use state::{FaultStage, Faults};
 
 /// The delay before the simulator retries a fault that corrupts a checkpoint. The fault is retried
 /// if the member does not have a checkpoint with live keys yet.
@@ -37,16 +36,17 @@ impl World {
     /// Chooses a target for the planned fault at index `number` and injects the fault. Does nothing
     /// if the fault has already started or the run has stopped injecting faults.
     pub(super) fn begin_fault(&mut self, number: usize) -> Checked {
-        if !self.cx.is_injecting_faults || !self.faults.leave_stage(number, FaultStage::Pending) {
+        let cx = &mut self.cx;
+        if !cx.is_injecting_faults || !self.faults.leave_stage(number, FaultStage::Pending) {
             return Ok(());
         }
-        let leader = self.cx.leader();
-        let Some(member) = self.faults.choose_target(number, &self.cx.machines, leader) else {
+        let leader = cx.leader();
+        let Some(member) = self.faults.choose_target(number, &cx.machines, leader) else {
             return Ok(());
         };
         let fault = &mut self.faults.states[number];
         let (action, spec) = (fault.plan.action.clone(), fault.plan.action.spec());
-        let hits_joiner = self.cx.machines[&member].joiner.is_some()
+        let hits_joiner = cx.machines[&member].joiner.is_some()
             && matches!(
                 action,
                 Action::Crash
@@ -55,20 +55,17 @@ impl World {
                     | Action::FailedSync
                     | Action::FullDisk(_)
             );
-        if !self.cx.machines.is_running(member) && spec.needs_process && !hits_joiner {
+        if !cx.machines.is_running(member) && spec.needs_process && !hits_joiner {
             return Ok(()); // The target is down, so skip the fault.
         }
         fault.target = Some(member);
-        fault.incarnation = self.cx.machines[&member].incarnation;
-        self.cx
-            .recorder
-            .member_event(spec.name, member, number as u64);
+        fault.incarnation = cx.machines[&member].incarnation;
+        cx.recorder.member_event(spec.name, member, number as u64);
         if !fault.plan.action.is_momentary() {
             let duration_ns = self.faults.activate(number);
-            self.cx
-                .schedule_after(duration_ns, Event::FaultEnds(number));
+            cx.schedule_after(duration_ns, Event::FaultEnds(number));
         }
-        let steady_leader = self.majority.steady_leader(&self.cx);
+        let steady_leader = self.majority.steady_leader(cx);
         let has_effect = self.inject(number, member, &action)?;
         let steady_leader = steady_leader.filter(|_| self.faults.active().count() == 1);
         self.majority
@@ -87,10 +84,8 @@ impl World {
 
     /// Injects a fault into `member`. Returns `false` if the fault had no effect.
     fn inject(&mut self, number: usize, member: MemberId, action: &Action) -> Checked<bool> {
-        let (fault, machine) = (
-            &mut self.faults.states[number],
-            &mut self.cx.machines[&member],
-        );
+        let (cx, faults) = (&mut self.cx, &mut self.faults);
+        let (fault, machine) = (&mut faults.states[number], &mut cx.machines[&member]);
         match *action {
             Action::Crash | Action::PowerLoss => {
                 match action {
@@ -99,19 +94,22 @@ impl World {
                 }
                 self.faults.states[number].incarnation = self.cx.machines[&member].incarnation;
             }
-            Action::PowerLossAll => self.lose_all_power()?,
+            Action::PowerLossAll => {
+                let members = cx.machines.members().into_iter();
+                self.execute(members.map(Command::LosePower))?
+            }
             Action::RollingRestart | Action::Flap(..) => self.step_fault(number),
             Action::Pause => self.pause(member),
             Action::Suspend => {
-                machine.clock.freeze(self.cx.now_ns);
+                machine.clock.freeze(cx.now_ns);
                 self.pause(member);
             }
             Action::Transfer => {
-                self.cx.count("leader transfer");
-                self.probe(member, Call::Transfer).expect(PROBES_PASS);
+                cx.count("leader transfer");
+                self.probe(member, Call::Transfer)?;
             }
             Action::LostDisk | Action::ReplaceMember => {
-                if !self.operator.may_replace(&self.cx, member) {
+                if !self.operator.may_replace(cx, member) {
                     return Ok(false);
                 }
                 let is_disk_lost = *action == Action::LostDisk;
@@ -122,9 +120,9 @@ impl World {
                     .begin_replacement(&mut self.cx, member, is_disk_lost);
             }
             // Joiners find their peers by URL, and this fault moves no machine.
-            Action::UpdateUrls if self.cx.setup.auto_rejoin => return Ok(false),
+            Action::UpdateUrls if cx.setup.auto_rejoin => return Ok(false),
             Action::UpdateUrls => {
-                let commands = operator::change_urls(&mut self.cx, member);
+                let commands = operator::change_urls(cx, member);
                 self.execute(commands)?
             }
             Action::Alter(alteration) => {
@@ -132,23 +130,31 @@ impl World {
             }
             Action::LoseQuorum => {
                 let stream = fault.stream.clone();
-                return Recovery::new(&mut self.cx, stream).run(member);
+                return Recovery::new(cx, stream).run(member);
             }
             Action::ClockRate(rate) => {
-                machine.clock.set_rate(self.cx.now_ns, rate);
+                machine.clock.set_rate(cx.now_ns, rate);
                 // Report the new clock rate to the lease checker immediately. The member may be
                 // paused, and then runs no code, but its leases still age at the new rate.
-                self.cx.checks.leases.on_rate(rate);
-                self.cx.wake(member); // Waking the member reschedules its timers for the new clock rate.
+                cx.checks.leases.on_rate(rate);
+                cx.wake(member); // Waking the member reschedules its timers for the new clock rate.
             }
             Action::WallJump(by_ms) => machine.clock.jump_wall(by_ms),
             Action::Partition(shape, direction) => {
-                return Ok(self.partition(number, shape, direction));
+                return Ok(faults.partition(cx, number, shape, direction));
             }
-            Action::SlowLinks(factor) => return Ok(self.degrade(number, LinkFault::Slow(factor))),
-            Action::LossyLinks(ppm) => return Ok(self.degrade(number, LinkFault::Lossy(ppm))),
-            Action::NarrowLinks(bytes) => return Ok(self.degrade(number, LinkFault::Narrow(bytes))),
-            Action::Reset => return Ok(self.reset_connections(number, member)),
+            Action::SlowLinks(factor) => {
+                return Ok(faults.degrade(cx, number, LinkFault::Slow(factor)));
+            }
+            Action::LossyLinks(ppm) => {
+                return Ok(faults.degrade(cx, number, LinkFault::Lossy(ppm)));
+            }
+            Action::NarrowLinks(bytes) => {
+                return Ok(faults.degrade(cx, number, LinkFault::Narrow(bytes)));
+            }
+            Action::Reset => {
+                return Ok(faults.reset_connections(cx, number, member));
+            }
             Action::Fuse(_)
             | Action::FailedSync
             | Action::FullDisk(_)
@@ -156,7 +162,9 @@ impl World {
             | Action::StalledDisk
             | Action::LostWrite
             | Action::MisdirectedWrite
-            | Action::Rot(_) => return Ok(self.inject_disk_fault(number, member, action)),
+            | Action::Rot(_) => {
+                return Ok(faults.inject_disk_fault(cx, number, member, action));
+            }
             Action::FlakyStore
             | Action::StoreOutage
             | Action::StalledUploads
@@ -172,16 +180,16 @@ impl World {
                 let target = (member, fault.plan.until.latest_ns());
                 let stream = fault.stream.clone();
                 let backups = self.backups.as_mut();
-                return backups.map_or(Ok(false), |it| it.inject(&self.cx, action, target, stream));
+                return backups.map_or(Ok(false), |it| it.inject(cx, action, target, stream));
             }
             Action::Backups { .. } | Action::BackupScript { .. } | Action::SmallBatches => {}
-            Action::CutLink => return Ok(self.cut_link(number, member)),
+            Action::CutLink => return Ok(faults.cut_link(cx, number, member)),
             Action::FalseSuspicion => {
-                return Ok(availability::report_false_exit(&mut self.cx, member));
+                return Ok(availability::report_false_exit(cx, member));
             }
             // `delay_proposal` acts while the fault is active.
             Action::LateProposals => {}
-            Action::Resize { voters } => self.operator.begin_resize(&mut self.cx, voters, member),
+            Action::Resize { voters } => self.operator.begin_resize(cx, voters, member),
             Action::OtherFlags => self.set_other_flags(member, true),
             Action::WipeDisk
             | Action::DeleteFile
@@ -211,103 +219,6 @@ impl World {
             self.crash(member);
             self.cx.schedule_boot(0, member);
         }
-    }
-
-    /// Injects a disk fault. Returns `false` if the fault had no effect.
-    fn inject_disk_fault(&mut self, number: usize, member: MemberId, action: &Action) -> bool {
-        let machine = &mut self.cx.machines[&member];
-        let disk = &machine.disk;
-        match action {
-            Action::Fuse(operations) => disk.set_crash_point(*operations),
-            Action::FailedSync => disk.fail_next_sync(),
-            Action::FullDisk(free_bytes) => disk.set_capacity(Some(disk.bytes_used() + free_bytes)),
-            Action::SlowDisk(factor) => machine.disk_delay_factor = *factor,
-            Action::StalledDisk => {
-                let length_ns = self.faults.states[number].plan.until.latest_ns();
-                machine.stalled_until_ns = self.cx.now_ns + length_ns;
-            }
-            Action::LostWrite => disk.lose_next_write(),
-            Action::MisdirectedWrite => disk.misdirect_next_write(),
-            Action::Rot(rot_target) => {
-                let sector = disk.rot(|path| match rot_target {
-                    RotTarget::Anywhere => true,
-                    RotTarget::Log => path.starts_with("member/wal/"),
-                    RotTarget::Image => path == DATABASE,
-                });
-                let Some(sector) = sector else { return false };
-                self.cx.recorder.trace(&[10], sector.as_bytes(), || {
-                    line(&name(member), "suffers bit rot in", &sector)
-                });
-                self.corrupt_file_backed_value(number, &sector);
-            }
-            other => unreachable!("{other:?} is not a disk fault"),
-        }
-        true
-    }
-
-    /// Cuts the links of a partition on behalf of fault `number`. Returns `false` if no link was
-    /// cut.
-    fn partition(&mut self, number: usize, shape: Shape, direction: Direction) -> bool {
-        let members = self.cx.machines.members();
-        let links = self.faults.states[number].links_to_cut(&members, shape, direction);
-        for &(from, to) in &links {
-            self.cx.network.add_fault(number, from, to, LinkFault::Cut);
-        }
-        if links.is_empty() {
-            return false;
-        }
-        self.cx.count(match shape {
-            Shape::Isolate => "one cut off",
-            Shape::Split(_) => "some cut off",
-            Shape::Halves => "halves cut apart",
-            Shape::Bridge => "halves cut apart but for a bridge",
-            Shape::Shatter => "all cut apart",
-        });
-        if direction != Direction::Both {
-            self.cx.count("cut in one direction");
-        }
-        true
-    }
-
-    /// Cuts the link between `member` and the leader, or else a random peer. Returns `false` if the
-    /// member has no peers.
-    fn cut_link(&mut self, number: usize, member: MemberId) -> bool {
-        let (peers, leader) = (self.cx.machines.peers_of(member), self.cx.leader());
-        let peer = match leader.filter(|it| *it != member) {
-            Some(leader) => leader,
-            None if peers.is_empty() => return false,
-            None => *self.faults.states[number].stream.pick(&peers),
-        };
-        self.cx
-            .degrade_links(number, member, &[peer], LinkFault::Cut);
-        true
-    }
-
-    /// Applies `link_fault` in both directions to all links of the member that fault `number`
-    /// targets. Returns `false` if that member has no peers.
-    fn degrade(&mut self, number: usize, link_fault: LinkFault) -> bool {
-        let member = self.faults.states[number].member();
-        let peers = self.cx.machines.peers_of(member);
-        self.cx.degrade_links(number, member, &peers, link_fault);
-        !peers.is_empty()
-    }
-
-    /// Resets the member's connections to one random peer or to all peers. Returns `false` if no
-    /// message was in flight.
-    fn reset_connections(&mut self, number: usize, member: MemberId) -> bool {
-        let mut others = self.cx.machines.peers_of(member);
-        let stream = &mut self.faults.states[number].stream;
-        if others.len() > 1 && stream.chance(500_000) {
-            others = vec![*stream.pick(&others)];
-        }
-        let mut lost = 0;
-        for other in others {
-            lost += self.cx.network.reset(member, other);
-            for (from, to) in [(member, other), (other, member)] {
-                self.cx.push_input(from, Input::Unreachable(to));
-            }
-        }
-        lost > 0
     }
 
     /// Silently corrupts one key in the member's checkpoint and restarts the member. Returns
@@ -355,7 +266,8 @@ impl World {
         match fault.plan.action {
             Action::Flap(shape, direction, period_ns) => {
                 if step.is_multiple_of(2) {
-                    self.partition(number, shape, direction);
+                    self.faults
+                        .partition(&mut self.cx, number, shape, direction);
                     self.majority.drop_unhealthy_voters(&self.cx);
                 } else {
                     self.cx.heal_links(number);
@@ -379,11 +291,6 @@ impl World {
         }
     }
 
-    pub(super) fn lose_all_power(&mut self) -> Checked {
-        let mut members = self.cx.machines.members().into_iter();
-        members.try_for_each(|member| self.lose_power(member))
-    }
-
     /// Ends fault `number` and undoes its effect, if the fault is active.
     pub(super) fn end_fault(&mut self, number: usize) {
         if !self.faults.leave_stage(number, FaultStage::Active) {
@@ -392,17 +299,16 @@ impl World {
         self.majority.observe_fault_end(number);
         let fault = &self.faults.states[number];
         let (member, incarnation) = (fault.member(), fault.incarnation);
-        self.cx
-            .recorder
-            .member_event("is rid of", member, number as u64);
-        let now_ns = self.cx.now_ns;
-        let machine = &mut self.cx.machines[&member];
+        let cx = &mut self.cx;
+        cx.recorder.member_event("is rid of", member, number as u64);
+        let now_ns = cx.now_ns;
+        let machine = &mut cx.machines[&member];
         match fault.plan.action {
             Action::OldDisk | Action::PartialRestore | Action::Unmount => {
                 self.restore_disk(number, member)
             }
             Action::OtherFlags => self.set_other_flags(member, false),
-            Action::OldVersion if self.cx.setup.auto_rejoin => {
+            Action::OldVersion if cx.setup.auto_rejoin => {
                 self.rejoins.set_lacks_protocol(&self.cx, member, false)
             }
             Action::Crash | Action::PowerLoss => {
@@ -439,16 +345,123 @@ impl World {
             self.faults.leave_stage(number, FaultStage::Pending);
         }
     }
+}
+
+impl Faults {
+    /// Injects a disk fault. Returns `false` if the fault had no effect.
+    fn inject_disk_fault(
+        &mut self,
+        cx: &mut Context,
+        number: usize,
+        member: MemberId,
+        action: &Action,
+    ) -> bool {
+        let machine = &mut cx.machines[&member];
+        let disk = &machine.disk;
+        match action {
+            Action::Fuse(operations) => disk.set_crash_point(*operations),
+            Action::FailedSync => disk.fail_next_sync(),
+            Action::FullDisk(free_bytes) => disk.set_capacity(Some(disk.bytes_used() + free_bytes)),
+            Action::SlowDisk(factor) => machine.disk_delay_factor = *factor,
+            Action::StalledDisk => {
+                let length_ns = self.states[number].plan.until.latest_ns();
+                machine.stalled_until_ns = cx.now_ns + length_ns;
+            }
+            Action::LostWrite => disk.lose_next_write(),
+            Action::MisdirectedWrite => disk.misdirect_next_write(),
+            Action::Rot(rot_target) => {
+                let sector = disk.rot(|path| match rot_target {
+                    RotTarget::Anywhere => true,
+                    RotTarget::Log => path.starts_with("member/wal/"),
+                    RotTarget::Image => path == DATABASE,
+                });
+                let Some(sector) = sector else { return false };
+                cx.recorder.trace(&[10], sector.as_bytes(), || {
+                    line(&name(member), "suffers bit rot in", &sector)
+                });
+                self.corrupt_file_backed_value(cx, number, &sector);
+            }
+            other => unreachable!("{other:?} is not a disk fault"),
+        }
+        true
+    }
+
+    /// Cuts the links of a partition on behalf of fault `number`. Returns `false` if no link was
+    /// cut.
+    fn partition(
+        &mut self,
+        cx: &mut Context,
+        number: usize,
+        shape: Shape,
+        direction: Direction,
+    ) -> bool {
+        let members = cx.machines.members();
+        let links = self.states[number].links_to_cut(&members, shape, direction);
+        for &(from, to) in &links {
+            cx.network.add_fault(number, from, to, LinkFault::Cut);
+        }
+        if links.is_empty() {
+            return false;
+        }
+        cx.count(match shape {
+            Shape::Isolate => "one cut off",
+            Shape::Split(_) => "some cut off",
+            Shape::Halves => "halves cut apart",
+            Shape::Bridge => "halves cut apart but for a bridge",
+            Shape::Shatter => "all cut apart",
+        });
+        if direction != Direction::Both {
+            cx.count("cut in one direction");
+        }
+        true
+    }
+
+    /// Cuts the link between `member` and the leader, or else a random peer. Returns `false` if the
+    /// member has no peers.
+    fn cut_link(&mut self, cx: &mut Context, number: usize, member: MemberId) -> bool {
+        let (peers, leader) = (cx.machines.peers_of(member), cx.leader());
+        let peer = match leader.filter(|it| *it != member) {
+            Some(leader) => leader,
+            None if peers.is_empty() => return false,
+            None => *self.states[number].stream.pick(&peers),
+        };
+        cx.degrade_links(number, member, &[peer], LinkFault::Cut);
+        true
+    }
+
+    /// Applies `link_fault` in both directions to all links of the member that fault `number`
+    /// targets. Returns `false` if that member has no peers.
+    fn degrade(&mut self, cx: &mut Context, number: usize, link_fault: LinkFault) -> bool {
+        let member = self.states[number].member();
+        let peers = cx.machines.peers_of(member);
+        cx.degrade_links(number, member, &peers, link_fault);
+        !peers.is_empty()
+    }
+
+    /// Resets the member's connections to one random peer or to all peers. Returns `false` if no
+    /// message was in flight.
+    fn reset_connections(&mut self, cx: &mut Context, number: usize, member: MemberId) -> bool {
+        let mut others = cx.machines.peers_of(member);
+        let stream = &mut self.states[number].stream;
+        if others.len() > 1 && stream.chance(500_000) {
+            others = vec![*stream.pick(&others)];
+        }
+        let mut lost = 0;
+        for other in others {
+            lost += cx.network.reset(member, other);
+            for (from, to) in [(member, other), (other, member)] {
+                cx.push_input(from, Input::Unreachable(to));
+            }
+        }
+        lost > 0
+    }
 
     /// Starts or ends each fault whose trigger condition now holds.
-    pub(super) fn poll_triggers(&mut self) {
-        if self.cx.is_injecting_faults {
-            for event in self
-                .faults
-                .take_triggered(&self.cx.machines, &self.cx.checks)
-            {
-                self.cx.count("condition met");
-                self.cx.schedule(self.cx.now_ns, event);
+    pub(super) fn poll_triggers(&mut self, cx: &mut Context) {
+        if cx.is_injecting_faults {
+            for event in self.take_triggered(&cx.machines, &cx.checks) {
+                cx.count("condition met");
+                cx.schedule(cx.now_ns, event);
             }
         }
     }

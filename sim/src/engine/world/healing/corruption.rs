@@ -12,30 +12,30 @@
 use std::collections::BTreeMap;
 
 use quorate_core::types::{MemberId, Revision};
-use quorate_proto::etcdserverpb as pb;
 
-use super::state::{DETECTION_STEPS, Detection, Phase};
+use super::heal_network_and_disks;
+use super::state::{DETECTION_STEPS, Detection, Healing, Phase};
 use crate::check::outcome::Checked;
 use crate::check::show;
 use crate::check::state::everything;
-use crate::engine::world::World;
 use crate::engine::world::workload::call::{
     Call, compact, delete_key, grant_lease, probe_key, probe_put,
 };
+use crate::engine::world::{Command, Context};
 
 /// `run_detection_step` takes a series of steps to expose the injected corruption. This is the
 /// number of the step that compacts the store. Unlike the earlier steps, compaction can remove the
 /// corrupted revision.
 const COMPACTION_STEP: u64 = 3;
 
-impl World {
+impl Healing {
     /// Heals the network and disk faults. Then starts the phase of the run in which the cluster
     /// must detect the data corruption that was injected earlier.
-    pub(super) fn begin_corruption_detection(&mut self) {
-        self.heal_network_and_disks();
-        self.healing.phase = Phase::DetectingCorruption(Detection::default());
-        self.cx.checks.is_quota_bypassed = true;
-        self.reset_deadline();
+    pub(super) fn begin_corruption_detection(&mut self, cx: &mut Context) {
+        heal_network_and_disks(cx);
+        self.phase = Phase::DetectingCorruption(Detection::default());
+        cx.checks.is_quota_bypassed = true;
+        self.reset_deadline(cx);
         self.schedule_poll();
     }
 
@@ -47,32 +47,23 @@ impl World {
     /// step compacted the store, or `None` until that compaction has happened.
     pub(super) fn poll_corruption_detection(
         &mut self,
+        cx: &mut Context,
         steps: u64,
         compacted: Option<Revision>,
     ) -> Checked<bool> {
         self.schedule_poll();
-        if self
-            .cx
-            .checks
-            .ledger
-            .model()
-            .has_alarm(pb::AlarmType::Corrupt)
-        {
-            self.cx
-                .checks
-                .expect("corruption.found", true, String::new)?;
-            return self.check_writes_rejected();
+        if cx.checks.has_corrupt_alarm() {
+            cx.checks.pass("corruption.found");
+            return self.check_writes_rejected(cx);
         }
-        let is_late = self.cx.now_ns > self.healing.deadline_ns;
-        let failed_start = self.cx.machines.values().any(|it| it.failed_initial_check);
-        if let Some(missing) = self.cx.checks.pending_activity(&self.cx.machines) {
+        let is_late = cx.now_ns > self.deadline_ns;
+        let failed_start = cx.machines.values().any(|it| it.failed_initial_check);
+        if let Some(missing) = cx.checks.pending_activity(&cx.machines) {
             // If a member refused to start because its hash differed from its peers', the
             // corruption has been detected. The remaining members are then not required to make
             // progress.
             let is_live = !is_late || failed_start;
-            self.cx
-                .checks
-                .expect("converge.live", is_live, || missing)?;
+            cx.checks.expect("converge.live", is_live, || missing)?;
             return Ok(!is_late);
         }
         // The next step of this test compacts the store, which can remove the corrupted revision.
@@ -82,23 +73,21 @@ impl World {
         // might miss the corruption. It compares each hash only once, possibly before the
         // corruption was injected.
         if steps == COMPACTION_STEP && !failed_start {
-            let difference = self.cx.checks.full_check_mismatch(&self.cx.machines);
-            if self.await_corrupt_alarm(is_late, difference)? {
+            let difference = cx.checks.full_check_mismatch(&cx.machines);
+            if await_corrupt_alarm(cx, is_late, difference)? {
                 return Ok(true);
             }
         }
         if steps < DETECTION_STEPS {
-            self.run_detection_step(steps)?;
+            self.run_detection_step(cx, steps);
             return Ok(true);
         }
         if failed_start {
-            self.cx.count("altered member did not start");
-            self.cx
-                .checks
-                .expect("corruption.found", true, String::new)?;
+            cx.count("altered member did not start");
+            cx.checks.pass("corruption.found");
             return Ok(false);
         }
-        let (checks, machines) = (&self.cx.checks, &self.cx.machines);
+        let (checks, machines) = (&cx.checks, &cx.machines);
         // A compaction that leaves no key has no comparable hash.
         let is_hashed = compacted.is_none_or(|it| !checks.ledger.model().is_empty_at(it.0));
         let by_compaction = || {
@@ -108,27 +97,11 @@ impl World {
         let difference = checks
             .full_check_mismatch(machines)
             .or_else(|| is_hashed.then(by_compaction)?);
-        let waits = self.await_corrupt_alarm(is_late, difference)?;
+        let waits = await_corrupt_alarm(cx, is_late, difference)?;
         if !waits {
-            self.cx.count("altered data not to be seen");
+            cx.count("altered data not to be seen");
         }
         Ok(waits)
-    }
-
-    /// Returns whether to keep waiting for the CORRUPT alarm.
-    ///
-    /// `difference` describes a hash mismatch between members, which should raise the alarm. If
-    /// `difference` is `None`, no alarm is expected and the result is `false`. If an alarm is
-    /// expected and its deadline has passed (`is_late`), returns a violation.
-    fn await_corrupt_alarm(&mut self, is_late: bool, difference: Option<String>) -> Checked<bool> {
-        let Some(difference) = difference else {
-            return Ok(false);
-        };
-        self.cx.checks.expect("corruption.found", !is_late, || {
-            format!("CORRUPT was not raised, although {difference}")
-        })?;
-        self.cx.count("altered data waited for");
-        Ok(true)
     }
 
     /// Runs one of four steps that give the members' corruption checks a chance to find the
@@ -140,66 +113,53 @@ impl World {
     /// - Step 2 writes a new revision.
     /// - Step 3 compacts at that revision. The compaction hash covers all data that the compaction
     ///   keeps.
-    fn run_detection_step(&mut self, steps: u64) -> Checked {
-        let Some(leader) = self
-            .cx
-            .leader()
-            .filter(|it| self.cx.machines.can_be_probed(*it))
-        else {
-            return Ok(());
+    fn run_detection_step(&mut self, cx: &Context, steps: u64) {
+        let Some(leader) = cx.leader().filter(|it| cx.machines.can_be_probed(*it)) else {
+            return;
         };
-        let has_initial_check = self.cx.setup.options.comparisons.at_start;
-        let corrupted = self.cx.machines.members_where(|member, machine| {
+        let has_initial_check = cx.setup.options.comparisons.at_start;
+        let corrupted = cx.machines.members_where(|member, machine| {
             has_initial_check
-                && self.cx.checks.corruption.is_altered(member)
+                && cx.checks.corruption.is_altered(member)
                 && !machine.failed_initial_check
         });
-        if !corrupted
-            .iter()
-            .all(|it| self.cx.machines.can_be_probed(*it))
-        {
-            return Ok(());
+        if !corrupted.iter().all(|it| cx.machines.can_be_probed(*it)) {
+            return;
         }
-        if let Phase::DetectingCorruption(detection) = &mut self.healing.phase {
+        if let Phase::DetectingCorruption(detection) = &mut self.phase {
             detection.steps += 1;
         }
         match steps {
             0 => {
                 for member in corrupted {
-                    self.probe(member, Call::Checkpoint)?;
+                    self.send_probe(member, Call::Checkpoint);
                 }
             }
             1 => {
                 for member in corrupted {
-                    self.crash(member);
-                    self.cx.boot_later(member);
+                    self.commands.push(Command::Restart(member));
                 }
             }
-            2 => self.probe(leader, probe_put(self.cx.now_ns))?,
-            _ => self.probe(
-                leader,
-                compact(self.cx.checks.ledger.model().revision(), true),
-            )?,
+            2 => self.send_probe(leader, probe_put(cx.now_ns)),
+            _ => self.send_probe(leader, compact(cx.checks.ledger.model().revision(), true)),
         }
-        Ok(())
     }
 
     /// Checks that every member reports the raised CORRUPT alarm, rejects writes and still serves
     /// reads. Returns `true` if the simulation must keep running to finish this check, and `false`
     /// if the check is finished.
-    fn check_writes_rejected(&mut self) -> Checked<bool> {
-        let alarms = self.cx.checks.ledger.model().alarms();
-        let last = self.cx.checks.ledger.last();
-        let in_time =
-            self.cx.now_ns <= self.healing.deadline_ns + self.cx.setup.convergence_timeout_ns();
+    fn check_writes_rejected(&mut self, cx: &mut Context) -> Checked<bool> {
+        let alarms = cx.checks.ledger.model().alarms();
+        let last = cx.checks.ledger.last();
+        let in_time = cx.now_ns <= self.deadline_ns + cx.setup.convergence_timeout_ns();
         let mut pending = None;
-        for member in self.cx.machines.members() {
-            let Some(process) = &self.cx.machines[&member].process else {
+        for member in cx.machines.members() {
+            let Some(process) = &cx.machines[&member].process else {
                 continue;
             };
-            if self.cx.checks.raft.position(member).applied == last {
+            if cx.checks.raft.position(member).applied == last {
                 let reported = process.node.status().alarms;
-                let facts = &mut self.cx.checks.facts;
+                let facts = &mut cx.checks.facts;
                 facts.expect("corruption.refusal", *reported == alarms, || {
                     format!(
                         "{} reports the alarms {}, but the committed log gives {}",
@@ -209,48 +169,62 @@ impl World {
                     )
                 })?;
             }
-            let Phase::DetectingCorruption(probes) = &self.healing.phase else {
+            let Phase::DetectingCorruption(probes) = &self.phase else {
                 return Ok(true);
             };
             let count = |of: &BTreeMap<_, _>| of.get(&member).copied().unwrap_or(0_u64);
             if count(&probes.rejected_writes) < 4 || count(&probes.served_reads) == 0 {
                 pending = Some(member);
-                if self.cx.machines.can_be_probed(member) {
-                    self.send_rejection_probes(member)?;
+                if cx.machines.can_be_probed(member) {
+                    self.send_rejection_probes(cx, member);
                 }
             }
         }
         let Some(member) = pending else {
-            self.cx.count("corrupt cluster refused everything");
+            cx.count("corrupt cluster refused everything");
             return Ok(false);
         };
-        if !in_time
-            && self
-                .cx
-                .checks
-                .lost_quorum_to_initial_checks(&self.cx.machines)
-        {
-            self.cx.count("corrupt cluster without a quorum");
+        if !in_time && cx.checks.lost_quorum_to_initial_checks(&cx.machines) {
+            cx.count("corrupt cluster without a quorum");
             return Ok(false);
         }
-        self.cx.checks.expect("converge.live", in_time, || {
+        cx.checks.expect("converge.live", in_time, || {
             let member = show::member(member);
             format!("{member} did not both reject writes and serve reads while CORRUPT was raised")
         })?;
         Ok(true)
     }
 
-    fn send_rejection_probes(&mut self, member: MemberId) -> Checked {
+    fn send_rejection_probes(&mut self, cx: &Context, member: MemberId) {
         let calls = [
-            probe_put(self.cx.now_ns),
+            probe_put(cx.now_ns),
             delete_key(probe_key()),
-            compact(self.cx.checks.ledger.model().revision(), false),
+            compact(cx.checks.ledger.model().revision(), false),
             grant_lease(1 << 50, 1),
             Call::Read(everything()),
         ];
         for call in calls {
-            self.probe(member, call)?;
+            self.send_probe(member, call);
         }
-        Ok(())
     }
+}
+
+/// Returns whether to keep waiting for the CORRUPT alarm.
+///
+/// `difference` describes a hash mismatch between members, which should raise the alarm. If
+/// `difference` is `None`, no alarm is expected and the result is `false`. If an alarm is
+/// expected and its deadline has passed (`is_late`), returns a violation.
+fn await_corrupt_alarm(
+    cx: &mut Context,
+    is_late: bool,
+    difference: Option<String>,
+) -> Checked<bool> {
+    let Some(difference) = difference else {
+        return Ok(false);
+    };
+    cx.checks.expect("corruption.found", !is_late, || {
+        format!("CORRUPT was not raised, although {difference}")
+    })?;
+    cx.count("altered data waited for");
+    Ok(true)
 }

@@ -4,10 +4,10 @@
 //! millisecond for which a leader may hold back its commit index. The simulator then sends short
 //! bursts of overlapping requests, with a pause after each so that no later request can hide a wait.
 
-use super::state::Phase;
+use super::state::{Healing, Phase};
 use crate::check::outcome::Checked;
 use crate::check::state::everything;
-use crate::engine::world::World;
+use crate::engine::world::Context;
 use crate::engine::world::event::Event;
 use crate::engine::world::workload::call::{Call, grant_lease, probe_put, revoke_lease};
 
@@ -35,43 +35,46 @@ pub(crate) struct Quiet {
     sent: u64,
 }
 
-impl World {
-    pub(super) fn begin_quiet_phase(&mut self) {
-        self.cx.network.set_delay(LATENCY_NS);
-        let options = &mut self.cx.setup.options;
+impl Healing {
+    pub(super) fn begin_quiet_phase(&mut self, cx: &mut Context) {
+        cx.network.set_delay(LATENCY_NS);
+        let options = &mut cx.setup.options;
         (options.disk.write_ns, options.disk.sync_ns) = (LATENCY_NS, LATENCY_NS);
         options.storage.turn_ns = STEP_NS;
-        for member in self.cx.machines.members() {
-            let settings = &mut self.cx.machines[&member].settings;
+        for member in cx.machines.members() {
+            let settings = &mut cx.machines[&member].settings;
             (settings.disk, settings.storage) = (options.disk, options.storage.clone());
         }
-        let wait_ns = self.cx.checks.timeliness.health.recovery_ns() + self.cx.setup.election_ns();
-        self.healing.phase = Phase::Quiet(Quiet {
-            wait_until_ns: self.cx.now_ns + wait_ns,
+        let wait_ns = cx.checks.timeliness.health.recovery_ns() + cx.setup.election_ns();
+        self.phase = Phase::Quiet(Quiet {
+            wait_until_ns: cx.now_ns + wait_ns,
             sent: 0,
         });
-        self.reset_deadline();
+        self.reset_deadline(cx);
         self.schedule_poll();
     }
 
     /// Sends the next request, or ends the phase. Returns `false` when the run is over.
-    pub(super) fn poll_quiet_phase(&mut self, mut quiet: Quiet) -> Checked<bool> {
-        let members = self.cx.machines.running();
-        let is_healthy = self.cx.checks.timeliness.health.since_ns().is_some();
-        if !is_healthy && self.cx.now_ns < quiet.wait_until_ns {
+    pub(super) fn poll_quiet_phase(&mut self, cx: &mut Context, mut quiet: Quiet) -> Checked<bool> {
+        let members = cx.machines.running();
+        let is_healthy = cx.checks.timeliness.health.since_ns().is_some();
+        if !is_healthy && cx.now_ns < quiet.wait_until_ns {
             self.schedule_poll();
             return Ok(true);
         }
-        let leader = self.cx.leader().filter(|_| quiet.sent < REQUESTS);
+        let leader = cx.leader().filter(|_| quiet.sent < REQUESTS);
         let Some(leader) = leader.filter(|it| members.contains(it)) else {
-            if members.iter().all(|it| self.cx.machines.can_be_probed(*it)) {
-                return self.begin_lease_expiry();
+            if members.iter().all(|it| cx.machines.can_be_probed(*it)) {
+                return self.begin_lease_expiry(cx);
             }
-            self.check_deadline("a request got no response in an idle cluster".to_owned())?;
+            self.check_deadline(
+                cx,
+                "a request got no response in an idle cluster".to_owned(),
+            )?;
             self.schedule_poll();
             return Ok(true);
         };
-        let stream = &mut self.healing.stream;
+        let stream = &mut self.stream;
         let any = *stream.pick(&members);
         quiet.sent += 1;
         let (member, call) = match (quiet.sent, stream.below(8)) {
@@ -80,14 +83,15 @@ impl World {
             (_, 0) => (leader, Call::Renew(LEASE)),
             (_, 1) => (leader, Call::TimeToLive(LEASE)),
             (_, 2..5) => (any, Call::Read(everything())),
-            _ => (any, probe_put(self.cx.now_ns)),
+            _ => (any, probe_put(cx.now_ns)),
         };
         let after_ns = match quiet.sent == REQUESTS || stream.chance(400_000) {
             true => PAUSE_NS,
             false => stream.with_tail(GAP_NS),
         };
-        self.healing.phase = Phase::Quiet(quiet);
-        self.cx.schedule_after(after_ns, Event::CheckConvergence);
-        self.probe(member, call).map(|()| true)
+        self.phase = Phase::Quiet(quiet);
+        cx.schedule_after(after_ns, Event::CheckConvergence);
+        self.send_probe(member, call);
+        Ok(true)
     }
 }

@@ -5,187 +5,167 @@
 use quorate_core::checkpoint::{self, DATABASE};
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::{self, WalError};
-use quorate_proto::etcdserverpb as pb;
 
-use super::state::Phase;
+use super::state::{Healing, Phase};
 use crate::check::outcome::Checked;
 use crate::check::show;
-use crate::engine::world::World;
+use crate::engine::world::Context;
 use crate::engine::world::machine::Machine;
+use crate::engine::world::operator::Operator;
+use crate::engine::world::rejoin::Rejoins;
 
 /// The extra time for the delays between repeated rejoins of one member, in election timeouts.
 const BACKOFF_ELECTIONS: u64 = 120;
 /// A cluster that cannot recover is observed for this long, which lets its joiners give up.
 const OBSERVATION_NS: u64 = 12_000_000_000;
 
-impl World {
-    pub(super) fn begin_self_repair(&mut self) {
-        for member in self.cx.machines.members() {
-            self.cx.schedule_boot(0, member);
+impl Healing {
+    pub(super) fn begin_self_repair(&mut self, cx: &mut Context) {
+        for member in cx.machines.members() {
+            cx.schedule_boot(0, member);
         }
-        self.healing.phase = Phase::Repairing {
-            possible_ns: self.cx.now_ns,
+        self.phase = Phase::Repairing {
+            possible_ns: cx.now_ns,
         };
-        self.reset_deadline();
+        self.reset_deadline(cx);
         self.schedule_poll();
     }
 
-    pub(super) fn poll_self_repair(&mut self, possible_ns: u64) -> Checked {
-        if self.cx.now_ns > self.healing.deadline_ns {
-            let commands = self.rejoins.switch_off_dismissed_joiners(&mut self.cx);
-            self.execute(commands)?;
-        }
-        let Some(missing) = self.unrepaired() else {
-            self.finish_self_repair();
+    /// Returns whether the members are still repairing themselves after the usual deadline.
+    pub(crate) fn is_repair_late(&self, cx: &Context) -> bool {
+        matches!(self.phase, Phase::Repairing { .. }) && cx.now_ns > self.deadline_ns
+    }
+
+    pub(super) fn poll_self_repair(
+        &mut self,
+        cx: &mut Context,
+        operator: &Operator,
+        rejoins: &Rejoins,
+        possible_ns: u64,
+    ) -> Checked {
+        let Some(missing) = unrepaired(cx, operator, rejoins) else {
+            self.finish_self_repair(cx);
             // A repair that finished before the first poll also counts as checked.
-            return self.cx.checks.expect("repair.completes", true, String::new);
+            return cx.checks.expect("repair.completes", true, String::new);
         };
         self.schedule_poll();
-        if let Some(obstacle) = self.permanent_obstacle() {
-            if self.cx.now_ns > possible_ns + OBSERVATION_NS {
-                self.cx.end_early(obstacle);
+        if let Some(obstacle) = permanent_obstacle(cx, rejoins) {
+            if cx.now_ns > possible_ns + OBSERVATION_NS {
+                cx.end_early(obstacle);
             }
             return Ok(());
         }
-        self.healing.phase = Phase::Repairing {
-            possible_ns: self.cx.now_ns,
+        self.phase = Phase::Repairing {
+            possible_ns: cx.now_ns,
         };
-        let deadline_ns =
-            self.healing.deadline_ns + BACKOFF_ELECTIONS * self.cx.setup.election_ns();
-        self.cx
-            .checks
-            .expect("repair.completes", self.cx.now_ns <= deadline_ns, || {
+        let deadline_ns = self.deadline_ns + BACKOFF_ELECTIONS * cx.setup.election_ns();
+        cx.checks
+            .expect("repair.completes", cx.now_ns <= deadline_ns, || {
                 format!("{missing}, although a quorum has its data and the faults ended long ago")
             })
     }
 
-    fn finish_self_repair(&mut self) {
-        let members = self.cx.machines.members();
+    fn finish_self_repair(&mut self, cx: &mut Context) {
+        let members = cx.machines.members();
         if members
             .iter()
-            .any(|it| self.cx.checks.corruption.is_altered(*it))
+            .any(|it| cx.checks.corruption.is_altered(*it))
         {
-            return self
-                .cx
+            return cx
                 .end_early("exempt: convergence, with altered data that no hash check can see");
         }
         if members
             .iter()
-            .any(|it| damaged_file(&self.cx.machines[it]).is_some())
+            .any(|it| damaged_file(&cx.machines[it]).is_some())
         {
-            self.cx
-                .count("exempt: local repair, for damage in the active WAL segment");
+            cx.count("exempt: local repair, for damage in the active WAL segment");
         }
-        self.cx.count("cluster repaired itself");
-        self.heal_all();
+        cx.count("cluster repaired itself");
+        self.heal_all(cx);
     }
+}
 
-    /// Describes a repair that has not finished.
-    fn unrepaired(&self) -> Option<String> {
-        let members = self.cx.machines.members();
-        if let Some(&member) = members.iter().find(|it| !self.cx.machines.is_running(**it)) {
+/// Describes a repair that has not finished.
+fn unrepaired(cx: &Context, operator: &Operator, rejoins: &Rejoins) -> Option<String> {
+    let members = cx.machines.members();
+    if let Some(&member) = members.iter().find(|it| !cx.machines.is_running(**it)) {
+        return Some(format!(
+            "{} has not rejoined ({})",
+            show::member(member),
+            rejoins.obstacle(cx, member)
+        ));
+    }
+    if !cx.machines.is_formed() || !operator.is_idle() {
+        return Some("a rejoin or a membership change has not finished".to_owned());
+    }
+    if cx.checks.has_corrupt_alarm() {
+        return Some("the CORRUPT alarm is still raised".to_owned());
+    }
+    let damage = |member: &MemberId| {
+        let machine = &cx.machines[member];
+        if machine.process().has_damaged_value() {
             return Some(format!(
-                "{} has not rejoined ({})",
-                show::member(member),
-                self.rejoins.obstacle(&self.cx, member)
+                "{} has not repaired a value",
+                show::member(*member)
             ));
         }
-        if !self.cx.machines.is_formed() || !self.operator.is_idle() {
-            return Some("a rejoin or a membership change has not finished".to_owned());
-        }
-        if self
-            .cx
-            .checks
-            .ledger
-            .model()
-            .has_alarm(pb::AlarmType::Corrupt)
-        {
-            return Some("the CORRUPT alarm is still raised".to_owned());
-        }
-        let damage = |member: &MemberId| {
-            let machine = &self.cx.machines[member];
-            if machine.process().has_damaged_value() {
-                return Some(format!(
-                    "{} has not repaired a value",
-                    show::member(*member)
-                ));
-            }
-            let path =
-                damaged_file(machine).filter(|it| machine.files_in_use().last() != Some(it))?;
-            Some(format!(
-                "{} still uses the damaged file {path}",
-                show::member(*member)
-            ))
-        };
-        self.cx
-            .checks
-            .pending_activity(&self.cx.machines)
-            .or_else(|| members.iter().find_map(damage))
-            .or_else(|| self.cx.checks.full_check_mismatch(&self.cx.machines))
-    }
+        let path = damaged_file(machine).filter(|it| machine.files_in_use().last() != Some(it))?;
+        Some(format!(
+            "{} still uses the damaged file {path}",
+            show::member(*member)
+        ))
+    };
+    cx.checks
+        .pending_activity(&cx.machines)
+        .or_else(|| members.iter().find_map(damage))
+        .or_else(|| cx.checks.full_check_mismatch(&cx.machines))
+}
 
-    /// Returns the reason why the cluster cannot be expected to recover, if there is one.
-    fn permanent_obstacle(&self) -> Option<&'static str> {
-        let (raft, corruption) = (&self.cx.checks.raft, &self.cx.checks.corruption);
-        // Once data has been lost, a voter that has not started may have to be replaced too.
-        let has_data = |id| {
-            !self.cx.machines[&id].is_lost
-                && (self.rejoins.uses_data(&self.cx, id) || !self.rejoins.has_lost_data())
-        };
-        let running = self.cx.machines.running();
-        // Raft uses a configuration once it is applied, and a member learns that from the leader.
-        let is_blocked = |it: &MemberId| !self.cx.applied_membership(*it).have_quorum(has_data);
-        let model = self.cx.checks.ledger.model();
-        let is_incomparable = |it: &MemberId| {
-            let view = self.cx.machines.process(*it).node.view();
-            let revision = view.revision().0;
-            corruption.is_altered(*it)
-                && (revision > model.revision()
-                    || revision < model.compacted()
-                    || view.compact_revision() != Revision(model.compacted())
-                    || !view.is_hash_comparable_at(view.revision()))
-        };
-        // A disputed leader sends no snapshot, so only the members that have caught up can outvote it.
-        let is_disputed = running.iter().any(|it| corruption.is_altered(*it));
-        let is_current = |id| {
-            running.contains(&id)
-                && self
-                    .cx
-                    .checks
-                    .ledger
-                    .revisions_at(raft.position(id).applied)
-                    == self
-                        .cx
-                        .checks
-                        .ledger
-                        .revisions_at(self.cx.checks.ledger.last())
-        };
-        // An initial member that missed the bootstrap cannot prove that it has lost nothing.
-        let has_started = |id| self.rejoins.uses_data(&self.cx, id) || self.cx.machines[&id].joins;
-        if !raft.history.last().have_quorum(has_data) {
-            Some("exempt: convergence, after a majority lost its data")
-        } else if self
-            .cx
-            .machines
-            .keys()
-            .any(|it| self.cx.checks.is_removed(*it))
-            && !raft.history.last().have_quorum(has_started)
-        {
-            Some("exempt: convergence, after a removal left no quorum of started members")
-        } else if is_disputed
-            && !raft
-                .history
-                .last()
-                .have_quorum(|id| is_current(id) && !corruption.is_altered(id))
-        {
-            Some("exempt: convergence, with no quorum of unaltered members")
-        } else if self.cx.leader().is_none() && running.iter().any(is_blocked) {
-            Some("exempt: convergence, after the quorum was lost during a membership change")
-        } else if running.iter().any(is_incomparable) {
-            Some("exempt: convergence, with an altered member at revisions that no peer can hash")
-        } else {
-            None
-        }
+/// Returns the reason why the cluster cannot be expected to recover, if there is one.
+fn permanent_obstacle(cx: &Context, rejoins: &Rejoins) -> Option<&'static str> {
+    let (raft, corruption) = (&cx.checks.raft, &cx.checks.corruption);
+    // Once data has been lost, a voter that has not started may have to be replaced too.
+    let has_data =
+        |id| !cx.machines[&id].is_lost && (rejoins.uses_data(cx, id) || !rejoins.has_lost_data());
+    let running = cx.machines.running();
+    // Raft uses a configuration once it is applied, and a member learns that from the leader.
+    let is_blocked = |it: &MemberId| !cx.applied_membership(*it).have_quorum(has_data);
+    let model = cx.checks.ledger.model();
+    let is_incomparable = |it: &MemberId| {
+        let view = cx.machines.process(*it).node.view();
+        let revision = view.revision().0;
+        corruption.is_altered(*it)
+            && (revision > model.revision()
+                || revision < model.compacted()
+                || view.compact_revision() != Revision(model.compacted())
+                || !view.is_hash_comparable_at(view.revision()))
+    };
+    // A disputed leader sends no snapshot, so only the members that have caught up can outvote it.
+    let is_disputed = running.iter().any(|it| corruption.is_altered(*it));
+    let revisions = |index| cx.checks.ledger.revisions_at(index);
+    let latest = revisions(cx.checks.ledger.last());
+    let is_current = |id| running.contains(&id) && revisions(raft.position(id).applied) == latest;
+    // An initial member that missed the bootstrap cannot prove that it has lost nothing.
+    let has_started = |id| rejoins.uses_data(cx, id) || cx.machines[&id].joins;
+    if !raft.history.last().have_quorum(has_data) {
+        Some("exempt: convergence, after a majority lost its data")
+    } else if cx.machines.keys().any(|it| cx.checks.is_removed(*it))
+        && !raft.history.last().have_quorum(has_started)
+    {
+        Some("exempt: convergence, after a removal left no quorum of started members")
+    } else if is_disputed
+        && !raft
+            .history
+            .last()
+            .have_quorum(|id| is_current(id) && !corruption.is_altered(id))
+    {
+        Some("exempt: convergence, with no quorum of unaltered members")
+    } else if cx.leader().is_none() && running.iter().any(is_blocked) {
+        Some("exempt: convergence, after the quorum was lost during a membership change")
+    } else if running.iter().any(is_incomparable) {
+        Some("exempt: convergence, with an altered member at revisions that no peer can hash")
+    } else {
+        None
     }
 }
 

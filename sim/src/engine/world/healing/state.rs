@@ -7,10 +7,9 @@ use quorate_core::error::RequestError;
 use quorate_core::types::{MemberId, Revision, Ticket};
 
 use crate::check::show;
-use crate::engine::world::checks::Checkers;
-use crate::engine::world::machine::Machines;
 use crate::engine::world::workload::Workload;
 use crate::engine::world::workload::call::{Call, Reply};
+use crate::engine::world::{Command, Commands, Context};
 use crate::runtime::random::{Purpose, Stream};
 
 /// The simulator grants its own leases to test liveness. Their IDs are offsets from this number,
@@ -43,6 +42,8 @@ pub(crate) struct Healing {
     pub(super) deadline_ns: u64,
     /// The highest index that each member has applied while it had no unsynced hard state.
     pub(super) settled: BTreeMap<MemberId, u64>,
+    /// The commands that the event loop has not taken yet.
+    pub(super) commands: Commands,
 }
 
 /// The current phase of a run.
@@ -118,7 +119,18 @@ impl Healing {
             leader: (None, 0),
             deadline_ns: 0,
             settled: BTreeMap::new(),
+            commands: Vec::new(),
         }
+    }
+
+    /// Returns the new commands. The event loop must execute them before its next call, even if the
+    /// previous one has returned a violation.
+    pub(crate) fn take_commands(&mut self) -> Commands {
+        std::mem::take(&mut self.commands)
+    }
+
+    pub(super) fn send_probe(&mut self, member: MemberId, call: Call) {
+        self.commands.push(Command::Probe(member, call));
     }
 
     /// Returns the members that must converge, while the run waits for that.
@@ -189,11 +201,11 @@ impl Healing {
     /// Describes the first condition for convergence that is not met yet, if any.
     pub(super) fn unmet_condition(
         &self,
-        round: &Round,
-        machines: &Machines,
-        checks: &Checkers,
+        cx: &Context,
         workload: &Workload,
+        round: &Round,
     ) -> Option<String> {
+        let (machines, checks) = (&cx.machines, &cx.checks);
         if checks.has_no_space() {
             return Some("the NOSPACE alarm is still raised".to_owned());
         }
@@ -240,18 +252,19 @@ impl Healing {
             _ => {}
         }
         let members = machines.members();
-        (0..).zip(&workload.watchers).find_map(|(number, watcher)| {
+        let lagging = (0..).zip(&workload.watchers).find_map(|(number, watcher)| {
             let watched_member = watcher.member(number, &members);
             let is_relevant = watched_member.is_none_or(|member| round.healed.contains(&member));
             watcher
                 .unmet_condition(&checks.ledger)
                 .filter(|_| is_relevant)
-        })
+        });
+        lagging.or_else(|| self.unstable_leader(cx.now_ns, cx.setup.election_ns()))
     }
 
     /// Returns a description of the problem if the cluster has no leader, or if the leader changed
     /// within the last `STABLE_ELECTIONS` election timeouts.
-    pub(super) fn unstable_leader(&self, now_ns: u64, election_ns: u64) -> Option<String> {
+    fn unstable_leader(&self, now_ns: u64, election_ns: u64) -> Option<String> {
         let (leader, since_ns) = self.leader;
         if leader.is_none() {
             return Some("the cluster has no leader".to_owned());

@@ -8,36 +8,52 @@
 
 use quorate_core::types::MemberId;
 
-use crate::engine::world::World;
+use super::state::Healing;
+use crate::engine::world::Context;
 
 /// A cluster counts as stranded only after this many election timeouts without a leader.
 const LEADERLESS_ELECTIONS: u64 = 10;
 
-impl World {
+impl Healing {
     /// Notes how far `member` has applied the log, if it has nothing left to persist.
-    pub(in crate::engine::world) fn note_settled(&mut self, member: MemberId) {
-        let raft = &self.cx.checks.raft;
+    pub(crate) fn note_settled(&mut self, cx: &Context, member: MemberId) {
+        let raft = &cx.checks.raft;
         if raft.history.changes() > 0
-            && self.cx.machines.is_running(member)
+            && cx.machines.is_running(member)
             && !raft.shadow(member).has_pending_hard_state()
         {
-            let settled = self.healing.settled.entry(member).or_default();
+            let settled = self.settled.entry(member).or_default();
             *settled = raft.position(member).applied.max(*settled);
         }
     }
 
+    /// Notes the current leader. Returns whether the cluster is stranded, which ends the run.
+    pub(crate) fn check_stranded(&mut self, cx: &mut Context) -> bool {
+        // The leader does not have to be healthy: a member that is still faulty may lead as long as
+        // the healed quorum serves requests.
+        let leader = cx.leader();
+        if self.leader.0 != leader {
+            self.leader = (leader, cx.now_ns);
+        }
+        let is_stranded = self.is_stranded(cx);
+        if is_stranded {
+            cx.count("cluster stranded by a removal");
+            cx.count("exempt: convergence, after a leader exited before its removal was known");
+        }
+        is_stranded
+    }
+
     /// Returns whether the member with the best claim to leadership lacks a quorum only because it
     /// has not learned that the last change is committed.
-    pub(super) fn is_stranded(&self) -> bool {
-        let (leader, since_ns) = self.healing.leader;
-        let waited_ns = self.cx.now_ns - since_ns;
-        if leader.is_some() || waited_ns < LEADERLESS_ELECTIONS * self.cx.setup.election_ns() {
+    fn is_stranded(&self, cx: &Context) -> bool {
+        let (leader, since_ns) = self.leader;
+        let waited_ns = cx.now_ns - since_ns;
+        if leader.is_some() || waited_ns < LEADERLESS_ELECTIONS * cx.setup.election_ns() {
             return false;
         }
-        let raft = &self.cx.checks.raft;
+        let raft = &cx.checks.raft;
         let members = raft.history.last();
-        let remains =
-            |it: MemberId| !self.cx.checks.is_removed(it) && self.cx.machines.is_running(it);
+        let remains = |it: MemberId| !cx.checks.is_removed(it) && cx.machines.is_running(it);
         let rank = |member: &MemberId| {
             let log = &raft.shadow(*member).memory;
             let applied = raft.position(*member).applied;
@@ -48,7 +64,7 @@ impl World {
             return false;
         };
         // A restart is no excuse for forgetting a removal that the member had time to persist.
-        let settled = self.healing.settled.get(&best).copied().unwrap_or(0);
+        let settled = self.settled.get(&best).copied().unwrap_or(0);
         let applied = raft.position(best).applied;
         let known = raft.history.at(applied.max(settled));
         members.have_quorum(remains) && !known.have_quorum(remains)

@@ -293,7 +293,7 @@ impl Majority {
 
     fn check_majority_requests(&mut self, cx: &mut Context) -> Checked {
         // The renewal of an expired lease waits for a revocation, which CORRUPT rejects.
-        if cx.checks.are_revocations_blocked() {
+        if cx.checks.has_corrupt_alarm() {
             return Ok(());
         }
         let due_ns = cx.now_ns.saturating_sub(cx.setup.election_ns() + RETRY_NS);

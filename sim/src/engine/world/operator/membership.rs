@@ -375,8 +375,8 @@ impl Operator {
         Ok(true)
     }
 
-    /// Sometimes shuts down the removed `member`, once `leader` has applied the removal. Until then,
-    /// the cluster may still need its vote.
+    /// Sometimes shuts down the removed `member`, once `leader` has applied the removal. Until
+    /// then, the cluster may still need its vote.
     pub(crate) fn retire(
         &mut self,
         cx: &mut Context,

@@ -14,7 +14,7 @@ use crate::check::outcome::{Checked, OrViolation as _, violation};
 use crate::check::restored::{History, expect_equal};
 use crate::check::show;
 use crate::engine::world::machine::Machine;
-use crate::engine::world::offline::{Observer, Original, empty_disk, read_directory};
+use crate::engine::world::offline::{Original, approve, empty_disk, read_directory};
 use crate::engine::world::snapshots::stream_snapshot;
 use crate::engine::world::solo::{Progress, Solo};
 use crate::engine::world::workload::call::{probe_key, put_key};
@@ -137,7 +137,7 @@ impl Recovery<'_> {
             bumped: (!self.stream.chance(400_000)).then_some(bumped),
         };
         let disk = empty_disk(&mut self.stream);
-        let restored = survivor.restore(disk.clone(), &plan, &mut Observer { approves: true });
+        let restored = survivor.restore(disk.clone(), &plan, &mut approve());
         restored.or_violation("recover.works")?;
         let disk = original.check_directory(&disk, &plan)?;
         let written = self.write_alone(own, disk, plan.bumped.unwrap_or(revision));

@@ -11,9 +11,8 @@ use quorate_core::wal::WalError;
 use quorate_proto::raftpb::{Message, MessageType};
 
 use super::safety::expect_of;
-use super::schedule_at_site;
 use super::startup::condemn;
-use super::{Data, RejoinEvent, Rejoins};
+use super::{Data, RejoinEvent, Rejoins, schedule_at_site};
 use crate::check::outcome::Checked;
 use crate::check::show;
 use crate::engine::machine::{Machine, StartupState, Task};

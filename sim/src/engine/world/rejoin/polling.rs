@@ -4,8 +4,7 @@ use quorate_core::internal::Input;
 use quorate_core::repair::{PeerState, RejoinRequest};
 use quorate_core::types::MemberId;
 
-use super::schedule_at_site;
-use super::{RejoinEvent, Rejoins};
+use super::{RejoinEvent, Rejoins, schedule_at_site};
 use crate::check::outcome::Checked;
 use crate::engine::world::Context;
 use crate::engine::world::event::Event;

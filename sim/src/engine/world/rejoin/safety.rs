@@ -109,13 +109,8 @@ impl Rejoins {
         )?;
         let mut learners = cx.applied_membership(leader).learners.iter();
         let is_alone = !learners.any(|it| *it != old && is_rejoining_voter(*it));
-        expect_of(
-            cx,
-            "repair.one-at-a-time",
-            leader,
-            is_alone,
-            "began to replace a member while another one is rejoining",
-        )?;
+        let problem = "began to replace a member while another one is rejoining";
+        expect_of(cx, "repair.one-at-a-time", leader, is_alone, problem)?;
         let is_sound = !serves_altered_data(cx, leader) || is_outvoted_by_altered(cx, leader);
         let problem = "began to replace a member, which will copy corrupt data that no quorum has";
         expect_of(cx, "repair.source", leader, is_sound, problem)
@@ -124,13 +119,8 @@ impl Rejoins {
     /// Checks the committed removal of `member`.
     pub(crate) fn check_removal(&mut self, cx: &mut Context, member: MemberId) -> Checked {
         let is_wanted = self.dismissed.contains(&member) || self.abandoned.contains(&member);
-        expect_of(
-            cx,
-            "repair.eviction",
-            member,
-            is_wanted,
-            "was removed, but it had not given up its data",
-        )
+        let problem = "was removed, but it had not given up its data";
+        expect_of(cx, "repair.eviction", member, is_wanted, problem)
     }
 
     pub(super) fn check_set_aside(&mut self, cx: &mut Context, member: MemberId) -> Checked {
@@ -141,13 +131,8 @@ impl Rejoins {
         }
         site.attempt.has_set_aside = true;
         let is_allowed = site.attempt.has_reached_quorum || site.attempt.is_listed_as_new;
-        expect_of(
-            cx,
-            "repair.last-copy",
-            member,
-            is_allowed,
-            "set its files aside, but has not reached a leader with a quorum",
-        )
+        let problem = "set its files aside, but has not reached a leader with a quorum";
+        expect_of(cx, "repair.last-copy", member, is_allowed, problem)
     }
 
     /// Checks a join under `id`. Returns `false` if the run cannot continue.
@@ -158,13 +143,8 @@ impl Rejoins {
         id: MemberId,
     ) -> Checked<bool> {
         let is_added = cx.machines.contains_key(&id);
-        expect_of(
-            cx,
-            "repair.new-id",
-            member,
-            is_added,
-            "joined under an ID that the cluster has not added",
-        )?;
+        let problem = "joined under an ID that the cluster has not added";
+        expect_of(cx, "repair.new-id", member, is_added, problem)?;
         let attempt = &self.site(cx, member).attempt;
         // The leader cannot tell this member from one that has never started.
         if attempt.is_listed_as_new && has_promised(cx, id) {
@@ -181,13 +161,8 @@ impl Rejoins {
         if !old.is_empty() {
             cx.count("keeps old files");
         }
-        expect_of(
-            cx,
-            "repair.old-files",
-            member,
-            is_one_set,
-            &format!("keeps the files of several rejoins: {old:?}"),
-        )?;
+        let problem = format!("keeps the files of several rejoins: {old:?}");
+        expect_of(cx, "repair.old-files", member, is_one_set, &problem)?;
         check_amnesia(cx, id, has_promised(cx, id)).map(|()| true)
     }
 
@@ -257,13 +232,8 @@ pub(super) fn has_promised(cx: &Context, id: MemberId) -> bool {
 }
 
 pub(super) fn check_amnesia(cx: &mut Context, id: MemberId, has_lost_state: bool) -> Checked {
-    expect_of(
-        cx,
-        "repair.new-id",
-        id,
-        !has_lost_state,
-        "has lost its state, but runs Raft under its old ID",
-    )
+    let problem = "has lost its state, but runs Raft under its old ID";
+    expect_of(cx, "repair.new-id", id, !has_lost_state, problem)
 }
 
 /// Checks that a fault explains why `member` gives up its data.
@@ -276,13 +246,8 @@ pub(super) fn check_cause(cx: &mut Context, member: MemberId, cause: &Cause) -> 
         }
         _ => is_damaged,
     };
-    expect_of(
-        cx,
-        "repair.justified",
-        member,
-        is_justified,
-        &format!("gave up its intact data: {cause}"),
-    )
+    let problem = format!("gave up its intact data: {cause}");
+    expect_of(cx, "repair.justified", member, is_justified, &problem)
 }
 
 /// Returns whether faults and snapshots have altered a quorum, which no hash check can notice.

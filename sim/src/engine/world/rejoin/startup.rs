@@ -5,11 +5,8 @@ use quorate_core::rejoin::{JOURNAL, Journal};
 use quorate_core::repair::Cause;
 use quorate_core::types::MemberId;
 
-use super::Rejoins;
-use super::safety::check_amnesia;
-use super::safety::check_cause;
-use super::safety::has_promised;
-use super::{Attempt, Data};
+use super::safety::{check_amnesia, check_cause, has_promised};
+use super::{Attempt, Data, Rejoins};
 use crate::check::outcome::Checked;
 use crate::check::show;
 use crate::engine::machine::{Boot, JoinStep, StartupState};
