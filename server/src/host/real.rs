@@ -1,8 +1,7 @@
 //! The host of a real member: the operating system.
 
-use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
@@ -16,8 +15,6 @@ use tokio::task::JoinHandle;
 
 use super::{DEFAULT_STACK_BYTES, Thread, ThreadGroup, Worker};
 use crate::allocator::{IdleCollector, collect_when_idle};
-use crate::disk::space;
-pub(crate) use crate::memory::monitor::start as monitor_memory;
 use crate::priority::ThreadPriority;
 use crate::queue::{InlineWorker, Queue};
 
@@ -30,6 +27,9 @@ const EVENT_INTERVAL: u32 = 8;
 /// other threads have woken. In practice, the task in that queue is `EventLoop::tick_forever`,
 /// which delivers the consensus thread's replies.
 const GLOBAL_QUEUE_INTERVAL: u32 = 2;
+
+/// Whether measurements of the process, such as its memory, describe this member.
+pub(crate) const MEASURES_PROCESS: bool = true;
 
 /// A trait bound that is equivalent to `Send` in normal builds. Builds for the madsim simulator
 /// use a different definition, which every type satisfies.
@@ -208,10 +208,9 @@ pub(crate) fn file_bytes(path: &Path) -> u64 {
     path.metadata().map_or(0, |file| file.len())
 }
 
-/// Returns whether each directory has space for `bytes`, with `reserve` bytes left over.
-pub(crate) fn has_space(directories: &[PathBuf], bytes: u64, reserve: u64) -> bool {
-    let fits = |directory| space::check(&directory, bytes, reserve).is_ok();
-    directories.iter().all(|it| File::open(it).is_ok_and(fits))
+/// Returns whether the disk has enough space, according to `measure`.
+pub(crate) fn has_space(measure: impl FnOnce() -> bool) -> bool {
+    measure()
 }
 
 /// Sets `TCP_USER_TIMEOUT`, so that the kernel closes the connection if the client accepts no data

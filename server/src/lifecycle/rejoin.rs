@@ -1,6 +1,7 @@
 //! Drives a [`Joiner`] for `--auto-rejoin`: polls the peers, serves the peer port, and logs the
 //! progress.
 
+use std::fs::File;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -19,6 +20,7 @@ use tracing::{info, warn};
 use crate::bootstrap::{BootstrapError, BootstrapState, create_cluster, lease_config};
 use crate::clock::Clock;
 use crate::config::{MemberConfig, resolve, texts};
+use crate::disk::space;
 use crate::host;
 use crate::start_error::StartError;
 
@@ -147,7 +149,8 @@ fn keep_old_files_if_they_fit(
     let size = |path| host::file_bytes(&config.data_dir.join(path));
     let bytes: u64 = paths.iter().map(size).sum();
     let directories = [config.snap_dir(), config.wal_dir()];
-    let fits = host::has_space(&directories, 2 * bytes, 2 * log.segment_bytes);
+    let check = |directory| space::check(&directory, 2 * bytes, 2 * log.segment_bytes).is_ok();
+    let fits = host::has_space(|| directories.iter().all(|it| File::open(it).is_ok_and(check)));
     if paths.is_empty() {
         Ok(())
     } else if fits {

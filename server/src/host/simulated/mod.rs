@@ -4,7 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod director;
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,9 +17,10 @@ use tokio::task::JoinHandle;
 pub(crate) use self::backup::{BackupTarget, Upload};
 use self::director::{simulate_work_time, spawn_thread};
 use super::Worker;
-use crate::event_loop::EventLoop;
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
+
+pub(crate) const MEASURES_PROCESS: bool = false;
 
 /// Replaces `Send` in simulation builds. Every type implements this trait, because a
 /// simulation runs on a single thread.
@@ -54,10 +55,6 @@ pub(crate) fn start_periodic(
     _delay: Duration,
     _step: impl FnMut() -> Duration,
 ) -> io::Result<Periodic> {
-    Ok(Periodic)
-}
-
-pub(crate) fn monitor_memory(_: &EventLoop, _data_dir: &Path) -> io::Result<Periodic> {
     Ok(Periodic)
 }
 
@@ -146,7 +143,7 @@ pub(crate) fn file_bytes(_: &Path) -> u64 {
 }
 
 /// Lets the simulation's seed decide.
-pub(crate) fn has_space(_: &[PathBuf], _bytes: u64, _reserve: u64) -> bool {
+pub(crate) fn has_space(_measure: impl FnOnce() -> bool) -> bool {
     entropy().is_multiple_of(2)
 }
 
