@@ -104,6 +104,7 @@ async fn connect(discovery: &Discovery) -> Result<Client, DiscoveryError> {
 }
 
 fn security(discovery: &Discovery) -> Result<Security, DiscoveryError> {
+    #[cfg(not(madsim))]
     if let Some(info) = &discovery.security {
         return Ok(Security::tls(info)?);
     }

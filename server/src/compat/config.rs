@@ -13,7 +13,7 @@ use quorate_core::wal::Metadata;
 
 use crate::config::{
     Backups, ConfigError, ConfigRejection, Discovery, FeatureGates, LogConfig, MemberConfig,
-    NotRunnable, Notice, Security, SrvDiscovery, Tracing, Url, load,
+    NotRunnable, Notice, SrvDiscovery, Url, load,
 };
 use crate::retention::Retention;
 
@@ -41,19 +41,19 @@ pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Outcome 
 }
 
 macro_rules! released_fields {
-    ($($field:ident: $type:ty,)*) => {
+    ($($(#[$cfg:meta])? $field:ident: $type:ty,)*) => {
         /// The released settings of a member. A change to a field overrides the parsed value.
         #[derive(Clone, Debug)]
         #[doc(hidden)]
         pub struct Config {
-            $(pub $field: $type,)*
+            $($(#[$cfg])? pub $field: $type,)*
             pub announced: LoggedFlags,
         }
 
         impl Config {
             fn view(parsed: MemberConfig) -> Self {
                 Self {
-                    $($field: parsed.$field.clone(),)*
+                    $($(#[$cfg])? $field: parsed.$field.clone(),)*
                     announced: LoggedFlags(Arc::new(parsed)),
                 }
             }
@@ -62,7 +62,7 @@ macro_rules! released_fields {
         impl From<&Config> for MemberConfig {
             fn from(config: &Config) -> Self {
                 Self {
-                    $($field: config.$field.clone(),)*
+                    $($(#[$cfg])? $field: config.$field.clone(),)*
                     ..Self::clone(&config.announced.0)
                 }
             }
@@ -105,8 +105,10 @@ released_fields! {
     max_concurrent_streams: u32,
     grpc_keepalive_interval: Option<Duration>,
     grpc_keepalive_timeout: Option<Duration>,
-    client_security: Security,
-    peer_security: Security,
+    #[cfg(not(madsim))]
+    client_security: crate::config::Security,
+    #[cfg(not(madsim))]
+    peer_security: crate::config::Security,
     raft_read_timeout: Duration,
     raft_write_timeout: Duration,
     socket_reuse_port: bool,
@@ -122,7 +124,8 @@ released_fields! {
     host_whitelist: Vec<String>,
     metrics_extensive: bool,
     log: LogConfig,
-    tracing: Option<Tracing>,
+    #[cfg(not(madsim))]
+    tracing: Option<crate::config::Tracing>,
     backups: Option<Backups>,
     notices: Vec<Notice>,
 }

@@ -28,6 +28,7 @@ pub struct Discovery {
     pub password: String,
     /// TLS settings for the discovery service. If `None`, each endpoint's scheme determines whether
     /// TLS is used.
+    #[cfg(not(madsim))]
     pub security: Option<TlsInfo>,
 }
 
@@ -48,6 +49,7 @@ impl Discovery {
                 .zip(duration("discovery-keepalive-timeout")),
             user: settings.text("discovery-user"),
             password: settings.text("discovery-password"),
+            #[cfg(not(madsim))]
             security: security(settings),
         })
     }
