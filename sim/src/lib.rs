@@ -50,6 +50,8 @@ mod search;
 pub use self::case::load;
 #[doc(hidden)]
 pub use self::case::points;
+#[doc(hidden)]
+pub use self::compat::reports::page;
 pub use self::compat::root::*;
 #[doc(hidden)]
 pub use self::compat::search::cause;
@@ -68,8 +70,6 @@ pub use self::oracle::model;
 pub use self::report::debug;
 #[doc(hidden)]
 pub use self::report::evidence;
-#[doc(hidden)]
-pub use self::report::page;
 #[doc(hidden)]
 pub use self::runtime::budget;
 #[doc(hidden)]
@@ -95,11 +95,15 @@ pub use self::search::disaster;
 pub use self::search::parallel;
 
 /// Internal: the versions of the public modules that this workspace uses. Their fault plans are
-/// typed, and can gain new kinds of fault and trigger in any release.
+/// typed, and can gain new kinds of fault and trigger in any release. Their failures carry a
+/// diagnosis.
 #[cfg_attr(doc, doc(hidden))] // Internal.
 pub mod internal {
     pub use crate::case::{options, plan};
+    pub use crate::check::outcome::{Checked, DiagnosedViolation, Diagnosis};
+    pub use crate::check::symptoms::Symptom;
     pub use crate::engine::run;
+    pub use crate::report::page;
     pub use crate::scenario::write::write as write_scenario;
     #[cfg(feature = "museum")]
     pub use crate::search::museum;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use quorate_core::museum::{Bug, find, inject, with_trigger_limit};
 use quorate_sim::budget::{self, Budget, events_in};
 use quorate_sim::cause::{Attribution, Cause, Origin};
-use quorate_sim::check::Property;
 use quorate_sim::museum::{BugTarget, Grouping, SEARCH_SEED_STRIDE, site};
 use quorate_sim::options::{Case, Options};
 use quorate_sim::run::{catch_panics, run_scenario};
@@ -285,8 +284,7 @@ fn an_analyzed_failure_starts_with_five_lines_whose_command_reproduces_it() {
         assert_eq!(code, Some(1), "{text}");
         assert!(text.lines().count() < 20, "{text}");
         let lines @ [anomaly, evidence, faults, hint, command] = headline(&text);
-        let name = Property::find(property).unwrap().anomaly_of(evidence);
-        assert_eq!(anomaly, format!("{name} ({property})"));
+        assert!(anomaly.ends_with(&format!(" ({property})")), "{text}");
         assert!(faults.contains(fault), "{text}");
         assert!(!faults.contains("unknown"), "{text}");
         assert!(hint.starts_with("event "), "{text}");

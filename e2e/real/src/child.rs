@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorate_sim::history::write_line;
-use quorate_sim::page::{self, Findings, HtmlReport};
+use quorate_sim::internal::page::{self, Findings, HtmlReport};
 use quorate_sim_real::internal::{RunConfig, SupportedScenario, omissions, run, run_upgrade};
 use quorate_sim_real::network;
 use quorate_sim_real::world::RunResult;
@@ -139,7 +139,7 @@ impl SingleRun {
                 command: &command,
                 schedule: &format!("{about}\n{faults}{remarks}"),
                 record: &result.record(),
-                failure: result.failure().as_ref(),
+                failure: result.diagnosed_failure().as_ref(),
                 findings: Findings::default(),
             },
         )?;
@@ -170,6 +170,7 @@ fn summary_json(result: &RunResult, scenario_setup: &SupportedScenario, page: &P
     json!({
         "verdict": if violation.is_none() { "pass" } else { "fail" },
         "checker": violation.map(|violation| violation.property),
+        "anomaly": result.diagnosed_failure().map(|it| it.anomaly().to_owned()),
         "message": violation.map(|violation| &violation.detail),
         "calls": result.calls.0,
         "answered": result.calls.1,

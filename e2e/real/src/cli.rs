@@ -281,7 +281,7 @@ fn simulate(source: &Source, seed: u64) -> Cell {
         failure: failure.map(|failure| {
             format!(
                 "in simulation: {}\n  Reproduce: {command}",
-                describe(&failure.checker, &failure.message)
+                describe(&failure.checker, failure.anomaly(), &failure.message)
             )
         }),
         notes: Vec::new(),

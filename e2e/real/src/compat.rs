@@ -93,3 +93,8 @@ impl crate::process::Process {
     #[doc(hidden)] #[deprecated = "use `wrap_with`"] pub fn run_by(&mut self, command: &[String]) { self.wrap_with(command) }
     #[doc(hidden)] #[deprecated = "use `set_binary`"] pub fn set_program(&mut self, binary: &std::path::Path) { self.set_binary(binary) }
 }
+
+#[rustfmt::skip]
+impl crate::world::RunResult {
+    #[doc(hidden)] pub fn failure(&self) -> Option<quorate_sim::run::Failure> { self.violation.as_ref().map(|it| quorate_sim::run::Failure { checker: it.property.to_owned(), message: it.detail.clone() }) }
+}

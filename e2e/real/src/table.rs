@@ -48,7 +48,7 @@ impl Cell {
             verdict: format!("FAILED {checker}"),
             failure: Some(format!(
                 "on {server}: {}{report}",
-                describe(checker, message)
+                describe(checker, text("anomaly"), message)
             )),
             notes,
         }
@@ -86,9 +86,9 @@ fn notes(report: &Value) -> Vec<String> {
 
 /// Formats a failure. If `checker` names a checked property, the text starts with the usual name of
 /// the anomaly, such as "Stale read".
-pub(crate) fn describe(checker: &str, message: &str) -> String {
+pub(crate) fn describe(checker: &str, anomaly: &str, message: &str) -> String {
     match Property::find(checker) {
-        Some(property) => format!("{} ({checker}): {message}", property.anomaly_of(message)),
+        Some(_) => format!("{anomaly} ({checker}): {message}"),
         None => format!("{checker}: {message}"),
     }
 }

@@ -24,6 +24,10 @@ pub(crate) mod checker {
 
 #[rustfmt::skip]
 pub(crate) mod convergence {
+    use crate::{checker::LogChecker, convergence::{ConvergenceTimeouts, MemberClient, diagnose_final_state}, recorder::HistoryRecorder};
+
+    /// Checks each member's final keys, leases and `HashKV`, and then the recorded client history.
+    pub async fn check_final_state(checker: &mut LogChecker, members: &[MemberClient], recorder: &HistoryRecorder, timeouts: &ConvergenceTimeouts) -> Result<(), quorate_sim::check::Violation> { diagnose_final_state(checker, members, recorder, timeouts).await.map_err(|it| it.into_plain()) }
     #[doc(hidden)] pub use crate::convergence::ConvergenceTimeouts as Patience;
     #[doc(hidden)] pub use crate::convergence::MemberClient as Asked;
     #[doc(hidden)] pub use crate::convergence::wait_for_convergence as settle;
@@ -50,6 +54,8 @@ pub(crate) mod lease_clients {
 
 #[rustfmt::skip]
 pub(crate) mod member_log {
+    /// Merges the members' logs into the committed log up to index `last`.
+    pub fn committed_log(logs: &std::collections::BTreeMap<quorate_core::types::MemberId, crate::member_log::MemberLog>, last: u64) -> Result<Vec<quorate_proto::raftpb::Entry>, quorate_sim::check::Violation> { crate::member_log::merge_committed(logs, last).map_err(|it| it.into_plain()) }
     #[doc(hidden)] pub use crate::member_log::MemberLog as Appended;
     #[doc(hidden)] pub use crate::member_log::committed_log as committed;
 }
@@ -101,6 +107,8 @@ impl crate::history::CallResponse {
 
 #[rustfmt::skip]
 impl crate::checker::LogChecker {
+    /// Checks all calls, watches, leases and locks in `history`, and returns the first violation.
+    pub fn check(&mut self, history: &crate::history::History) -> Result<(), quorate_sim::check::Violation> { self.diagnose(history).map_err(|it| it.into_plain()) }
     #[doc(hidden)] pub fn judge(&mut self, history: &crate::history::History) -> Result<(), quorate_sim::check::Violation> { self.check(history) }
 }
 

@@ -8,9 +8,10 @@ use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use quorate_sim::check::Violation;
 use quorate_sim::check::linearizability::{self, Read};
+use quorate_sim::internal::{Checked, DiagnosedViolation, Symptom};
 use tokio::time::{Instant, sleep};
 
-use crate::checker::{LogChecker, MISSED_EVENT, only_revision};
+use crate::checker::{LogChecker, only_revision};
 pub use crate::compat::convergence::*;
 use crate::recorder::HistoryRecorder;
 
@@ -120,16 +121,18 @@ pub async fn max_commit_index(members: &[MemberClient]) -> u64 {
 
 /// Checks that each member's final keys and leases match the reference model, and that all members
 /// return the same `HashKV`. Then checks the recorded client history.
-pub async fn check_final_state(
+#[doc(hidden)] // Internal.
+pub async fn diagnose_final_state(
     checker: &mut LogChecker,
     members: &[MemberClient],
     recorder: &HistoryRecorder,
     timeouts: &ConvergenceTimeouts,
-) -> Result<(), Violation> {
+) -> Checked {
     let newest = checker.ledger.model().revision();
     for MemberClient { name, client } in members {
-        let unavailable =
-            |error: ClientError| Violation::new("converge.live", format!("{name}: {error}"));
+        let unavailable = |error: ClientError| {
+            DiagnosedViolation::new("converge.live", format!("{name}: {error}"))
+        };
         let everything = pb::RangeRequest {
             key: Bytes::from_static(b"\0"),
             range_end: Bytes::from_static(b"\0"),
@@ -149,26 +152,25 @@ pub async fn check_final_state(
             compacted: -1,
         };
         let facts = &mut checker.facts;
-        linearizability::on_read(facts, "converge.equal", &checker.ledger, &read, newest)?;
+        linearizability::check_range(facts, "converge.equal", &checker.ledger, &read, newest)?;
         let leases = client.lease_leases().await.map_err(unavailable)?;
         let mut listed: Vec<_> = leases.leases.iter().map(|lease| lease.id).collect();
         listed.sort_unstable();
         let expected: Vec<_> = checker.ledger.model().leases().collect();
         checker
             .facts
-            .expect("converge.equal", listed == expected, || {
+            .check(Symptom::WrongLeaseList, listed == expected, || {
                 format!("{name} lists the leases {listed:?}, but the Raft log implies {expected:?}")
             })?;
     }
     compare_hashes(checker, members, timeouts).await?;
     loop {
         let history = recorder.history().clone();
-        match checker.check(&history) {
+        match checker.diagnose(&history) {
             // A watch client has not received an event yet. The client may be reconnecting, so
             // check again until the deadline.
             Err(violation)
-                if violation.property == "watch.delivery"
-                    && violation.detail.starts_with(MISSED_EVENT)
+                if violation.diagnosis.symptom == Symptom::UndeliveredEvent
                     && Instant::now() < timeouts.deadline =>
             {
                 sleep(timeouts.look * 10).await;
@@ -184,19 +186,20 @@ async fn compare_hashes(
     checker: &mut LogChecker,
     members: &[MemberClient],
     timeouts: &ConvergenceTimeouts,
-) -> Result<(), Violation> {
+) -> Checked {
     loop {
         let mut hashes = Vec::new();
         for MemberClient { name, client } in members {
             let hash = client.hash_kv(0).await;
-            let hash =
-                hash.map_err(|error| Violation::new("converge.live", format!("{name}: {error}")))?;
+            let hash = hash.map_err(|error| {
+                DiagnosedViolation::new("converge.live", format!("{name}: {error}"))
+            })?;
             hashes.push((hash.hash, hash.compact_revision, hash.hash_revision));
         }
         let all_equal = hashes.iter().all(|hash| *hash == hashes[0]);
         let are_comparable = hashes.iter().all(|hash| hash.1 == hashes[0].1);
         if are_comparable || Instant::now() >= timeouts.deadline {
-            return checker.facts.expect("converge.equal", all_equal, || {
+            return checker.facts.check("converge.equal", all_equal, || {
                 let hashes: Vec<_> = members
                     .iter()
                     .zip(&hashes)

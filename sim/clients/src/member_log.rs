@@ -6,7 +6,7 @@ pub use crate::compat::member_log::*;
 use quorate_core::boundary::Write;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Entry;
-use quorate_sim::check::Violation;
+use quorate_sim::internal::{Checked, DiagnosedViolation, Symptom};
 
 /// The Raft log entries that one member has appended.
 #[derive(Clone, Debug, Default)]
@@ -69,10 +69,8 @@ impl MemberLog {
 
 /// Merges the members' logs into the committed log from index 1 to `last`. Returns a violation if
 /// an entry is missing from every log or differs between members.
-pub fn committed_log(
-    logs: &BTreeMap<MemberId, MemberLog>,
-    last: u64,
-) -> Result<Vec<Entry>, Violation> {
+#[doc(hidden)] // Internal.
+pub fn merge_committed(logs: &BTreeMap<MemberId, MemberLog>, last: u64) -> Checked<Vec<Entry>> {
     let find = |index| {
         let current: Vec<_> = logs
             .values()
@@ -93,13 +91,13 @@ pub fn committed_log(
             let detail = format!(
                 "no member has entry {index} in its Raft log, although the applied index is {last}"
             );
-            return Err(Violation::new("converge.equal", detail));
+            return Err(DiagnosedViolation::new(Symptom::LogGap, detail));
         };
         if let Some(other) = entries.iter().find(|other| **other != entry) {
             let detail = format!(
                 "members have different entries at index {index} (applied index {last}): {entry:?} and {other:?}"
             );
-            return Err(Violation::new("raft.log-matching", detail));
+            return Err(DiagnosedViolation::new("raft.log-matching", detail));
         }
         merged.push(entry.clone());
     }

@@ -146,6 +146,7 @@ fn describe(seed: u64, report: &Report) -> Value {
         "verdict": if violation.is_some() { "violated" } else { "ok" },
         "property": violation.map_or("", |violation| violation.property),
         "detail": violation.map_or("", |violation| violation.detail.as_str()),
+        "anomaly": world::with(|world| world.anomaly),
         "trace_hash": report.hash.to_string(),
         "events": report.events,
         "sim_seconds": report.simulated.as_secs_f64(),

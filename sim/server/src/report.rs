@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_sim::run::Failure;
+use quorate_sim::internal::run::Failure;
 use quorate_sim_search::{Report, Trial, minimize};
 use serde_json::Value;
 
@@ -27,14 +27,12 @@ const EVIDENCE_CHARS_MAX: usize = 600;
 
 pub(crate) fn report(case: &Case, result: &Value) -> Report {
     let text = |name: &str| result[name].as_str().unwrap_or_default().to_owned();
-    let failure = Failure {
-        checker: text("property"),
-        message: text("detail"),
-    };
+    let failure = Failure::new(text("property"), text("detail"));
     let own = ANOMALIES.iter().find(|it| it.0 == failure.checker);
+    let anomaly = result["anomaly"].as_str().or(own.map(|it| it.1));
     let report = Report::new(
         format!("madsim, {}", case.scenario.as_deref().unwrap_or("random")),
-        own.map_or_else(|| failure.anomaly(), |it| it.1),
+        anomaly.unwrap_or(failure.anomaly()),
         failure
             .message
             .chars()

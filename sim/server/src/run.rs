@@ -13,11 +13,12 @@ use quorate_core::lease;
 use quorate_net::rt::simulated as network;
 use quorate_sim::check::ledger::Committed;
 use quorate_sim::check::{Facts, Violation};
+use quorate_sim::internal::Checked;
 use quorate_sim::trace::TraceHash;
 use quorate_sim_clients::checker::{CheckCounts, LogChecker};
 use quorate_sim_clients::convergence::{self, ConvergenceTimeouts, MemberClient};
 use quorate_sim_clients::history::Outcome;
-use quorate_sim_clients::member_log::committed_log;
+use quorate_sim_clients::member_log::merge_committed;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, client_url};
@@ -82,7 +83,7 @@ pub(crate) fn run_with(seed: u64, options: Options, features: Features, verbose:
         let mut checks = RunChecks::default();
         let result = run_phases(seed, &options, &mut checks).await;
         if let Err(violation) = result {
-            world::violated(violation);
+            world::fail(violation);
         }
         report(checks)
     })
@@ -94,7 +95,7 @@ struct RunChecks {
     own: CheckCounts,
 }
 
-async fn run_phases(seed: u64, options: &Options, checks: &mut RunChecks) -> Result<(), Violation> {
+async fn run_phases(seed: u64, options: &Options, checks: &mut RunChecks) -> Checked {
     let mut cluster = Cluster::start();
     workload::start(&mut cluster);
     set_delay(options.delay.0, options.delay.1);
@@ -130,7 +131,7 @@ async fn converge(
     options: &Options,
     timeouts: &ConvergenceTimeouts,
     checks: &mut RunChecks,
-) -> Result<(), Violation> {
+) -> Checked {
     while !world::with(|world| operator::is_done(world)) {
         if Instant::now() >= timeouts.deadline && world::with(|world| operator::is_stranded(world))
         {
@@ -183,7 +184,7 @@ async fn check_history(
     applied: u64,
     timeouts: &ConvergenceTimeouts,
     checks: &mut RunChecks,
-) -> Result<(), Violation> {
+) -> Checked {
     let recorder = world::with(|world| Arc::clone(&world.witness));
     let lease = lease::Config::new(options.heartbeat, options.election_ticks, false);
     let mut checker = world::with(|world| {
@@ -197,18 +198,19 @@ async fn check_history(
                 log.discard_uncommitted();
             }
         }
-        let entries = committed_log(&logs, applied)?;
+        let entries = merge_committed(&logs, applied)?;
         let written = |it: &Committed| {
             let at = (it.entry.term, it.entry.index);
             world.first_written.get(&at).copied()
         };
-        Ok(LogChecker::new(entries, written, lease.ttl_min))
+        Checked::Ok(LogChecker::new(entries, written, lease.ttl_min))
     })?;
-    let verdict = convergence::check_final_state(&mut checker, members, &recorder, timeouts).await;
+    let verdict =
+        convergence::diagnose_final_state(&mut checker, members, &recorder, timeouts).await;
     checks.facts = checker.facts;
     checks.own = checker.own;
     verdict?;
-    backups::check(checker.ledger.model()).await
+    Ok(backups::check(checker.ledger.model()).await?)
 }
 
 fn report(mut checks: RunChecks) -> Report {

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use quorate_core::types::MemberId;
 use quorate_sim::check::Violation;
 use quorate_sim::disk::{DiskFaults, SimDisk};
+use quorate_sim::internal::DiagnosedViolation;
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim::trace::Trace;
 use quorate_sim_clients::member_log::MemberLog;
@@ -77,6 +78,8 @@ pub struct World {
     pub(crate) network: Stream,
     pub(crate) work: Stream,
     violation: Option<Violation>,
+    /// The anomaly of `violation`, unless the name of its property applies.
+    pub(crate) anomaly: Option<&'static str>,
     start: Instant,
 }
 
@@ -130,6 +133,7 @@ impl World {
             busy_clients: 0,
             disturbances: Arc::default(),
             violation: None,
+            anomaly: None,
             start: Instant::now(),
             network: Stream::new(seed, Purpose::Network, 0),
             work: Stream::new(seed, Purpose::DiskTiming, 0),
@@ -235,6 +239,14 @@ pub fn violated(violation: Violation) {
         world.witness.stop();
         world.violation.get_or_insert(violation);
     });
+}
+
+/// Like [`violated`], but keeps the diagnosis for the report.
+pub(crate) fn fail(violation: DiagnosedViolation) {
+    if with(|world| world.violation.is_none()) {
+        with(|world| world.anomaly = violation.diagnosis.symptom.anomaly());
+    }
+    violated(violation.into_plain());
 }
 
 /// The callbacks that the simulated network and the servers invoke.

@@ -7,6 +7,8 @@ use bytes::Bytes;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb::AlarmMember;
 
+use super::outcome::{Checked, DiagnosedViolation};
+use super::symptoms::Symptom;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_convergence::*;
 
@@ -47,12 +49,22 @@ pub fn check_stall_is_justified(
 }
 
 /// Checks that all members have the same final state.
-pub fn check(facts: &mut Facts, states: &BTreeMap<MemberId, FinalState>) -> Result<(), Violation> {
+pub(crate) fn compare_states(
+    facts: &mut Facts,
+    states: &BTreeMap<MemberId, FinalState>,
+) -> Checked {
     let Some((reference, first)) = states.first_key_value() else {
-        return Err(Violation::new("converge.equal", NO_MEMBERS));
+        return Err(DiagnosedViolation::new("converge.equal", NO_MEMBERS));
     };
     for (member, state) in states {
-        facts.expect("converge.equal", state == first, || {
+        let position = |it: &FinalState| (it.applied, it.revision, it.compacted);
+        let symptom = match position(state) == position(first)
+            && (state.hash, state.earlier) != (first.hash, first.earlier)
+        {
+            true => Symptom::FinalHashMismatch,
+            false => "converge.equal".into(),
+        };
+        facts.check(symptom, state == first, || {
             format!(
                 "{} ended in a different state than {}: {}",
                 show::member(*member),
@@ -65,16 +77,20 @@ pub fn check(facts: &mut Facts, states: &BTreeMap<MemberId, FinalState>) -> Resu
 }
 
 /// Checks that the checkpoints that all members wrote at one applied index are byte-identical.
-pub fn check_checkpoints(
+pub(crate) fn compare_checkpoints(
     facts: &mut Facts,
     checkpoints: &BTreeMap<MemberId, Bytes>,
-) -> Result<(), Violation> {
+) -> Checked {
     let Some((first, checkpoint)) = checkpoints.first_key_value() else {
-        return Err(Violation::new("converge.images", NO_MEMBERS));
+        return Err(DiagnosedViolation::new("converge.images", NO_MEMBERS));
     };
     for (member, other) in checkpoints {
         let is_equal = !other.is_empty() && other == checkpoint;
-        facts.expect("converge.images", is_equal, || {
+        let symptom = match other.is_empty() {
+            true => Symptom::MissingCheckpoint,
+            false => "converge.images".into(),
+        };
+        facts.check(symptom, is_equal, || {
             let mismatch = checkpoint.iter().zip(other).position(|(left, right)| left != right);
             let (length, other_length) = (checkpoint.len(), other.len());
             let offset = mismatch.unwrap_or(length.min(other_length));

@@ -16,7 +16,9 @@ use quorate_proto::etcdserverpb::response_op::Response as Part;
 use quorate_core::boundary::Response;
 
 use super::ledger::Ledger;
-use super::{Facts, Violation, show};
+use super::outcome::Checked;
+use super::symptoms::Symptom;
+use super::{Facts, show};
 pub use crate::compat::check_history::*;
 use crate::oracle::history::{
     CheckStats, Compare, CompareCondition, History, HistoryError, KeyValue, Keys, Operation,
@@ -47,14 +49,14 @@ pub enum TamperVerdict {
 ///
 /// Then tests whether these two checks can detect an error, by falsifying one response in a copy of
 /// the history. The returned verdict tells which checks rejected the copy.
-pub fn check(
+pub(crate) fn diagnose(
     facts: &mut Facts,
     ledger: &Ledger,
     history: &History,
     stream: &mut Stream,
-) -> Result<TamperVerdict, Violation> {
+) -> Checked<TamperVerdict> {
     let (white_box, _) = cross_check(facts, ledger, history)?;
-    facts.expect("linearizable.history", white_box.is_ok(), || {
+    facts.check(Symptom::HistoryContradictsLog, white_box.is_ok(), || {
         let reason = white_box.as_ref().err().map_or("", String::as_str);
         format!("the history that clients observed contradicts the committed log: {reason}")
     })?;
@@ -80,7 +82,7 @@ fn cross_check(
     facts: &mut Facts,
     ledger: &Ledger,
     history: &History,
-) -> Result<(Result<(), String>, bool), Violation> {
+) -> Checked<(Result<(), String>, bool)> {
     let (white_box, black_box) = (check_against_log(ledger, history), history.check());
     let operations = history.0.len();
     compare_verdicts(facts, operations, &white_box, &black_box)?;
@@ -92,13 +94,17 @@ fn compare_verdicts(
     operations: usize,
     white_box: &Result<(), String>,
     black_box: &Result<CheckStats, HistoryError>,
-) -> Result<(), Violation> {
+) -> Checked {
     let is_decided = !matches!(
         &black_box,
         Err(HistoryError::GaveUp { .. } | HistoryError::Malformed { .. })
     );
     let agrees = is_decided && (black_box.is_ok() || white_box.is_err());
-    facts.expect("linearizable.history", agrees, || {
+    let symptom = match is_decided {
+        true => Symptom::CheckersDisagree,
+        false => "linearizable.history".into(),
+    };
+    facts.check(symptom, agrees, || {
         let error = black_box.as_ref().err().map(ToString::to_string);
         let error = error.unwrap_or_default();
         match is_decided {

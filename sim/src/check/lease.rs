@@ -15,7 +15,9 @@ use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 
 use super::ledger::Ledger;
+use super::outcome::Checked;
 use super::state::everything;
+use super::symptoms::Symptom;
 use super::{Facts, Violation, show};
 
 const SECOND: u64 = 1_000_000_000;
@@ -269,7 +271,7 @@ impl Leases {
         now_ns: u64,
         lease: i64,
         remaining: Duration,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let Some(tracked) = self.leases.get(&lease) else {
             return Ok(());
         };
@@ -277,7 +279,7 @@ impl Leases {
             tracked.acknowledged_from_ns + true_duration_ns(tracked.ttl, self.rate_max);
         let left_ns = remaining.as_nanos() * u128::from(RATE_NOMINAL) / u128::from(self.rate_max);
         let lasts = u128::from(now_ns) + left_ns + ROUNDING_NS >= u128::from(promised_ns);
-        facts.expect("lease.never-early", lasts || tracked.acknowledged_from_ns == 0, || {
+        facts.check(Symptom::ShortLeaseTimer, lasts || tracked.acknowledged_from_ns == 0, || {
             format!(
                 "the leader's timer is too short: lease {lease} has {remaining:?} left at {}, but \
                  its TTL of {} s from the grant or renewal at {} lasts until {}",
@@ -289,18 +291,12 @@ impl Leases {
         })
     }
 
-    /// Checks a lease grant that was acknowledged to a client against the lease in the committed
-    /// Raft log. Also records that the lease must not expire before its TTL has passed.
-    pub fn on_granted(&mut self, facts: &mut Facts, promise: Promise) -> Result<(), Violation> {
-        self.on_promise(facts, promise)
-    }
-
     /// Checks and records a lease renewal that a member acknowledged. The lease must not have
     /// expired or been revoked before the renewal request arrived.
-    pub fn on_renewed(&mut self, facts: &mut Facts, promise: Promise) -> Result<(), Violation> {
+    pub(crate) fn check_renewal(&mut self, facts: &mut Facts, promise: Promise) -> Checked {
         let ended_ns = self.leases.get(&promise.lease).and_then(|it| it.ended_ns);
         let is_alive = ended_ns.is_none_or(|ended_ns| promise.came_ns <= ended_ns);
-        facts.expect("lease.renewal", is_alive, || {
+        facts.check("lease.renewal", is_alive, || {
             format!(
                 "a renewal of lease {} arrived at {} and succeeded, but the lease had expired or \
                  been revoked at {}",
@@ -312,17 +308,19 @@ impl Leases {
         self.on_promise(facts, promise)
     }
 
-    fn on_promise(&mut self, facts: &mut Facts, promise: Promise) -> Result<(), Violation> {
+    /// Checks an acknowledged grant or renewal against the lease in the committed Raft log. Also
+    /// records that the lease must not expire before its TTL has passed.
+    pub(crate) fn on_promise(&mut self, facts: &mut Facts, promise: Promise) -> Checked {
         let (lease, ttl, arrived_ns) = (promise.lease, promise.ttl, promise.came_ns);
         let tracked = self.leases.get_mut(&lease);
-        facts.expect("lease.renewal", tracked.is_some(), || {
+        facts.check(Symptom::UnknownLease, tracked.is_some(), || {
             format!(
                 "a client was told that lease {lease} has a TTL of {ttl} s, but that lease was \
                  never granted"
             )
         })?;
         let tracked = tracked.expect("the check above found the lease");
-        facts.expect("lease.renewal", tracked.ttl == ttl, || {
+        facts.check(Symptom::WrongTtl, tracked.ttl == ttl, || {
             format!(
                 "a response reported a TTL of {ttl} s for lease {lease}, but the lease was \
                  granted with {} s",

@@ -7,7 +7,9 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 
 use super::ledger::Ledger;
-use super::{Facts, Violation, auth, show};
+use super::outcome::Checked;
+use super::symptoms::Symptom;
+use super::{Facts, auth, show};
 pub use crate::compat::check_linearizability::*;
 use crate::runtime::record::summary;
 
@@ -30,13 +32,13 @@ pub fn is_apply_error(error: &RequestError) -> bool {
 /// Checks the response to the write request `id`. The response must match the result that the
 /// reference model gave for the request's Raft entry. `arrival_index` is the last committed index
 /// when the request arrived.
-pub fn on_write(
+pub(crate) fn check_write(
     facts: &mut Facts,
     ledger: &Ledger,
     id: u64,
     arrival_index: u64,
     result: &Result<Response, RequestError>,
-) -> Result<(), Violation> {
+) -> Checked {
     if result.as_ref().is_err_and(|error| !is_apply_error(error)) {
         return Ok(());
     }
@@ -45,7 +47,14 @@ pub fn on_write(
     // Several entries can have this request ID, because a member whose clock moved backward can
     // reuse an ID. Consider only the entries that were committed after this request arrived.
     let fits = |index: &u64| *index > arrival_index && applied(index) == Some(result);
-    facts.expect("linearizable.write", indexes.iter().any(fits), || {
+    let symptom = match indexes.last() {
+        Some(index) if *index > arrival_index && applied(index).is_some() => {
+            Symptom::WrongWriteResponse
+        }
+        Some(_) => Symptom::ResponseOfOldEntry,
+        None => Symptom::UncommittedWrite,
+    };
+    facts.check(symptom, indexes.iter().any(fits), || {
         let outcome = show::outcome(result);
         match indexes.last().map(|index| (index, applied(index))) {
             Some((index, Some(expected))) if *index > arrival_index => {
@@ -96,19 +105,20 @@ pub struct Read<'a> {
 
 /// Checks a range response against the reference model. Also checks that the read is not stale: the
 /// store's revision must have been at least `floor_revision` when it served the read.
-pub fn on_read(
+#[doc(hidden)] // Internal.
+pub fn check_range(
     facts: &mut Facts,
     property: &'static str,
     ledger: &Ledger,
     read: &Read<'_>,
     floor_revision: i64,
-) -> Result<(), Violation> {
+) -> Checked {
     let observed = ObservedRead {
         reading: Reading::Range(read.request, read.result),
         revision: read.revision,
         compacted: read.compacted,
     };
-    on_observed_read(facts, property, ledger, &observed, floor_revision)
+    check_read(facts, property, ledger, &observed, floor_revision)
 }
 
 /// A range request or read-only transaction, and the state of the store that served it.
@@ -126,14 +136,26 @@ pub struct ObservedRead<'a> {
 /// committed data, and must match the reference model, which `ledger` builds from the committed
 /// Raft log. `floor_revision` is the lowest revision at which the member was allowed to serve the
 /// read.
-pub fn on_observed_read(
+pub(crate) fn check_read(
     facts: &mut Facts,
     property: &'static str,
     ledger: &Ledger,
     read: &ObservedRead<'_>,
     floor_revision: i64,
-) -> Result<(), Violation> {
-    facts.expect(property, read.revision >= floor_revision, || {
+) -> Checked {
+    use Symptom::*;
+    let other = Other(property);
+    let [stale, dirty, wrong_range, wrong_txn] = match property {
+        "linearizable.read" => [StaleRead, DirtyRead, WrongRange, WrongTxn],
+        "serializable.read" => [
+            NonMonotonicRead,
+            other,
+            WrongSerializableRange,
+            WrongSerializableTxn,
+        ],
+        _ => [other; 4],
+    };
+    facts.check(stale, read.revision >= floor_revision, || {
         let reason = match property {
             "serializable.read" => "had already been served",
             _ => "was already committed when the read arrived",
@@ -145,7 +167,7 @@ pub fn on_observed_read(
         )
     })?;
     let newest = ledger.model().revision();
-    facts.expect(property, read.revision <= newest, || {
+    facts.check(dirty, read.revision <= newest, || {
         format!(
             "a read saw uncommitted data at revision {}, but the latest committed revision is \
              {newest}",
@@ -156,7 +178,7 @@ pub fn on_observed_read(
     match read.reading {
         Reading::Range(request, result) => {
             let expected = model.range(request, revision, compacted);
-            facts.expect(property, *result == expected, || {
+            facts.check(wrong_range, *result == expected, || {
                 let difference = show::result_difference(result, &expected, show::range_difference);
                 format!(
                     "a read returned the wrong result for {} at revision {revision}: {difference}",
@@ -166,7 +188,7 @@ pub fn on_observed_read(
         }
         Reading::Txn(request, result) => {
             let expected = model.read_txn(request, revision, compacted);
-            facts.expect(property, *result == expected, || {
+            facts.check(wrong_txn, *result == expected, || {
                 let difference = show::result_difference(result, &expected, show::difference);
                 format!(
                     "a read-only transaction returned the wrong result at revision {revision} \

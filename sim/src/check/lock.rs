@@ -13,7 +13,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::ledger::Ledger;
-use super::{Facts, Violation, show};
+use super::outcome::Checked;
+use super::symptoms::Symptom;
+use super::{Facts, show};
 pub use crate::compat::check_lock::*;
 use crate::oracle::model::in_range;
 
@@ -42,17 +44,18 @@ pub struct Locks(BTreeMap<Bytes, (u64, LockAcquisition)>);
 impl Locks {
     /// Checks that no other client held the lock when `client` acquired it. Then records `client`
     /// as the holder.
-    pub fn on_acquired(
+    #[doc(hidden)] // Internal.
+    pub fn check_acquisition(
         &mut self,
         facts: &mut Facts,
         ledger: &Ledger,
         client: u64,
         acquisition: &LockAcquisition,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let model = ledger.model();
         let own_kv = model.get(&acquisition.key, acquisition.revision);
         let exists = own_kv.is_some_and(|own_kv| own_kv.create_revision == acquisition.created);
-        facts.expect("lock.own-key", exists, || {
+        facts.check("lock.own-key", exists, || {
             let state = match own_kv {
                 Some(own_kv) => format!(
                     "had create revision {} instead of {}",
@@ -72,7 +75,8 @@ impl Locks {
             .filter(|kv| in_range(&acquisition.prefix, &end, &kv.key))
             .min_by_key(|kv| (kv.create_revision, kv.key.clone()));
         let is_first = first.is_some_and(|first| first.key == acquisition.key);
-        facts.expect("lock.exclusive", is_first, || {
+        let symptom = first.map_or(Symptom::LockWithoutKey, |_| Symptom::LockOutOfTurn);
+        facts.check(symptom, is_first, || {
             let first = match first {
                 Some(kv) => format!(
                     "key {} (create revision {}) was ahead of it",
@@ -96,7 +100,7 @@ impl Locks {
             };
             let earlier_kv = model.get(&first.key, second.revision);
             let is_gone = earlier_kv.is_none_or(|kv| kv.create_revision != first.created);
-            facts.expect("lock.exclusive", is_gone, || {
+            facts.check("lock.exclusive", is_gone, || {
                 format!(
                     "two clients held the same lock: {}, {}, and the earlier key still existed",
                     show_acquisition(client, acquisition),

@@ -13,7 +13,9 @@ use quorate_proto::membershippb::Attributes;
 
 use super::ledger::Ledger;
 use super::members::Members;
-use super::{Facts, Violation, show};
+use super::outcome::{Checked, Diagnose};
+use super::symptoms::Symptom;
+use super::{Facts, show};
 
 /// The state that the committed log produces, beyond what the reference model keeps.
 #[derive(Debug, Default)]
@@ -39,7 +41,7 @@ impl Metadata {
         ledger: &Ledger,
         member: MemberId,
         leases: &[Lease],
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         self.follow(ledger, ledger.last());
         let expected: Vec<_> = self.leases.values().cloned().collect();
         compare(facts, member, "lease table", leases, &expected)
@@ -52,7 +54,7 @@ impl Metadata {
         (ledger, members): (&Ledger, &Members),
         member: MemberId,
         status: &Status,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         self.follow(ledger, ledger.last());
         let alarms = ledger.model().alarms();
         compare(facts, member, "alarms", &*status.alarms, &alarms)?;
@@ -65,7 +67,8 @@ impl Metadata {
             "learner flag",
             &status.is_learner,
             &is_learner,
-        )?;
+        )
+        .shows(Symptom::WrongLearnerFlag)?;
         for listed in status.members.iter() {
             if let Some(Attributes { name, client_urls }) = self.attributes.get(&listed.id) {
                 let found = (&listed.name, &listed.client_urls);
@@ -120,8 +123,8 @@ fn compare<T: Debug + PartialEq + ?Sized>(
     what: &str,
     found: &T,
     expected: &T,
-) -> Result<(), Violation> {
-    facts.expect("state.content", found == expected, || {
+) -> Checked {
+    facts.check("state.content", found == expected, || {
         let member = show::member(member);
         format!(
             "{member} has the wrong {what}: {found:?}, but the committed log gives {expected:?}"

@@ -5,7 +5,6 @@
 //! whole set of runs means that a checker never ran, which is as serious as a violation.
 
 pub mod addresses;
-mod anomalies;
 pub mod auth;
 pub mod commitment;
 pub mod configuration;
@@ -42,6 +41,7 @@ pub mod snapshot;
 pub mod source_hints;
 pub mod state;
 pub mod strict;
+pub(crate) mod symptoms;
 pub(crate) mod timely;
 pub(crate) mod tokens;
 pub mod watch;
@@ -49,7 +49,9 @@ pub mod watch;
 use std::fmt;
 
 pub use crate::compat::check::*;
+use outcome::{Checked, DiagnosedViolation};
 pub use properties::{PROPERTIES, Property};
+use symptoms::Symptom;
 
 /// A failed check of a property.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,18 +81,6 @@ impl Violation {
             detail: detail.into(),
         }
     }
-
-    /// Prefixes the violation's message with `summary`. In a report, failures are grouped by the
-    /// first words of their message, so `summary` determines this violation's group.
-    pub(crate) fn with_summary(self, summary: &str) -> Self {
-        Self::new(self.property, format!("{summary}: {}", self.detail))
-    }
-
-    /// Appends `context` to the violation's description, in parentheses. The caller of a checker
-    /// uses this to add details that the checker does not know.
-    pub(crate) fn with_context(self, context: &str) -> Self {
-        Self::new(self.property, format!("{} ({context})", self.detail))
-    }
 }
 
 impl fmt::Display for Violation {
@@ -114,11 +104,25 @@ impl Facts {
         holds: bool,
         detail: impl FnOnce() -> String,
     ) -> Result<(), Violation> {
-        self.0[property_index::row_of(property)] += 1;
-        if holds || tolerate_violation(property) {
+        self.check(property, holds, detail)
+            .map_err(DiagnosedViolation::into_plain)
+    }
+
+    /// Like [`Self::expect`], but also accepts a [`Symptom`], which the violation carries.
+    #[doc(hidden)] // Internal.
+    #[inline]
+    pub fn check(
+        &mut self,
+        symptom: impl Into<Symptom>,
+        holds: bool,
+        detail: impl FnOnce() -> String,
+    ) -> Checked {
+        let symptom = symptom.into();
+        self.0[property_index::row_of(symptom.property())] += 1;
+        if holds || tolerate_violation(symptom.property()) {
             Ok(())
         } else {
-            Err(Violation::new(property, detail()))
+            Err(DiagnosedViolation::new(symptom, detail()))
         }
     }
 

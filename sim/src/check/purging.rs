@@ -7,6 +7,8 @@
 use quorate_core::boundary::Write;
 use quorate_core::types::MemberId;
 
+use super::outcome::Checked;
+use super::symptoms::Symptom;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_purging::*;
 use crate::runtime::member_map::MemberMap;
@@ -62,28 +64,32 @@ impl CheckpointIndexes {
     /// Checks a WAL write against the member's checkpoint. If the write records a snapshot, the
     /// checkpoint on disk must already cover the snapshot's index. If the write purges entries, the
     /// checkpoint must already cover those entries.
-    pub fn check_write(
+    pub(crate) fn check_wal_write(
         &self,
         facts: &mut Facts,
         member: MemberId,
         write: &Write,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let checkpoint_index = match &write.install {
             Some(install) => install.index().0, // This write installs a new checkpoint first.
             None => self.index_of(member),
         };
         if let Some(record) = &write.snapshot {
             let index = record.index.0;
-            facts.expect("raft.purge-order", index <= checkpoint_index, || {
-                format!(
-                    "{} recorded a snapshot at index {index} in its WAL, but the checkpoint on \
+            facts.check(
+                Symptom::DanglingSnapshotRecord,
+                index <= checkpoint_index,
+                || {
+                    format!(
+                        "{} recorded a snapshot at index {index} in its WAL, but the checkpoint on \
                      its disk is at index {checkpoint_index}",
-                    show::member(member)
-                )
-            })?;
+                        show::member(member)
+                    )
+                },
+            )?;
         }
         match write.purge_before {
-            Some(before) => check_covered(facts, member, before.0, checkpoint_index),
+            Some(before) => Ok(check_covered(facts, member, before.0, checkpoint_index)?),
             None => Ok(()),
         }
     }

@@ -13,6 +13,8 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::ledger::Ledger;
+use super::outcome::Checked;
+use super::symptoms::Symptom;
 use super::{Facts, Violation, show};
 use crate::oracle::model::Change;
 
@@ -147,18 +149,18 @@ impl Hashes {
     /// Computes a member's `HashKV` at `revision`, and compares it with the results that were
     /// computed earlier on this or any other member. Returns `None` if the store does not have that
     /// revision, for example after a compaction.
-    pub fn check(
+    pub(crate) fn compute(
         &mut self,
         facts: &mut Facts,
         member: MemberId,
         view: &View,
         revision: i64,
-    ) -> Result<Option<HashKv>, Violation> {
+    ) -> Checked<Option<HashKv>> {
         let found = view
             .compute_hash_kv(Revision(revision))
             .map_err(CoreError::into_client_error);
         let is_available = found != Err(RequestError::FutureRev) || revision > view.revision().0;
-        facts.expect("state.content", is_available, || {
+        facts.check(Symptom::RejectedHashKv, is_available, || {
             format!(
                 "{} rejected HashKV for revision {revision} as a future revision, but it is \
                  already at revision {}",
@@ -169,22 +171,22 @@ impl Hashes {
         let Ok(found) = found else {
             return Ok(None);
         };
-        self.record(facts, member, found)?;
+        self.compare(facts, member, found)?;
         Ok(Some(found))
     }
 
     /// Records a member's `HashKV` result. The hash must equal the first hash that any member
     /// reported for the same revision and compact revision.
-    pub fn record(
+    pub(crate) fn compare(
         &mut self,
         facts: &mut Facts,
         member: MemberId,
         found: HashKv,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let at = (found.hash_revision.0, found.compact_revision.0);
         let hash = found.hash;
         let first_hash = *self.0.entry(at).or_insert(hash);
-        facts.expect("state.content", first_hash == hash, || {
+        facts.check(Symptom::HashKvMismatch, first_hash == hash, || {
             format!(
                 "{} computed HashKV {hash:08x} at {}, but an earlier HashKV for the same \
                  revisions was {first_hash:08x}",

@@ -12,6 +12,8 @@ use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
 
 use super::ledger::Ledger;
+use super::outcome::Checked;
+use super::symptoms::Symptom;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_watch::*;
 use crate::oracle::model::{Change, in_range};
@@ -84,12 +86,13 @@ impl WatchChecker {
     }
 
     /// Checks a watch response and advances [`Self::next`].
-    pub fn on_response(
+    #[doc(hidden)] // Internal.
+    pub fn check_response(
         &mut self,
         facts: &mut Facts,
         ledger: &Ledger,
         response: &pb::WatchResponse,
-    ) -> Result<WatchOutcome, Violation> {
+    ) -> Checked<WatchOutcome> {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if response.canceled {
             return self.on_cancel(facts, ledger, response.compact_revision);
@@ -160,13 +163,13 @@ impl WatchChecker {
         facts: &mut Facts,
         ledger: &Ledger,
         compacted: i64,
-    ) -> Result<WatchOutcome, Violation> {
+    ) -> Checked<WatchOutcome> {
         if compacted == 0 {
             return Ok(WatchOutcome::Cancelled);
         }
         let committed_compact_revision = ledger.model().compacted();
         let fits = self.next < compacted && compacted <= committed_compact_revision;
-        facts.expect("watch.compacted", fits, || {
+        facts.check("watch.compacted", fits, || {
             format!(
                 "a watch was wrongly canceled as compacted: {self} needed revision {} and was \
                  given compact revision {compacted} (the committed log is {})",
@@ -183,7 +186,7 @@ impl WatchChecker {
         ledger: &Ledger,
         events: &[Event],
         header: i64,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let mut expected = self.outstanding(ledger).peekable();
         let mut last = 0;
         for (number, event) in events.iter().enumerate() {
@@ -191,7 +194,7 @@ impl WatchChecker {
             let is_omitted = |change: &&Change| self.is_omitted(ledger, change, &events[number..]);
             while expected.next_if(is_omitted).is_some() {}
             let change = expected.next();
-            facts.expect("watch.delivery", change.as_ref().is_some_and(fits), || {
+            facts.check("watch.delivery", change.as_ref().is_some_and(fits), || {
                 let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
                 let how = match change.map(|change| revision.cmp(&change.kv.mod_revision)) {
                     _ if revision < self.next => GOES_BACK,
@@ -215,10 +218,12 @@ impl WatchChecker {
         }
         let next = expected.next().map(|change| change.kv.mod_revision);
         drop(expected);
-        facts.expect(
-            "watch.delivery",
-            next != Some(last) && header >= last,
-            || match next == Some(last) {
+        let symptom = match next == Some(last) {
+            true => Symptom::SplitRevision,
+            false => Symptom::HeaderBehindEvents,
+        };
+        facts.check(symptom, next != Some(last) && header >= last, || {
+            match next == Some(last) {
                 true => format!(
                     "a revision was split across responses: {self} received only some of the \
                      events of revision {last}"
@@ -227,8 +232,8 @@ impl WatchChecker {
                     "a response header is behind its events: {self} received revision {last} with \
                      header revision {header}"
                 ),
-            },
-        )?;
+            }
+        })?;
         self.next = last + 1;
         Ok(())
     }
@@ -275,16 +280,12 @@ impl WatchChecker {
         event.r#type == kind as i32 && event.kv.as_ref() == Some(&change.kv) && prev_kv_matches
     }
 
-    fn on_progress(
-        &mut self,
-        facts: &mut Facts,
-        ledger: &Ledger,
-        revision: i64,
-    ) -> Result<(), Violation> {
+    fn on_progress(&mut self, facts: &mut Facts, ledger: &Ledger, revision: i64) -> Checked {
         let missed = self.outstanding(ledger).next();
         let missed = missed.filter(|change| change.kv.mod_revision <= revision);
         let fits = missed.is_none() && revision + 1 >= self.next;
-        facts.expect("watch.progress", fits, || match missed {
+        let symptom = missed.map_or("watch.progress".into(), |_| Symptom::ProgressBeforeEvent);
+        facts.check(symptom, fits, || match missed {
             Some(missed) => format!(
                 "a progress notification overtook an event: {self} was notified of revision \
                  {revision}, but had not received {missed}"

@@ -9,10 +9,10 @@ use std::sync::{Mutex, PoisonError};
 
 use quorate_sim::budget::Budget;
 use quorate_sim::internal::cause::{Attribution, Cause, Headline, Need, text};
+use quorate_sim::internal::page::{self, Findings, HtmlReport};
 use quorate_sim::internal::run::Failure;
 use quorate_sim::internal::shrink::{Failing, Shrinker, run_case};
 use quorate_sim::internal::write_scenario;
-use quorate_sim::page::{self, Findings, HtmlReport};
 use quorate_sim::record::record;
 use quorate_sim::scenario::Scenario;
 use quorate_sim::version;
@@ -60,7 +60,7 @@ pub(super) fn write_initial_report(
 ) -> InitialReport {
     let (report, record) = record(|| source.run(seed, false));
     let command = source.repro(seed);
-    let headline = Headline::new(failure, &record, &command);
+    let headline = Headline::of(failure, &record, &command);
     let headline = attribution
         .iter()
         .fold(headline, Headline::with_attribution);
@@ -153,7 +153,7 @@ pub(super) fn describe_minimized(seed: &str, events_before: u64, minimized: &Fai
 pub(super) fn headline_of(minimized: &Failing, file: &Path) -> Headline {
     let (_, record) = record(|| run_case(&minimized.case, u64::MAX));
     let command = CaseSource::repro_file(minimized.case.seed, &file.display().to_string());
-    Headline::new(&minimized.failure, &record, command)
+    Headline::of(&minimized.failure, &record, command)
 }
 
 /// Attributes the failure of a minimized run, and analyzes its cause as far as `limit` allows.
@@ -281,7 +281,7 @@ pub(super) fn write_analysis(
     let analysis = text::explain(cause, minimized, faults_before);
     let details = preamble(Some(attribution)) + &text::first_look(failure, &record);
     let command = source.repro(seed);
-    let headline = Headline::new(failure, &record, &command).with_analysis(cause, minimized);
+    let headline = Headline::of(failure, &record, &command).with_analysis(cause, minimized);
     let headline = headline.with_attribution(attribution);
     let report = format!(
         "{headline}\n\n{details}\n{analysis}\nMinimized scenario ({}):\n\n{scenario}\n\

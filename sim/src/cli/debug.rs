@@ -20,7 +20,7 @@ impl Debug {
     pub(super) fn run(&self) -> CommandResult {
         let (source, seed) = self.run.resolve()?;
         let mut session = Session::start(source.case(seed));
-        let verdict = match &session.report().failure {
+        let verdict = match session.failure() {
             Some(failure) => format!(
                 "failed: {} ({}). Type `why` for the evidence",
                 failure.anomaly(),

@@ -48,7 +48,7 @@ impl Failed<'_> {
         let mut report = self.report.clone().unwrap_or_else(|| {
             let command = self.source.repro(self.seed);
             InitialReport {
-                headline: Headline::new(&self.failure, &Record::default(), command),
+                headline: Headline::of(&self.failure, &Record::default(), command),
                 attribution: None,
                 directory: Err("not written, because the analysis was stopped".to_owned()),
             }

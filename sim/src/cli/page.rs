@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use quorate_sim::page::{self, Findings};
+use quorate_sim::internal::page::{self, Findings};
 use quorate_sim::record::record;
 
 use super::arguments::SeedArguments;

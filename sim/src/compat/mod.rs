@@ -26,9 +26,12 @@ macro_rules! mirror {
     };
 }
 
+mod checkers;
 pub mod options;
 pub mod plan;
+pub(crate) mod reports;
 mod resolved;
+pub mod run;
 pub(crate) mod search;
 
 fn each<T: Into<U>, U>(items: Vec<T>) -> Vec<U> {
@@ -39,25 +42,8 @@ fn copy<T: Clone + Into<U>, U>(item: &T) -> U {
     item.clone().into()
 }
 
-/// Runs one seed on a new simulated cluster and reports the result. A panic is caught and reported
-/// as a failure of that seed.
-pub mod run {
-    use super::options::{Case, Options};
-    use crate::engine::run;
-    pub use crate::engine::run::{
-        ASSERTED, Failure, PANICKED, SeedReport, catch_panics, run_scenario, run_seed,
-    };
-
-    /// Runs `seed` with the given options. With `verbose`, prints the trace.
-    pub fn run_options(seed: u64, options: Options, verbose: bool) -> SeedReport {
-        run::run_options(seed, options.into(), verbose)
-    }
-
-    /// Runs `case` for at most `events_max` events. A run that reaches the limit without a
-    /// violation counts as passed.
-    pub fn run_at_most(case: Case, verbose: bool, events_max: u64) -> SeedReport {
-        run::run_at_most(case.into(), verbose, events_max)
-    }
+fn optional<T: Into<U>, U>(item: Option<T>) -> Option<U> {
+    item.map(Into::into)
 }
 
 #[rustfmt::skip]
@@ -95,6 +81,7 @@ pub(crate) mod check_contract {
 
 #[rustfmt::skip]
 pub(crate) mod check_convergence {
+    pub use super::checkers::convergence::*;
     #[doc(hidden)] pub use crate::check::convergence::FinalState as Ending;
     #[doc(hidden)] pub use crate::check::convergence::check_stall_is_justified as check_excuse;
     #[doc(hidden)] pub use crate::check::convergence::check_checkpoints as check_images;
@@ -109,6 +96,7 @@ pub(crate) mod check_durability {
 
 #[rustfmt::skip]
 pub(crate) mod check_history {
+    pub use super::checkers::history::*;
     #[doc(hidden)] pub use crate::check::history::TamperVerdict as Tampered;
     #[doc(hidden)] pub use crate::check::history::with_response as answered;
     #[doc(hidden)] pub use crate::check::history::with_read_response as answered_read;
@@ -128,6 +116,7 @@ pub(crate) mod check_lease_queries {
 
 #[rustfmt::skip]
 pub(crate) mod check_linearizability {
+    pub use super::checkers::linearizability::*;
     #[doc(hidden)] pub use crate::check::linearizability::is_apply_error as is_result;
     #[doc(hidden)] pub use crate::check::linearizability::ObservedRead as Seen;
     #[doc(hidden)] pub use crate::check::linearizability::on_observed_read as on_seen;
@@ -214,13 +203,6 @@ pub(crate) mod model {
 pub(crate) mod network {
     #[doc(hidden)] pub use crate::runtime::network::LinkFault as Ill;
     #[doc(hidden)] pub use crate::runtime::network::LinkStatus as Way;
-}
-
-#[rustfmt::skip]
-pub(crate) mod page {
-    #[doc(hidden)] pub use crate::report::page::HtmlReport as Page;
-    #[doc(hidden)] pub use crate::report::page::FaultRole as Need;
-    #[doc(hidden)] pub use crate::report::page::PassingRun as Other;
 }
 
 #[rustfmt::skip]
@@ -461,12 +443,6 @@ impl crate::runtime::record::Record {
 #[rustfmt::skip]
 impl crate::runtime::record::summary::KeyRange {
     #[doc(hidden)] pub fn holds(&self, key: &[u8]) -> bool { self.contains(key) }
-}
-
-#[rustfmt::skip]
-impl crate::engine::run::Failure {
-    #[doc(hidden)] pub fn is_like(&self, other: &Self) -> bool { self.is_equivalent(other) }
-    #[doc(hidden)] pub fn way(&self) -> String { self.signature() }
 }
 
 #[rustfmt::skip]

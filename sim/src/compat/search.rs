@@ -19,15 +19,20 @@ impl Session {
 #[rustfmt::skip]
 pub mod shrink {
     use super::{Case, Options, copy};
-    use crate::compat::{each, plan::Fault};
+    use crate::compat::{each, optional, plan::Fault};
     use crate::search::shrink as internal;
-    pub use crate::search::shrink::{Trial, parallel_map, parallel_map as map};
+    pub use crate::search::shrink::{parallel_map, parallel_map as map};
     use crate::{budget::Budget, run::Failure};
     pub use normalize as make_sayable;
 
     mirror! {
         #[derive(Clone, Debug)]
-        Failing = internal::Failing { case: Case => Into::into, failure: Failure, events: u64, simulated_ns: u64, }
+        Failing = internal::Failing { case: Case => Into::into, failure: Failure => Into::into, events: u64, simulated_ns: u64, }
+    }
+
+    mirror! {
+        #[derive(Clone, Debug)]
+        Trial = internal::Trial { events: u64, simulated_ns: u64, failure: Option<Failure> => optional, }
     }
 
     pub struct Shrinker<'a> {
@@ -42,7 +47,7 @@ pub mod shrink {
         pub fn shrink(&mut self, found: Failing) -> Failing {
             let Self { run, jobs, events_max, is_stopped, .. } = *self;
             let mut shrinker = internal::Shrinker {
-                run: &|case, events_max| run(&copy(case), events_max),
+                run: &|case, events_max| run(&copy(case), events_max).into(),
                 tell: &mut |failing| (self.tell)(&copy(failing)),
                 jobs, events_max, is_stopped,
             };
@@ -52,10 +57,10 @@ pub mod shrink {
 
     impl Failing {
         pub fn find(case: Case, failure: &Failure) -> Option<Self> { Self::find_within(case, failure, Budget::UNLIMITED) }
-        pub fn find_within(case: Case, failure: &Failure, budget: Budget<'_>) -> Option<Self> { internal::Failing::find_within(case.into(), failure, budget).map(Into::into) }
+        pub fn find_within(case: Case, failure: &Failure, budget: Budget<'_>) -> Option<Self> { internal::Failing::find_within(case.into(), &copy(failure), budget).map(Into::into) }
     }
 
-    pub fn run_case(case: &Case, events_max: u64) -> Trial { internal::run_case(&copy(case), events_max) }
+    pub fn run_case(case: &Case, events_max: u64) -> Trial { internal::run_case(&copy(case), events_max).into() }
     pub fn normalize(options: &mut Options) { options.edit(internal::normalize) }
     pub fn without_faults(plan: &[Fault], is_removed: impl Fn(usize) -> bool) -> Vec<Fault> { each(internal::without_faults(&each(plan.to_vec()), is_removed)) }
 }
@@ -66,7 +71,7 @@ pub mod cause {
     use super::{Case, copy, shrink::Failing};
     use crate::search::cause as internal;
     pub use crate::search::cause::{Attribution, Difference, Group, Headline, Likelihood, Necessity, Need, Origin, Share, State, fault_label, group, seconds};
-    use crate::{budget::Budget, decisions::Edits, plan::Fault};
+    use crate::{budget::Budget, compat::optional, decisions::Edits, plan::Fault};
 
     mirror! {
         #[derive(Clone, Debug)]
@@ -101,12 +106,13 @@ pub mod cause {
     pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> { internal::needs(&copy(failing), jobs) }
     pub fn compare(failing: &Failing, nearest: &Nearest) -> Option<Difference> { internal::compare(&copy(failing), &copy(nearest)) }
     pub fn describe(fault: &Fault) -> String { internal::describe(&copy(fault)) }
-    fn optional<T: Into<U>, U>(item: Option<T>) -> Option<U> { item.map(Into::into) }
 
     pub mod text {
         use super::{Cause, Failing, copy, internal};
-        pub use crate::search::cause::text::{first_look, rule};
+        use crate::{record::Record, run::Failure};
 
+        pub fn rule(failure: &Failure) -> &'static str { internal::text::rule(&copy(failure)) }
+        pub fn first_look(failure: &Failure, record: &Record) -> String { internal::text::first_look(&copy(failure), record) }
         pub fn explain(cause: &Cause, minimized: &Failing, faults_before: usize) -> String { internal::text::explain(&copy(cause), &copy(minimized), faults_before) }
     }
 }

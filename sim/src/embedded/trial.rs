@@ -13,7 +13,7 @@ use std::panic::resume_unwind;
 use quorate_sim_search::Minimized;
 
 use super::case::Case;
-use crate::check::Violation;
+use crate::check::outcome::{Checked, DiagnosedViolation};
 use crate::engine::run::{ASSERTED, Failure, with_panic_capture};
 use crate::engine::world::World;
 use crate::runtime::budget;
@@ -52,7 +52,7 @@ pub(super) struct TrialStats {
     pub(super) now_ns: u64,
     pub(super) trace_hash: Option<TraceHash>,
     /// The property that the cluster itself violated, if any.
-    pub(super) violation: Option<Violation>,
+    pub(super) violation: Option<DiagnosedViolation>,
 }
 
 /// A failing run of a test.
@@ -71,13 +71,10 @@ impl FailingRun {
     /// Describes a run that ended in a panic with `message`.
     pub(super) fn new(case: Case, mut stats: TrialStats, message: String) -> Self {
         let violation = stats.violation.take();
-        let (checker, message) =
-            violation.map_or((ASSERTED, message), |it| (it.property, it.detail));
-        let checker = checker.to_owned();
         Self {
             case,
             stats,
-            failure: Failure { checker, message },
+            failure: violation.map_or_else(|| Failure::new(ASSERTED, message), Failure::from),
             faults: None,
         }
     }
@@ -120,7 +117,7 @@ pub(super) fn run(
 }
 
 /// Fails the test if the cluster has violated one of its own properties.
-pub(super) fn check<T>(result: Result<T, Violation>) -> T {
+pub(super) fn check<T>(result: Checked<T>) -> T {
     result.unwrap_or_else(|violation| {
         with_trial(|trial| trial.stats.violation = Some(violation.clone()));
         panic!("this is a bug in Quorate or its simulator, not in your test: {violation}")

@@ -9,7 +9,10 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
 use crate::case::options::{Case, Options};
-use crate::check::{Facts, Property, Violation};
+use crate::check::outcome::{DiagnosedViolation, Diagnosis};
+use crate::check::source_hints::Hint;
+use crate::check::symptoms::Symptom;
+use crate::check::{Facts, Property};
 use crate::engine::world::World;
 use crate::runtime::budget;
 use crate::runtime::decisions;
@@ -74,9 +77,20 @@ pub struct Failure {
     pub checker: String,
     /// A description of the observed violation.
     pub message: String,
+    /// The checker's diagnosis, or `None` if no checker of this workspace reported the failure.
+    pub diagnosis: Option<Diagnosis>,
 }
 
 impl Failure {
+    /// Creates a failure that has no diagnosis.
+    pub fn new(checker: impl Into<String>, message: impl Into<String>) -> Self {
+        Self {
+            checker: checker.into(),
+            message: message.into(),
+            diagnosis: None,
+        }
+    }
+
     /// Returns the violated property, or `None` for a panic or a failed assertion.
     pub fn property(&self) -> Option<&'static Property> {
         Property::find(&self.checker)
@@ -84,13 +98,28 @@ impl Failure {
 
     /// Returns the usual name of the anomaly, such as "Stale read".
     pub fn anomaly(&self) -> &str {
+        self.known_anomaly().unwrap_or(&self.checker)
+    }
+
+    /// Like [`Self::anomaly`], but returns `None` for a checker that the simulator does not know.
+    pub(crate) fn known_anomaly(&self) -> Option<&'static str> {
         match &*self.checker {
-            PANICKED => "Panic",
-            ASSERTED => "Failed assertion",
-            other => self
-                .property()
-                .map_or(other, |it| it.anomaly_of(&self.message)),
+            PANICKED => Some("Panic"),
+            ASSERTED => Some("Failed assertion"),
+            _ => self
+                .symptom()
+                .and_then(Symptom::anomaly)
+                .or(self.property().map(Property::anomaly)),
         }
+    }
+
+    pub(crate) fn symptom(&self) -> Option<Symptom> {
+        self.diagnosis.map(|it| it.symptom)
+    }
+
+    /// Returns the code that can cause the failure if all stored state is correct.
+    pub(crate) fn hint(&self) -> Option<Hint> {
+        self.diagnosis?.hint
     }
 
     /// Returns a signature that identifies the failure across runs: the first words of the message,
@@ -126,6 +155,15 @@ impl Failure {
     /// [`signature`](Self::signature).
     pub fn is_equivalent(&self, other: &Self) -> bool {
         self.checker == other.checker && self.signature() == other.signature()
+    }
+}
+
+impl From<DiagnosedViolation> for Failure {
+    fn from(violation: DiagnosedViolation) -> Self {
+        Self {
+            diagnosis: Some(violation.diagnosis),
+            ..Self::new(violation.property(), violation.detail)
+        }
     }
 }
 
@@ -222,15 +260,13 @@ pub fn run_at_most(case: Case, verbose: bool, events_max: u64) -> SeedReport {
 }
 
 /// Calls `run` and converts a property violation or a panic into a [`Failure`].
-pub(crate) fn failure_of(run: impl FnOnce() -> Option<Violation>) -> Option<Failure> {
-    let (checker, message) = match with_panic_capture(true, run) {
-        Ok(violation) => violation.map(|it| (it.property, it.detail))?,
-        Err(panic) => (PANICKED, panic.message.replace('\n', " ")),
+pub(crate) fn failure_of(run: impl FnOnce() -> Option<DiagnosedViolation>) -> Option<Failure> {
+    let mut failure = match with_panic_capture(true, run) {
+        Ok(violation) => violation?.into(),
+        Err(panic) => Failure::new(PANICKED, panic.message.replace('\n', " ")),
     };
-    Some(Failure {
-        checker: checker.to_owned(),
-        message: truncate_message(&message),
-    })
+    failure.message = truncate_message(&failure.message);
+    Some(failure)
 }
 
 /// Truncates a failure's message to about one screen.
@@ -239,5 +275,44 @@ fn truncate_message(text: &str) -> String {
     match text.char_indices().nth(CHARACTERS_MAX) {
         Some((end, _)) => format!("{} ...", &text[..end]),
         None => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn diagnose(violation: DiagnosedViolation) -> (String, Option<&'static str>) {
+        let failure = failure_of(|| Some(violation)).unwrap();
+        (
+            failure.anomaly().to_owned(),
+            failure.hint().map(|it| it.phase),
+        )
+    }
+
+    #[test]
+    fn neither_wording_nor_context_changes_the_headline_or_the_hint() {
+        let expected = ("Stale read".to_owned(), Some("read index"));
+        for message in [
+            "a read was served from old data",
+            "a read saw uncommitted data",
+            "",
+        ] {
+            let violation = DiagnosedViolation::new(Symptom::StaleRead, message);
+            assert_eq!(diagnose(violation.clone()), expected);
+            let extended = violation
+                .with_summary("in short")
+                .with_context("in a drill");
+            assert_eq!(diagnose(extended), expected);
+        }
+    }
+
+    #[test]
+    fn data_loss_is_claimed_only_if_the_checker_found_it() {
+        let violation = DiagnosedViolation::new("durable.recovered", "m1 lost a synced log entry");
+        assert_eq!(
+            diagnose(violation),
+            ("Wrong recovery from disk".to_owned(), None)
+        );
     }
 }

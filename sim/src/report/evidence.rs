@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::MessageType;
 
+use crate::check::symptoms::Symptom;
 use crate::engine::run::{ASSERTED, Failure};
 use crate::runtime::record::path::PathSubject;
 use crate::runtime::record::{Event, EventIndex, EventKind, EventLocation, Operation, Record};
@@ -95,7 +96,7 @@ fn numbers_after(text: &str, prefix: &str) -> impl Iterator<Item = u64> {
 impl Record {
     /// Selects the evidence for `failure` from this recorded run: the violated property, the
     /// observed behavior, and the events that led to the violation.
-    pub fn evidence(&self, failure: &Failure) -> Evidence {
+    pub(crate) fn evidence_of(&self, failure: &Failure) -> Evidence {
         if failure.checker == ASSERTED {
             return self.evidence_of_assertion(&failure.message);
         }
@@ -111,7 +112,7 @@ impl Record {
                 mentions.members.push(*id);
             }
         }
-        if failure.message.contains("cannot start") {
+        if failure.symptom() == Some(Symptom::CannotStart) {
             // A startup error mentions Raft indexes only to say where the WAL and the checkpoint
             // end. The Raft entries at those indexes are irrelevant.
             mentions.entries.clear();

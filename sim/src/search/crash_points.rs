@@ -21,7 +21,8 @@ use crate::case::load::{Group, Load, SessionWork, Work};
 use crate::case::options::{CrashPoint, Options};
 use crate::case::plan::{Action, Fault, RotTarget, Target, Trigger};
 pub use crate::compat::crash_points::*;
-use crate::engine::run::{Failure, run_options};
+use crate::compat::run::Failure;
+use crate::engine::run::run_options;
 use crate::runtime::record::{Record, record};
 use crate::search::cause::Headline;
 
@@ -150,7 +151,7 @@ impl Sweep {
             result.reached += u64::from(was_reached);
             result.operations = result.operations.max(count("operation"));
             if let Some(failure) = report.failure {
-                result.failures.push((point, failure));
+                result.failures.push((point, failure.into()));
             } else if !was_reached && !matches!(self.fault, SweepFault::BitRot) {
                 break; // The workload ended before this crash point, so no later one can be reached either.
             }
@@ -252,8 +253,9 @@ impl SweepResult {
     /// with event recording enabled.
     pub fn headline(&self, command: &str) -> Option<Headline> {
         let (point, failure) = self.failures.first()?;
-        let (_, record) = record(|| run_options(SEED, self.sweep.options(*point), false));
-        let mut headline = Headline::new(failure, &record, command);
+        let (rerun, record) = record(|| run_options(SEED, self.sweep.options(*point), false));
+        let failure = rerun.failure.unwrap_or_else(|| failure.clone().into());
+        let mut headline = Headline::of(&failure, &record, command);
         let name = self.sweep.name;
         headline.faults = format!("unknown (injected: {name}, at crash point {point})");
         Some(headline)

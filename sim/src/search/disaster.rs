@@ -78,9 +78,7 @@ fn run_suite(suite: Suite, seed: u64, is_verbose: bool) -> Report {
         recent_events.extend(recent.map(|index| record.describe(index)));
     }
     let finding = report.failure.map(|failure| Finding {
-        anomaly: failure
-            .property()
-            .map_or("Panic", |it| it.anomaly_of(&failure.message)),
+        anomaly: failure.known_anomaly().unwrap_or("Panic"),
         component: source_paths(&failure.checker).first().unwrap_or(&"unknown"),
         evidence: failure.message,
     });

@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 
 use quorate_core::types::MemberId;
+use quorate_sim::internal::run::Failure;
 use quorate_sim::record::history::MemberState;
 use quorate_sim::record::{self, Event, EventLocation, Record, WatchDelivery, summary};
-use quorate_sim::run::Failure;
 use quorate_sim_clients::history::{Call, CallResponse, Outcome, Request};
 
 use super::journal::{JournalEntry, JournalEvent, MemberStatus};
@@ -34,11 +34,9 @@ enum PendingKind {
 
 impl RunResult {
     /// Returns the violated property and its message, if the run failed.
-    pub fn failure(&self) -> Option<Failure> {
-        self.violation.as_ref().map(|violation| Failure {
-            checker: violation.property.to_owned(),
-            message: violation.detail.clone(),
-        })
+    #[doc(hidden)] // Internal.
+    pub fn diagnosed_failure(&self) -> Option<Failure> {
+        self.diagnosed.clone().map(Failure::from)
     }
 
     /// Builds the event trace from which the HTML report is rendered.
@@ -98,7 +96,9 @@ impl RunResult {
             push_event(&mut record, pending);
         }
         self.add_log(&mut record);
-        if let (Some(failure), Some(last)) = (self.failure(), record.events.last().cloned()) {
+        if let (Some(failure), Some(last)) =
+            (self.diagnosed_failure(), record.events.last().cloned())
+        {
             record.events.push(Event {
                 what: record::EventKind::Breaks(failure.checker, failure.message),
                 ..last

@@ -15,10 +15,11 @@ use quorate_sim::check::ledger::Committed;
 use quorate_sim::check::{Facts, Violation};
 use quorate_sim::history::{CheckStats, History, HistoryError};
 use quorate_sim::internal::plan::Action;
+use quorate_sim::internal::{Checked, DiagnosedViolation};
 use quorate_sim_clients::checker::{CheckCounts, LogChecker};
 use quorate_sim_clients::convergence::{self, ConvergenceTimeouts, MemberClient};
 use quorate_sim_clients::history::Outcome;
-use quorate_sim_clients::member_log::{MemberLog, committed_log};
+use quorate_sim_clients::member_log::{MemberLog, merge_committed};
 use quorate_sim_clients::recorder::{HistoryRecorder, member_client};
 use quorate_sim_clients::workload::ClientWorkload;
 use quorate_sim_clients::{black_box, kv_clients, lease_clients, watchers};
@@ -87,6 +88,7 @@ pub struct RunResult {
     pub faults: BTreeMap<&'static str, u64>,
     /// The work of the upgrade, or `None` if the run has only one version.
     pub upgrade: Option<UpgradeStats>,
+    pub(super) diagnosed: Option<DiagnosedViolation>,
     pub(super) journal: Vec<JournalEntry>,
     pub(super) client_history: quorate_sim_clients::history::History,
     pub(super) checker: Option<LogChecker>,
@@ -230,7 +232,8 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
         let (cluster, journal) = (Rc::clone(&cluster), Rc::clone(&journal));
         Upgrade::new(cluster, journal, Arc::clone(&recorder))
     });
-    let mut outcome = inject_and_heal(config.seed, &mut faults, upgrade.as_mut()).await;
+    let healed = inject_and_heal(config.seed, &mut faults, upgrade.as_mut()).await;
+    let mut outcome = healed.map_err(DiagnosedViolation::from);
     recorder.stop();
     for client in clients {
         client.await.map_err(|error| error.to_string())?;
@@ -251,8 +254,10 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
     };
     let succeeded =
         (client_history.calls.iter()).filter(|it| matches!(it.outcome, Outcome::Answered(_)));
+    let diagnosed = outcome.err().or(history_violation.map(Into::into));
     Ok(RunResult {
-        violation: outcome.err().or(history_violation),
+        violation: diagnosed.clone().map(DiagnosedViolation::into_plain),
+        diagnosed,
         compared,
         history,
         calls: (client_history.calls.len(), succeeded.count()),
@@ -298,7 +303,7 @@ async fn converge_and_check(
     cluster: &RefCell<Cluster>,
     faults: &mut FaultInjector,
     checker_slot: &mut Option<LogChecker>,
-) -> Result<(), Violation> {
+) -> Checked {
     let timeouts = ConvergenceTimeouts {
         deadline: Instant::now() + WAIT_TIMEOUT,
         look: Duration::from_millis(100),
@@ -317,7 +322,8 @@ async fn converge_and_check(
         let settling = convergence::wait_for_convergence(&members, &timeouts);
         let applied = faults.supervise(settling).await?;
         let checker = checker_slot.insert(read_logs(config, recorder, &cluster.borrow(), applied)?);
-        let verdict = convergence::check_final_state(checker, &members, recorder, &timeouts).await;
+        let verdict =
+            convergence::diagnose_final_state(checker, &members, recorder, &timeouts).await;
         // A request that a partition delayed can commit seconds after the partition heals. If the
         // Raft log grew during the check, discard the verdict and check again.
         if convergence::max_commit_index(&members).await <= applied
@@ -334,16 +340,17 @@ fn read_logs(
     recorder: &HistoryRecorder,
     cluster: &Cluster,
     applied: u64,
-) -> Result<LogChecker, Violation> {
+) -> Checked<LogChecker> {
     let read = |index: usize| {
         let entries = logs::read_with_archive(cluster.data(index));
-        let entries = entries.map_err(|error| Violation::new("durable.recovered", error))?;
+        let entries =
+            entries.map_err(|error| DiagnosedViolation::new("durable.recovered", error))?;
         Ok((MemberId(index as u64 + 1), MemberLog::from_entries(entries)))
     };
     let logs = (0..cluster.size())
         .map(read)
-        .collect::<Result<BTreeMap<_, _>, _>>()?;
-    let entries = committed_log(&logs, applied)?;
+        .collect::<Checked<BTreeMap<_, _>>>()?;
+    let entries = merge_committed(&logs, applied)?;
     let delivered_at = first_delivery_times(recorder);
     // A Raft entry must have been appended before any watcher received its events. Use the earliest
     // such delivery as an upper bound on the append time. An entry that does not advance the

@@ -24,19 +24,16 @@ use quorate_core::boundary::Response;
 use quorate_core::error::RequestError;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::{Entry, EntryType};
+use quorate_sim::check::Facts;
 use quorate_sim::check::ledger::{Committed, Ledger};
 use quorate_sim::check::linearizability::{self, Read};
 use quorate_sim::check::lock::{LockAcquisition, Locks};
 use quorate_sim::check::watch::{WatchChecker, WatchOutcome};
-use quorate_sim::check::{Facts, Violation};
+use quorate_sim::internal::{Checked, DiagnosedViolation, Symptom};
 use quorate_sim::model::Model;
 
 pub use crate::compat::checker::*;
 use crate::history::{Call, CallResponse, History, Outcome, Request, WatchHistory};
-
-/// Prefix of the violation message for an event that a watch has not received. Callers retry on
-/// this violation, because the event may still be in flight.
-pub(crate) const MISSED_EVENT: &str = "a watch missed an event";
 
 /// How often each property was checked, by property name. Covers only the properties that this
 /// crate defines, not those of `quorate-sim`.
@@ -49,12 +46,12 @@ impl CheckCounts {
         property: &'static str,
         holds: bool,
         detail: impl FnOnce() -> String,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         *self.0.entry(property).or_default() += 1;
         if holds {
             Ok(())
         } else {
-            Err(Violation::new(property, detail()))
+            Err(DiagnosedViolation::new(property, detail()))
         }
     }
 }
@@ -121,7 +118,8 @@ impl LogChecker {
     }
 
     /// Checks all calls, watches, leases and locks in `history`, and returns the first violation.
-    pub fn check(&mut self, history: &History) -> Result<(), Violation> {
+    #[doc(hidden)] // Internal.
+    pub fn diagnose(&mut self, history: &History) -> Checked {
         self.check_calls(&history.calls)?;
         for watch_history in &history.watches {
             self.check_watch(watch_history)?;
@@ -139,7 +137,7 @@ impl LogChecker {
         found.map_or(&[], Vec::as_slice)
     }
 
-    fn check_calls(&mut self, calls: &[Call]) -> Result<(), Violation> {
+    fn check_calls(&mut self, calls: &[Call]) -> Checked {
         // `completed` has one element per call, in completion order. Each element holds the call's
         // completion time, and the highest Raft index and revision acknowledged by that time. These
         // bound every call that starts later: a write must get a higher index, and a linearizable
@@ -176,7 +174,7 @@ impl LogChecker {
         call: &Call,
         acked_index: u64,
         acked_revision: i64,
-    ) -> Result<Option<u64>, Violation> {
+    ) -> Checked<Option<u64>> {
         let entries = self.entries_of(&call.request).to_vec();
         let is_unique = matches!(call.request, Request::Put(_) | Request::Txn(_));
         if is_unique {
@@ -212,7 +210,7 @@ impl LogChecker {
         response: &CallResponse,
         entries: &[u64],
         acked_index: u64,
-    ) -> Result<u64, Violation> {
+    ) -> Checked<u64> {
         let received = normalize(response);
         let ledger = &self.ledger;
         let explains_response = |index: &&u64| {
@@ -227,11 +225,12 @@ impl LogChecker {
                 })
         };
         let found = entries.iter().find(explains_response).copied();
-        self.facts.expect("durable.ack", !entries.is_empty(), || {
-            format!("an acknowledged write is missing from the Raft log: {call:?}")
-        })?;
         self.facts
-            .expect("linearizable.write", found.is_some(), || {
+            .check(Symptom::LostWrite, !entries.is_empty(), || {
+                format!("an acknowledged write is missing from the Raft log: {call:?}")
+            })?;
+        self.facts
+            .check("linearizable.write", found.is_some(), || {
                 let expected: Vec<_> = entries
                     .iter()
                     .map(|index| ledger.get(*index).map(|entry| &entry.applied))
@@ -247,11 +246,11 @@ impl LogChecker {
         call: &Call,
         response: &pb::RangeResponse,
         acked_revision: i64,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let Request::Range(request) = &call.request else {
             let detail =
                 format!("a request that is not a range read received a range response: {call:?}");
-            return Err(Violation::new("contract.answer", detail));
+            return Err(DiagnosedViolation::new("contract.answer", detail));
         };
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let mut normalized = response.clone();
@@ -269,10 +268,10 @@ impl LogChecker {
         } else {
             ("linearizable.read", acked_revision)
         };
-        linearizability::on_read(&mut self.facts, property, &self.ledger, &read, floor)
+        linearizability::check_range(&mut self.facts, property, &self.ledger, &read, floor)
     }
 
-    fn check_watch(&mut self, watch_history: &WatchHistory) -> Result<(), Violation> {
+    fn check_watch(&mut self, watch_history: &WatchHistory) -> Checked {
         let mut checker = WatchChecker {
             key: watch_history.request.key.clone(),
             range_end: watch_history.request.range_end.clone(),
@@ -281,7 +280,7 @@ impl LogChecker {
             next: watch_history.request.start_revision,
         };
         for (_, response) in &watch_history.responses {
-            match checker.on_response(&mut self.facts, &self.ledger, response)? {
+            match checker.check_response(&mut self.facts, &self.ledger, response)? {
                 WatchOutcome::Going => {}
                 WatchOutcome::Compacted(revision) => checker.next = revision,
                 WatchOutcome::Cancelled => {
@@ -289,22 +288,26 @@ impl LogChecker {
                         "a watch was canceled unexpectedly: {:?} received {response:?}",
                         watch_history.request
                     );
-                    return Err(Violation::new("watch.delivery", detail));
+                    return Err(DiagnosedViolation::new(
+                        Symptom::SpuriousCancellation,
+                        detail,
+                    ));
                 }
             }
         }
         let missed = checker.outstanding(&self.ledger).next().cloned();
-        self.facts.expect("watch.delivery", missed.is_none(), || {
-            format!(
-                "{MISSED_EVENT}: {:?} never received {missed:?}",
-                watch_history.request
-            )
-        })
+        self.facts
+            .check(Symptom::UndeliveredEvent, missed.is_none(), || {
+                format!(
+                    "a watch missed an event: {:?} never received {missed:?}",
+                    watch_history.request
+                )
+            })
     }
 
     /// Checks mutual exclusion. At the revision at which a client acquired a lock, the key that the
     /// client created for the lock must exist, and no other client can hold the lock.
-    fn check_locks(&mut self, calls: &[Call]) -> Result<(), Violation> {
+    fn check_locks(&mut self, calls: &[Call]) -> Checked {
         let mut locks = Locks::default();
         for call in calls {
             let (Request::Lock(request), Outcome::Answered(CallResponse::Lock(response))) =
@@ -321,7 +324,7 @@ impl LogChecker {
                 created: lock_key.map_or(0, |lock_key| lock_key.create_revision),
                 revision,
             };
-            locks.on_acquired(&mut self.facts, &self.ledger, call.client, &acquired)?;
+            locks.check_acquisition(&mut self.facts, &self.ledger, call.client, &acquired)?;
         }
         Ok(())
     }
@@ -329,7 +332,7 @@ impl LogChecker {
     /// Checks that no lease expired early. The TTL is counted from the time that the client sent
     /// its last successful renewal, or the grant if there was no renewal. The Raft entry that
     /// expires the lease must not be appended before the TTL has passed.
-    fn check_leases(&mut self, calls: &[Call]) -> Result<(), Violation> {
+    fn check_leases(&mut self, calls: &[Call]) -> Checked {
         for grant in calls {
             let (Request::Grant(request), Outcome::Answered(CallResponse::Grant(granted))) =
                 (&grant.request, &grant.outcome)

@@ -17,6 +17,8 @@ use super::read_index::Confirmations;
 use super::rejected_changes::{LEARNERS_MAX, is_rejected};
 use super::shadow::Shadow;
 use super::{Facts, Violation, commitment, intersection, promotion, show};
+use crate::check::outcome::{Checked, Diagnose};
+use crate::check::symptoms::Symptom;
 use crate::runtime::member_map::MemberMap;
 pub use position::Position;
 
@@ -135,17 +137,13 @@ impl Raft {
     /// Checks that entries with the same index and term are identical on all members. The checker
     /// remembers the first version of each entry that any member wrote, and compares the log of
     /// `member` with those versions.
-    pub(crate) fn check_written(
-        &self,
-        facts: &mut Facts,
-        member: MemberId,
-    ) -> Result<(), Violation> {
+    pub(crate) fn check_written(&self, facts: &mut Facts, member: MemberId) -> Checked {
         let log = &self.members[&member].shadow.memory;
         let changed = (1..).map_while(|index| log.entry(index)).find(|entry| {
             let written = self.entries.get(&(entry.index, entry.term));
             written.is_some_and(|(written, _)| written != *entry)
         });
-        facts.expect("durable.recovered", changed.is_none(), || {
+        facts.check(Symptom::AlteredEntryRecovered, changed.is_none(), || {
             let index = changed.map_or(0, |entry| entry.index);
             format!(
                 "{} recovered an altered log entry: entry {index} differs from what was \
@@ -375,25 +373,31 @@ impl Raft {
     /// Checks the term, role, commit index and applied index that a member reports after processing
     /// its inputs. Appends newly committed entries to `ledger`, the checker's copy of the committed
     /// Raft log.
-    pub fn on_position(
+    pub(crate) fn check_position(
         &mut self,
         facts: &mut Facts,
         ledger: &mut Ledger,
         member: MemberId,
         position: Position,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let tracked = self.members.get_mut(&member).expect(UNTRACKED);
         if std::mem::take(&mut tracked.just_restarted) {
             tracked.applied_at_restart = position.applied;
         }
         let before = std::mem::replace(&mut tracked.position, position);
         let last = tracked.shadow.memory.last();
-        let is_monotonic = position.term >= before.term
+        let is_forward = position.term >= before.term
             && position.committed >= before.committed
-            && position.applied >= before.applied
+            && position.applied >= before.applied;
+        let is_monotonic = is_forward
             && position.applied <= position.committed.max(tracked.applied_at_restart)
             && position.committed <= last;
-        facts.expect("raft.monotone", is_monotonic, || {
+        let symptom = match (is_forward, position.committed > last) {
+            (false, _) => "raft.monotone".into(),
+            (true, true) => Symptom::CommitBeyondLog,
+            (true, false) => Symptom::UncommittedApplied,
+        };
+        facts.check(symptom, is_monotonic, || {
             let regression = describe_regression(before, position, last);
             format!("{} {regression}", show::member(member))
         })?;
@@ -499,23 +503,28 @@ impl Raft {
 
     /// Checks that a restarting member has recovered everything that it had synced. Then resets the
     /// checker's record of that member to match the recovered log, `found`.
-    pub fn on_restart(
+    pub(crate) fn check_restart(
         &mut self,
         facts: &mut Facts,
         ledger: &Ledger,
         member: MemberId,
         found: &RecoveredLog<'_>,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let tracked = self.members.get_mut(&member).expect(UNTRACKED);
-        facts.expect("durable.recovered", found.base <= ledger.last(), || {
-            let (base, last) = (found.base, ledger.last());
-            format!(
-                "{} restarted from a checkpoint at index {base}, but the cluster has only \
+        facts.check(
+            Symptom::CheckpointAheadOfCommit,
+            found.base <= ledger.last(),
+            || {
+                let (base, last) = (found.base, ledger.last());
+                format!(
+                    "{} restarted from a checkpoint at index {base}, but the cluster has only \
                  committed up to index {last}",
-                show::member(member)
-            )
-        })?;
-        check_recovered(facts, "durable.recovered", member, &tracked.shadow, found)?;
+                    show::member(member)
+                )
+            },
+        )?;
+        check_recovered(facts, "durable.recovered", member, &tracked.shadow, found)
+            .shows(Symptom::DataLossOnRestart)?;
         let durable = &tracked.shadow.durable;
         let restored = match durable.term(found.base) {
             Some(term) if term == found.base_term => durable.up_to(found.base),

@@ -15,6 +15,8 @@ use super::ledger::Ledger;
 use super::members::{Members, MembershipHistory};
 use super::state::{check_content, check_revisions, is_row_of, row_difference, show_row};
 use super::{Facts, Violation, auth, configuration, show};
+use crate::check::outcome::{Checked, Diagnose, DiagnosedViolation};
+use crate::check::symptoms::Symptom;
 pub use crate::compat::check_snapshot::*;
 use crate::oracle::model::Change;
 
@@ -44,20 +46,20 @@ impl CheckpointChecker {
     /// Checks a checkpoint that `member` has written or received. `index` is the checkpoint's Raft
     /// index. Both the checkpoint's raw contents and a store restored from it must match the
     /// committed log.
-    pub fn check(
+    pub(crate) fn check_file(
         &mut self,
         facts: &mut Facts,
         (ledger, history): (&Ledger, &MembershipHistory),
         member: MemberId,
         index: u64,
         checkpoint_bytes: Bytes,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let unreadable = |reason: String| {
             let detail = format!(
                 "{} has an unreadable checkpoint at index {index}: {reason}",
                 show::member(member)
             );
-            Violation::new("snapshot.content", detail)
+            DiagnosedViolation::new(Symptom::UnreadableCheckpoint, detail)
         };
         let (contents, rows) =
             load(checkpoint_bytes).map_err(|error| unreadable(error.to_string()))?;
@@ -68,6 +70,8 @@ impl CheckpointChecker {
         let view = store.view();
         check_revisions(facts, ledger, member, index, &view)
             .and_then(|()| check_content(facts, ledger, member, &view))
+            .shows(Symptom::WrongRestoredRevision)
+            .shows(Symptom::WrongRestoredData)
             .map_err(|it| it.with_summary("restoring a checkpoint gives the wrong state"))?;
         self.check_written(facts, (ledger, history), member, index, (contents, rows))
     }
@@ -81,13 +85,13 @@ impl CheckpointChecker {
         member: MemberId,
         index: u64,
         (contents, rows): (Contents, Vec<Row>),
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         check_rows(facts, ledger, member, index, &rows)?;
         check_members(facts, history, member, index, &contents)?;
         let term = ledger.get(index).map_or(0, |it| it.entry.term);
         let (found_index, found_term) = (contents.consistent_index.0, contents.term.0);
         let is_same = (found_index, found_term) == (index, term);
-        facts.expect("snapshot.content", is_same, || {
+        facts.check("snapshot.content", is_same, || {
             let how = match found_index.cmp(&index) {
                 Ordering::Less => "an earlier index",
                 Ordering::Equal => "a different term",
@@ -103,7 +107,7 @@ impl CheckpointChecker {
         auth::check_stored(facts, member, index, &contents.auth, rules)?;
         let leases: BTreeMap<_, _> = contents.leases.iter().map(|it| (it.id, it.ttl)).collect();
         let expected = leases_at(ledger, index);
-        facts.expect("snapshot.content", leases == expected, || {
+        facts.check(Symptom::WrongStoredLeases, leases == expected, || {
             let show_lease = |(id, ttl)| format!("lease {id} with TTL {ttl} s");
             let [leases, expected] =
                 [&leases, &expected].map(|it| show::list(it.iter().map(show_lease)));
@@ -127,14 +131,14 @@ impl CheckpointChecker {
         member: MemberId,
         index: u64,
         contents: Contents,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let contents = Contents {
             finished_compact: None, // Not compared: members compact at their own pace.
             ..contents
         };
         let first = self.first_by_index.entry(index);
         let first = first.or_insert_with(|| contents.clone());
-        facts.expect("snapshot.content", *first == contents, || {
+        facts.check("snapshot.content", *first == contents, || {
             format!(
                 "{} has different metadata than an earlier checkpoint at the same index {index}: \
                  {}",
@@ -173,7 +177,7 @@ impl CheckpointChecker {
         member: MemberId,
         index: u64,
         contents: &Contents,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let (mut version, mut names) = (None, BTreeMap::new());
         for (_, update) in self.updates.iter().take_while(|(at, _)| *at <= index) {
             match update {
@@ -183,7 +187,11 @@ impl CheckpointChecker {
         }
         let found = contents.cluster_version.as_ref();
         let is_compacted = contents.finished_compact == contents.scheduled_compact;
-        facts.expect("snapshot.content", found == version && is_compacted, || {
+        let symptom = match found == version {
+            true => Symptom::UnfinishedCompaction,
+            false => "snapshot.content".into(),
+        };
+        facts.check(symptom, found == version && is_compacted, || {
             let member = show::member(member);
             if found == version {
                 return format!(
@@ -203,7 +211,7 @@ impl CheckpointChecker {
             let value = names.get(&it.id);
             value.is_some_and(|(name, urls)| (name, urls) != (&it.name, &it.client_urls))
         });
-        facts.expect("snapshot.content", wrong.is_none(), || {
+        facts.check("snapshot.content", wrong.is_none(), || {
             let wrong = wrong.expect("only a wrong record fails the check");
             let (name, urls) = names[&wrong.id];
             format!(

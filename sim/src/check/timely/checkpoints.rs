@@ -11,7 +11,8 @@ use quorate_core::types::Time;
 use super::NodeStep;
 use super::health::{Health, Pending};
 use crate::check::ledger::Ledger;
-use crate::check::{Facts, Violation, show};
+use crate::check::outcome::Checked;
+use crate::check::{Facts, show};
 
 /// The age at which an unsaved change makes a checkpoint due. A large store waits one second per
 /// `AGE_BYTES_PER_SECOND` instead, if that is longer.
@@ -89,7 +90,7 @@ impl CheckpointSchedule {
         ledger: &Ledger,
         step: &NodeStep<'_>,
         store_bytes: impl FnOnce(u64) -> Option<u64>,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         if let Some(is_written) = self.outcome.take() {
             self.is_writing = false;
             self.failed_at = (!is_written).then_some(step.now);
@@ -114,7 +115,7 @@ impl CheckpointSchedule {
         ledger: &Ledger,
         step: &NodeStep<'_>,
         index: u64,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         self.count_entries(ledger, index);
         let age = step.now.since(self.unsaved_since.unwrap_or(step.now));
         let threshold = self.bytes_min.max(self.store_bytes.unwrap_or(0));
@@ -128,7 +129,7 @@ impl CheckpointSchedule {
             .failed_at
             .is_some_and(|at| step.now.since(at) < BACKOFF_MIN);
         let is_allowed = self.is_requested || is_due && !is_backing_off;
-        facts.expect("timely.checkpoint", is_allowed, || {
+        facts.check("timely.checkpoint", is_allowed, || {
             let why = match is_backing_off {
                 true => format!("the previous attempt failed less than {BACKOFF_MIN:?} ago"),
                 false => format!(
@@ -159,7 +160,7 @@ impl CheckpointSchedule {
         facts: &mut Facts,
         health: &Health,
         step: &NodeStep<'_>,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let Some(store_bytes) = self.store_bytes else {
             return Ok(());
         };
@@ -178,7 +179,7 @@ impl CheckpointSchedule {
         let is_too_long = self.by_size.is_late(health, step.now_ns, by_size);
         let by_age = by_age.map(|_| age + backoff);
         let is_too_old = self.by_age.is_late(health, step.now_ns, by_age);
-        facts.expect("timely.checkpoint", !is_too_long && !is_too_old, || {
+        facts.check("timely.checkpoint", !is_too_long && !is_too_old, || {
             let why = match is_too_long {
                 true => format!("grown by {} bytes, and {threshold} suffice", self.log_bytes),
                 false => format!("had unsaved changes for more than {age:?}"),

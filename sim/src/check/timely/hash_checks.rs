@@ -16,7 +16,9 @@ use quorate_core::types::{Revision, Time};
 use super::NodeStep;
 use super::health::{Health, Pending};
 use crate::case::options::ComparisonOptions;
-use crate::check::{Facts, Violation, show};
+use crate::check::outcome::{Checked, Diagnose};
+use crate::check::symptoms::Symptom;
+use crate::check::{Facts, show};
 
 /// The corruption check schedule of one process.
 #[derive(Debug)]
@@ -106,7 +108,7 @@ impl HashCheckSchedule {
         facts: &mut Facts,
         step: &NodeStep<'_>,
         hashes: impl Fn() -> Vec<HashKv>,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         if !step.before.leads {
             self.leader_since = step.now;
         }
@@ -150,7 +152,7 @@ impl HashCheckSchedule {
         health: &Health,
         step: &NodeStep<'_>,
         hashes: impl FnOnce() -> Vec<HashKv>,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         if self.compaction.interval.is_some() {
             let revisions = hashes().into_iter().map(|it| it.hash_revision);
             let newest = revisions.max().filter(|it| *it > self.compared);
@@ -161,17 +163,19 @@ impl HashCheckSchedule {
         let waits_since = |since: Time| (!self.is_gathering).then(|| since.max(self.leader_since));
         let full = waits_since(self.full.started_at);
         let compaction = self.uncompared.and_then(|(_, since)| waits_since(since));
-        self.full.poll(facts, health, step, full)?;
+        self.full
+            .poll(facts, health, step, full)
+            .shows(Symptom::LateFullCheck)?;
         self.compaction.poll(facts, health, step, compaction)
     }
 }
 
 impl Timer {
-    fn on_started(&mut self, facts: &mut Facts, step: &NodeStep<'_>) -> Result<(), Violation> {
+    fn on_started(&mut self, facts: &mut Facts, step: &NodeStep<'_>) -> Checked {
         let waited = step.now.since(self.started_at);
         (self.started_at, self.pending) = (step.now, Pending::default());
         let is_due = self.interval.is_some_and(|interval| waited >= interval);
-        facts.expect("timely.hash-check", is_due, || {
+        facts.check("timely.hash-check", is_due, || {
             let interval = self
                 .interval
                 .map_or("off".to_owned(), |it| format!("{it:?}"));
@@ -190,14 +194,14 @@ impl Timer {
         health: &Health,
         step: &NodeStep<'_>,
         waits_since: Option<Time>,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let Some(interval) = self.interval else {
             return Ok(());
         };
         let waited = step.now.since(waits_since.unwrap_or(step.now));
         let wait = (waited >= interval).then_some(Duration::ZERO);
         let is_late = self.pending.is_late(health, step.now_ns, wait);
-        facts.expect("timely.hash-check", !is_late, || {
+        facts.check("timely.hash-check", !is_late, || {
             format!(
                 "{} is overdue for a {} corruption check: it has waited {waited:?}, but the \
                  interval is {interval:?}",

@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use quorate_core::types::MemberId;
 
-use crate::check::{Facts, Violation, show};
+use crate::check::outcome::Checked;
+use crate::check::{Facts, show};
 
 /// The maximum number of consecutive delays (messages, WAL operations and waits for a node step) in
 /// one operation. The longest operation is the renewal of an expiring lease. It can wait for two
@@ -142,9 +143,9 @@ impl Health {
         now_ns: u64,
         member: MemberId,
         change: Option<&str>,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         if self.is_fast(now_ns) {
-            facts.expect("timely.leader", change.is_none(), || {
+            facts.check("timely.leader", change.is_none(), || {
                 format!(
                     "{} {} although the cluster had been healthy since {}",
                     show::member(member),
@@ -169,12 +170,12 @@ impl Health {
         request: &dyn std::fmt::Display,
         arrived_ns: u64,
         took: Duration,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         if !self.covers(arrived_ns) || arrived_ns < self.campaign_over_ns {
             return Ok(());
         }
         let limit = Duration::from_nanos(self.latency_ns(arrived_ns));
-        facts.expect("timely.request", took <= limit, || {
+        facts.check("timely.request", took <= limit, || {
             format!(
                 "{} responded late in a healthy cluster: a request ({request}) took {took:?}, but \
                  the network and the disks account for at most {limit:?}",
@@ -191,14 +192,14 @@ impl Health {
         now_ns: u64,
         member: MemberId,
         (index, committed_ns): (u64, u64),
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         if !self.covers(committed_ns) {
             return Ok(());
         }
         let waited = Duration::from_nanos(now_ns - committed_ns);
         let limit_ns = slowest_ns(COMMIT_NOTIFY_DELAY) + self.latency_ns(committed_ns);
         let limit = Duration::from_nanos(limit_ns);
-        facts.expect("timely.apply", waited <= limit, || {
+        facts.check("timely.apply", waited <= limit, || {
             format!(
                 "{} lagged in a healthy cluster: entry {index} was still unapplied {waited:?} \
                  after its commit, but the network and the disks account for at most {limit:?}",

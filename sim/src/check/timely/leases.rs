@@ -12,7 +12,9 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::health::{Health, true_ns};
 use crate::check::ledger::Committed;
-use crate::check::{Facts, Violation, show};
+use crate::check::outcome::Checked;
+use crate::check::symptoms::Symptom;
+use crate::check::{Facts, show};
 
 /// The interval at which a leader records the remaining TTL of a long lease in the Raft log.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
@@ -64,7 +66,7 @@ impl LeaseTimers {
         health: &Health,
         clock: LeaseClock,
         committed: &Committed,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         match committed.response() {
             Some(Response::LeaseGrant(granted)) => {
                 let timer = LeaseTimer {
@@ -93,19 +95,14 @@ impl LeaseTimers {
         Ok(())
     }
 
-    fn on_checkpoint(
-        &mut self,
-        facts: &mut Facts,
-        clock: LeaseClock,
-        lease: i64,
-    ) -> Result<(), Violation> {
+    fn on_checkpoint(&mut self, facts: &mut Facts, clock: LeaseClock, lease: i64) -> Checked {
         let Some(timer) = self.leases.get_mut(&lease) else {
             return Ok(());
         };
         timer.checkpointed_ns = timer.checkpointed_ns.and(Some(clock.now_ns));
         let age_ns = clock.now_ns - timer.granted_ns;
         let is_due = age_ns >= true_ns(CHECKPOINT_INTERVAL, clock.rate_max);
-        facts.expect("timely.lease", is_due, || {
+        facts.check("timely.lease", is_due, || {
             format!(
                 "a lease was checkpointed early: lease {lease} was {:?} old, but the interval is \
                  {CHECKPOINT_INTERVAL:?}",
@@ -121,12 +118,7 @@ impl LeaseTimers {
     }
 
     /// Checks that no lease is overdue for its revocation or its next checkpoint.
-    pub(crate) fn poll(
-        &self,
-        facts: &mut Facts,
-        health: &Health,
-        clock: LeaseClock,
-    ) -> Result<(), Violation> {
+    pub(crate) fn poll(&self, facts: &mut Facts, health: &Health, clock: LeaseClock) -> Checked {
         let mut leases = self.leases.iter().take(UNTHROTTLED_LEASES_MAX as usize);
         leases.try_for_each(|(id, timer)| self.check_not_overdue(facts, health, clock, *id, timer))
     }
@@ -138,7 +130,7 @@ impl LeaseTimers {
         clock: LeaseClock,
         lease: i64,
         timer: &LeaseTimer,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         if !health.covers(timer.started_ns) || self.count_max > UNTHROTTLED_LEASES_MAX {
             return Ok(());
         }
@@ -152,7 +144,7 @@ impl LeaseTimers {
         };
         let batches = 1 + self.count_max / REVOCATIONS_IN_FLIGHT;
         let deadline_ns = due_ns + batches * health.latency_ns(timer.started_ns);
-        facts.expect("timely.lease", clock.now_ns <= deadline_ns, || {
+        facts.check(Symptom::LateLeaseAction, clock.now_ns <= deadline_ns, || {
             format!(
                 "a lease {action} is late in a healthy cluster: it was due at {} for lease {lease} \
                  (TTL {:?}), but had not been committed {:?} later",
@@ -170,7 +162,7 @@ impl LeaseTimers {
         health: &Health,
         clock: LeaseClock,
         response: &pb::LeaseTimeToLiveResponse,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let timer = self.leases.get(&response.id);
         let Some(timer) =
             timer.filter(|it| health.covers(it.started_ns) && response.granted_ttl > 0)
@@ -183,7 +175,7 @@ impl LeaseTimers {
         let margin = Duration::from_nanos(health.latency_ns(timer.started_ns));
         let allowed = left.saturating_sub(margin).as_secs()..=(left + margin).as_secs();
         let is_right = allowed.contains(&response.ttl.max(0).unsigned_abs());
-        facts.expect("lease.known", is_right, || {
+        facts.check("lease.known", is_right, || {
             format!(
                 "the leader reported the wrong remaining TTL: {} s for lease {}, which had \
                  {left:?} left",

@@ -17,7 +17,9 @@ use quorate_proto::raftpb::{EntryType, MessageType};
 use super::NodeStep;
 use super::health::{Health, Pending};
 use crate::check::members::Members;
-use crate::check::{Facts, Violation, show};
+use crate::check::outcome::Checked;
+use crate::check::symptoms::Symptom;
+use crate::check::{Facts, show};
 
 /// The minimum time between automatic membership changes, in election timeouts. A learner that
 /// replaces a dead voter must also have been healthy for this long.
@@ -150,9 +152,9 @@ impl PolicyTimers {
         step: &NodeStep<'_>,
         members: &Members,
         action: Step,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let objection = self.objection(step.now, members, action);
-        facts.expect("timely.policy", objection.is_none(), || {
+        facts.check("timely.policy", objection.is_none(), || {
             let (verb, subject) = match action {
                 Step::Promote(id) => ("promoted a learner", id),
                 Step::Remove(id) => ("removed a voter", id),
@@ -230,7 +232,7 @@ impl PolicyTimers {
         step: &NodeStep<'_>,
         members: &Members,
         is_active: bool,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         self.update_tenure(step, members, is_active);
         self.update_peers(step);
         self.record_appends(step);
@@ -333,7 +335,7 @@ impl PolicyTimers {
         facts: &mut Facts,
         step: &NodeStep<'_>,
         members: &Members,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let lag = step.now.since(self.oldest_unsynced().unwrap_or(step.now));
         let threshold = enabled(self.policies.leave_slow_disk_after);
         let (Some(threshold), Some(tenure)) = (threshold, &mut self.tenure) else {
@@ -356,7 +358,7 @@ impl PolicyTimers {
         let is_late = tenure
             .transfer_due_at
             .is_some_and(|at| step.now.since(at) > rounding);
-        facts.expect("timely.policy", !is_late, || {
+        facts.check(Symptom::LatePolicyAction, !is_late, || {
             format!(
                 "{} is overdue to transfer leadership: an entry has waited {lag:?} for its disk, \
                  the limit is {threshold:?}, and a faster voter is available",
@@ -374,14 +376,14 @@ impl PolicyTimers {
         step: &NodeStep<'_>,
         members: &Members,
         is_up: impl Fn(MemberId) -> Option<bool>,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let is_judged =
             self.is_enabled() && health.is_fast(step.now_ns) && step.now >= self.suspended_until;
         let due = is_judged.then(|| self.due_change(members, is_up)).flatten();
         let cooldown = self.election * CHANGE_COOLDOWN_TIMEOUTS;
         let wait = due.map(|(_, wait)| wait + cooldown);
         let is_late = self.change.is_late(health, step.now_ns, wait);
-        facts.expect("timely.policy", !is_late, || {
+        facts.check(Symptom::LatePolicyAction, !is_late, || {
             let (action, wait) = due.unwrap_or_default();
             format!(
                 "{} is overdue to {action}: its policy waits {wait:?}, and the cluster has been \

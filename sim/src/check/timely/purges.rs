@@ -10,7 +10,8 @@ use quorate_core::repair::{DamagedData, FileDamage};
 use quorate_core::types::{MemberId, Time};
 
 use super::NodeStep;
-use crate::check::{Facts, Violation, show};
+use crate::check::outcome::Checked;
+use crate::check::{Facts, show};
 
 /// How long a leader keeps the entries that follow a snapshot, after it has sent the snapshot.
 const RETENTION: Duration = Duration::from_secs(30);
@@ -57,11 +58,7 @@ impl Retention {
         }
     }
 
-    pub(crate) fn on_step(
-        &mut self,
-        facts: &mut Facts,
-        step: &NodeStep<'_>,
-    ) -> Result<(), Violation> {
+    pub(crate) fn on_step(&mut self, facts: &mut Facts, step: &NodeStep<'_>) -> Checked {
         for completion in std::mem::take(&mut self.inbox) {
             match completion {
                 Completion::Checkpoint { index } => self.check_release(facts, step, index)?,
@@ -93,12 +90,7 @@ impl Retention {
     }
 
     /// Checks the entries that the member releases because its checkpoint at `index` is durable.
-    fn check_release(
-        &self,
-        facts: &mut Facts,
-        step: &NodeStep<'_>,
-        index: u64,
-    ) -> Result<(), Violation> {
+    fn check_release(&self, facts: &mut Facts, step: &NodeStep<'_>, index: u64) -> Checked {
         let released = step.outputs.iter().find_map(|output| match output {
             Output::Write(write) if write.snapshot.as_ref()?.index.0 == index => write.purge_before,
             _ => None,
@@ -115,7 +107,7 @@ impl Retention {
         let most = recent.filter(is_owed).fold(index + 1, first_kept);
         let most = most.max(self.released_before);
         let most = most.max(self.damaged_before.min(index + 1));
-        facts.expect("timely.purge", (least..=most).contains(&released), || {
+        facts.check("timely.purge", (least..=most).contains(&released), || {
             let (how, limit) = match released < least {
                 true => ("kept WAL entries too long", least),
                 false => ("released WAL entries early", most),

@@ -11,9 +11,11 @@ use quorate_core::types::Time;
 use quorate_proto::etcdserverpb as pb;
 
 use super::health::{Health, Pending};
+use crate::check::Facts;
 use crate::check::ledger::Ledger;
+use crate::check::outcome::Checked;
+use crate::check::symptoms::Symptom;
 use crate::check::watch::WatchChecker;
-use crate::check::{Facts, Violation};
 
 /// The responses that a member owes to one watch stream.
 #[derive(Debug)]
@@ -59,7 +61,7 @@ impl OwedResponses {
         facts: &mut Facts,
         now: Time,
         response: &pb::WatchResponse,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let position = usize::try_from(response.watch_id - 1).ok();
         let mut watch = position.and_then(|position| self.watches.get_mut(position));
         if let Some(watch) = &mut watch {
@@ -70,7 +72,7 @@ impl OwedResponses {
         }
         let revision = response.header.as_ref().map_or(0, |it| it.revision);
         let known = self.drained_revision;
-        facts.expect("timely.progress", revision >= known, || {
+        facts.check(Symptom::OutdatedProgress, revision >= known, || {
             format!(
                 "a progress notification is outdated: it reports revision {revision}, but the \
                  stream had already caught up with revision {known}"
@@ -83,7 +85,7 @@ impl OwedResponses {
         watch.received += 1;
         let (age, received) = (now.since(self.opened_after), watch.received);
         let is_due = self.interval.is_some_and(|it| it * received <= age);
-        facts.expect("timely.progress", is_due, || {
+        facts.check("timely.progress", is_due, || {
             let interval = self
                 .interval
                 .map_or("off".to_owned(), |it| format!("{it:?}"));
@@ -102,9 +104,9 @@ impl OwedResponses {
         ledger: &Ledger,
         watches: &[WatchChecker],
         revision: i64,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         if self.is_progress_requested {
-            facts.expect("timely.progress", false, || {
+            facts.check("timely.progress", false, || {
                 "a progress request got no response, although all watches were synced".to_owned()
             })?;
         }
@@ -114,7 +116,7 @@ impl OwedResponses {
         }
         for watch in watches {
             let missed = watch.first_undelivered(ledger, checked + 1..=revision);
-            facts.expect("timely.watch", missed.is_none(), || {
+            facts.check("timely.watch", missed.is_none(), || {
                 format!(
                     "a watch event is being withheld: the member has applied revision {revision} \
                      and has nothing left to send, but {watch} has not received {}",
@@ -133,7 +135,7 @@ impl OwedResponses {
         health: &Health,
         now_ns: u64,
         start_revisions: &[i64],
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let Some(interval) = self.interval.filter(|_| health.since_ns().is_some()) else {
             return Ok(());
         };
@@ -142,7 +144,7 @@ impl OwedResponses {
         for (id, (watch, start)) in (1..).zip(self.watches.iter_mut().zip(start_revisions)) {
             let is_owed = *start <= self.drained_revision;
             let is_late = watch.next.is_late(health, now_ns, is_owed.then_some(wait));
-            facts.expect("timely.progress", !is_late, || {
+            facts.check("timely.progress", !is_late, || {
                 format!(
                     "a progress notification is overdue: watch {id} has been idle for more than \
                      {wait:?}, but the interval is {interval:?}"

@@ -8,6 +8,7 @@ use quorate_core::types::{MemberId, Ticket, Time};
 use super::Context;
 use crate::check::outcome::Checked;
 use crate::check::show;
+use crate::check::symptoms::Symptom;
 
 /// The longest time for which the server may hold a proposal back.
 const DELAY_MAX: Duration = Duration::from_millis(2);
@@ -47,12 +48,12 @@ pub(super) fn check_held_proposals(cx: &mut Context, member: MemberId, now: Time
     }
     cx.checks.coverage.count("proposal held for batching");
     cx.checks
-        .expect("contract.output", !held.was_overtaken, || {
+        .expect(Symptom::ReorderedRequests, !held.was_overtaken, || {
             let member = show::member(member);
             format!("proposal batching on {member} let a request overtake an earlier proposal")
         })?;
     cx.checks
-        .expect("contract.patience", waited < DELAY_MAX, || {
+        .expect(Symptom::BatchedTooLong, waited < DELAY_MAX, || {
             let member = show::member(member);
             format!("proposal batching on {member} still holds a proposal after {waited:?}")
         })

@@ -23,6 +23,7 @@ use super::event::{Event, ProcessEvent};
 use super::{Command, Commands, Context};
 use crate::check::outcome::Checked;
 use crate::check::show;
+use crate::check::symptoms::Symptom;
 use crate::engine::machine::StartupState;
 use crate::runtime::random::{Purpose, Stream};
 
@@ -349,7 +350,7 @@ fn check_hash_error(
         return Ok(());
     };
     let has_bit_rot = cx.machines.has_bit_rot(member);
-    cx.checks.expect("state.content", has_bit_rot, || {
+    cx.checks.expect(Symptom::UnhashableData, has_bit_rot, || {
         format!(
             "{} cannot hash its intact data: {error}",
             show::member(member)

@@ -1,18 +1,27 @@
 //! The lifecycle of a member's process: startup, recovery, crashes, power loss and pauses.
 
+use quorate_core::apply::RecoverError;
+use quorate_core::internal::OpenFailure;
 use quorate_core::node::LogContents;
+use quorate_core::replica::OpenError;
 use quorate_core::types::MemberId;
 
 use super::event::Event;
 use super::machine::ProcessState;
 use super::{Context, World, auto_compaction, availability};
 use crate::check::durability::RecoveredLog;
-use crate::check::outcome::Checked;
-use crate::check::{Violation, show};
+use crate::check::outcome::{Checked, Diagnose, violation};
+use crate::check::show;
+use crate::check::source_hints::Hint;
+use crate::check::source_hints::modules::{CHECKPOINT, MVCC, REPLICA, WAL};
+use crate::check::symptoms::Symptom;
 use crate::engine::machine::{Exit, StartupState};
 use crate::runtime::initial_members::name;
 use crate::runtime::record::{EventKind, EventLocation};
 use crate::runtime::trace::line;
+
+/// The hint for a checkpoint that a member cannot use, although its disk is intact.
+pub(super) const CHECKPOINT_RECOVERY: Hint = Hint::new("recovery", &[CHECKPOINT, REPLICA, MVCC]);
 
 impl World {
     /// Opens the member's data directory and starts its process. Does nothing if the process has
@@ -46,7 +55,7 @@ impl World {
             Err(error) => {
                 let member = show::member(member);
                 let detail = format!("{member} cannot start from its data directory: {error}");
-                return Err(Violation::new("durable.recovered", detail));
+                return violation(Symptom::CannotStart, detail).hinted(startup_hint(&error));
             }
         };
         self.on_opened(member, startup)
@@ -66,7 +75,7 @@ impl World {
         self.cx
             .checks
             .raft
-            .on_restart(facts, ledger, member, &RecoveredLog::from(log))?;
+            .check_restart(facts, ledger, member, &RecoveredLog::from(log))?;
         if startup.wal_contents.is_some() {
             if startup.was_torn {
                 self.cx.count("torn tail cut");
@@ -247,4 +256,15 @@ fn start_process(cx: &mut Context, member: MemberId, startup: StartupState) {
         node.set_rows_per_flush(rows);
     }
     auto_compaction::start(cx, member);
+}
+
+/// Returns the code that can leave a data directory in the state that `error` reports.
+fn startup_hint(error: &OpenFailure) -> Option<Hint> {
+    match error {
+        // Each file is valid, but several modules decide the order in which they are written.
+        OpenFailure::MissingEntries(_)
+        | OpenFailure::Unusable(OpenError::Recover(RecoverError::Mismatch(_))) => None,
+        OpenFailure::Unusable(OpenError::Log(_)) => Some(Hint::new("recovery", &[WAL, REPLICA])),
+        OpenFailure::Unusable(_) => Some(CHECKPOINT_RECOVERY),
+    }
 }

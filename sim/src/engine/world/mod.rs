@@ -59,7 +59,8 @@ use quorate_core::policy::Policies;
 use quorate_core::types::MemberId;
 
 use crate::case::options::Options;
-use crate::check::outcome::Checked;
+use crate::check::outcome::{Checked, DiagnosedViolation, violation};
+use crate::check::symptoms::Symptom;
 use crate::check::{Facts, Violation};
 use crate::engine::machine::Task;
 use crate::runtime::initial_members::initial_members;
@@ -181,7 +182,7 @@ impl World {
 
     /// Runs the simulation until it ends or reaches `events_max` trace events. Returns the
     /// violation, if any.
-    pub(crate) fn run_until(&mut self, events_max: u64) -> Option<Violation> {
+    pub(crate) fn run_until(&mut self, events_max: u64) -> Option<DiagnosedViolation> {
         self.run_while(|world| world.events() < events_max)
     }
 
@@ -190,7 +191,7 @@ impl World {
     pub(crate) fn run_while(
         &mut self,
         mut should_continue: impl FnMut(&mut Self) -> bool,
-    ) -> Option<Violation> {
+    ) -> Option<DiagnosedViolation> {
         while should_continue(self) {
             decisions::on_event(self.events());
             match self.step() {
@@ -204,7 +205,7 @@ impl World {
     }
 
     /// Consumes the world and returns the run's outcome.
-    pub(crate) fn finish(mut self, violation: Option<Violation>) -> Outcome {
+    pub(crate) fn finish(mut self, violation: Option<DiagnosedViolation>) -> Outcome {
         let coverage = &mut self.cx.checks.coverage;
         coverage.add_fault_counts(&self.cx.network, &self.cx.machines);
         // The linearizability check normally saves the clients' operation history for the report. A
@@ -219,7 +220,7 @@ impl World {
             simulated_ns: self.cx.now_ns,
             facts: self.cx.checks.facts,
             counts: self.cx.checks.coverage.into_counts(),
-            violation,
+            violation: violation.map(DiagnosedViolation::into_plain),
         }
     }
 
@@ -299,14 +300,14 @@ impl World {
         let _sizes = cx.setup.vary_sizes();
         let Some((at_ns, event)) = cx.queue.pop() else {
             let detail = "the simulation has no pending events";
-            return Err(Violation::new("converge.live", detail));
+            return violation("converge.live", detail.to_owned());
         };
         assert!(at_ns >= cx.now_ns, "simulation time must not go backward");
         cx.now_ns = at_ns;
         cx.recorder.set_time(at_ns);
         if self.events() > EVENTS_MAX && self.application.is_none() {
             let detail = format!("the run did not finish within {EVENTS_MAX} events");
-            return Err(Violation::new("converge.live", detail));
+            return violation(Symptom::EventLimit, detail);
         }
         self.observe_event(&event);
         let source = event.member();

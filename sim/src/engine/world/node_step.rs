@@ -2,6 +2,7 @@
 //! network.
 
 use quorate_core::availability::Extension;
+use quorate_core::checkpoint::DATABASE;
 use quorate_core::internal::{Input, Output, StopReason};
 use quorate_core::policy::Step;
 use quorate_core::types::MemberId;
@@ -9,12 +10,14 @@ use quorate_proto::raftpb::Message;
 
 use super::event::Event;
 use super::faults::bit_rot::{check_exit_for_value, fetch_values};
+use super::lifecycle::CHECKPOINT_RECOVERY;
 use super::links::{LINK_POLL_NS, link_changes};
 use super::machine::Promotion;
 use super::{Command, Context, World, batching, cancellation};
-use crate::check::outcome::Checked;
+use crate::check::outcome::{Checked, Diagnose, violation};
 use crate::check::purging::CheckpointIndexes;
-use crate::check::{Violation, show};
+use crate::check::show;
+use crate::check::symptoms::Symptom;
 use crate::engine::machine::Effect;
 use crate::runtime::initial_members::name;
 use crate::runtime::network::Delivery;
@@ -214,7 +217,7 @@ impl World {
             Effect::Stop(reason) => {
                 // No simulated request should make a member stop.
                 let detail = format!("{} stopped unexpectedly: {reason}", show::member(member));
-                return Err(Violation::new("contract.output", detail));
+                return violation(Symptom::UnexpectedStop, detail);
             }
         }
         Ok(())
@@ -230,7 +233,8 @@ impl World {
             Output::Checkpoint(job) => {
                 cx.count("checkpoint started");
                 let (index, applied) = (job.index().0, cx.checks.raft.position(member).applied);
-                CheckpointIndexes::check_requested(&mut cx.checks.facts, member, index, applied)?;
+                CheckpointIndexes::check_requested(&mut cx.checks.facts, member, index, applied)
+                    .shows(Symptom::CheckpointAheadOfApplied)?;
                 cx.checks.check_checkpoint_follows_wal(member, index)?;
             }
             Output::SendSnapshot { to, message } => {
@@ -323,12 +327,14 @@ fn observe_damage(cx: &mut Context, member: MemberId) -> Checked {
             line(&name(member), "finds damage", &text)
         });
         let is_real = machine.may_see_corruption();
-        cx.checks.expect("durable.recovered", is_real, || {
-            format!(
-                "{} reported damage on an intact disk: {text}",
-                show::member(member)
-            )
-        })?;
+        cx.checks
+            .expect(Symptom::FalseDamageReport, is_real, || {
+                format!(
+                    "{} reported damage on an intact disk: {text}",
+                    show::member(member)
+                )
+            })
+            .hinted((damage.path == DATABASE).then_some(CHECKPOINT_RECOVERY))?;
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use quorate_core::replica::{self, Opened};
 use quorate_core::wal;
 
 use super::snapshots::stream_snapshot;
-use crate::check::outcome::{Checked, OrViolation as _, violation};
+use crate::check::outcome::{Checked, OrViolation, violation};
 use crate::check::rejected_changes::LEARNERS_MAX;
 use crate::check::restored::{History, expect_equal};
 use crate::runtime::disk::{DiskFaults, SimDisk};

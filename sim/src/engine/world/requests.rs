@@ -22,6 +22,7 @@ use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
 use super::{Context, World, auto_compaction, cancellation, slow_reads};
 use crate::case::load::Work;
 use crate::check::outcome::Checked;
+use crate::check::symptoms::Symptom;
 use crate::check::{contract, show};
 
 impl World {
@@ -348,7 +349,7 @@ impl World {
 /// requests.
 fn expect_valid(cx: &mut Context, call: &Call, result: Result<(), RequestError>) -> Checked {
     result.or_else(|error| {
-        cx.checks.expect("contract.error", false, || {
+        cx.checks.expect(Symptom::ValidRequestRejected, false, || {
             format!(
                 "validation rejected a valid request ({call}): {}",
                 show::error(&error)

@@ -17,6 +17,7 @@ use super::event::ProcessEvent;
 use super::workload::call::Call;
 use crate::check::outcome::Checked;
 use crate::check::show;
+use crate::check::symptoms::Symptom;
 
 /// The fraction of range reads that a slow client repeats, in parts per million.
 const SLOW_READ_PPM: u32 = 30_000;
@@ -32,7 +33,7 @@ const STALLED_POLLS: u64 = 40;
 #[derive(Debug)]
 pub(crate) struct SlowRead {
     request: pb::RangeRequest,
-    property: &'static str,
+    symptom: Symptom,
     /// The revision that the response must show.
     revision: i64,
     expected: pb::RangeResponse,
@@ -103,9 +104,9 @@ impl SlowRead {
 
 /// Sometimes repeats the read `call`, which `member` has just served, with a slow client.
 pub(super) fn maybe_start(cx: &mut Context, member: MemberId, call: &Call) -> Checked {
-    let (property, request) = match call {
-        Call::Read(request) => ("linearizable.read", request),
-        Call::SerializableRead(request) => ("serializable.read", request),
+    let (symptom, request) = match call {
+        Call::Read(request) => (Symptom::WrongStream, request),
+        Call::SerializableRead(request) => (Symptom::WrongSerializableStream, request),
         _ => return Ok(()),
     };
     let machine = &mut cx.machines[&member];
@@ -134,7 +135,7 @@ pub(super) fn maybe_start(cx: &mut Context, member: MemberId, call: &Call) -> Ch
         return Ok(());
     };
     let mut read = Box::new(SlowRead {
-        property,
+        symptom,
         revision: if request.revision > 0 {
             request.revision
         } else {
@@ -218,7 +219,7 @@ fn finish(
     if is_compacted {
         cx.count("compacted under a slow read");
     }
-    cx.checks.expect(read.property, problem.is_none(), || {
+    cx.checks.expect(read.symptom, problem.is_none(), || {
         format!(
             "a streamed range response is wrong: {} read {} at revision {}: {}",
             show::member(member),

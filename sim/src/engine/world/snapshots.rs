@@ -24,8 +24,9 @@ use quorate_proto::raftpb::Message;
 
 use super::event::{Event, ProcessEvent};
 use super::{Context, World};
-use crate::check::outcome::Checked;
-use crate::check::{Violation, show};
+use crate::check::outcome::{Checked, violation};
+use crate::check::show;
+use crate::check::symptoms::Symptom;
 use crate::engine::machine::ReceiveError;
 use crate::runtime::initial_members::name;
 use crate::runtime::network::Delivery;
@@ -173,7 +174,7 @@ impl World {
                 }
                 let (from, to) = (show::member(from), show::member(to));
                 let detail = format!("{from} sent a snapshot that {to} cannot read: {error}");
-                Err(Violation::new("contract.output", detail))
+                violation(Symptom::UnreadableSnapshot, detail)
             }
         }
     }
@@ -238,7 +239,7 @@ pub(super) fn end_backup(cx: &mut Context, member: MemberId, download: &Download
                 "a backup from {} failed before it was complete, at index {index}: {error}",
                 show::member(member)
             );
-            return Err(Violation::new("snapshot.content", detail));
+            return violation(Symptom::FailedDownload, detail);
         }
     };
     let (found, expected) = (job.revision().0, cx.checks.ledger.revisions_at(index));
@@ -247,13 +248,14 @@ pub(super) fn end_backup(cx: &mut Context, member: MemberId, download: &Download
         format!("a backup at index {index} reports the wrong revision {found}")
     })?;
     let sent = snapshot.len() as u64;
-    cx.checks.expect("snapshot.content", sent == bytes, || {
-        format!(
-            "a backup from {} has the wrong size at index {index}: {sent} bytes were sent, \
+    cx.checks
+        .expect(Symptom::WrongDownloadSize, sent == bytes, || {
+            format!(
+                "a backup from {} has the wrong size at index {index}: {sent} bytes were sent, \
              but {bytes} were announced",
-            show::member(member)
-        )
-    })?;
+                show::member(member)
+            )
+        })?;
     cx.count("backup taken");
     // Like the server, also copy the WAL entries that follow the snapshot.
     let copy = Work::Copy {
@@ -299,7 +301,7 @@ fn check_data_hash(
     let expected = written.expect("a copy of a disk has no faults").1.hash;
     let found = job.data_hash();
     cx.checks
-        .expect("snapshot.content", found == Ok(expected), || {
+        .expect(Symptom::WrongDataHash, found == Ok(expected), || {
             let member = show::member(member);
             format!("{member} computed the wrong data hash: {found:?}, expected {expected}")
         })

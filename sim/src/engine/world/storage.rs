@@ -1,5 +1,6 @@
 //! Runs the tasks of a member's disk threads, checks their results, and handles disk failures.
 
+use quorate_core::checkpoint;
 use quorate_core::disk::DiskErrorKind;
 use quorate_core::internal::Input;
 use quorate_core::types::MemberId;
@@ -7,8 +8,9 @@ use quorate_core::wal::{SegmentRequest, WalError};
 
 use super::World;
 use super::machine::Machine;
-use crate::check::outcome::Checked;
-use crate::check::{Violation, purging, show};
+use crate::check::outcome::{Checked, violation};
+use crate::check::symptoms::Symptom;
+use crate::check::{purging, show};
 
 impl World {
     pub(super) fn append_wal_batch(&mut self, member: MemberId) -> Checked {
@@ -125,14 +127,17 @@ impl World {
             WalError::Disk(error) if error.kind == DiskErrorKind::NotFound => {
                 let member = show::member(member);
                 let detail = format!("{member} cannot find one of its own files: {error}");
-                Err(Violation::new("contract.output", detail))
+                match error.path.starts_with(checkpoint::DIRECTORY) {
+                    true => violation(Symptom::MissingSnapshotFile, detail),
+                    false => violation(Symptom::MissingWalFile, detail),
+                }
             }
             WalError::Disk(_) => self.exit_on_disk_error(member),
             // Only a read can run into damage, and the member must repair that without exiting.
             error => {
                 let member = show::member(member);
                 let detail = format!("{member} exited on a WAL error: {error}");
-                Err(Violation::new("durable.recovered", detail))
+                violation(Symptom::ExitOnWalError, detail)
             }
         }
     }

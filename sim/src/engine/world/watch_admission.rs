@@ -14,6 +14,7 @@ use super::Context;
 use super::machine::Process;
 use super::workload::Workload;
 use crate::check::outcome::Checked;
+use crate::check::symptoms::Symptom;
 use crate::check::{auth, show};
 
 /// The probability of a test when a watcher reads its stream, in parts per million.
@@ -41,10 +42,11 @@ pub(super) fn maybe_test(
     let identity = workload.identity(machine.process(), client as usize);
     check_watch_permission(cx, member, &identity, &create)?;
     let problem = fill_stream(cx.machines.process_mut(member), now, create).err();
-    cx.checks.expect("watch.delivery", problem.is_none(), || {
-        let (member, problem) = (show::member(member), problem.unwrap_or_default());
-        format!("watch admission failed on {member}: {problem}")
-    })?;
+    cx.checks
+        .expect(Symptom::WrongWatchAdmission, problem.is_none(), || {
+            let (member, problem) = (show::member(member), problem.unwrap_or_default());
+            format!("watch admission failed on {member}: {problem}")
+        })?;
     cx.wake(member);
     Ok(())
 }
@@ -61,7 +63,7 @@ fn check_watch_permission(
     let range = (&create.key[..], &create.range_end[..]);
     let expected = auth::check_read(facts, member, (&rules, model), identity, range)?;
     let found = permit_watch(&rules, identity, create);
-    facts.expect("auth.decision", found == expected, || {
+    facts.check(Symptom::WrongWatchAccess, found == expected, || {
         format!(
             "{} made the wrong decision on a watch of {} by {:?}: {found:?}, expected \
              {expected:?}",

@@ -10,9 +10,10 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use super::event::{Event, ProcessEvent};
 use super::workload::watcher::watcher_on;
 use super::{World, watch_admission};
-use crate::check::outcome::Checked;
+use crate::check::outcome::{Checked, violation};
+use crate::check::show;
+use crate::check::symptoms::Symptom;
 use crate::check::watch::WatchOutcome;
-use crate::check::{Violation, show};
 
 /// The maximum number of responses that a watcher reads in one simulation event. The limit lets the
 /// member do other work between reads.
@@ -129,7 +130,7 @@ impl World {
                         show::member(member),
                         show::quoted(response.cancel_reason.as_bytes())
                     );
-                    return Err(Violation::new("watch.delivery", detail));
+                    return violation(Symptom::SpuriousCancellation, detail);
                 }
             }
         }

@@ -14,7 +14,8 @@ mod tests;
 use quorate_core::types::MemberId;
 
 use crate::case::options::Case;
-use crate::engine::run::{SeedReport, run_at_most};
+use crate::compat::run::SeedReport;
+use crate::engine::run::{Failure, run_at_most};
 use crate::runtime::decisions::{self, Decision, Edits};
 use crate::runtime::record::path::PathSubject;
 use crate::runtime::record::summary::truncate;
@@ -47,6 +48,8 @@ struct RecordedRun {
     description: String,
     edits: Edits,
     report: SeedReport,
+    /// The failure of `report`, with its diagnosis.
+    failure: Option<Failure>,
     record: Record,
     at: EventIndex,
 }
@@ -75,6 +78,12 @@ impl Session {
     /// Returns the outcome of the run being inspected.
     pub fn report(&self) -> &SeedReport {
         &self.runs[self.current].report
+    }
+
+    /// Returns the failure of the run being inspected, with its diagnosis.
+    #[doc(hidden)] // Internal.
+    pub fn failure(&self) -> Option<&Failure> {
+        self.runs[self.current].failure.as_ref()
     }
 
     /// Executes one debugger command and returns its output, or a one-line error message.
@@ -138,7 +147,8 @@ impl Session {
         self.runs.push(RecordedRun {
             description,
             edits,
-            report,
+            failure: report.failure.clone(),
+            report: report.into(),
             record,
             at,
         });
@@ -372,9 +382,9 @@ impl Session {
     }
 
     fn why(&self) -> Result<String, String> {
-        let failure = self.report().failure.as_ref();
+        let failure = self.failure();
         let failure = failure.ok_or("this run passed: no property was violated")?;
-        let evidence = self.record().evidence(failure);
+        let evidence = self.record().evidence_of(failure);
         let (rule, seen) = (evidence.rule, evidence.seen);
         Ok(format!(
             "anomaly: {} ({})\nproperty: {rule}\nevidence: {seen}\n{}",
@@ -413,7 +423,7 @@ impl Session {
     fn list_runs(&self) -> String {
         let line = |(number, run): (usize, &RecordedRun)| {
             let mark = if number == self.current { ">" } else { " " };
-            let verdict = match &run.report.failure {
+            let verdict = match &run.failure {
                 Some(failure) => format!("failed: {} ({})", failure.anomaly(), failure.checker),
                 None => "passed".to_owned(),
             };

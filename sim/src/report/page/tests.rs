@@ -25,10 +25,10 @@ fn render_seed(seed: u64, failure: Option<&Failure>, title: &str) -> String {
 
 #[test]
 fn report_of_a_long_run_is_bounded_in_size() {
-    let failure = Failure {
-        checker: "durable.ack".to_owned(),
-        message: "request 1f at index 12 is acknowledged without a quorum of disks".to_owned(),
-    };
+    let failure = Failure::new(
+        "durable.ack",
+        "request 1f at index 12 is acknowledged without a quorum of disks",
+    );
     let report = render_seed(5, Some(&failure), "random");
     assert!(report.len() < 3_000_000, "{} bytes", report.len());
     assert!(report.len() > 1_000_000, "{} bytes", report.len());

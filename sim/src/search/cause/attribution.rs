@@ -24,7 +24,8 @@ use crate::case::options::Case;
 use crate::check::auth::is_auth_error;
 use crate::check::ledger::Ledger;
 use crate::check::source_hints::modules::*;
-use crate::check::source_hints::{Module, by_elimination};
+use crate::check::source_hints::{Hint, LEASE_TIMER, Module};
+use crate::check::symptoms::Symptom;
 use crate::engine::run::{Failure, PANICKED, start_panic_capture};
 use crate::runtime::budget::Budget;
 use crate::runtime::initial_members::name;
@@ -77,11 +78,13 @@ impl Attribution {
     pub fn of_case_within(case: &Case, budget: Budget<'_>) -> Option<Self> {
         let located = origin::locate(case, budget)?;
         let replay = Replay::of_step(case, &located, budget);
-        let origin = located.origin;
+        let Located {
+            origin, failure, ..
+        } = located;
         if budget.is_stopped() {
             return None;
         }
-        let (basis, suspects, reason) = match replay.evidence(&origin) {
+        let (basis, suspects, reason) = match replay.evidence(&origin, &failure) {
             Some((basis, suspects, reason)) => (basis, Some(suspects), reason),
             None => ("none", None, why_unknown(&origin).to_owned()),
         };
@@ -143,7 +146,7 @@ impl Replay {
         replay
     }
 
-    fn evidence(&self, origin: &Origin) -> Option<Evidence> {
+    fn evidence(&self, origin: &Origin, failure: &Failure) -> Option<Evidence> {
         if let Some((member, part, suspects)) = self.damage(origin) {
             let (part, member, phase) = (describe(part), name(member), suspects.phase);
             let reason = format!(
@@ -161,10 +164,10 @@ impl Replay {
                 name(phase.member),
             );
             Some(("response", Suspects::of_phase(phase), reason))
-        } else if origin.damage.checker == PANICKED {
-            self.panic(origin)
+        } else if failure.checker == PANICKED {
+            self.panic(origin, failure)
         } else {
-            let suspects = self.remaining(&origin.damage)?;
+            let suspects = self.remaining(failure)?;
             let reason = "The members' WALs, checkpoints and replicated state passed their checks. \
                           The modules were inferred from the symptom, not observed to fail.";
             Some((ELIMINATION, suspects, reason.to_owned()))
@@ -188,18 +191,18 @@ impl Replay {
         Some((*member, damage.part, suspects))
     }
 
-    fn panic(&self, origin: &Origin) -> Option<Evidence> {
+    fn panic(&self, origin: &Origin, failure: &Failure) -> Option<Evidence> {
         let in_node = self.phases.interrupted().map(Suspects::of_phase);
         let drill = || Suspects::new("offline tool", &[OFFLINE, NODE_FORCE_NEW_CLUSTER]);
         // A library can panic on behalf of its caller. Outside a node, that can be the simulator.
-        let site = panic_site(&origin.damage).or(in_node.as_ref().map(|it| it.modules[0]))?;
+        let site = panic_site(failure).or(in_node.as_ref().map(|it| it.modules[0]))?;
         let running = in_node.or_else(|| self.is_drill.then(drill));
         let running = running.or_else(|| Suspects::of_step(origin.occasion));
         let suspects = Suspects::of_panic(site, running);
         let reason = format!(
             "The panic is at {} during the {}. The checks found no earlier damage, but the cause \
              can also be wrong input from another module.",
-            origin.damage.signature().trim_end_matches(':'),
+            failure.signature().trim_end_matches(':'),
             suspects.phase,
         );
         Some(("panic", suspects, reason))
@@ -211,13 +214,13 @@ impl Replay {
             // Every other condition for convergence depends on a leader.
             return Some(Suspects::new("election", &[CONSENSUS, NODE, REPLICA]));
         }
-        let (phase, modules) = by_elimination(&failure.checker, &failure.message)?;
+        let Hint { phase, modules } = failure.hint()?;
         // A stale read in a step without any node work never waited for a read index.
-        let is_stale_read = failure.checker == "linearizable.read" && modules[0] == NODE_READS;
+        let is_stale_read = failure.symptom() == Some(Symptom::StaleRead);
         let suspects = Suspects::new(phase, modules);
         Some(if is_stale_read && self.phases.is_empty() {
             Suspects::new("choice of read consistency", &[REQUEST])
-        } else if phase == "lease timer" && self.is_revocation_denied {
+        } else if phase == LEASE_TIMER && self.is_revocation_denied {
             // The leader revokes an expired lease with credentials that `auth` supplies.
             suspects.led_by(AUTH)
         } else {

@@ -5,9 +5,11 @@ use quorate_core::types::{LeaseId, MemberId};
 
 use super::tables::{Table, Tables};
 use crate::check::ledger::Ledger;
+use crate::check::outcome::{Checked, Diagnose, DiagnosedViolation};
 use crate::check::source_hints::Module;
 use crate::check::source_hints::modules::CONSENSUS;
-use crate::check::{Facts, Violation, configuration, show, state};
+use crate::check::symptoms::Symptom;
+use crate::check::{Facts, configuration, show, state};
 use crate::engine::run::{Failure, PANICKED, failure_of, with_panic_capture};
 use crate::engine::world::{Reference, World};
 
@@ -73,20 +75,26 @@ impl Damage {
     pub(super) fn of_node(member: MemberId, node: &Node, reference: Reference<'_>) -> Option<Self> {
         let (applied, view, ledger) = (node.applied().0, node.view(), reference.ledger);
         ledger.revisions_at(applied)?;
-        let check = |part, check: &dyn Fn(&mut Facts) -> Result<(), Violation>| {
+        let check = |part, check: &dyn Fn(&mut Facts) -> Checked| {
             Self::from_check(part, || check(&mut Facts::new()))
         };
         let history = |facts: &mut Facts| {
             state::check_history(facts, ledger, member, applied, &view)?;
-            state::check_revisions(facts, ledger, member, applied, &view)
+            Ok(state::check_revisions(
+                facts, ledger, member, applied, &view,
+            )?)
         };
-        let content = |facts: &mut Facts| state::check_content(facts, ledger, member, &view);
+        let content = |facts: &mut Facts| {
+            state::check_content(facts, ledger, member, &view).shows(Symptom::WrongData)
+        };
         let attachments = |facts: &mut Facts| check_attachments(facts, member, node, ledger);
         let configuration = |facts: &mut Facts| {
             let (found, expected) = (node.conf_state(), reference.history.known_at(applied));
             match applied {
                 0 => Ok(()),
-                _ => configuration::check(facts, member, applied, &found, &expected),
+                _ => Ok(configuration::check(
+                    facts, member, applied, &found, &expected,
+                )?),
             }
         };
         check(Part::History, &history)
@@ -107,7 +115,7 @@ impl Damage {
             })
     }
 
-    fn from_check(part: Part, check: impl FnOnce() -> Result<(), Violation>) -> Option<Self> {
+    fn from_check(part: Part, check: impl FnOnce() -> Checked) -> Option<Self> {
         let failure = failure_of(|| check().err())?;
         Some(Self { part, failure })
     }
@@ -129,28 +137,23 @@ pub(super) fn panic_site(failure: &Failure) -> Option<Module> {
     Module::of_file(&location).or_else(|| location.contains("/raft-").then_some(CONSENSUS))
 }
 
-fn check_stored_tables(world: &World, member: MemberId) -> Result<(), Violation> {
+fn check_stored_tables(world: &World, member: MemberId) -> Checked {
     let Some(contents) = world.checkpoint_contents(member) else {
         return Ok(());
     };
     let checked = Tables::of_checkpoint(contents).check(member, world.reference());
-    checked.map_err(|(_, it)| Violation::new("snapshot.content", it.detail))
+    checked.map_err(|(_, it)| DiagnosedViolation::new("snapshot.content", it.detail))
 }
 
-fn check_term(world: &World, member: MemberId, node: &Node) -> Result<(), Violation> {
+fn check_term(world: &World, member: MemberId, node: &Node) -> Checked {
     let (term, synced) = (node.term().0, world.synced_term(member));
-    Facts::new().expect("raft.monotone", term >= synced, || {
+    Facts::new().check("raft.monotone", term >= synced, || {
         let member = show::member(member);
         format!("{member} is in term {term}, but its WAL has already synced term {synced}")
     })
 }
 
-fn check_attachments(
-    facts: &mut Facts,
-    member: MemberId,
-    node: &Node,
-    ledger: &Ledger,
-) -> Result<(), Violation> {
+fn check_attachments(facts: &mut Facts, member: MemberId, node: &Node, ledger: &Ledger) -> Checked {
     if node.is_mid_request() {
         return Ok(());
     }
@@ -160,7 +163,7 @@ fn check_attachments(
         let found: Vec<_> = node.leased_keys(LeaseId(lease)).collect();
         let expected = leased.iter().filter(|kv| kv.lease == lease);
         let expected: Vec<_> = expected.map(|kv| &kv.key[..]).collect();
-        facts.expect("lease.keys", found == expected, || {
+        facts.check(Symptom::WrongAttachedKeys, found == expected, || {
             let [found, expected] =
                 [&found, &expected].map(|keys| show::list(keys.iter().map(|it| show::quoted(it))));
             format!(
@@ -172,16 +175,11 @@ fn check_attachments(
     })
 }
 
-fn check_auth(
-    facts: &mut Facts,
-    member: MemberId,
-    node: &Node,
-    ledger: &Ledger,
-) -> Result<(), Violation> {
+fn check_auth(facts: &mut Facts, member: MemberId, node: &Node, ledger: &Ledger) -> Checked {
     let applied = node.applied().0;
     let expected = ledger.model().auth_at(applied);
     let is_equal = expected.matches_stored(&node.auth_contents());
-    facts.expect("auth.decision", is_equal, || {
+    facts.check(Symptom::AuthDivergence, is_equal, || {
         let member = show::member(member);
         format!("{member} holds other users or roles than the committed log at index {applied}")
     })

@@ -40,7 +40,8 @@ pub struct Headline {
 impl Headline {
     /// Creates the summary of a failure whose root cause has not been analyzed. `record` supplies
     /// the member names and the injected faults.
-    pub fn new(failure: &Failure, record: &Record, command: impl Into<String>) -> Self {
+    #[doc(hidden)] // Internal.
+    pub fn of(failure: &Failure, record: &Record, command: impl Into<String>) -> Self {
         let anomaly = match failure.property() {
             Some(property) => format!("{} ({})", failure.anomaly(), property.id()),
             None => failure.anomaly().to_owned(),
@@ -104,7 +105,7 @@ impl Headline {
     #[must_use]
     pub fn with_origin(mut self, origin: &Origin) -> Self {
         let (event, step_kind) = (origin.event, origin.occasion);
-        let location = panic_location(&origin.damage);
+        let location = panic_location(&origin.damage.clone().into());
         let location = location.as_deref().unwrap_or("the module is unknown");
         self.hint = format!("event {event}, {step_kind}; {location}");
         self
@@ -223,11 +224,8 @@ mod tests {
     use super::*;
 
     fn headline(checker: &str, message: &str) -> Headline {
-        let failure = Failure {
-            checker: checker.to_owned(),
-            message: message.to_owned(),
-        };
-        Headline::new(&failure, &Record::default(), "quorate-sim repro 1")
+        let failure = Failure::new(checker, message);
+        Headline::of(&failure, &Record::default(), "quorate-sim repro 1")
     }
 
     #[test]

@@ -17,6 +17,7 @@ use quorate_core::types::MemberId;
 
 use super::damage::Damage;
 use crate::case::options::Case;
+use crate::compat::run::Failure as PlainFailure;
 use crate::engine::run::{Failure, failure_of};
 use crate::engine::world::{StepKind, World};
 use crate::runtime::budget;
@@ -42,7 +43,7 @@ pub struct Origin {
     pub occasion: StepKind,
     /// The failure (a property violation or a panic) that results from checking the members' state
     /// right after `event`.
-    pub damage: Failure,
+    pub damage: PlainFailure,
     /// Whether the bug was latent: a member's state became invalid at an earlier simulation step
     /// than the one at which the run failed.
     pub is_latent: bool,
@@ -88,6 +89,8 @@ impl Origin {
 /// An [`Origin`], and the details that are needed to replay its step.
 pub(super) struct Located {
     pub(super) origin: Origin,
+    /// [`Origin::damage`], with its diagnosis.
+    pub(super) failure: Failure,
     /// The one-based number of the step.
     pub(super) step: u64,
     /// The member that the step damaged, if the damage was latent.
@@ -103,13 +106,15 @@ pub(super) fn locate(case: &Case, budget: Budget<'_>) -> Option<Located> {
         (steps, step_kind) = (steps + 1, world.next_step_kind());
         !budget.is_stopped()
     });
+    let failure = failure?;
     let mut located = Located {
         origin: Origin {
             event: finished.as_ref().map_or(0, World::events),
             occasion: step_kind,
-            damage: failure?,
+            damage: failure.clone().into(),
             is_latent: false,
         },
+        failure,
         step: steps,
         member: None,
         finished: finished.map(Rc::new),
@@ -121,9 +126,10 @@ pub(super) fn locate(case: &Case, budget: Budget<'_>) -> Option<Located> {
         located.origin = Origin {
             event: earliest.event,
             occasion: earliest.step_kind,
-            damage,
+            damage: damage.clone().into(),
             is_latent: true,
         };
+        located.failure = damage;
     }
     Some(located)
 }

@@ -5,8 +5,8 @@ use quorate_core::node::Phase;
 use super::damage::{Damage, Part, panic_site};
 use super::phases::{AppliedEntry, EntryKind, ObservedPhase, Rejection};
 use super::tables::Table;
+use crate::check::source_hints::Module;
 use crate::check::source_hints::modules::*;
-use crate::check::source_hints::{Module, by_elimination};
 use crate::engine::world::StepKind;
 
 /// A phase of a member's work, and the modules that can contain the bug, the most likely first.
@@ -120,9 +120,10 @@ impl Suspects {
             (Part::Checkpoint, StepKind::Image) => {
                 // Memory is right, so the data went wrong on its way into the file.
                 let failure = &damage.failure;
-                let row = by_elimination(&failure.checker, &failure.message);
-                let modules = row.filter(|_| failure.checker != "durable.platter");
-                let modules = modules.map_or(&[CHECKPOINT, MVCC][..], |(_, modules)| modules);
+                let hint = failure
+                    .hint()
+                    .filter(|_| failure.checker != "durable.platter");
+                let modules = hint.map_or(&[CHECKPOINT, MVCC][..], |it| it.modules);
                 Self::new("checkpoint write", modules)
             }
             (Part::Checkpoint, _) => Self::new("snapshot install", &[CHECKPOINT, REPLICA]),

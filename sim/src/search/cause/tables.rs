@@ -14,7 +14,8 @@ use quorate_proto::{decode, etcdserverpb as pb};
 
 use crate::check::ledger::Ledger;
 use crate::check::metadata::Metadata;
-use crate::check::{Violation, show};
+use crate::check::outcome::DiagnosedViolation;
+use crate::check::show;
 use crate::engine::world::Reference;
 
 /// The replicated state outside the key-value store, as found in a node or in a checkpoint.
@@ -70,7 +71,7 @@ impl Tables {
         &self,
         member: MemberId,
         reference: Reference<'_>,
-    ) -> Result<(), (Table, Violation)> {
+    ) -> Result<(), (Table, DiagnosedViolation)> {
         let index = self.index;
         // The initial members join one entry at a time.
         let initial = reference.history.at(0).voters.len() as u64;
@@ -82,7 +83,7 @@ impl Tables {
                 let member = show::member(member);
                 let detail =
                     format!("{member} has the wrong {what} at index {index}: {difference}");
-                Err((table, Violation::new("state.content", detail)))
+                Err((table, DiagnosedViolation::new("state.content", detail)))
             })
         };
         let metadata = Metadata::at(reference.ledger, index);

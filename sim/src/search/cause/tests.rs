@@ -69,10 +69,7 @@ fn compare_finds_the_first_diverging_event() {
     let failing = Failing {
         events: run_case(&case, u64::MAX).events,
         case,
-        failure: Failure {
-            checker: "artificial".to_owned(),
-            message: String::new(),
-        },
+        failure: Failure::new("artificial", String::new()),
         simulated_ns: 0,
     };
     let nearest = Nearest {

@@ -44,10 +44,7 @@ fn fake_run(case: &Case, events_max: u64) -> Trial {
     Trial {
         events,
         simulated_ns: options.safety_ns,
-        failure: fails.then(|| Failure {
-            checker: "artificial".to_owned(),
-            message: format!("case {} fails", case.seed),
-        }),
+        failure: fails.then(|| Failure::new("artificial", format!("case {} fails", case.seed))),
     }
 }
 
@@ -170,10 +167,7 @@ fn storage_thresholds_shrink_to_trigger_sooner() {
         // the run.
         let values = options.load.groups.iter().map(|it| it.value_bytes_max);
         let events = 10 * options.storage.segment_bytes / values.sum::<u64>().max(1);
-        let failure = (events <= events_max).then(|| Failure {
-            checker: "artificial".to_owned(),
-            message: String::new(),
-        });
+        let failure = (events <= events_max).then(|| Failure::new("artificial", String::new()));
         Trial {
             events,
             simulated_ns: 1,

@@ -6,8 +6,9 @@ use quorate_backup::{Catalog, Kind, Moment, Object, Segment};
 
 use super::site::{Site, wall_clock};
 use super::store::{Change, Host};
-use crate::check::outcome::{Checked, OrViolation as _, violation};
+use crate::check::outcome::{Checked, OrViolation, violation};
 use crate::check::restored::expect_equal;
+use crate::check::symptoms::Symptom;
 
 /// `skew_ms` is the largest error that any wall clock has had.
 pub(super) fn check(sites: &[Site], host: Host, change: &Change, skew_ms: u64) -> Checked {
@@ -23,7 +24,7 @@ pub(super) fn check(sites: &[Site], host: Host, change: &Change, skew_ms: u64) -
             let evidence = format!(
                 "retention on {host} deleted {path}, which {owner} of another cluster wrote"
             );
-            violation("backup.kept", evidence)
+            violation(Symptom::ForeignBackupDeleted, evidence)
         }
         Change::Removed(..) => Ok(()),
     }

@@ -11,7 +11,7 @@ use super::restore::Listing;
 use super::side_cluster::SideCluster;
 use super::site::{Command, Schedule, Site};
 use super::state::Backups;
-use crate::check::outcome::{Checked, OrViolation as _};
+use crate::check::outcome::{Checked, OrViolation};
 use crate::check::rejected_changes::LEARNERS_MAX;
 use crate::engine::world::offline::{Original, approve, empty_disk, read_directory};
 use crate::engine::world::setup::Setup;

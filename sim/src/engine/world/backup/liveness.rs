@@ -14,6 +14,7 @@ use super::site::wall_clock;
 use super::state::Backups;
 use super::store::DELAY_MAX_MS;
 use crate::check::outcome::{Checked, violation};
+use crate::check::symptoms::Symptom;
 use crate::engine::world::backup::writes::put;
 
 const POLL_INTERVAL_MS: u64 = 2_500;
@@ -120,7 +121,7 @@ fn has_recovered(backups: &mut Backups) -> Checked<Checked> {
         }
         (Err(problem), _) => {
             let evidence = format!("a restore does not return the latest state ({problem})");
-            violation("backup.offered", evidence)
+            violation(Symptom::LatestStateNotRestorable, evidence)
         }
     })
 }

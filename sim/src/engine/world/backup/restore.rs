@@ -15,6 +15,7 @@ use super::state::Backups;
 use super::store::{Connection, Store};
 use crate::check::outcome::{Checked, violation};
 use crate::check::restored::expect_equal;
+use crate::check::symptoms::Symptom;
 
 const SHA256_BYTES: usize = 32;
 
@@ -83,7 +84,7 @@ impl Listing {
             Err(RestoreError::Damaged(error)) if !is_damaged(&error.path) => {
                 let evidence =
                     format!("{request} failed, although no fault hit the object: {error}");
-                return violation("backup.content", evidence);
+                return violation(Symptom::FailedRestore, evidence);
             }
             Err(error) => return Ok(Err(error)),
         };

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::driver::MILLISECOND;
 use super::site::{Command, Site};
-use crate::check::outcome::{Checked, OrViolation as _};
+use crate::check::outcome::{Checked, OrViolation};
 use crate::engine::world::machine::Machine;
 use crate::engine::world::setup::Setup;
 use crate::engine::world::solo::{Progress, Solo, step_together};

@@ -16,6 +16,7 @@ use super::journal::Journal;
 use super::store::{Connection, Host, Store};
 use crate::check::outcome::{Checked, violation};
 use crate::check::restored::History;
+use crate::check::symptoms::Symptom;
 use crate::engine::world::machine::Machine;
 use crate::engine::world::setup::Setup;
 use crate::runtime::disk::SimDisk;
@@ -154,7 +155,7 @@ impl Site {
             Some(leader) => Ok(leader),
             None => {
                 let evidence = format!("c{} has no leader that serves reads", self.number + 1);
-                violation("converge.live", evidence)
+                violation(Symptom::NoStableLeader, evidence)
             }
         }
     }

@@ -5,7 +5,8 @@ use quorate_core::auth::Identity;
 use quorate_core::internal::Output;
 
 use super::Checkers;
-use crate::check::outcome::Checked;
+use crate::check::outcome::{Checked, Diagnose};
+use crate::check::symptoms::Symptom;
 use crate::check::timely::NodeStep;
 use crate::check::{auth, tokens};
 use crate::engine::world::machine::Process;
@@ -64,6 +65,7 @@ impl Checkers {
         let decided = result.as_ref().map(|_| ()).map_err(Clone::clone);
         let decisions = (&decided, &expected);
         auth::check_permit(&mut self.facts, member, decisions, identity, lease)
+            .shows(Symptom::WrongLeaseAccess)
     }
 
     /// Checks the token changes of a step. Entries that the member recovered from its WAL must cause
@@ -91,13 +93,13 @@ impl Checkers {
             first..=step.after.applied,
             step.installed_snapshot().is_some(),
         );
-        tokens::check(
+        Ok(tokens::check(
             &mut self.facts,
             &self.ledger,
             step.member,
             applied,
             &reported,
-        )
+        )?)
     }
 
     /// Checks a member's auth state against the reference model, including each user's read

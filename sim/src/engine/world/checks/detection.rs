@@ -6,14 +6,18 @@ use quorate_core::types::{MemberId, Revision};
 
 use super::Checkers;
 use crate::check::show;
+use crate::check::symptoms::Symptom;
 use crate::engine::world::machine::Machines;
 
 impl Checkers {
     /// Returns the reason why the cluster is not idle yet, or `None` if it has a leader and all
     /// members have caught up.
-    pub(crate) fn pending_activity(&self, machines: &Machines) -> Option<String> {
+    pub(crate) fn pending_activity(&self, machines: &Machines) -> Option<(Symptom, String)> {
         if self.leader(machines).is_none() {
-            return Some("the cluster has no leader".to_owned());
+            return Some((
+                Symptom::NoStableLeader,
+                "the cluster has no leader".to_owned(),
+            ));
         }
         let last = self.ledger.last();
         machines.members().into_iter().find_map(|member| {
@@ -24,10 +28,12 @@ impl Checkers {
             }
             let member = show::member(member);
             if machine.process.is_none() {
-                return Some(format!("{member} is not running"));
+                return Some(("converge.live".into(), format!("{member} is not running")));
             }
             (applied != last).then(|| {
-                format!("{member} has applied index {applied}, but the commit index is {last}")
+                let lag =
+                    format!("{member} has applied index {applied}, but the commit index is {last}");
+                (Symptom::StalledReplication, lag)
             })
         })
     }

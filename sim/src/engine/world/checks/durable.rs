@@ -11,9 +11,10 @@ use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 
 use super::Checkers;
-use crate::check::outcome::Checked;
+use crate::check::outcome::{Checked, Diagnose, DiagnosedViolation, violation};
 use crate::check::snapshot::{self, CheckpointChecker};
-use crate::check::{Facts, Violation, configuration, durability, show};
+use crate::check::symptoms::Symptom;
+use crate::check::{Facts, configuration, durability, show};
 use crate::engine::world::machine::{Machine, Process};
 use crate::runtime::disk::SimDisk;
 
@@ -48,7 +49,13 @@ impl Checkers {
         }
         let options = self.setup.wal_options();
         let shadow = self.raft.shadow(member);
-        durability::check_power_loss(&mut self.facts, member, disk, &options, shadow)
+        Ok(durability::check_power_loss(
+            &mut self.facts,
+            member,
+            disk,
+            &options,
+            shadow,
+        )?)
     }
 
     /// Checks the ranges of Raft entries that the member read from its WAL in order to back them
@@ -61,13 +68,17 @@ impl Checkers {
         copies: &[Copied],
     ) -> Checked {
         let made = copies.len();
-        self.facts.expect("durable.copied", made == requested, || {
-            let member = show::member(member);
-            format!("{member} made {made} copies of its WAL, but {requested} were requested")
-        })?;
+        self.facts
+            .check(Symptom::WrongCopyCount, made == requested, || {
+                let member = show::member(member);
+                format!("{member} made {made} copies of its WAL, but {requested} were requested")
+            })?;
         let shadow = self.raft.shadow(member);
         let mut copies = copies.iter();
-        copies.try_for_each(|it| durability::check_copy(&mut self.facts, member, it, shadow))
+        Ok(
+            copies
+                .try_for_each(|it| durability::check_copy(&mut self.facts, member, it, shadow))?,
+        )
     }
 
     /// Checks that the member has synced the entries of the checkpoint that it starts to write. A
@@ -77,10 +88,13 @@ impl Checkers {
         // An initial member can recreate the bootstrap entries from its flags.
         let is_synced = index <= self.setup.options.members
             || shadow.durable.term(index) == shadow.memory.term(index);
-        self.facts.expect("raft.purge-order", is_synced, || {
-            let member = show::member(member);
-            format!("{member} started a checkpoint ahead of its WAL: entry {index} is not synced")
-        })
+        self.facts
+            .check(Symptom::CheckpointAheadOfWal, is_synced, || {
+                let member = show::member(member);
+                format!(
+                    "{member} started a checkpoint ahead of its WAL: entry {index} is not synced"
+                )
+            })
     }
 
     /// Records that a member has written a checkpoint. A randomly chosen fraction of checkpoints is
@@ -116,7 +130,7 @@ impl Checkers {
         self.count("image looked into");
         let known = (&self.ledger, &self.raft.history);
         self.snapshots
-            .check(&mut self.facts, known, member, index, bytes)
+            .check_file(&mut self.facts, known, member, index, bytes)
     }
 
     /// Checks that a snapshot message carries the membership at the snapshot's index, even if the
@@ -133,6 +147,7 @@ impl Checkers {
         let (index, found) = (metadata.index, &metadata.conf_state);
         let expected = self.raft.history.at(index);
         configuration::check(&mut self.facts, from, index, found, expected)
+            .shows(Symptom::WrongSnapshotMembership)
             .map_err(|it| it.with_summary("a snapshot was sent with the wrong membership"))
     }
 
@@ -142,6 +157,7 @@ impl Checkers {
         let (facts, shadow) = (&mut Facts::new(), self.raft.shadow(member));
         self.raft.check_written(facts, member)?;
         durability::check_power_loss(facts, member, disk, &self.setup.wal_options(), shadow)
+            .map_err(DiagnosedViolation::from)
             .map_err(|it| it.with_summary("a power loss now would lose synced data"))
     }
 
@@ -157,7 +173,7 @@ impl Checkers {
                 "{} would have no valid checkpoint after a power loss: {error}",
                 show::member(member)
             );
-            Violation::new("durable.platter", detail)
+            DiagnosedViolation::new("durable.platter", detail)
         })?;
         let found = loaded.as_ref().map_or(0, |(it, _)| it.consistent_index.0);
         let expected = self.checkpoints.index_of(member);
@@ -169,7 +185,7 @@ impl Checkers {
                  {expected}, but the durable checkpoint is at index {found}",
                 show::member(member)
             );
-            return Err(Violation::new("durable.platter", detail));
+            return violation("durable.platter", detail);
         }
         // For a running member, the checkpoint must be at the index that the member reported. For a
         // stopped member, use the index in the file: the member may have renamed a newer checkpoint

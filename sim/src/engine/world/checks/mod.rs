@@ -37,6 +37,7 @@ use crate::check::purging::CheckpointIndexes;
 use crate::check::raft::Raft;
 use crate::check::snapshot::CheckpointChecker;
 use crate::check::state::Hashes;
+use crate::check::symptoms::Symptom;
 use crate::check::{Facts, show};
 use crate::oracle::model::Model;
 use crate::runtime::initial_members::name;
@@ -110,11 +111,11 @@ impl Checkers {
     /// that `detail` produces.
     pub(crate) fn expect(
         &mut self,
-        property: &'static str,
+        symptom: impl Into<Symptom>,
         holds: bool,
         detail: impl FnOnce() -> String,
     ) -> Checked {
-        self.facts.expect(property, holds, detail)
+        self.facts.check(symptom, holds, detail)
     }
 
     /// Counts one check of `property` that has passed.
@@ -201,7 +202,7 @@ impl Checkers {
             .on_lock_acquired(client, terms.max().unwrap_or_default());
 
         self.locks
-            .on_acquired(&mut self.facts, &self.ledger, client, acquisition)
+            .check_acquisition(&mut self.facts, &self.ledger, client, acquisition)
     }
 
     /// Adds the start of an operation to the history that is checked for linearizability. Call this
@@ -242,7 +243,7 @@ impl Checkers {
             return Ok(());
         }
         let stream = &mut Stream::new(self.setup.seed, Purpose::Audit, 1);
-        let tampered = history::check(&mut self.facts, &self.ledger, &recorded, stream)?;
+        let tampered = history::diagnose(&mut self.facts, &self.ledger, &recorded, stream)?;
         self.count("history judged from outside");
         self.count(match tampered {
             TamperVerdict::Seen => "falsified history seen by both",
@@ -268,7 +269,7 @@ impl Checkers {
         {
             return Ok(());
         }
-        self.hashes.record(&mut self.facts, member, hash)
+        self.hashes.compare(&mut self.facts, member, hash)
     }
 
     /// Adds the findings of a member's corruption check to the run's event trace, and verifies that
@@ -290,8 +291,9 @@ impl Checkers {
             }
         }
         let voters = self.voter_count();
-        self.corruption
-            .on_compared(&mut self.facts, voters, member, findings)
+        Ok(self
+            .corruption
+            .on_compared(&mut self.facts, voters, member, findings)?)
     }
 
     /// Checks the outcome of a member's initial corruption check. The member must refuse to start
@@ -314,7 +316,7 @@ impl Checkers {
             false => "failed the initial corruption check",
         };
         let is_correct = starts != has_mismatch;
-        self.facts.expect("corruption.start", is_correct, || {
+        self.facts.check("corruption.start", is_correct, || {
             let peers = peers.iter().map(|peer| match &peer.answer {
                 Ok(other) => (peer.member, show::hash(other.hash).to_string()),
                 Err(error) => (peer.member, error.to_string()),

@@ -6,8 +6,9 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::Checkers;
-use crate::check::outcome::Checked;
+use crate::check::outcome::{Checked, Diagnose};
 use crate::check::quota::{self, QuotaUsage};
+use crate::check::symptoms::Symptom;
 use crate::check::{show, state};
 use crate::engine::world::machine::{Machines, PendingRequest, Process};
 
@@ -33,7 +34,12 @@ impl Checkers {
             came_bytes: pending.size_bytes,
             applied_bytes: (!before.may_have_shrunk).then_some(before.least_bytes),
         };
-        quota::check_success(&mut self.facts, member, request, usage)
+        Ok(quota::check_success(
+            &mut self.facts,
+            member,
+            request,
+            usage,
+        )?)
     }
 
     /// Handles a write that returned a no-space error. Such a write can still have been applied.
@@ -93,7 +99,7 @@ impl Checkers {
         let kvs = held.expect("the current revision can be read").kvs;
         let empty_bytes = self.setup.quota_bytes() as u64 - free_bytes;
         let sizes = (view.size_bytes(), empty_bytes);
-        quota::check_size(&mut self.facts, member, sizes, &kvs)
+        quota::check_size(&mut self.facts, member, sizes, &kvs).shows(Symptom::UnderestimatedSize)
     }
 
     /// Checks that a committed NOSPACE alarm is plausible: the run must have a storage quota, and
@@ -104,10 +110,11 @@ impl Checkers {
         member: MemberId,
     ) -> Checked {
         let is_possible = self.setup.has_quota() && machines.contains_key(&member);
-        self.facts.expect("quota.space", is_possible, || {
-            let member = show::member(member);
-            format!("NOSPACE was raised for {member}, which has no quota")
-        })?;
+        self.facts
+            .check(Symptom::AlarmWithoutQuota, is_possible, || {
+                let member = show::member(member);
+                format!("NOSPACE was raised for {member}, which has no quota")
+            })?;
         self.owes_alarm.clear();
         self.count("alarm: NOSPACE");
         Ok(())

@@ -72,7 +72,7 @@ impl Checkers {
                 compacted,
             };
             let (facts, ledger) = (&mut self.facts, &self.ledger);
-            linearizability::on_observed_read(facts, property, ledger, &read, min_revision)
+            linearizability::check_read(facts, property, ledger, &read, min_revision)
                 .map_err(|it| it.with_context(&format!("served by {}", show::member(member))))
         };
         match call {

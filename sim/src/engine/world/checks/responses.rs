@@ -14,8 +14,9 @@ use crate::case::options::Options;
 use crate::check::contract::{self, RequestCategory};
 use crate::check::lease::Promise;
 use crate::check::lease_queries::{check_attached, check_listed, check_remaining_ttl};
-use crate::check::outcome::Checked;
-use crate::check::{Violation, convergence, durability, linearizability, read_index, show, strict};
+use crate::check::outcome::{Checked, Diagnose, DiagnosedViolation};
+use crate::check::symptoms::Symptom;
+use crate::check::{convergence, durability, linearizability, read_index, show, strict};
 use crate::engine::world::machine::{Machine, PendingRequest, Process};
 use crate::engine::world::workload::call::{Call, Reply};
 
@@ -45,7 +46,7 @@ impl Checkers {
         let is_valid = pending
             .as_ref()
             .is_some_and(|it| it.call.is_valid_response(result));
-        self.facts.expect("contract.answer", is_valid, || {
+        self.facts.check("contract.answer", is_valid, || {
             let (member, id, outcome) = (show::member(member), ticket.0, show::outcome(result));
             match pending.as_ref().map(|pending| &pending.call) {
                 Some(call) => format!(
@@ -143,13 +144,23 @@ impl Checkers {
         let is_wrong = !self.is_removed(member)
             && self.is_false_not_leader(process, pending, error)
             || is_fault_free && self.needs_fault(pending, error);
-        self.facts.expect("contract.error", !is_wrong, || {
+        let symptom = match pending.call {
+            Call::Renew(_) => Symptom::NeedlessRenewalError,
+            _ => Symptom::NeedlessError,
+        };
+        self.facts.check(symptom, !is_wrong, || {
             let (member, call, error) = (show::member(member), &pending.call, show::error(error));
             let failure = format!("{error} after {waited:?}");
             format!("{member} failed a request ({call}) that no fault prevented: {failure}")
         })?;
         let timeout = self.setup.options.request_timeout;
-        contract::check_error(&mut self.facts, kind, error, waited, timeout)
+        Ok(contract::check_error(
+            &mut self.facts,
+            kind,
+            error,
+            waited,
+            timeout,
+        )?)
     }
 
     /// Returns whether `error` is a `NotLeader` error that the member should not have returned. The
@@ -205,7 +216,7 @@ impl Checkers {
         let waited = now.since(pending.handled_at);
         let timeout = self.setup.options.request_timeout;
         let in_time = waited < timeout;
-        self.facts.expect("contract.patience", in_time, || {
+        self.facts.check("contract.patience", in_time, || {
             let (member, call) = (show::member(member), &pending.call);
             let limit = format!("the request timeout is {timeout:?}");
             format!("{member} served a request ({call}) after {waited:?}, but {limit}")
@@ -220,9 +231,17 @@ impl Checkers {
         pending: &PendingRequest,
         result: &Reply,
     ) -> Checked {
-        let request = match result {
-            Ok(Response::ReadReady) => "a linearizable read",
-            Ok(Response::LeaseRenewed { .. }) => "a lease renewal",
+        let (request, unconfirmed, deposed) = match result {
+            Ok(Response::ReadReady) => (
+                "a linearizable read",
+                Symptom::UnconfirmedRead,
+                "raft.confirmed".into(),
+            ),
+            Ok(Response::LeaseRenewed { .. }) => (
+                "a lease renewal",
+                Symptom::UnconfirmedRenewal,
+                Symptom::UnconfirmedRenewal,
+            ),
             _ => return Ok(()),
         };
         let (facts, raft) = (&mut self.facts, &self.raft);
@@ -233,21 +252,23 @@ impl Checkers {
             let confirmed = raft
                 .confirmations
                 .check_request(facts, history, member, request, term, since_ns);
-            confirmed.map_err(|it| match self.ledger.get(position.committed) {
-                Some(last) if last.entry.term < term => {
-                    let detail = format!(
-                        "{} had not yet committed an entry as leader in term {term}, but it \
+            confirmed.shows(unconfirmed).map_err(|it| {
+                match self.ledger.get(position.committed) {
+                    Some(last) if last.entry.term < term => {
+                        let detail = format!(
+                            "{} had not yet committed an entry as leader in term {term}, but it \
                          served {request} without confirmation from a quorum",
-                        show::member(member)
-                    );
-                    Violation::new(it.property, detail)
+                            show::member(member)
+                        );
+                        DiagnosedViolation::new(unconfirmed, detail)
+                    }
+                    _ => it,
                 }
-                _ => it,
             })?;
         }
         let newest = pending.latest_leader_term;
         let newest = (newest, raft.leader_in(newest));
-        read_index::check_term(facts, member, request, term, newest)
+        read_index::check_term(facts, member, request, term, newest).shows(deposed)
     }
 
     /// Passes a successful lease grant or renewal to the lease checker.
@@ -265,11 +286,11 @@ impl Checkers {
             (Call::Renew(lease), Ok(Response::LeaseRenewed { ttl })) if *ttl > 0 => {
                 self.count("lease renewed");
                 self.leases
-                    .on_renewed(&mut self.facts, promise(*lease, *ttl))
+                    .check_renewal(&mut self.facts, promise(*lease, *ttl))
             }
             (Call::Propose(_), Ok(Response::LeaseGrant(granted))) => self
                 .leases
-                .on_granted(&mut self.facts, promise(granted.id, granted.ttl)),
+                .on_promise(&mut self.facts, promise(granted.id, granted.ttl)),
             _ => Ok(()),
         }
     }
@@ -291,7 +312,13 @@ impl Checkers {
         }
         if !self.exempts_altered(process.member) {
             let committed = pending.commit_at_arrival;
-            linearizability::on_write(&mut self.facts, &self.ledger, ticket.0, committed, result)?;
+            linearizability::check_write(
+                &mut self.facts,
+                &self.ledger,
+                ticket.0,
+                committed,
+                result,
+            )?;
         }
         if result.is_ok() {
             self.check_write_within_quota(process, pending, request)?;
@@ -334,6 +361,7 @@ impl Checkers {
         };
         let (facts, committed) = (&mut self.facts, pending.commit_at_arrival);
         check_listed(facts, &self.ledger, member, committed, about, &reported)
+            .shows(Symptom::StaleLeaseQuery)
     }
 
     /// Checks a `LeaseLeases` response against the reference model. The model keeps no history of
@@ -350,7 +378,8 @@ impl Checkers {
             let mut listed: Vec<_> = response.leases.iter().map(|lease| lease.id).collect();
             listed.sort_unstable();
             let expected: Vec<_> = self.ledger.model().leases().collect();
-            convergence::check_leases(&mut self.facts, member, &listed, &expected)?;
+            convergence::check_leases(&mut self.facts, member, &listed, &expected)
+                .shows(Symptom::WrongLeaseList)?;
         }
         Ok(())
     }

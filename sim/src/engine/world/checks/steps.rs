@@ -11,8 +11,9 @@ use quorate_proto::{decode, etcdserverpb as pb};
 use super::Checkers;
 use crate::check::convergence::{self, FinalState};
 use crate::check::members::Members;
-use crate::check::outcome::Checked;
+use crate::check::outcome::{Checked, Diagnose, DiagnosedViolation};
 use crate::check::raft::Position;
+use crate::check::symptoms::Symptom;
 use crate::check::{Facts, configuration, contract, show, state};
 use crate::engine::world::machine::{Machine, Machines, PendingRequest, Process, Promotion};
 use crate::engine::world::recorder::Recorder;
@@ -45,8 +46,10 @@ impl Checkers {
                 self.unaudited.insert(member);
             }
             let facts = &mut self.facts;
-            self.raft.on_write(facts, member, write)?;
-            self.checkpoints.check_write(facts, member, write)?;
+            self.raft
+                .on_write(facts, member, write)
+                .shows(Symptom::InvalidWalWrite)?;
+            self.checkpoints.check_wal_write(facts, member, write)?;
         }
         Ok(())
     }
@@ -105,12 +108,14 @@ impl Checkers {
             self.leases.on_leader(now_ns);
         }
         let (facts, ledger) = (&mut self.facts, &mut self.ledger);
-        self.raft.on_position(facts, ledger, member, position)?;
+        self.raft.check_position(facts, ledger, member, position)?;
         let view = node.view();
         if !self.corruption.is_altered(member) {
             state::check_revisions(facts, ledger, member, applied, &view)?;
         }
-        self.checkpoints.check_applied(facts, member, applied)?;
+        self.checkpoints
+            .check_applied(facts, member, applied)
+            .shows(Symptom::CheckpointAheadOfApplied)?;
         if applied != before.applied {
             let history = &self.raft.history;
             // The applied index is zero after a restart, which can bring back an older configuration.
@@ -185,8 +190,9 @@ impl Checkers {
             pb::AlarmType::Corrupt if is_raised => {
                 self.count("alarm: CORRUPT");
                 let voters = self.voter_count();
-                self.corruption
-                    .on_alarm(&mut self.facts, voters, id, member)
+                Ok(self
+                    .corruption
+                    .on_alarm(&mut self.facts, voters, id, member)?)
             }
             pb::AlarmType::Nospace if is_raised => self.check_no_space_alarm(machines, member),
             _ => Ok(()),
@@ -206,15 +212,17 @@ impl Checkers {
             _ => None,
         });
         let Some(reported) = reported else {
-            return self.facts.expect("members.urls", !is_first_step, || {
-                let member = show::member(member);
-                format!("{member} started without giving its transport a peer list")
-            });
+            return self
+                .facts
+                .check(Symptom::MissingPeerList, !is_first_step, || {
+                    let member = show::member(member);
+                    format!("{member} started without giving its transport a peer list")
+                });
         };
         let reported = reported.iter().map(|it| (it.member, it.peer_urls.clone()));
         let applied = self.raft.position(member).applied;
         let addresses = &self.raft.addresses;
-        addresses.check_transport(&mut self.facts, member, applied, &reported.collect())
+        Ok(addresses.check_transport(&mut self.facts, member, applied, &reported.collect())?)
     }
 
     /// Checks that the member's Raft configuration matches the committed log at its applied index.
@@ -226,7 +234,13 @@ impl Checkers {
             return Ok(());
         }
         let (found, expected) = (node.conf_state(), self.raft.history.at(applied));
-        configuration::check(&mut self.facts, member, applied, &found, expected)
+        Ok(configuration::check(
+            &mut self.facts,
+            member,
+            applied,
+            &found,
+            expected,
+        )?)
     }
 
     /// Checks the following after a member has processed a batch of inputs:
@@ -259,6 +273,7 @@ impl Checkers {
         let span = (before, applied);
         self.leases
             .check_keys(&mut self.facts, &self.ledger, member, span, &view)
+            .shows(Symptom::WrongKeysAfterRevocation)
     }
 
     /// Checks that the member times out requests promptly: after its Raft state machine has handled
@@ -274,7 +289,7 @@ impl Checkers {
         let timeout = self.setup.options.request_timeout;
         let waited = now.since(oldest.handled_at);
         let in_time = waited <= timeout + self.setup.options.tick;
-        self.facts.expect("contract.patience", in_time, || {
+        self.facts.check("contract.patience", in_time, || {
             format!(
                 "{} has not responded to a request ({}) after {waited:?}, but the request timeout \
                  is {timeout:?}",
@@ -346,7 +361,8 @@ impl Checkers {
             return Ok(());
         }
         let view = process.node.view();
-        state::check_content(&mut self.facts, &self.ledger, member, &view)?;
+        state::check_content(&mut self.facts, &self.ledger, member, &view)
+            .shows(Symptom::WrongData)?;
         self.check_reported_size(member, &view)?;
         // Compute two hashes. The first is at the current revision, for which the argument is 0.
         // The second is at the current revision rounded down to a multiple of 8, so that members at
@@ -361,7 +377,7 @@ impl Checkers {
             }
             let hash = self
                 .hashes
-                .check(&mut self.facts, member, &view, revision)?;
+                .compute(&mut self.facts, member, &view, revision)?;
             if let Some(hash) = hash {
                 recorder.trace_hash(7, member, "computes HashKV", hash);
             }
@@ -380,6 +396,7 @@ impl Checkers {
                 if let Some(cursor) = process.hub.cursor(*stream, id) {
                     watch
                         .check_cursor(&mut Facts::new(), &self.ledger, *requested, cursor)
+                        .map_err(DiagnosedViolation::from)
                         .map_err(|it| it.with_context(&watcher_on(*number, member)))?;
                 }
             }
@@ -395,7 +412,7 @@ impl Checkers {
         let (facts, ledger) = (&mut Facts::new(), &self.ledger);
         state::check_history(facts, ledger, member, applied, &view)?;
         state::check_revisions(facts, ledger, member, applied, &view)?;
-        state::check_content(facts, ledger, member, &view)?;
+        state::check_content(facts, ledger, member, &view).shows(Symptom::WrongData)?;
         node.check_content();
         process.hub.check();
         self.inspect_watches(process, watchers)?;
@@ -425,7 +442,7 @@ impl Checkers {
             };
             states.insert(member, final_state);
         }
-        convergence::check(&mut self.facts, &states)
+        convergence::compare_states(&mut self.facts, &states)
     }
 
     /// Returns the revision halfway between the compact revision and the current revision, together

@@ -13,9 +13,10 @@ use quorate_proto::raftpb::MessageType;
 
 use super::Checkers;
 use crate::check::members::Members;
-use crate::check::outcome::Checked;
+use crate::check::outcome::{Checked, Diagnose};
 use crate::check::raft::Position;
 use crate::check::show;
+use crate::check::symptoms::Symptom;
 use crate::check::timely::NodeStep;
 use crate::check::timely::checkpoints::CheckpointSchedule;
 use crate::check::timely::hash_checks::HashCheckSchedule;
@@ -426,7 +427,7 @@ impl Checkers {
         if exits {
             timers.removed_at = None;
         }
-        self.facts.expect("timely.lifecycle", exits == (waited >= EXIT_DELAY), || {
+        self.facts.check("timely.lifecycle", exits == (waited >= EXIT_DELAY), || {
             let how = if exits { "exited early" } else { "is overdue to exit" };
             format!(
                 "{} {how}: it applied its removal {waited:?} ago, and the delay is {EXIT_DELAY:?}",
@@ -446,7 +447,7 @@ impl Checkers {
         timers.publication.take_if(|_| node.status().is_published);
         let publication = timers.publication.as_mut();
         let is_late = publication.is_some_and(|it| it.is_late(health, now_ns, Some(PUBLISH_RETRY)));
-        facts.expect("timely.lifecycle", !is_late, || {
+        facts.check(Symptom::LatePublication, !is_late, || {
             let member = show::member(member);
             format!("{member} is overdue to publish its name and client URLs in a healthy cluster")
         })?;
@@ -497,13 +498,19 @@ impl Checkers {
             return Ok(());
         }
         let took = machine.clock.read(now_ns).since(pending.handled_at);
-        health.check_request(
-            facts,
-            process.member,
-            &pending.call,
-            pending.arrived_ns,
-            took,
-        )
+        let symptom = match pending.call {
+            Call::Renew(_) => Symptom::LateRenewal,
+            _ => "timely.request".into(),
+        };
+        health
+            .check_request(
+                facts,
+                process.member,
+                &pending.call,
+                pending.arrived_ns,
+                took,
+            )
+            .shows(symptom)
     }
 }
 

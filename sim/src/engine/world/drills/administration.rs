@@ -19,6 +19,7 @@ use quorate_proto::membershippb::DowngradeInfoSetRequest;
 use super::peer_urls::PeerUrl;
 use super::{Drill, step};
 use crate::check::outcome::Checked;
+use crate::check::symptoms::Symptom;
 use crate::engine::world::solo::{Progress, Solo};
 use crate::engine::world::workload::call::Reply;
 
@@ -112,7 +113,7 @@ impl Drill<'_> {
         let query = Request::LeaseTimeToLive { id, keys: false };
         let found = succeed("a TTL query", solo.request(query))?;
         let is_renewed = matches!(&found, Response::LeaseTimeToLive(it) if it.ttl > ttl / 2);
-        self.checks.expect("lease.never-early", is_renewed, || {
+        self.checks.expect(Symptom::LostRenewal, is_renewed, || {
             format!("a restart undid the renewal of a lease: {found:?}")
         })
     }
@@ -133,12 +134,13 @@ impl Drill<'_> {
         for _ in 0..URL_UPDATES {
             let url = PeerUrl::sample(&mut self.stream);
             let (text, problem) = (&url.text, url.check().err());
-            self.checks.expect("members.urls", problem.is_none(), || {
-                format!(
-                    "a peer URL was parsed wrongly: {text:?} {}",
-                    problem.unwrap_or_default()
-                )
-            })?;
+            self.checks
+                .expect(Symptom::WrongUrlValidation, problem.is_none(), || {
+                    format!(
+                        "a peer URL was parsed wrongly: {text:?} {}",
+                        problem.unwrap_or_default()
+                    )
+                })?;
             let is_valid = url.canonical.is_some();
             let peer_urls = vec![url.canonical.unwrap_or(url.text)];
             let update = MembersChange::UpdateUrls {
@@ -147,19 +149,21 @@ impl Drill<'_> {
             };
             let error = step("a URL update", solo.request(Request::ChangeMembers(update)))?.err();
             let is_right = error == (!is_valid).then_some(RequestError::MemberBadURLs);
-            self.checks.expect("members.urls", is_right, || {
-                format!("a URL update had the wrong result: {peer_urls:?} gave {error:?}")
-            })?;
+            self.checks
+                .expect(Symptom::WrongUrlValidation, is_right, || {
+                    format!("a URL update had the wrong result: {peer_urls:?} gave {error:?}")
+                })?;
             if is_valid {
                 expected = peer_urls;
             }
         }
         self.restart(solo)?;
         let found = learner(&solo.node().status()).map(|it| it.peer_urls.clone());
-        self.checks
-            .expect("members.urls", found.as_ref() == Some(&expected), || {
-                format!("a restart changed a member's peer URLs from {expected:?} to {found:?}")
-            })
+        self.checks.expect(
+            Symptom::UrlsChangedByRestart,
+            found.as_ref() == Some(&expected),
+            || format!("a restart changed a member's peer URLs from {expected:?} to {found:?}"),
+        )
     }
 
     /// Gives a user many roles, and compares the server's own permission checks with the results
@@ -215,9 +219,10 @@ impl Drill<'_> {
             let is_right = rules.permit_admin(&identity).is_ok() == is_admin
                 && may_use(USER) == is_admin
                 && roles[1..].iter().all(|key| may_use(key) == has_all);
-            self.checks.expect("auth.decision", is_right, || {
-                format!("a permission check was wrong for user {:?}", identity.user)
-            })?;
+            self.checks
+                .expect(Symptom::WrongEditedPermission, is_right, || {
+                    format!("a permission check was wrong for user {:?}", identity.user)
+                })?;
         }
         Ok(())
     }
@@ -255,15 +260,18 @@ impl Drill<'_> {
         };
         let is_wider = matches!(found, Response::RoleGet(it) if it.perm.iter().any(is_stale))
             && kind != Type::Readwrite;
-        self.checks
-            .expect("auth.decision", is_predicted == is_wider, || {
-                format!("a stale permission was mispredicted for the grant {granted:?}")
-            })
+        self.checks.expect(
+            Symptom::WrongEditedPermission,
+            is_predicted == is_wider,
+            || format!("a stale permission was mispredicted for the grant {granted:?}"),
+        )
     }
 
     fn expect_response(&mut self, holds: bool, problem: &str) -> Checked {
         self.checks
-            .expect("contract.error", holds, || problem.to_owned())
+            .expect(Symptom::WrongAdministrativeResult, holds, || {
+                problem.to_owned()
+            })
     }
 }
 

@@ -12,9 +12,10 @@ use quorate_core::node::LogContents;
 
 use super::tampering::{Damage, NO_FAULTS, flip_bit, truncate};
 use super::wal_damage::Segments;
-use super::{Drill, step};
-use crate::check::outcome::Checked;
+use super::{Drill, OFFLINE_TOOL, READ_PATH, step};
+use crate::check::outcome::{Checked, Diagnose};
 use crate::check::state;
+use crate::check::symptoms::Symptom;
 use crate::runtime::disk::SimDisk;
 use crate::runtime::random::Stream;
 
@@ -62,15 +63,18 @@ impl Drill<'_> {
         let startup = match self.open(&mut spare) {
             Err(_) if !must_start => {
                 let is_unchanged = self.files(&spare.disk) == before;
-                return self
-                    .expect_recovered(is_unchanged, "a refused data directory was modified");
+                return self.checks.expect(
+                    Symptom::RejectedDirectoryModified,
+                    is_unchanged,
+                    || "a refused data directory was modified".to_owned(),
+                );
             }
             opened => opened?,
         };
         let found = startup.wal_contents.unwrap_or_default();
         let is_same = (found.hard_state, found.snapshot_index, &found.entries)
             == (log.hard_state, log.snapshot_index, &log.entries);
-        self.checks.expect("durable.recovered", is_same, || {
+        self.checks.expect(Symptom::UndetectedDamage, is_same, || {
             let [found, intact] = [&found, log].map(describe);
             format!("a member accepted a damaged WAL and recovered {found} instead of {intact}")
         })?;
@@ -84,16 +88,15 @@ impl Drill<'_> {
                 let rows = loaded.rows.collect::<Result<Vec<_>, _>>();
                 rows.map(|rows| (loaded.contents, rows))
             };
-            let is_same = step("reading", load(found))? == step("reading", load(expected))?;
-            self.expect_recovered(is_same, "a member accepted a damaged checkpoint")?;
+            let read = |file| step("reading", load(file)).hinted(READ_PATH);
+            let is_same = read(found)? == read(expected)?;
+            self.checks.expect(Symptom::UndetectedDamage, is_same, || {
+                "a member accepted a damaged checkpoint".to_owned()
+            })?;
         }
         let view = startup.recovered.view();
         state::check_content(&mut self.checks.facts, &self.checks.ledger, spare.id, &view)
-    }
-
-    fn expect_recovered(&mut self, holds: bool, problem: &str) -> Checked {
-        self.checks
-            .expect("durable.recovered", holds, || problem.to_owned())
+            .hinted(OFFLINE_TOOL)
     }
 
     /// Returns the contents of the WAL directory's files and of the checkpoint.

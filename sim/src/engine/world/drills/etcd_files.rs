@@ -11,6 +11,7 @@ use super::administration::{LEARNER, is_serving, succeed};
 use super::tampering::{NO_FAULTS, as_etcd, rewrite_as_etcd};
 use super::{Drill, Spare, damage_members, step};
 use crate::check::outcome::Checked;
+use crate::check::symptoms::Symptom;
 use crate::engine::world::solo::Solo;
 
 impl Drill<'_> {
@@ -138,9 +139,12 @@ impl Drill<'_> {
             self.open(&mut spare)?.recovered.members(),
             &contents.members,
         );
-        self.checks.expect("recover.kept", found == *expected, || {
-            format!("migration from etcd gave the wrong members: {found:?}, expected {expected:?}")
-        })
+        self.checks
+            .expect(Symptom::WrongMigration, found == *expected, || {
+                format!(
+                    "migration from etcd gave the wrong members: {found:?}, expected {expected:?}"
+                )
+            })
     }
 
     /// Receives a snapshot with a wrong member list, as an etcd leader can send it.
@@ -183,7 +187,7 @@ impl Drill<'_> {
         let corrections = report.unwrap_or_default().corrections;
         let subject = format!("member {:x} ", wrong.expect("a member is wrong").0);
         let is_right = matches!(&corrections[..], [it] if it.to_string().starts_with(&subject));
-        self.checks.expect("recover.kept", is_right, || {
+        self.checks.expect(Symptom::WrongMigration, is_right, || {
             format!("a snapshot from etcd got the wrong corrections: {corrections:?}, expected one for {subject}")
         })
     }

@@ -8,7 +8,9 @@ use quorate_core::types::MemberId;
 
 use super::administration::{LEARNER, succeed};
 use super::{Drill, step};
-use crate::check::outcome::Checked;
+use crate::check::outcome::{Checked, Diagnose};
+use crate::check::source_hints::Hint;
+use crate::check::source_hints::modules::{CONSENSUS, NODE_RECOVER, OFFLINE};
 use crate::check::state;
 use crate::engine::world::offline::approve;
 use crate::engine::world::solo::{Progress, Solo, TASKS_MAX, step_together};
@@ -29,14 +31,14 @@ impl Drill<'_> {
 
         let startup = self.open(&mut restored)?;
         let mut leader = Solo::new(restored);
-        step("startup", leader.start(startup))?;
+        step("startup", leader.start(startup)).hinted(None)?;
         let add = Request::ChangeMembers(MembersChange::Add(record(LEARNER, true)));
-        succeed(GROWTH, leader.request(add))?;
+        succeed(GROWTH, leader.request(add)).hinted(REPLICATION)?;
         let startup = self.open(&mut joining)?;
         let mut learner = Solo::new(joining);
         learner.boot(leader.now_ns, startup);
         let mut members = [leader, learner];
-        step(GROWTH, catch_up(&mut members))?;
+        step(GROWTH, catch_up(&mut members)).hinted(REPLICATION)?;
 
         let data = |it: &Solo| it.node().view().read_range(&state::everything());
         let is_same = data(&members[0]) == data(&members[1]);
@@ -44,10 +46,15 @@ impl Drill<'_> {
             is_same,
             "growing a restored cluster gave the new member other data",
         )
+        .hinted(REPLICATION)
     }
 }
 
 const GROWTH: &str = "growing a restored cluster";
+const REPLICATION: Hint = Hint::new(
+    "replication after a restore",
+    &[CONSENSUS, OFFLINE, NODE_RECOVER],
+);
 
 fn record(id: MemberId, is_learner: bool) -> MemberRecord {
     MemberRecord {

@@ -29,8 +29,11 @@ use super::machine::{Machine, Machines};
 use super::offline::approve;
 use super::setup::Setup;
 use super::solo::Solo;
-use crate::check::outcome::Checked;
-use crate::check::{Violation, show, state};
+use crate::check::outcome::{Checked, Diagnose, violation};
+use crate::check::source_hints::Hint;
+use crate::check::source_hints::modules::*;
+use crate::check::symptoms::Symptom;
+use crate::check::{show, state};
 use crate::engine::machine::StartupState;
 use crate::runtime::disk::{DiskFaults, SimDisk};
 use crate::runtime::random::{Purpose, Stream};
@@ -42,6 +45,10 @@ const TIME_STREAM: u64 = 100;
 const MEMBER_STREAM: u64 = 101;
 /// The fraction of drills that include each optional part, in parts per million.
 const PART_PPM: u32 = 400_000;
+
+/// The hint for a regular checker that fails on the output of an offline tool.
+const OFFLINE_TOOL: Hint = Hint::new("offline tool", &[OFFLINE, CHECKPOINT, MVCC]);
+const READ_PATH: Hint = Hint::new("read path", &[MVCC]);
 
 /// A machine outside the simulated cluster.
 type Spare = Machine;
@@ -108,7 +115,9 @@ impl<'a> Drill<'a> {
             .read_file(DATABASE)
             .map(checkpoint::load)
             .transpose();
-        let contents = step("reading the checkpoint", loaded)?.map(|it| it.contents);
+        let hint = Hint::new("checkpoint load", &[CHECKPOINT, OFFLINE]);
+        let loaded = step("reading the checkpoint", loaded).hinted(hint)?;
+        let contents = loaded.map(|it| it.contents);
         // Without the log up to the checkpoint, the membership of an etcd file cannot be verified.
         let is_covered = |it: &Contents| {
             let index = it.consistent_index.0;
@@ -137,7 +146,8 @@ impl<'a> Drill<'a> {
 
     fn open(&self, spare: &mut Spare) -> Checked<StartupState> {
         let config = self.setup.node_config(spare.id, self.original, 0);
-        step("startup", spare.open(config, &self.setup.initial_members))
+        // Several tools have written the data directory, so the cause is unknown.
+        step("startup", spare.open(config, &self.setup.initial_members)).hinted(None)
     }
 
     fn expect(&mut self, holds: bool, problem: &str) -> Checked {
@@ -168,7 +178,8 @@ impl<'a> Drill<'a> {
         self.expect(
             is_right && backup.last_entry().0 == index,
             "a backup has the wrong revision",
-        )?;
+        )
+        .shows(Symptom::WrongRecoveredRevision)?;
         if self.stream.chance(PART_PPM) {
             let copy = Backup::open(file.clone(), &mut approve());
             self.grow_restored_cluster(step("opening a backup", copy)?)?;
@@ -195,8 +206,10 @@ impl<'a> Drill<'a> {
         self.expect(
             view.revision().0 == revision,
             "a restore changed the revision",
-        )?;
+        )
+        .shows(Symptom::WrongRecoveredRevision)?;
         state::check_content(&mut self.checks.facts, &self.checks.ledger, member, &view)
+            .hinted(OFFLINE_TOOL)
     }
 
     fn defragment(&mut self, disk: &mut SimDisk, contents: &Contents) -> Checked {
@@ -205,6 +218,7 @@ impl<'a> Drill<'a> {
         let index = contents.consistent_index.0;
         self.checks
             .check_snapshot_contents(self.original.id, index, file)
+            .hinted(OFFLINE_TOOL)
     }
 
     /// Gives the checkpoint a wrong member list and no storage version, as etcd 3.5 can. Startup or
@@ -215,17 +229,17 @@ impl<'a> Drill<'a> {
             it.storage_version.clone_from(&contents.storage_version);
             damage_members(it, &mut self.stream);
         });
-        step("migration", offline::set_storage_version(disk, None))?;
-        let format = step("migration", offline::storage_format(disk))?;
+        migration_step(offline::set_storage_version(disk, None))?;
+        let format = migration_step(offline::storage_format(disk))?;
         self.expect(
             format.storage_version.is_none(),
             "migration kept the storage version",
         )?;
         if self.stream.chance(300_000) {
-            step(
-                "migration",
-                offline::reconcile_membership(disk, &self.setup.wal_options()),
-            )?;
+            migration_step(offline::reconcile_membership(
+                disk,
+                &self.setup.wal_options(),
+            ))?;
         }
         let startup = self.open(spare)?;
         let roles = |members: &[MemberRecord]| -> BTreeSet<_> {
@@ -240,7 +254,7 @@ impl<'a> Drill<'a> {
         );
         let report = startup.recovered.reconciliation();
         self.checks.expect(
-            "recover.kept",
+            Symptom::WrongMigration,
             found == expected && report.is_some(),
             || {
                 format!(
@@ -260,8 +274,8 @@ impl<'a> Drill<'a> {
         if forced.is_err() && (spare.joins || self.checks.is_removed(member)) {
             return Ok(());
         }
-        let forced = step("--force-new-cluster", forced)?;
-        step("--force-new-cluster", startup.append_durably(forced.writes))?;
+        let forced = forcing_step(forced)?;
+        forcing_step(startup.append_durably(forced.writes))?;
         let log = startup.wal_contents.take().unwrap_or_default();
         let ledger = &self.checks.ledger;
         let kept = log.entries[..log.entries.len() - forced.dropped].iter();
@@ -278,9 +292,18 @@ impl<'a> Drill<'a> {
             startup = self.open(&mut spare)?;
         }
         let mut solo = Solo::new(spare);
-        step("--force-new-cluster", solo.start(startup))?;
+        forcing_step(solo.start(startup))?;
         self.check_forced(&solo, revision)?;
-        let administered = self.administer(&mut solo);
+        // A recovered cluster runs the same code as any other, whichever tool wrote its files.
+        let administered = self
+            .administer(&mut solo)
+            .or_else(|it| match it.diagnosis.symptom {
+                Symptom::WrongEditedPermission
+                | Symptom::LostRenewal
+                | Symptom::WrongUrlValidation
+                | Symptom::UrlsChangedByRestart => Err(it),
+                _ => Err(it).hinted(None),
+            });
         administered.map_err(|it| it.with_context("while administering the recovered cluster"))
     }
 
@@ -292,16 +315,25 @@ impl<'a> Drill<'a> {
         self.expect(
             is_alone,
             "--force-new-cluster left other members in the cluster",
-        )?;
-        self.check_committed("--force-new-cluster", &node.view(), revision)
+        )
+        .shows(Symptom::WrongForcedMembers)?;
+        let symptoms = [Symptom::DataLossInForcedCluster, Symptom::WrongForcedData];
+        self.check_committed("--force-new-cluster", symptoms, &node.view(), revision)
     }
 
     /// Checks that the `view` that `tool` recovered has the committed data up to `revision`.
-    fn check_committed(&mut self, tool: &str, view: &View, revision: i64) -> Checked {
-        self.expect(
-            view.revision().0 >= revision,
-            &format!("{tool} lost committed writes"),
-        )?;
+    /// `lost` and `changed` are the symptoms of missing and of different data.
+    fn check_committed(
+        &mut self,
+        tool: &str,
+        [lost, changed]: [Symptom; 2],
+        view: &View,
+        revision: i64,
+    ) -> Checked {
+        self.checks
+            .expect(lost, view.revision().0 >= revision, || {
+                format!("{tool} lost committed writes")
+            })?;
         // An entry that only this member has can compact the revision away.
         if view.compact_revision() > Revision(revision) {
             return Ok(());
@@ -312,11 +344,14 @@ impl<'a> Drill<'a> {
             revision,
             ..pb::RangeRequest::default()
         };
-        let found = step("reading", view.read_range(&everything))?.kvs;
+        let found = step("reading", view.read_range(&everything)).hinted(READ_PATH)?;
         let is_same = found
+            .kvs
             .iter()
             .eq(self.checks.ledger.model().keys_at(revision));
-        self.expect(is_same, &format!("{tool} changed committed data"))
+        self.checks.expect(changed, is_same, || {
+            format!("{tool} changed committed data")
+        })
     }
 
     fn administer(&mut self, solo: &mut Solo) -> Checked {
@@ -339,7 +374,16 @@ impl<'a> Drill<'a> {
 
 /// Turns the failure of a step that must succeed into a violation.
 fn step<T>(name: &str, result: Result<T, impl Display>) -> Checked<T> {
-    result.map_err(|error| Violation::new("recover.works", format!("{name} failed: {error}")))
+    result.or_else(|error| violation(Symptom::FailedDrillStep, format!("{name} failed: {error}")))
+}
+
+fn migration_step<T>(result: Result<T, impl Display>) -> Checked<T> {
+    let hint = Hint::new("migration", &[OFFLINE, APPLY_RECONCILE, CHECKPOINT]);
+    step("migration", result).hinted(hint)
+}
+
+fn forcing_step<T>(result: Result<T, impl Display>) -> Checked<T> {
+    step("--force-new-cluster", result).hinted(Symptom::WrongForcedMembers.hint())
 }
 
 /// Makes one of the errors that old versions of etcd leave in the `members` bucket.

@@ -9,6 +9,7 @@ use super::damage::damage_checkpoint;
 use super::wal_damage::Segments;
 use super::{Drill, step};
 use crate::check::outcome::Checked;
+use crate::check::symptoms::Symptom;
 use crate::runtime::disk::SimDisk;
 
 /// The number of copies in one drill. The first stays intact.
@@ -40,7 +41,8 @@ impl Drill<'_> {
                 result => step("salvage", result)?,
             };
             if copy == 0 || salvaged.doubts.is_empty() {
-                self.check_committed("salvage", &salvaged.state.view(), revision)
+                let symptoms = [Symptom::DataLossInSalvage; 2];
+                self.check_committed("salvage", symptoms, &salvaged.state.view(), revision)
                     .map_err(|it| it.with_context(&format!("after {damage}")))?;
             }
         }

@@ -199,7 +199,8 @@ impl Segment {
                 vec![snapshot, empty(index + 6, term)],
             ),
         };
-        let is_crash = name.starts_with("an uncommitted");
+        // A crash during a snapshot install can leave an uncommitted snapshot record.
+        let is_crash = matches!(&records[0], (Record::SNAPSHOT, data) if !data.is_empty());
         self.append(disk, records);
         let description = format!("appending {name} to {}", self.path);
         Some(Damage {

@@ -18,6 +18,7 @@ use super::state::{DETECTION_STEPS, Detection, Healing, Phase};
 use crate::check::outcome::Checked;
 use crate::check::show;
 use crate::check::state::everything;
+use crate::check::symptoms::Symptom;
 use crate::engine::world::workload::call::{
     Call, compact, delete_key, grant_lease, probe_key, probe_put,
 };
@@ -58,12 +59,12 @@ impl Healing {
         }
         let is_late = cx.now_ns > self.deadline_ns;
         let failed_start = cx.machines.values().any(|it| it.failed_initial_check);
-        if let Some(missing) = cx.checks.pending_activity(&cx.machines) {
+        if let Some((symptom, missing)) = cx.checks.pending_activity(&cx.machines) {
             // If a member refused to start because its hash differed from its peers', the
             // corruption has been detected. The remaining members are then not required to make
             // progress.
             let is_live = !is_late || failed_start;
-            cx.checks.expect("converge.live", is_live, || missing)?;
+            cx.checks.expect(symptom, is_live, || missing)?;
             return Ok(!is_late);
         }
         // The next step of this test compacts the store, which can remove the corrupted revision.
@@ -160,7 +161,7 @@ impl Healing {
             if cx.checks.raft.position(member).applied == last {
                 let reported = process.node.status().alarms;
                 let facts = &mut cx.checks.facts;
-                facts.expect("corruption.refusal", *reported == alarms, || {
+                facts.check(Symptom::WrongAlarmList, *reported == alarms, || {
                     format!(
                         "{} reports the alarms {}, but the committed log gives {}",
                         show::member(member),
@@ -188,10 +189,13 @@ impl Healing {
             cx.count("corrupt cluster without a quorum");
             return Ok(false);
         }
-        cx.checks.expect("converge.live", in_time, || {
-            let member = show::member(member);
-            format!("{member} did not both reject writes and serve reads while CORRUPT was raised")
-        })?;
+        cx.checks
+            .expect(Symptom::IgnoredCorruptAlarm, in_time, || {
+                let member = show::member(member);
+                format!(
+                    "{member} did not both reject writes and serve reads while CORRUPT was raised"
+                )
+            })?;
         Ok(true)
     }
 

@@ -39,6 +39,7 @@ use super::workload::call::{Call, grant_lease, probe_put};
 use super::{Command, Context};
 use crate::check::outcome::Checked;
 use crate::check::state::everything;
+use crate::check::symptoms::Symptom;
 use crate::check::{convergence, show};
 use crate::runtime::network::LinkFault;
 use state::{Healing, Phase, Round};
@@ -180,9 +181,9 @@ impl Healing {
 
     /// Fails the run if the deadline of the current phase has passed. `missing` describes what the
     /// cluster has not done yet.
-    fn check_deadline(&mut self, cx: &mut Context, missing: String) -> Checked {
+    fn check_deadline(&mut self, cx: &mut Context, symptom: Symptom, missing: String) -> Checked {
         let in_time = cx.now_ns <= self.deadline_ns;
-        cx.checks.expect("converge.live", in_time, || missing)
+        cx.checks.expect(symptom, in_time, || missing)
     }
 
     fn schedule_poll(&mut self) {
@@ -260,17 +261,20 @@ impl Healing {
         round: &Round,
     ) -> Checked {
         let missing = unfinished_work(cx, operator, round);
-        if let Some(missing) = missing.or_else(|| self.unmet_condition(cx, workload, round)) {
+        if let Some((symptom, missing)) =
+            missing.or_else(|| self.unmet_condition(cx, workload, round))
+        {
             if round.is_partial && healed_quorum_is_corrupted(cx, round) {
                 return self.waive_liveness(cx);
             }
-            self.check_deadline(cx, format!("{missing}, long after the faults ended"))?;
+            let missing = format!("{missing}, long after the faults ended");
+            self.check_deadline(cx, symptom, missing)?;
             self.schedule_poll();
             self.send_probes(cx, workload, round);
             return Ok(());
         }
         let facts = &mut cx.checks.facts;
-        facts.expect("converge.live", true, String::new)?;
+        facts.check("converge.live", true, String::new)?;
         if round.is_partial {
             cx.count("core worked alone");
             self.heal_all(cx);
@@ -279,7 +283,7 @@ impl Healing {
         for watcher in &workload.watchers {
             let missing = watcher.unmet_condition(&cx.checks.ledger);
             let is_live = missing.is_none();
-            facts.expect("watch.live", is_live, || missing.unwrap_or_default())?;
+            facts.check("watch.live", is_live, || missing.unwrap_or_default())?;
         }
         cx.checks
             .compare_final_states(&cx.machines, &mut cx.recorder)?;
@@ -331,7 +335,8 @@ impl Healing {
         let members = cx.machines.members();
         if let Some(member) = members.iter().find(|it| !cx.machines.can_be_probed(**it)) {
             let member = show::member(*member);
-            self.check_deadline(cx, format!("{member} did not write the final checkpoint"))?;
+            let missing = format!("{member} did not write the final checkpoint");
+            self.check_deadline(cx, Symptom::StalledCheckpoint, missing)?;
             self.schedule_poll();
             return Ok(true);
         }
@@ -354,7 +359,8 @@ impl Healing {
         let indexes: BTreeSet<_> = members.iter().map(checkpoint_index).collect();
         if indexes.len() > 1 {
             let indexes = show::list(indexes);
-            self.check_deadline(cx, format!("checkpoint indexes never converged: {indexes}"))?;
+            let missing = format!("checkpoint indexes never converged: {indexes}");
+            self.check_deadline(cx, "converge.live".into(), missing)?;
             self.request_final_checkpoints(cx, is_final);
             return Ok(true);
         }
@@ -364,7 +370,7 @@ impl Healing {
         });
         let checkpoints: BTreeMap<_, _> = checkpoints.collect();
         cx.count("images compared");
-        convergence::check_checkpoints(&mut cx.checks.facts, &checkpoints)?;
+        convergence::compare_checkpoints(&mut cx.checks.facts, &checkpoints)?;
         if let Some((member, bytes)) = checkpoints.into_iter().next() {
             let index = cx.machines[&member].checkpoint_index;
             cx.checks.check_snapshot_contents(member, index, bytes)?;
@@ -395,7 +401,7 @@ impl Healing {
         let all_ended = leases.check_all_expire(facts, cx.now_ns, since_ns, election_ns)?;
         let in_time = all_ended || cx.now_ns <= self.deadline_ns;
         let missing = || "leases never expired because the leader kept changing".to_owned();
-        facts.expect("converge.live", in_time, missing)?;
+        facts.check(Symptom::NoStableLeader, in_time, missing)?;
         if !all_ended {
             self.schedule_poll();
         }
@@ -442,21 +448,23 @@ fn heal_network_and_disks(cx: &mut Context) -> BTreeSet<MemberId> {
     members
 }
 
-fn unfinished_work(cx: &Context, operator: &Operator, round: &Round) -> Option<String> {
+fn unfinished_work(cx: &Context, operator: &Operator, round: &Round) -> Option<(Symptom, String)> {
     if !operator.is_idle() {
-        return Some("a membership change has not finished".to_owned());
+        let missing = "a membership change has not finished".to_owned();
+        return Some((Symptom::StalledMembershipChange, missing));
     }
     for member in &round.healed {
         let process = cx.machines[member].process.as_ref();
         if process.is_some_and(|it| it.has_damaged_value()) {
-            return Some(format!(
-                "{} has not repaired a value",
-                show::member(*member)
-            ));
+            let missing = format!("{} has not repaired a value", show::member(*member));
+            return Some(("converge.live".into(), missing));
         }
         if let Some(damage) = process.and_then(|it| it.node.damage().first()) {
-            let member = show::member(*member);
-            return Some(format!("{member} has not repaired a file: {damage}"));
+            let missing = format!(
+                "{} has not repaired a file: {damage}",
+                show::member(*member)
+            );
+            return Some((Symptom::UnrepairedFile, missing));
         }
     }
     None

@@ -67,10 +67,8 @@ impl Healing {
             if members.iter().all(|it| cx.machines.can_be_probed(*it)) {
                 return self.begin_lease_expiry(cx);
             }
-            self.check_deadline(
-                cx,
-                "a request got no response in an idle cluster".to_owned(),
-            )?;
+            let missing = "a request got no response in an idle cluster".to_owned();
+            self.check_deadline(cx, "converge.live".into(), missing)?;
             self.schedule_poll();
             return Ok(true);
         };

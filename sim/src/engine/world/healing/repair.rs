@@ -117,6 +117,7 @@ fn unrepaired(cx: &Context, operator: &Operator, rejoins: &Rejoins) -> Option<St
     };
     cx.checks
         .pending_activity(&cx.machines)
+        .map(|(_, missing)| missing)
         .or_else(|| members.iter().find_map(damage))
         .or_else(|| cx.checks.full_check_mismatch(&cx.machines))
 }

@@ -7,6 +7,7 @@ use quorate_core::error::RequestError;
 use quorate_core::types::{MemberId, Revision, Ticket};
 
 use crate::check::show;
+use crate::check::symptoms::Symptom;
 use crate::engine::world::workload::Workload;
 use crate::engine::world::workload::call::{Call, Reply};
 use crate::engine::world::{Command, Commands, Context};
@@ -204,50 +205,64 @@ impl Healing {
         cx: &Context,
         workload: &Workload,
         round: &Round,
-    ) -> Option<String> {
+    ) -> Option<(Symptom, String)> {
+        use Symptom::*;
+        let other = Other("converge.live");
         let (machines, checks) = (&cx.machines, &cx.checks);
         if checks.has_no_space() {
-            return Some("the NOSPACE alarm is still raised".to_owned());
+            return Some((other, "the NOSPACE alarm is still raised".to_owned()));
         }
         if let Some(member) = checks.owes_alarm() {
             let member = show::member(member);
-            return Some(format!(
-                "{member} exceeded its quota but has not raised NOSPACE"
-            ));
+            let missing = format!("{member} exceeded its quota but has not raised NOSPACE");
+            return Some((StalledAlarm, missing));
         }
         if self.awaits_corruption_check {
-            return Some("no leader has run the full corruption check".to_owned());
+            let missing = "no leader has run the full corruption check".to_owned();
+            return Some((StalledFullCheck, missing));
         }
         let last = checks.ledger.last();
         for &member in &round.healed {
-            let unmet = |problem: &str| Some(format!("{} {problem}", show::member(member)));
+            let unmet = |symptom, problem: &str| {
+                Some((symptom, format!("{} {problem}", show::member(member))))
+            };
             let Some(process) = &machines[&member].process else {
-                return unmet("is not running");
+                return unmet(other, "is not running");
             };
             let (writes, reads) = round.served.get(&member).copied().unwrap_or_default();
             if writes == 0 || reads == 0 {
                 let served = format!("{writes} writes and {reads} reads served");
-                return unmet(&format!("is not serving both writes and reads ({served})"));
+                let symptom = match (writes, reads) {
+                    (0, 0) => StalledReplication,
+                    (0, _) => StalledWrites,
+                    _ => StalledReads,
+                };
+                let problem = format!("is not serving both writes and reads ({served})");
+                return unmet(symptom, &problem);
             }
             if !workload.has_delivered_watch_event(member) {
-                return unmet("has not delivered any watch event");
+                return unmet(StalledWatch, "has not delivered any watch event");
             }
             let position = checks.raft.position(member);
             if position.applied != last {
-                return unmet(&format!(
-                    "has not caught up with commit index {last} ({position})"
-                ));
+                let problem = format!("has not caught up with commit index {last} ({position})");
+                return unmet(StalledReplication, &problem);
             }
             if let Some((Ticket(id), pending)) = process.pending.first_key_value() {
                 let call = &pending.call;
-                return unmet(&format!("has not responded to request {id:x} ({call})"));
+                let symptom = match call {
+                    Call::Propose(request) if request.compaction.is_some() => StalledCompaction,
+                    _ => StalledRequest,
+                };
+                let problem = format!("has not responded to request {id:x} ({call})");
+                return unmet(symptom, &problem);
             }
         }
         let lease = round.lease;
         match checks.leases.has_ended(lease) {
-            None => return Some(format!("lease {lease} has not been granted")),
+            None => return Some((other, format!("lease {lease} has not been granted"))),
             Some(false) if round.is_partial => {
-                return Some(format!("lease {lease} has not expired"));
+                return Some((StalledExpiry, format!("lease {lease} has not expired")));
             }
             _ => {}
         }
@@ -259,7 +274,10 @@ impl Healing {
                 .unmet_condition(&checks.ledger)
                 .filter(|_| is_relevant)
         });
-        lagging.or_else(|| self.unstable_leader(cx.now_ns, cx.setup.election_ns()))
+        let unstable = || self.unstable_leader(cx.now_ns, cx.setup.election_ns());
+        lagging
+            .map(|it| (StalledWatch, it))
+            .or_else(|| Some((NoStableLeader, unstable()?)))
     }
 
     /// Returns a description of the problem if the cluster has no leader, or if the leader changed

@@ -19,6 +19,7 @@ use super::setup::Setup;
 use crate::case::plan::Action;
 use crate::check::outcome::Checked;
 use crate::check::show;
+use crate::check::symptoms::Symptom;
 use single_fault::Episode;
 
 /// The checks need an election timeout of this many typical delays, so that no outlier reaches it.
@@ -304,16 +305,17 @@ impl Majority {
                     && (since_ns..due_ns).contains(&it.arrived_ns)
                     && self.had_majority_at(cx, it.arrived_ns)
             });
-            cx.checks.expect("majority.progress", late.is_none(), || {
-                let late = late.expect("only a late request fails the check");
-                format!(
-                    "{} is in a healthy majority, but has not responded to a \
+            cx.checks
+                .expect(Symptom::SlowMajorityRequest, late.is_none(), || {
+                    let late = late.expect("only a late request fails the check");
+                    format!(
+                        "{} is in a healthy majority, but has not responded to a \
                      request ({}) from {}",
-                    show::member(member),
-                    late.call,
-                    show::time(late.arrived_ns)
-                )
-            })?;
+                        show::member(member),
+                        late.call,
+                        show::time(late.arrived_ns)
+                    )
+                })?;
         }
         Ok(())
     }

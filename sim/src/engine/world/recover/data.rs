@@ -10,9 +10,10 @@ use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::Metadata;
 
 use super::Recovery;
-use crate::check::outcome::{Checked, OrViolation as _, violation};
+use crate::check::outcome::{Checked, OrViolation, violation};
 use crate::check::restored::{History, expect_equal};
 use crate::check::show;
+use crate::check::symptoms::Symptom;
 use crate::engine::world::machine::Machine;
 use crate::engine::world::offline::{Original, approve, empty_disk, read_directory};
 use crate::engine::world::snapshots::stream_snapshot;
@@ -98,7 +99,9 @@ impl Recovery<'_> {
             .get(last)
             .is_some_and(|it| it.entry.term == last_term);
         self.checks
-            .expect("recover.kept", compared.is_ok(), || compared.unwrap_err())?;
+            .expect(Symptom::WrongRecoveredRevision, compared.is_ok(), || {
+                compared.unwrap_err()
+            })?;
         if is_committed {
             let snapshot = stream_snapshot(&SharedJob::new(survivor.checkpoint()));
             let (snapshot, _) = snapshot.or_violation("recover.works")?;
@@ -141,12 +144,13 @@ impl Recovery<'_> {
         restored.or_violation("recover.works")?;
         let disk = original.check_directory(&disk, &plan)?;
         let written = self.write_alone(own, disk, plan.bumped.unwrap_or(revision));
-        self.checks.expect("recover.works", written.is_ok(), || {
-            format!(
-                "the first write to the recovered cluster failed: {}",
-                written.unwrap_err()
-            )
-        })?;
+        self.checks
+            .expect(Symptom::FailedFirstWrite, written.is_ok(), || {
+                format!(
+                    "the first write to the recovered cluster failed: {}",
+                    written.unwrap_err()
+                )
+            })?;
         // A plan may list its members in any order.
         let others = (1..=self.stream.below(3)).rev();
         plan.members

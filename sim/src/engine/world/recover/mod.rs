@@ -26,6 +26,7 @@ use super::machine::Machines;
 use super::recorder::Recorder;
 use super::setup::Setup;
 use crate::check::outcome::{Checked, violation};
+use crate::check::symptoms::Symptom;
 use crate::runtime::initial_members::name;
 use crate::runtime::random::Stream;
 use crate::runtime::trace::line;
@@ -79,7 +80,7 @@ impl<'a> Recovery<'a> {
                 next = self.attempt_recovery(survivor, &mut hosts)?;
                 if next.is_some_and(|it| hosts[&it].1.is_none()) {
                     let evidence = "recovery sends the operator to a stopped member";
-                    return violation("recover.works", evidence.to_owned());
+                    return violation(Symptom::WrongRecoveryAdvice, evidence.to_owned());
                 }
             }
         }
@@ -151,7 +152,7 @@ impl<'a> Recovery<'a> {
         let mut others = survivor.others().iter().map(|it| &hosts[&it.id].0);
         let is_conclusive = others.all(|it| it.is_assumed_down || !it.access.is_inconclusive());
         let is_safe = is_conclusive && hazard.is_none() && self.knows_membership(survivor);
-        self.checks.expect("recover.works", decision.is_ok() || !is_safe, || {
+        self.checks.expect(Symptom::SafeRecoveryRefused, decision.is_ok() || !is_safe, || {
             format!("recovery from {own} is safe and every probe is conclusive, but it is refused: {decision:?}")
         })?;
         match decision {

@@ -15,6 +15,7 @@ use super::startup::condemn;
 use super::{Data, RejoinEvent, Rejoins, schedule_at_site};
 use crate::check::outcome::Checked;
 use crate::check::show;
+use crate::check::symptoms::Symptom;
 use crate::engine::machine::{Machine, StartupState, Task};
 use crate::engine::world::{Command, Commands, Context};
 
@@ -100,13 +101,14 @@ impl Rejoins {
         self.queue_fork_tasks(cx, member);
         // Only a leader that knew its old log can tell that a member was restored.
         let is_in_time = is_restored || heartbeats <= ELECTIONS_MAX * election_ticks;
-        cx.checks.expect("repair.one-cluster", is_in_time, || {
-            format!(
-                "{} still runs a second cluster after {heartbeats} heartbeats from the \
+        cx.checks
+            .expect(Symptom::LastingSecondCluster, is_in_time, || {
+                format!(
+                    "{} still runs a second cluster after {heartbeats} heartbeats from the \
                  leader of the first",
-                show::member(member)
-            )
-        })?;
+                    show::member(member)
+                )
+            })?;
         Ok(Vec::new())
     }
 

@@ -1,12 +1,13 @@
 //! Checks each step of a rejoin against the truth about every disk: the `repair.*` properties.
 
-use quorate_core::rejoin::{JOURNAL, OLD_SUFFIX};
+use quorate_core::rejoin::{Journal, OLD_SUFFIX};
 use quorate_core::repair::{Cause, is_rejoining_voter};
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 
 use super::{Data, Rejoins};
 use crate::check::outcome::Checked;
+use crate::check::symptoms::Symptom;
 use crate::check::{Facts, show, state};
 use crate::engine::world::Context;
 
@@ -48,7 +49,8 @@ impl Rejoins {
         cx.machines[&member].has_lost_files = true;
         let (files, holders) = (cx.machines[&member].files(), self.holders(cx));
         let site = self.site_mut(cx, member);
-        let (attempt, is_unreadable) = (&mut site.attempt, cause.to_string().starts_with(JOURNAL));
+        let attempt = &mut site.attempt;
+        let is_unreadable = cause == Journal::from_bytes(&[]).cause();
         attempt.has_lost_journal |= is_unreadable || attempt.has_set_aside && !has_journal;
         attempt.holders = holders;
         if !has_journal || matches!(site.data, Data::InUse | Data::Forked | Data::Restored) {
@@ -102,7 +104,7 @@ impl Rejoins {
             "began to replace a member, but has not heard from a quorum for an election timeout";
         expect_of(
             cx,
-            "repair.quorum",
+            Symptom::ReplacementWithoutQuorum,
             leader,
             has_healthy_quorum(cx, leader),
             problem,
@@ -144,7 +146,7 @@ impl Rejoins {
     ) -> Checked<bool> {
         let is_added = cx.machines.contains_key(&id);
         let problem = "joined under an ID that the cluster has not added";
-        expect_of(cx, "repair.new-id", member, is_added, problem)?;
+        expect_of(cx, Symptom::JoinUnderUnknownId, member, is_added, problem)?;
         let attempt = &self.site(cx, member).attempt;
         // The leader cannot tell this member from one that has never started.
         if attempt.is_listed_as_new && has_promised(cx, id) {
@@ -215,12 +217,12 @@ impl Rejoins {
 /// Checks `property`. The message of a violation is the name of `member`, then `problem`.
 pub(super) fn expect_of(
     cx: &mut Context,
-    property: &'static str,
+    symptom: impl Into<Symptom>,
     member: MemberId,
     holds: bool,
     problem: &str,
 ) -> Checked {
-    cx.checks.expect(property, holds, || {
+    cx.checks.expect(symptom, holds, || {
         format!("{} {problem}", show::member(member))
     })
 }

@@ -9,6 +9,7 @@ use super::safety::{check_amnesia, check_cause, has_promised};
 use super::{Attempt, Data, Rejoins};
 use crate::check::outcome::Checked;
 use crate::check::show;
+use crate::check::symptoms::Symptom;
 use crate::engine::machine::{Boot, JoinStep, StartupState};
 use crate::engine::world::{Command, Commands, Context};
 
@@ -241,7 +242,7 @@ fn on_rejoin_error(cx: &mut Context, member: MemberId, error: &OpenFailure) -> C
         return Ok(vec![Command::LosePower(member)]);
     }
     cx.checks
-        .expect("repair.completes", error.is_disk_error(), || {
+        .expect(Symptom::ExitInsteadOfRepair, error.is_disk_error(), || {
             format!(
                 "{} exited instead of repairing itself: {error}",
                 show::member(member)

@@ -9,8 +9,10 @@ use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::Event;
 
+use crate::check::Facts;
 use crate::check::ledger::Ledger;
-use crate::check::{Facts, Violation};
+use crate::check::outcome::Checked;
+use crate::check::symptoms::Symptom;
 
 /// A watch for the deletions of all keys, from the revision at which it is created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,7 +61,7 @@ impl SideWatch {
         facts: &mut Facts,
         ledger: &Ledger,
         response: &pb::WatchResponse,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         match self {
             Self::Creating if response.created => {
                 *self = Self::Open {
@@ -76,7 +78,7 @@ impl SideWatch {
                 check_deletions(facts, ledger, next, &response.events)?;
                 // A watch that was canceled as compacted keeps its ID until the client cancels it.
                 if response.canceled && response.compact_revision == 0 {
-                    facts.expect("watch.delivery", *is_canceling, || {
+                    facts.check(Symptom::SpuriousCancellation, *is_canceling, || {
                         format!("watch {id} was canceled without a request")
                     })?;
                     *self = Self::Absent;
@@ -94,7 +96,7 @@ fn check_deletions(
     ledger: &Ledger,
     next: &mut i64,
     events: &[Event],
-) -> Result<(), Violation> {
+) -> Checked {
     let found: Vec<_> = events.iter().filter_map(|it| it.kv.as_ref()).collect();
     let Some(last) = found.last().map(|kv| kv.mod_revision) else {
         return Ok(());
@@ -107,7 +109,7 @@ fn check_deletions(
         true => found.iter().all(|kv| expected.contains(kv)),
         false => found == expected,
     };
-    facts.expect("watch.delivery", is_right, || {
+    facts.check("watch.delivery", is_right, || {
         let (found, expected) = (found.len(), expected.len());
         format!(
             "a watch for deletions received the wrong events in revisions {next} to {last}: \

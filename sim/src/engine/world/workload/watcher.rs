@@ -13,8 +13,10 @@ use super::call::{key, probe_key};
 use super::side_watch::SideWatch;
 use crate::case::load::{Group, Target, WatchStart, WatchWork, Work};
 use crate::check::ledger::Ledger;
+use crate::check::outcome::{Checked, Diagnose};
+use crate::check::symptoms::Symptom;
 use crate::check::watch::{self, WatchChecker, WatchOutcome};
-use crate::check::{Facts, Violation, show};
+use crate::check::{Facts, show};
 use crate::engine::world::machine::Process;
 use crate::runtime::random::{Purpose, Stream, mix};
 
@@ -258,14 +260,14 @@ impl Watcher {
         ledger: &Ledger,
         response: &pb::WatchResponse,
         bytes_max: usize,
-    ) -> Result<WatchOutcome, Violation> {
+    ) -> Checked<WatchOutcome> {
         let is_main =
             response.watch_id == -1 || (1..=self.watches.len() as i64).contains(&response.watch_id);
         if !is_main && self.side_watch.on_response(facts, ledger, response)? {
             return Ok(WatchOutcome::Going);
         }
         if self.accepts_fragments {
-            watch::check_length(facts, response, bytes_max)?;
+            watch::check_length(facts, response, bytes_max).shows(Symptom::OversizedFragment)?;
         }
         if response.fragment {
             self.fragments.extend(response.events.iter().cloned());
@@ -286,7 +288,7 @@ impl Watcher {
             .zip(&mut self.watches)
             .filter(|(id, _)| is_for_all || *id == response.watch_id)
             .collect();
-        facts.expect("watch.delivery", !named.is_empty(), || {
+        facts.check(Symptom::UnknownWatchId, !named.is_empty(), || {
             format!(
                 "a response has watch ID {}, but its stream has no such watch",
                 response.watch_id
@@ -294,7 +296,7 @@ impl Watcher {
         })?;
         let mut status = WatchOutcome::Going;
         for (_, watch) in &mut named {
-            status = watch.on_response(facts, ledger, response)?;
+            status = watch.check_response(facts, ledger, response)?;
             if let (Some(header), [_, ..]) = (&response.header, &response.events[..]) {
                 watch.check_header(facts, ledger, header.revision)?;
             }
@@ -385,7 +387,7 @@ mod tests {
         };
         assert_eq!(receive(1), Ok(WatchOutcome::Going));
         assert_eq!(receive(3), Ok(WatchOutcome::Going));
-        assert_eq!(receive(4).unwrap_err().property, "watch.delivery");
-        assert_eq!(receive(0).unwrap_err().property, "watch.delivery");
+        assert_eq!(receive(4).unwrap_err().property(), "watch.delivery");
+        assert_eq!(receive(0).unwrap_err().property(), "watch.delivery");
     }
 }

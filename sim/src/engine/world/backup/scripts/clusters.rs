@@ -4,8 +4,9 @@ use quorate_backup::writer::Writer;
 use quorate_backup::{RestoreError, RestorePoint};
 
 use super::steps::MEMBERS;
-use crate::check::outcome::{Checked, OrViolation as _, violation};
+use crate::check::outcome::{Checked, OrViolation, violation};
 use crate::check::restored::expect_equal;
+use crate::check::symptoms::Symptom;
 use crate::engine::world::backup::restore::Listing;
 use crate::engine::world::backup::site::{Schedule, wall_clock};
 use crate::engine::world::backup::state::Backups;
@@ -132,7 +133,7 @@ pub(super) async fn retention_after_a_takeover(backups: &mut Backups) -> Checked
     let before = foreign(backups);
     backups.write_for(&[0], 40).await;
     let is_kept = expect_equal("number of the copy's objects", &foreign(backups), &before);
-    is_kept.or_violation("backup.kept")
+    is_kept.or_violation(Symptom::WrongObjectCount)
 }
 
 /// Two leaders with the same term claim one timeline at the same time, and must not both get it.

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use quorate_backup::RestorePoint;
 use quorate_backup::writer::{Notice, Writer};
 
-use crate::check::outcome::{Checked, OrViolation as _, violation};
+use crate::check::outcome::{Checked, OrViolation, violation};
+use crate::check::symptoms::Symptom;
 use crate::engine::world::backup::restore::{Listing, RestoreResult};
 use crate::engine::world::backup::site::{Command, Schedule};
 use crate::engine::world::backup::state::{Backups, TICK_MS};
@@ -79,7 +80,7 @@ impl Backups {
             }
         }
         let evidence = format!("the leadership transfer to m{} never completes", member + 1);
-        violation("converge.live", evidence)
+        violation(Symptom::NoStableLeader, evidence)
     }
 
     /// Delays all requests of a member to the store until `until_ms`.
@@ -168,7 +169,7 @@ impl Backups {
             return Ok(());
         }
         let evidence = format!("the backup has {found} timelines, expected {expected}");
-        violation("backup.timeline", evidence)
+        violation(Symptom::WrongTimelineCount, evidence)
     }
 
     /// Checks that a member of the production cluster has reported `event`.

@@ -6,6 +6,7 @@ use quorate_backup::{RestoreError, RestorePoint};
 
 use super::steps::ELECTION_TIMEOUT_MS;
 use crate::check::outcome::{Checked, violation};
+use crate::check::symptoms::Symptom;
 use crate::engine::world::backup::clones;
 use crate::engine::world::backup::liveness::{self, Loss};
 use crate::engine::world::backup::state::Backups;
@@ -190,7 +191,7 @@ pub(super) async fn final_upload(backups: &mut Backups) -> Checked {
         .await
     {
         let evidence = "the final upload to a healthy store takes more than 2 s".to_owned();
-        return violation("backup.live", evidence);
+        return violation(Symptom::SlowFinalUpload, evidence);
     }
     backups.expect_latest(0)
 }
