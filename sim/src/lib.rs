@@ -104,6 +104,7 @@ pub mod internal {
     pub use crate::check::symptoms::Symptom;
     pub use crate::engine::run;
     pub use crate::report::page;
+    pub use crate::runtime::record::notes::Note;
     pub use crate::scenario::write::write as write_scenario;
     #[cfg(feature = "museum")]
     pub use crate::search::museum;

@@ -12,6 +12,7 @@ use quorate_proto::raftpb::MessageType;
 
 use crate::check::symptoms::Symptom;
 use crate::engine::run::{ASSERTED, Failure};
+use crate::runtime::record::notes::Note::{self, *};
 use crate::runtime::record::path::PathSubject;
 use crate::runtime::record::{Event, EventIndex, EventKind, EventLocation, Operation, Record};
 use crate::search::cause::text::rule;
@@ -331,10 +332,10 @@ impl Record {
 
     /// Returns the last two checkpoint, snapshot install or backup events on `members`.
     fn last_checkpoint_events(&self, members: &[MemberId]) -> Vec<EventIndex> {
-        let checkpoint_kinds = ["writes a checkpoint", "installs a snapshot", "backup"];
+        let kinds = [WritesCheckpoint, InstallsSnapshot, ServesBackup];
         self.last_where(2, |event| {
             matches!(event.place, EventLocation::Member(member) if members.contains(&member))
-                && matches!(event.what, EventKind::Happens(kind, _) if checkpoint_kinds.contains(&kind))
+                && event.what.note().is_some_and(|it| kinds.contains(&it))
         })
     }
 
@@ -358,7 +359,7 @@ impl Record {
             }));
         }
         relevant.extend(self.last_where(1, |event| {
-            is_on_member(event) && matches!(event.what, EventKind::Happens("makes a segment", _))
+            is_on_member(event) && event.what.note() == Some(PreallocatesSegment)
         }));
         relevant
     }
@@ -430,15 +431,14 @@ impl Record {
         let since = since.unwrap_or(0);
         let mut found = Vec::new();
         for member in members {
-            let last_of = |kinds: &[&str]| {
+            let last_of = |kinds: &[Note]| {
                 self.last_where(1, |event| {
                     event.place == EventLocation::Member(*member)
-                        && matches!(event.what, EventKind::Happens(kind, _) if kinds.contains(&kind))
+                        && event.what.note().is_some_and(|it| kinds.contains(&it))
                 })
             };
-            let stops = ["crashes", "loses power", "stops: its disk has failed"];
-            found.extend(last_of(&stops));
-            for kind in ["restarts", "is paused", "installs a snapshot"] {
+            found.extend(last_of(&[Crashes, LosesPower, DiskFails]));
+            for kind in [Restarts, Paused, InstallsSnapshot] {
                 found.extend(last_of(&[kind]));
             }
         }

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_sim::check::Violation;
+use quorate_sim::internal::Note;
 use quorate_sim::internal::plan::{Action, Direction, Shape, engine_only};
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::partition::blocked_links;
@@ -200,7 +201,7 @@ impl FaultInjector {
             if !self.was_full.contains(&index) {
                 return Err(Violation::new("converge.live", reason));
             }
-            self.record_event(index, "stops: its disk has failed");
+            self.record_event(index, Note::DiskFails);
             let restart_at = now + Duration::from_nanos(self.scenario.options.restart_ns);
             self.scheduled
                 .push((restart_at, ScheduledAction::Restart(index)));
@@ -225,23 +226,23 @@ impl FaultInjector {
         }
     }
 
-    fn record_event(&self, index: usize, description: &'static str) {
+    fn record_event(&self, index: usize, note: Note) {
         let name = self.cluster.borrow().name(index).to_owned();
         self.journal
-            .record(Some(&name), JournalEvent::Lifecycle(description));
+            .record(Some(&name), JournalEvent::Lifecycle(note));
     }
 
     fn kill(&mut self, index: usize) {
         if !self.is_being_replaced(index) {
             self.cluster.borrow_mut().kill(index);
-            self.record_event(index, "crashes");
+            self.record_event(index, Note::Crashes);
         }
     }
 
     fn power_off(&mut self, index: usize) {
         if !self.is_being_replaced(index) {
             self.cluster.borrow_mut().power_off(index);
-            self.record_event(index, "loses power");
+            self.record_event(index, Note::LosesPower);
         }
     }
 
@@ -251,7 +252,7 @@ impl FaultInjector {
         }
         let started = self.cluster.borrow_mut().restart(index);
         started.map_err(|error| Violation::new("converge.live", error))?;
-        self.record_event(index, "restarts");
+        self.record_event(index, Note::Restarts);
         Ok(())
     }
 
@@ -316,7 +317,7 @@ impl FaultInjector {
             }
             Action::Pause => {
                 self.cluster.borrow_mut().pause(target, true);
-                self.record_event(target, "is paused");
+                self.record_event(target, Note::Paused);
             }
             Action::Partition(shape, direction) => {
                 let links = self.partition_links(*shape, *direction, target);

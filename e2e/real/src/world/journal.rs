@@ -4,6 +4,7 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use quorate_sim::internal::Note;
 use quorate_sim::record::Position;
 use quorate_sim_clients::recorder::HistoryRecorder;
 
@@ -28,10 +29,8 @@ pub(super) enum JournalEvent {
     /// A fault started. Holds the fault's index in the scenario and the name of its kind.
     FaultStarted(usize, &'static str),
     FaultEnded(usize),
-    /// A process crashed, restarted or paused. The string must be a phrase that the simulator also
-    /// uses, such as "crashes" or "restarts", because the HTML report recognizes events by these
-    /// phrases.
-    Lifecycle(&'static str),
+    /// A process crashed, restarted or paused.
+    Lifecycle(Note),
     /// A member reported a changed status.
     Status(MemberStatus),
 }

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_sim::check::Violation;
+use quorate_sim::internal::Note;
 
 use super::journal::{Journal, JournalEvent};
 use crate::cluster::Cluster;
@@ -40,7 +41,7 @@ async fn try_replace_member(
             cluster.kill(index);
             journal.record(
                 Some(cluster.name(index)),
-                JournalEvent::Lifecycle("loses power"),
+                JournalEvent::Lifecycle(Note::LosesPower),
             );
         }
         let others = (0..cluster.size()).filter(|other| *other != index);
@@ -58,7 +59,7 @@ async fn try_replace_member(
     let (id, listed) = add_learner(&others, &peer_url).await?;
     let initial = initial_cluster(&listed, id, &new_name);
     cluster.borrow_mut().launch(index, &initial, "existing")?;
-    journal.record(Some(&new_name), JournalEvent::Lifecycle("is founded"));
+    journal.record(Some(&new_name), JournalEvent::Lifecycle(Note::Founded));
     let promoting = promote(&others, id);
     tokio::pin!(promoting);
     loop {

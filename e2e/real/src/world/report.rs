@@ -202,7 +202,7 @@ fn from_journal(entry: &JournalEntry, member_ids: &BTreeMap<String, MemberId>) -
         JournalEvent::FaultEnded(number) => {
             PendingKind::Other(record::EventKind::FaultEnds(number))
         }
-        JournalEvent::Lifecycle(event) => PendingKind::Other(record::EventKind::Happens(event, 0)),
+        JournalEvent::Lifecycle(note) => PendingKind::Other(note.recorded(0)),
         JournalEvent::Status(status) => PendingKind::Status(status),
     };
     PendingEvent {

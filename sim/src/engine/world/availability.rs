@@ -10,6 +10,7 @@ use super::event::ProcessEvent;
 use super::{Context, World};
 use crate::check::outcome::Checked;
 use crate::runtime::network::{Sent, is_proposal};
+use crate::runtime::record::notes::Note;
 
 /// A stream breaks after its last message, which takes at most this many typical latencies.
 const STREAM_END_DELAYS: u64 = 8;
@@ -17,7 +18,7 @@ const STREAM_END_DELAYS: u64 = 8;
 impl World {
     pub(super) fn on_peer_down(&mut self, member: MemberId, peer: MemberId) {
         let cx = &mut self.cx;
-        cx.recorder.member_event("loses a peer", member, peer.0);
+        cx.recorder.note(Note::LosesPeer, member, peer.0);
         cx.disturb();
         self.majority.on_peer_down(member, peer);
         if cx.machines.is_running(peer) {
@@ -72,7 +73,7 @@ impl World {
             // The policies decide at a tick, before the flush in which the node compares health.
             let decision = decisions.pop().expect("a transfer is a decision");
             cx.count("leadership moved to a healthier member");
-            cx.recorder.member_event("yields leadership", member, 0);
+            cx.recorder.note(Note::YieldsLeadership, member, 0);
             self.majority
                 .check_leader_move(cx, member, &decision.reason)?;
             cx.checks.timeliness.on_leader_move(cx.now_ns, member);

@@ -12,6 +12,7 @@ use super::event::Event;
 use super::faults::bit_rot::has_lost_value;
 use super::hash_queries::HashQueryStep;
 use super::healing::POLL_NS;
+use super::trace_event::{ClusterEvent, MemberEvent};
 use super::workload::call::Call;
 use super::workload::client::OPERATOR;
 use super::{World, backup, healing, lifecycle, operator, rejoin};
@@ -174,16 +175,20 @@ impl World {
 
     fn execute_backup_command(&mut self, member: MemberId, command: backup::Command) -> Checked {
         use backup::Command;
-        let (cx, partition) = (&mut self.cx, SCRIPT_PARTITION as u64);
+        let cx = &mut self.cx;
         match command {
             Command::Start => cx.schedule_boot(0, member),
             Command::SetIsolated(true) => {
-                cx.recorder.member_event("partition", member, partition);
+                cx.recorder.member_event(
+                    member,
+                    MemberEvent::FaultBegins(SCRIPT_PARTITION, "partition"),
+                );
                 let peers = cx.machines.peers_of(member);
                 cx.degrade_links(SCRIPT_PARTITION, member, &peers, LinkFault::Cut);
             }
             Command::SetIsolated(false) => {
-                cx.recorder.member_event("is rid of", member, partition);
+                cx.recorder
+                    .member_event(member, MemberEvent::FaultEnds(SCRIPT_PARTITION));
                 cx.heal_links(SCRIPT_PARTITION);
             }
             _ if !cx.machines.is_running(member) => {}
@@ -214,9 +219,7 @@ impl World {
         }
         self.backups.take_if(|it| it.is_scripted());
         self.backups.iter_mut().for_each(backup::BackupRun::heal);
-        self.cx
-            .recorder
-            .cluster_event(9, "workload and faults stop", "load and faults end");
+        self.cx.recorder.cluster_event(ClusterEvent::FaultsStop);
         self.end_all_faults();
         self.cx.network.make_reliable();
         healing::heal_network(&mut self.cx);

@@ -8,12 +8,12 @@ use super::event::{Event, ProcessEvent};
 use super::machine::{Machine, Machines};
 use super::recorder::Recorder;
 use super::setup::Setup;
+use super::trace_event::{ClusterEvent, MemberEvent};
 use crate::check::members::Members;
 use crate::engine::machine::Task;
-use crate::runtime::initial_members::name;
 use crate::runtime::network::{Delivery, LinkFault, Network};
 use crate::runtime::queue::EventQueue;
-use crate::runtime::trace::line;
+use crate::runtime::record::notes::Note;
 
 /// The clock, the simulated hardware and the observers of a run. It contains no component, and its
 /// methods handle no event: starting or ending a process takes a [`Command`](super::Command).
@@ -144,14 +144,13 @@ impl Context {
         self.checks.coverage.count(kind);
     }
 
-    /// Counts and records an event of the kind `kind`. Only the trace shows its `details`.
-    pub(super) fn note(&mut self, member: MemberId, kind: &'static str, details: &str) {
-        self.count(kind);
-        self.recorder.member_event(kind, member, 0);
+    /// Counts and records `note`. Only the trace shows its `details`.
+    pub(super) fn note(&mut self, member: MemberId, note: Note, details: &str) {
+        self.count(note.id());
+        self.recorder.note(note, member, 0);
         if !details.is_empty() {
-            let text = || line(&name(member), "reports", details);
             self.recorder
-                .trace(&[11, member.0], details.as_bytes(), text);
+                .member_event(member, MemberEvent::Reports(details));
         }
     }
 
@@ -163,7 +162,8 @@ impl Context {
     /// Ends the run at a known limit of the product, which is counted as `exemption`.
     pub(super) fn end_early(&mut self, exemption: &'static str) {
         self.count(exemption);
-        self.recorder.cluster_event(16, exemption, exemption);
+        self.recorder
+            .cluster_event(ClusterEvent::EndsEarly(exemption));
         self.is_over = true;
     }
 

@@ -20,12 +20,14 @@ use quorate_core::mvcc::View;
 use quorate_core::types::{MemberId, Revision};
 
 use super::event::{Event, ProcessEvent};
+use super::trace_event::MemberEvent;
 use super::{Command, Commands, Context};
 use crate::check::outcome::Checked;
 use crate::check::show;
 use crate::check::symptoms::Symptom;
 use crate::engine::machine::StartupState;
 use crate::runtime::random::{Purpose, Stream};
+use crate::runtime::record::notes::Note;
 
 /// The typical simulated time that a member takes to hash its key-value data, in nanoseconds.
 const HASH_NS: u64 = 200_000;
@@ -337,7 +339,7 @@ impl HashQueries {
 
 fn trace_hash(cx: &mut Context, member: MemberId, hashed: MemberHash) {
     cx.recorder
-        .trace_hash(13, member, "hashes for comparison", hashed.hash);
+        .member_event(member, MemberEvent::HashesForComparison(hashed.hash));
 }
 
 /// Checks that hashing an available revision fails only if a file-backed value is damaged.
@@ -398,8 +400,7 @@ fn finish_initial_corruption_check(
     cx.machines[&member].failed_initial_check = is_damaged;
     if is_damaged {
         cx.count("start refused: other data");
-        cx.recorder
-            .member_event("does not start: it holds other data", member, 0);
+        cx.recorder.note(Note::FailsInitialCheck, member, 0);
         return Ok(vec![Command::AbortStartup(member)]);
     }
     Ok(vec![Command::Start(member, startup)])

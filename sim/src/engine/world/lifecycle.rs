@@ -8,6 +8,7 @@ use quorate_core::types::MemberId;
 
 use super::event::Event;
 use super::machine::ProcessState;
+use super::trace_event::MemberEvent;
 use super::{Context, World, auto_compaction, availability};
 use crate::check::durability::RecoveredLog;
 use crate::check::outcome::{Checked, Diagnose, violation};
@@ -16,9 +17,7 @@ use crate::check::source_hints::Hint;
 use crate::check::source_hints::modules::{CHECKPOINT, MVCC, REPLICA, WAL};
 use crate::check::symptoms::Symptom;
 use crate::engine::machine::{Exit, StartupState};
-use crate::runtime::initial_members::name;
-use crate::runtime::record::{EventKind, EventLocation};
-use crate::runtime::trace::line;
+use crate::runtime::record::notes::Note;
 
 /// The hint for a checkpoint that a member cannot use, although its disk is intact.
 pub(super) const CHECKPOINT_RECOVERY: Hint = Hint::new("recovery", &[CHECKPOINT, REPLICA, MVCC]);
@@ -82,9 +81,9 @@ impl World {
             }
             self.cx.count("restart");
             let last = log.snapshot_index.0 + log.entries.len() as u64;
-            self.cx.recorder.member_event("restarts", member, last);
+            self.cx.recorder.note(Note::Restarts, member, last);
         } else {
-            self.cx.recorder.member_event("is founded", member, 0);
+            self.cx.recorder.note(Note::Founded, member, 0);
         }
         let has_initial_check =
             startup.wal_contents.is_some() && self.cx.setup.options.comparisons.at_start;
@@ -99,7 +98,7 @@ impl World {
 
     /// Kills the process, like `kill -9`. Unsynced writes stay in the page cache.
     pub(crate) fn crash(&mut self, member: MemberId) {
-        self.cx.recorder.member_event("crashes", member, 0);
+        self.cx.recorder.note(Note::Crashes, member, 0);
         self.end_process(member, Exit::Crash);
     }
 
@@ -120,7 +119,7 @@ impl World {
     /// Cuts the machine's power without scheduling a restart.
     pub(crate) fn power_off(&mut self, member: MemberId) {
         self.cx.count("power lost");
-        self.cx.recorder.member_event("loses power", member, 0);
+        self.cx.recorder.note(Note::LosesPower, member, 0);
         self.end_process(member, Exit::PowerLoss);
     }
 
@@ -128,11 +127,8 @@ impl World {
     /// stays down until the simulator repairs its disk, after a random delay.
     pub(super) fn exit_on_corruption(&mut self, member: MemberId, reason: &str) {
         let cx = &mut self.cx;
-        cx.recorder.trace(&[11, member.0], reason.as_bytes(), || {
-            line(&name(member), "exits on corrupt data", reason)
-        });
-        let event = || EventKind::Happens("refuses its disk", 0);
-        cx.recorder.event(EventLocation::Member(member), event);
+        cx.recorder
+            .member_event(member, MemberEvent::ExitsOnCorruption(reason));
         self.end_process(member, Exit::Crash);
         let restart_ns = self.cx.setup.options.restart_ns;
         let machine = &mut self.cx.machines[&member];
@@ -152,7 +148,7 @@ impl World {
         }
         cx.machines[&member].repair_disk();
         cx.count("disk repaired");
-        cx.recorder.member_event("has its disk repaired", member, 0);
+        cx.recorder.note(Note::DiskRepaired, member, 0);
         cx.schedule_boot(0, member);
     }
 
@@ -162,9 +158,7 @@ impl World {
     /// data from the page cache that may never have become durable.
     pub(super) fn exit_on_disk_error(&mut self, member: MemberId) -> Checked {
         self.cx.count("stopped by its disk");
-        self.cx
-            .recorder
-            .member_event("stops: its disk has failed", member, 0);
+        self.cx.recorder.note(Note::DiskFails, member, 0);
         let machine = &mut self.cx.machines[&member];
         machine.disk.set_capacity(None);
         if machine.restart_stream.chance(500_000) {
@@ -203,7 +197,7 @@ impl World {
 
     /// Pauses the member's process, like `SIGSTOP`.
     pub(crate) fn pause(&mut self, member: MemberId) {
-        self.cx.recorder.member_event("is paused", member, 0);
+        self.cx.recorder.note(Note::Paused, member, 0);
         self.cx.machines[&member].is_paused = true;
     }
 

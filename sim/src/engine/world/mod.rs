@@ -49,6 +49,7 @@ mod slow_reads;
 mod snapshots;
 mod solo;
 mod storage;
+mod trace_event;
 mod watch_admission;
 mod watches;
 mod workload;

@@ -13,15 +13,15 @@ use super::faults::bit_rot::{check_exit_for_value, fetch_values};
 use super::lifecycle::CHECKPOINT_RECOVERY;
 use super::links::{LINK_POLL_NS, link_changes};
 use super::machine::Promotion;
+use super::trace_event::MemberEvent;
 use super::{Command, Context, World, batching, cancellation};
 use crate::check::outcome::{Checked, Diagnose, violation};
 use crate::check::purging::CheckpointIndexes;
 use crate::check::show;
 use crate::check::symptoms::Symptom;
 use crate::engine::machine::Effect;
-use crate::runtime::initial_members::name;
 use crate::runtime::network::Delivery;
-use crate::runtime::trace::line;
+use crate::runtime::record::notes::Note;
 
 /// The probability that the simulator notifies the sender when a Raft message cannot be delivered,
 /// in parts per million.
@@ -137,7 +137,9 @@ impl World {
             checks.coverage.mark("run with changes under faults");
         }
         checks.on_progress(machines, member, before)?;
-        self.cx.recorder.trace_step(member, position, outputs.len());
+        self.cx
+            .recorder
+            .member_event(member, MemberEvent::Step(position, outputs.len()));
         self.cx.recorder.node_step(machine, checks, before);
         checks.check_peer_list(member, outputs, is_first_step)?;
         checks.check_leases_after_step(self.cx.now_ns, machines, member)?;
@@ -150,10 +152,10 @@ impl World {
     /// Records a decision that the leader's automatic membership management has made. The decision
     /// is added to the run's statistics and to its event trace.
     fn trace_policy_decision(&mut self, leader: MemberId, step: Step) {
-        let (count, subject) = match step {
-            Step::Promote(id) => ("learner promoted by its leader", id),
-            Step::Remove(id) => ("lost member removed by its leader", id),
-            Step::HandOver(id) => ("slow disk left by its leader", id),
+        let (note, subject) = match step {
+            Step::Promote(id) => (Note::PromotesLearner, id),
+            Step::Remove(id) => (Note::RemovesLostMember, id),
+            Step::HandOver(id) => (Note::LeavesSlowDisk, id),
         };
         match step {
             Step::Remove(id) => self.rejoins.on_dismissed(id),
@@ -164,8 +166,8 @@ impl World {
             Step::Promote(_) => {}
         }
         self.majority.end_episode();
-        self.cx.count(count);
-        self.cx.recorder.member_event(count, leader, subject.0);
+        self.cx.count(note.id());
+        self.cx.recorder.note(note, leader, subject.0);
     }
 
     fn execute_output(&mut self, member: MemberId, output: Output) -> Checked {
@@ -258,7 +260,8 @@ impl World {
         let mut sent = self.cx.network.send(self.cx.now_ns, from, to, message);
         self.delay_proposal(message, &mut sent);
         let cx = &mut self.cx;
-        cx.recorder.trace_send(from, to, message, &sent);
+        cx.recorder
+            .member_event(from, MemberEvent::Sends(to, message, &sent));
         cx.recorder.sent((from, to), message, &cx.network, before);
         if sent.is_refused {
             maybe_report_unreachable(cx, from, to);
@@ -268,12 +271,10 @@ impl World {
     }
 
     pub(super) fn on_delivery(&mut self, delivery: Delivery) {
-        let (from, to) = (delivery.from, delivery.to);
-        let (number, sent_ns) = (delivery.number, delivery.sent_ns);
-        self.cx.recorder.trace(&[3, from.0, to.0, number], &[], || {
-            let action = format!("receives from {}", name(from));
-            line(&name(to), action, format_args!("message {number}"))
-        });
+        let (from, to, sent_ns) = (delivery.from, delivery.to, delivery.sent_ns);
+        self.cx
+            .recorder
+            .member_event(to, MemberEvent::Receives(&delivery));
         let Some(message) = self.arrive(delivery) else {
             return maybe_report_unreachable(&mut self.cx, from, to);
         };
@@ -323,9 +324,8 @@ fn observe_damage(cx: &mut Context, member: MemberId) -> Checked {
     for damage in &machine.process().damage_search.reported {
         let text = damage.to_string();
         cx.checks.coverage.count("damage found while running");
-        cx.recorder.trace(&[11, member.0], text.as_bytes(), || {
-            line(&name(member), "finds damage", &text)
-        });
+        cx.recorder
+            .member_event(member, MemberEvent::FindsDamage(&text));
         let is_real = machine.may_see_corruption();
         cx.checks
             .expect(Symptom::FalseDamageReport, is_real, || {

@@ -5,29 +5,25 @@
 //! - The [`Record`] is a structured history for reports and the debugger. It exists only if
 //!   recording is enabled.
 
-use prost::Message as _;
-use quorate_core::availability::Extension;
-use quorate_core::boundary::{Response, Write};
-use quorate_core::mvcc::HashKv;
+use quorate_core::boundary::Write;
 use quorate_core::types::{MemberId, Ticket};
-use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 
 use super::checks::Checkers;
 use super::machine::Machine;
 use super::setup::Setup;
+use super::trace_event::{ClusterEvent, MemberEvent};
 use super::workload::call::{Call, Reply};
 use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
 use super::workload::watcher::Watcher;
 use crate::check::raft::Position;
-use crate::check::show;
-use crate::runtime::action::is_fault;
 use crate::runtime::initial_members::name;
-use crate::runtime::network::{Network, NetworkCounts, Sent};
+use crate::runtime::network::{Network, NetworkCounts};
 use crate::runtime::record::history::{MemberState, WatcherState};
+use crate::runtime::record::notes::Note;
 use crate::runtime::record::summary::{self, KeyRange};
 use crate::runtime::record::{self, EventKind, EventLocation, Operation, Record};
-use crate::runtime::trace::{Trace, TraceHash, line};
+use crate::runtime::trace::{Trace, TraceHash};
 
 /// A failure report marks a message as late if its latency reaches this multiple of the typical
 /// latency. Random jitter alone never delays a message that much.
@@ -69,11 +65,6 @@ impl Recorder {
         self.trace.hash()
     }
 
-    /// Adds an event to the trace only. See [`Trace::event`].
-    pub(super) fn trace(&mut self, words: &[u64], bytes: &[u8], line: impl FnOnce() -> String) {
-        self.trace.event(self.now_ns, words, bytes, line);
-    }
-
     /// Calls `add` with the record, if recording is enabled.
     fn record(&self, add: impl FnOnce(&mut Record)) {
         if self.trace.is_recorded() {
@@ -97,72 +88,37 @@ impl Recorder {
         }
     }
 
-    /// Traces and records a cluster-wide event. `tag` stands for its type in the trace hash.
-    pub(super) fn cluster_event(&mut self, tag: u64, description: &str, kind: &'static str) {
-        self.trace(&[tag], &[], || line("all", description, ""));
-        self.event(EventLocation::Everywhere, || EventKind::Happens(kind, 0));
+    /// Traces and records a cluster-wide event.
+    pub(super) fn cluster_event(&mut self, event: ClusterEvent<'_>) {
+        event.trace(&mut self.trace, self.now_ns);
+        self.event(EventLocation::Everywhere, || event.recorded());
     }
 
     /// Traces and records an event at `member`.
-    pub(super) fn member_event(&mut self, kind: &'static str, member: MemberId, detail: u64) {
-        self.trace_member_event(kind, member, detail);
-        self.event(EventLocation::Member(member), || match kind {
-            "has written" => EventKind::Written(detail),
-            "is rid of" => EventKind::FaultEnds(detail as usize),
-            _ if is_fault(kind) => EventKind::FaultBegins(detail as usize, kind),
-            _ => EventKind::Happens(kind, detail),
+    pub(super) fn member_event(&mut self, member: MemberId, event: MemberEvent<'_>) {
+        event.trace(&mut self.trace, self.now_ns, member);
+        self.record(|record| {
+            let location = match event {
+                MemberEvent::NotifiesWatcher(number, _) => EventLocation::Watcher(number),
+                _ => EventLocation::Member(member),
+            };
+            if let Some(kind) = event.recorded() {
+                record.push(self.new_event(location, kind));
+            }
         });
     }
 
-    fn trace_member_event(&mut self, kind: &'static str, member: MemberId, detail: u64) {
-        let add_byte = |sum: u64, byte| sum.wrapping_mul(31) + u64::from(byte);
-        let words = [kind.bytes().fold(0, add_byte), member.0, detail];
-        self.trace(&words, &[], || {
-            let (description, details) = summary::note(kind, detail);
-            line(&name(member), description, details)
-        });
+    /// Traces and records a note about `member`. The meaning of `number` depends on the note.
+    pub(super) fn note(&mut self, note: Note, member: MemberId, number: u64) {
+        self.member_event(member, MemberEvent::Noted(note, number));
     }
 
     /// Traces and records a WAL write that `member` has requested.
     pub(super) fn write(&mut self, member: MemberId, write: &Write) {
-        let entries: u64 = write.entries.iter().map(|entry| entry.index).sum();
-        self.trace_member_event("wants a write", member, write.number.0 << 32 | entries);
+        self.member_event(member, MemberEvent::QueuesWrite(write));
         self.record(|record| {
             let event = self.new_event(EventLocation::Member(member), EventKind::Written(0));
             record.record_write(write, event);
-        });
-    }
-
-    /// Traces a sent Raft message.
-    pub(super) fn trace_send(
-        &mut self,
-        from: MemberId,
-        to: MemberId,
-        message: &Message,
-        sent: &Sent,
-    ) {
-        let count = u64::from(sent.first.is_some()) + u64::from(sent.again.is_some());
-        let words = [2, from.0, to.0, count];
-        let bytes = sent.first.as_ref().map_or(&[][..], |it| &it.bytes);
-        self.trace(&words, bytes, || {
-            let kind = match Extension::of(message) {
-                Some(extension) => format!("{extension:?}"),
-                None => message.kind().map_or("?", |it| it.as_str_name()).to_owned(),
-            };
-            let rejected = if message.reject { " rejected" } else { "" };
-            let suffix = match count {
-                0 => " (dropped)",
-                1 => "",
-                _ => " (duplicated)",
-            };
-            let content = format!(
-                "{kind} term {} index {} commit {} entries {}{rejected}{suffix}",
-                message.term,
-                message.index,
-                message.commit,
-                message.entries.len(),
-            );
-            line(&name(from), format_args!("sends to {}", name(to)), content)
         });
     }
 
@@ -198,23 +154,6 @@ impl Recorder {
             let lost = drop_reason(before, after).or((!is_up).then_some("the receiver is down"));
             let event = self.new_event(EventLocation::Member(to), EventKind::Hears(0));
             record.record_arrival((from, to, number), event, lost);
-        });
-    }
-
-    /// Traces a node step that has ended at `position` and produced this number of `outputs`.
-    pub(super) fn trace_step(&mut self, member: MemberId, position: Position, outputs: usize) {
-        let Position {
-            term,
-            committed,
-            applied,
-            leads,
-        } = position;
-        let (role, outputs) = (u64::from(leads), outputs as u64);
-        let words = [1, member.0, term, committed, applied, role, outputs];
-        self.trace(&words, &[], || {
-            let role = if leads { " (leader)" } else { "" };
-            let state = format!("term {term} commit {committed} applied {applied}{role}");
-            line(&name(member), "step", state)
         });
     }
 
@@ -319,10 +258,7 @@ impl Recorder {
         call: &Call,
         digest: &[u8],
     ) {
-        self.trace(&[4, member.0, id.client as u64, id.number], digest, || {
-            let event = format!("request from {}", client_name(id.client));
-            line(&name(member), event, call)
-        });
+        self.member_event(member, MemberEvent::Request(id, call, digest));
         self.record(|record| {
             let known = match client_location(id.client) {
                 origin @ EventLocation::Client(_) => record.operation(origin, id.number),
@@ -342,11 +278,7 @@ impl Recorder {
 
     /// Traces and records a member's response.
     pub(super) fn response(&mut self, member: MemberId, ticket: Ticket, result: &Reply) {
-        let words = [5, member.0, ticket.0, u64::from(result.is_ok())];
-        self.trace(&words, &digest(result), || {
-            let details = format!("request {:x}: {}", ticket.0, show::outcome(result));
-            line(&name(member), "responds", details)
-        });
+        self.member_event(member, MemberEvent::Responds(ticket, result));
         self.record(|record| {
             if let Some(index) = record.by_ticket(ticket.0) {
                 let event =
@@ -376,24 +308,6 @@ impl Recorder {
         });
     }
 
-    /// Traces and records a watch response that `member` has sent to a watcher.
-    pub(super) fn watch_response(
-        &mut self,
-        member: MemberId,
-        number: usize,
-        response: &pb::WatchResponse,
-    ) {
-        let words = [6, member.0, number as u64];
-        self.trace(&words, &response.encode_to_vec(), || {
-            let (id, text) = (response.watch_id, summary::watch(response).text);
-            let event = format!("notifies watcher {number}");
-            line(&name(member), event, format!("watch {id}: {text}"))
-        });
-        self.event(EventLocation::Watcher(number), || {
-            EventKind::Told(record::WatchDelivery::new(number, response))
-        });
-    }
-
     /// Records a watcher's current member and the next revision of each of its watches.
     pub(super) fn watcher_state(&self, number: usize, watcher: &Watcher) {
         self.record(|record| {
@@ -407,12 +321,6 @@ impl Recorder {
             });
             record.histories.watchers.set(record.now(), number, state);
         });
-    }
-
-    /// Traces a `HashKV` result of `member`. `tag` stands for the type of event in the trace hash.
-    pub(super) fn trace_hash(&mut self, tag: u64, member: MemberId, event: &str, hash: HashKv) {
-        let words = [tag, member.0, u64::from(hash.hash)];
-        self.trace(&words, &[], || line(&name(member), event, show::hash(hash)));
     }
 }
 
@@ -439,26 +347,5 @@ fn client_location(client: usize) -> EventLocation {
         PROBE => EventLocation::Judge,
         OPERATOR => EventLocation::Operator,
         _ => EventLocation::Client(client),
-    }
-}
-
-/// Returns the client's name in the trace.
-fn client_name(client: usize) -> String {
-    match client {
-        PROBE => "checker".to_owned(),
-        OPERATOR => "the operator".to_owned(),
-        _ => format!("client {client}"),
-    }
-}
-
-/// Encodes a response as bytes, to be added to the hash of all events in the run.
-fn digest(result: &Reply) -> Vec<u8> {
-    match result {
-        Ok(Response::Put(response)) => response.encode_to_vec(),
-        Ok(Response::DeleteRange(response)) => response.encode_to_vec(),
-        Ok(Response::Txn(response)) => response.encode_to_vec(),
-        Ok(Response::ReadReady) => Vec::new(),
-        Ok(Response::Image(job)) => job.index().0.to_be_bytes().to_vec(),
-        rest => format!("{rest:?}").into_bytes(),
     }
 }

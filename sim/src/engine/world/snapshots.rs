@@ -23,15 +23,15 @@ use quorate_core::types::{Index, MemberId, Revision, Term};
 use quorate_proto::raftpb::Message;
 
 use super::event::{Event, ProcessEvent};
+use super::trace_event::MemberEvent;
 use super::{Context, World};
 use crate::check::outcome::{Checked, violation};
 use crate::check::show;
 use crate::check::symptoms::Symptom;
 use crate::engine::machine::ReceiveError;
-use crate::runtime::initial_members::name;
 use crate::runtime::network::Delivery;
 use crate::runtime::random::mix;
-use crate::runtime::trace::line;
+use crate::runtime::record::notes::Note;
 
 /// Each of the following two faults affects a snapshot transfer with a probability of 1 in
 /// `SNAPSHOTS_PER_ANOMALY`:
@@ -93,11 +93,8 @@ impl World {
         };
         cx.count("snapshot sent");
         let (index, bytes) = (snapshot_index(&message).0, snapshot_file.len() as u64);
-        let words = [8, from.0, to.0, index, bytes];
-        cx.recorder.trace(&words, &[], || {
-            let details = format!("snapshot at index {index}, {bytes} bytes");
-            line(&name(from), format_args!("sends to {}", name(to)), details)
-        });
+        cx.recorder
+            .member_event(from, MemberEvent::SendsSnapshot { to, index, bytes });
         let at_ns = delivery.at_ns;
         let transfer = SnapshotTransfer {
             message,
@@ -117,7 +114,7 @@ impl World {
         let (from, to) = (delivery.from, delivery.to);
         self.cx
             .recorder
-            .member_event("is sent a snapshot", to, snapshot_index(&message).0);
+            .note(Note::ReceivesSnapshot, to, snapshot_index(&message).0);
         if self.arrive(delivery).is_none() {
             self.cx
                 .push_input(from, Input::SnapshotSent { to, done: false });
@@ -196,8 +193,7 @@ impl World {
         if is_watched {
             cx.count("watch over a snapshot");
         }
-        cx.recorder
-            .member_event("installs a snapshot", member, index.0);
+        cx.recorder.note(Note::InstallsSnapshot, member, index.0);
     }
 
     /// Starts a client's backup download and schedules its completion.
@@ -267,7 +263,7 @@ pub(super) fn end_backup(cx: &mut Context, member: MemberId, download: &Download
     if compact_revision(cx, member) > *compacted {
         cx.count("compacted under a backup");
     }
-    cx.recorder.member_event("backup", member, index);
+    cx.recorder.note(Note::ServesBackup, member, index);
     if !cx.setup.is_bootstrapped_at(index) {
         return Ok(());
     }

@@ -8,9 +8,11 @@ use quorate_core::wal::{SegmentRequest, WalError};
 
 use super::World;
 use super::machine::Machine;
+use super::trace_event::MemberEvent;
 use crate::check::outcome::{Checked, violation};
 use crate::check::symptoms::Symptom;
 use crate::check::{purging, show};
+use crate::runtime::record::notes::Note;
 
 impl World {
     pub(super) fn append_wal_batch(&mut self, member: MemberId) -> Checked {
@@ -29,7 +31,8 @@ impl World {
         let (must_sync, purge_before, purged) = (batch.must_sync, batch.purge_before, batch.purged);
         for completion in completions {
             if let Input::Written(number) = completion {
-                cx.recorder.member_event("has written", member, number.0);
+                cx.recorder
+                    .member_event(member, MemberEvent::CompletesWrites(number.0));
                 if must_sync {
                     cx.checks.raft.on_written(member, number);
                 }
@@ -43,7 +46,7 @@ impl World {
         if purged > 0 {
             cx.count("log purged");
             cx.recorder
-                .member_event("purges segments", member, purged as u64);
+                .note(Note::PurgesSegments, member, purged as u64);
         }
         if let Err(error) = finished {
             return self.on_wal_error(member, &error);
@@ -79,7 +82,7 @@ impl World {
         }
         self.cx
             .recorder
-            .member_event("makes a segment", member, u64::from(is_made));
+            .note(Note::PreallocatesSegment, member, u64::from(is_made));
         if is_made {
             self.cx.count("segment prepared");
         }
@@ -104,9 +107,7 @@ impl World {
         } else {
             self.cx.count("checkpoint failed");
         }
-        self.cx
-            .recorder
-            .member_event("writes a checkpoint", member, index);
+        self.cx.recorder.note(Note::WritesCheckpoint, member, index);
         self.cx.push_input(member, checkpointed.completion);
         for (to, message) in checkpointed.snapshots {
             if self.cx.machines.is_running(member) {

@@ -8,12 +8,14 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
 use super::event::{Event, ProcessEvent};
+use super::trace_event::MemberEvent;
 use super::workload::watcher::watcher_on;
 use super::{World, watch_admission};
 use crate::check::outcome::{Checked, violation};
 use crate::check::show;
 use crate::check::symptoms::Symptom;
 use crate::check::watch::WatchOutcome;
+use crate::runtime::record::notes::Note;
 
 /// The maximum number of responses that a watcher reads in one simulation event. The limit lets the
 /// member do other work between reads.
@@ -37,7 +39,7 @@ impl World {
         watcher.connect(number, process, machine.clock.read(cx.now_ns));
         let next = watcher.watches[0].next;
         cx.checks.coverage.on_watch(start, next, revision);
-        cx.recorder.member_event("is watched", member, next as u64);
+        cx.recorder.note(Note::OpensWatch, member, next as u64);
         cx.recorder.watcher_state(number, watcher);
         cx.wake(member);
     }
@@ -102,7 +104,9 @@ impl World {
                 self.reconnect(member, stream, number);
                 return Ok(());
             }
-            self.cx.recorder.watch_response(member, number, &response);
+            self.cx
+                .recorder
+                .member_event(member, MemberEvent::NotifiesWatcher(number, &response));
             watcher.events += response.events.len() as u64;
             if self.cx.checks.exempts_altered(member) {
                 continue; // The watcher later resumes from the last event that was checked.

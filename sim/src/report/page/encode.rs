@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::types::MemberId;
 use serde_json::{Value, json};
 
+use crate::runtime::record::notes::Note;
 use crate::runtime::record::summary::{KeyRange, truncate};
 use crate::runtime::record::{DeliveryStatus, EventIndex, EventKind, EventLocation, Record};
 use crate::search::cause::fault_label;
@@ -308,26 +309,23 @@ fn status_spans(record: &Record, member: MemberId, end_us: u64) -> Vec<StatusSpa
     let location = EventLocation::Member(member);
     for event in record.events.iter().filter(|it| it.place == location) {
         let at_us = event.at_ns / 1000;
-        let is_active = match event.what {
-            EventKind::Happens("is paused", _) => {
+        let is_active = match (&event.what, event.what.note()) {
+            (_, Some(Note::Paused)) => {
                 paused_since = Some(at_us);
                 false
             }
-            EventKind::Happens(
-                "crashes" | "loses power" | "stops: its disk has failed" | "refuses its disk",
-                _,
-            ) => {
+            (_, Some(Note::Crashes | Note::LosesPower | Note::DiskFails | Note::RefusesDisk)) => {
                 end_lead(&mut spans, &mut leading_since, at_us);
                 down_since = down_since.or(Some(at_us));
                 true
             }
-            EventKind::Happens("restarts" | "is founded", _) => {
+            (_, Some(Note::Restarts | Note::Founded)) => {
                 if let Some(from) = down_since.take() {
                     spans.push(("off", from, at_us, "down".to_owned()));
                 }
                 true
             }
-            EventKind::Moves(position) => {
+            (EventKind::Moves(position), _) => {
                 if leading_since.is_some_and(|(_, term)| !position.leads || term != position.term) {
                     end_lead(&mut spans, &mut leading_since, at_us);
                 }
@@ -336,7 +334,7 @@ fn status_spans(record: &Record, member: MemberId, end_us: u64) -> Vec<StatusSpa
                 }
                 true
             }
-            EventKind::Sends(_) | EventKind::Wants(_) | EventKind::Answers(_) => true,
+            (EventKind::Sends(_) | EventKind::Wants(_) | EventKind::Answers(_), _) => true,
             _ => false,
         };
         if is_active && let Some(from) = paused_since.take() {

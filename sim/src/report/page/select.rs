@@ -1,6 +1,7 @@
 //! Selects the events to include in an HTML report: all of them, or the most relevant if the run is
 //! too long.
 
+use crate::runtime::record::notes::Note;
 use crate::runtime::record::{EventIndex, EventKind, Record};
 use quorate_proto::raftpb::MessageType;
 
@@ -65,8 +66,10 @@ fn rank(record: &Record, event_index: EventIndex, marked: &[EventIndex]) -> usiz
         EventKind::FaultBegins(..) | EventKind::FaultEnds(_) | EventKind::Remarks(_) => {
             age(event_index) / 100
         }
-        EventKind::Happens(kind, _) => match *kind {
-            "makes a segment" | "purges segments" | "is watched" => 2 * age(event_index),
+        what @ EventKind::Happens(..) => match what.note() {
+            Some(Note::PreallocatesSegment | Note::PurgesSegments | Note::OpensWatch) => {
+                2 * age(event_index)
+            }
             _ => age(event_index) / 100,
         },
         EventKind::Moves(position) if position.leads => age(event_index) / 4,

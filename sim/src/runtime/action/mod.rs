@@ -262,8 +262,3 @@ pub(crate) fn label_and_preposition(kind: &str) -> (&str, &'static str) {
 pub fn fault_label(kind: &str) -> &str {
     label_and_preposition(kind).0
 }
-
-/// Returns whether `kind` is the name of a kind of fault.
-pub(crate) fn is_fault(kind: &str) -> bool {
-    Spec::named(kind).is_some()
-}

@@ -3,7 +3,6 @@
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::MessageType;
 
-use super::notes::note;
 use super::{Entries, EventIndex, EventKind, Message, Record, summary};
 use crate::runtime::action::fault_label;
 
@@ -135,10 +134,14 @@ impl Record {
                 format!("violation detected: {}", self.simplify(evidence))
             }
             EventKind::Remarks(text) => format!("“{text}”"),
-            EventKind::Happens(kind, detail) => match note(kind, *detail) {
-                (label, details) if details.is_empty() => label.to_owned(),
-                (label, details) => format!("{label} ({details})"),
-            },
+            what @ EventKind::Happens(kind, detail) => {
+                match what.note().map(|it| it.describe(*detail)) {
+                    Some((label, details)) if details.is_empty() => label.to_owned(),
+                    Some((label, details)) => format!("{label} ({details})"),
+                    None if *detail == 0 => (*kind).to_owned(),
+                    None => format!("{kind} ({detail})"),
+                }
+            }
         }
     }
 

@@ -18,7 +18,7 @@ pub(crate) mod affected;
 mod capture;
 mod describe;
 pub mod history;
-mod notes;
+pub(crate) mod notes;
 pub mod path;
 mod simplify;
 pub mod summary;

@@ -1,63 +1,157 @@
-//! Display text for miscellaneous member events, such as restarts and checkpoints.
-//!
-//! Each such event is identified by a `kind` string. These strings must not change, because they
-//! are inputs to the hash that shows whether two runs are identical. This module therefore maps
-//! each string to a separate text for users.
+//! Events that consist of a kind and at most one number, such as restarts and checkpoints.
 
 use quorate_core::types::MemberId;
 
-use crate::runtime::action::{fault_label, is_fault};
+use super::EventKind;
 use crate::runtime::initial_members::name;
 
-/// Returns two strings to display for an event: its description and its details. The details can be
-/// empty. If `kind` is not recognized, the description is `kind` itself.
-pub(crate) fn note(kind: &'static str, detail: u64) -> (&'static str, String) {
-    let plain = |text| (text, String::new());
-    // This closure pairs `text` with the formatted number `detail`, such as a log index. A `detail`
-    // of 0 means that the number is unknown, so it is omitted.
-    let with = |text, unit: &str| match detail {
-        0 => plain(text),
-        _ => (text, format!("{unit} {detail}").trim_start().to_owned()),
+/// How a note and its number are displayed.
+enum Format {
+    /// The text alone.
+    Text(&'static str),
+    /// The text, and the number after this label. Zero means that the number is unknown.
+    Number(&'static str, &'static str),
+    /// The text, and the member whose ID is the number.
+    Member(&'static str),
+    /// The number is whether the preallocation succeeded.
+    Preallocation,
+    /// The number is the ID of the new member.
+    Replacement,
+    /// The number selects the fault.
+    LastingFault,
+}
+
+/// Declares [`Note`] from rows of `Name = "ID" => format;`. The default format shows the ID.
+macro_rules! notes {
+    ($($name:ident = $id:literal $(=> $format:expr)?;)+) => {
+        /// The kind of an [`EventKind::Happens`] event.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Note {
+            $(#[doc = $id] $name,)+
+        }
+
+        impl Note {
+            const ALL: &[Self] = &[$(Self::$name),+];
+
+            /// Returns the name that the trace hash, the counters and the released record use. It
+            /// must not change.
+            pub fn id(self) -> &'static str {
+                match self {
+                    $(Self::$name => $id,)+
+                }
+            }
+
+            fn format(self) -> Format {
+                use Format::*;
+                match self {
+                    $(Self::$name => notes!(@first $($format,)? Text($id),),)+
+                }
+            }
+        }
     };
-    let member = |text| (text, name(MemberId(detail)));
-    match kind {
-        "is founded" => plain("starts with an empty disk"),
-        "restarts" => with("restarts", "last log index"),
-        "wants a write" => ("queues a WAL write", format!("write {}", detail >> 32)),
-        "has written" => with("completes WAL writes", "up to write"),
-        "makes a segment" if detail == 0 => plain("fails to preallocate a WAL segment"),
-        "makes a segment" => plain("preallocates a WAL segment"),
-        "purges segments" => with("purges WAL segments", "count"),
-        "writes a checkpoint" | "installs a snapshot" => with(kind, "index"),
-        "is sent a snapshot" => with("receives a snapshot", "index"),
-        "backup" => with("serves a backup", "index"),
-        "is watched" => with("opens a watch", "from revision"),
-        "stops: its disk has failed" => plain("exits after a disk error"),
-        "refuses its disk" => plain("refuses to start from a damaged disk"),
-        "does not start: it holds other data" => plain("fails the initial corruption check"),
-        "gives its place to" => ("is replaced", format!("by {}", name(MemberId(detail)))),
-        "learner promoted by its leader" => member("promotes a learner"),
-        "lost member removed by its leader" => member("removes a lost member"),
-        "slow disk left by its leader" => member("transfers leadership because its disk is slow"),
-        "loses a peer" => member("is notified that a peer has exited"),
-        "yields leadership" => plain("transfers leadership to a healthier member"),
-        "stays outside of the core" => {
-            let state = match detail {
-                0 => "down",
-                1 => "isolated",
-                2 => "cannot receive",
-                3 => "cannot send",
-                _ => "slow network",
-            };
-            ("stays faulty while a quorum heals", state.to_owned())
+    (@first $first:expr, $($rest:expr,)*) => { $first };
+}
+
+notes! {
+    Founded = "is founded" => Text("starts with an empty disk");
+    Restarts = "restarts" => Number("restarts", "last log index");
+    Crashes = "crashes";
+    LosesPower = "loses power";
+    Paused = "is paused";
+    DiskFails = "stops: its disk has failed" => Text("exits after a disk error");
+    RefusesDisk = "refuses its disk" => Text("refuses to start from a damaged disk");
+    DiskRepaired = "has its disk repaired";
+    FailsInitialCheck = "does not start: it holds other data" => Text("fails the initial corruption check");
+
+    PreallocatesSegment = "makes a segment" => Preallocation;
+    PurgesSegments = "purges segments" => Number("purges WAL segments", "count");
+    WritesCheckpoint = "writes a checkpoint" => Number("writes a checkpoint", "index");
+    ReceivesSnapshot = "is sent a snapshot" => Number("receives a snapshot", "index");
+    InstallsSnapshot = "installs a snapshot" => Number("installs a snapshot", "index");
+    ServesBackup = "backup" => Number("serves a backup", "index");
+    OpensWatch = "is watched" => Number("opens a watch", "from revision");
+
+    Replaced = "gives its place to" => Replacement;
+    PromotesLearner = "learner promoted by its leader" => Member("promotes a learner");
+    RemovesLostMember = "lost member removed by its leader" => Member("removes a lost member");
+    LeavesSlowDisk = "slow disk left by its leader" => Member("transfers leadership because its disk is slow");
+    LosesPeer = "loses a peer" => Member("is notified that a peer has exited");
+    YieldsLeadership = "yields leadership" => Text("transfers leadership to a healthier member");
+
+    FaultsStop = "load and faults end" => Text("workload and faults stop");
+    StaysFaulty = "stays outside of the core" => LastingFault;
+    AllHeal = "everything heals" => Text("all faults heal");
+
+    FilesLost = "has files deleted or truncated";
+    VolumeRemounted = "volume mounted again";
+    OldDiskRestored = "old disk restored";
+    DivergesWhileRunning = "diverges while running";
+    DivergesAtStart = "diverges at its start";
+    LearnsOfLostState = "learns that it has lost state";
+    HasNoData = "has no data";
+    HasDamagedData = "cannot start from damaged data";
+    ResumesJournal = "resumes from a journal";
+    WaitsToJoin = "waits to join";
+    WaitsForRejoin = "waits for another rejoin";
+    UnreachableAtUrls = "is not at its peer URLs";
+    FindsNoQuorum = "finds no quorum";
+    FindsOldLeader = "finds no leader with the protocol";
+    FindsDisputedLeader = "finds a disputed leader";
+    SetsFilesAside = "sets its files aside";
+    Joins = "joins";
+    Bootstraps = "bootstraps";
+    GivesUp = "gives up";
+    RunsSecondCluster = "runs a second cluster";
+    ExitsAfterPartialRestore = "exits after a partial restore";
+
+    ReceivesSigterm = "receives SIGTERM";
+    SwitchesToOldBinary = "switches to the old binary";
+    SwitchesToNewBinary = "switches to the new binary";
+}
+
+impl Note {
+    /// Returns the event as the record stores it.
+    pub fn recorded(self, number: u64) -> EventKind {
+        EventKind::Happens(self.id(), number)
+    }
+
+    /// Returns the event's description and its details, which can be empty.
+    pub(crate) fn describe(self, number: u64) -> (&'static str, String) {
+        match (self.format(), number) {
+            (Format::Text(text), _) | (Format::Number(text, _), 0) => (text, String::new()),
+            (Format::Number(text, label), _) => (text, format!("{label} {number}")),
+            (Format::Member(text), _) => (text, name(MemberId(number))),
+            (Format::Preallocation, 0) => ("fails to preallocate a WAL segment", String::new()),
+            (Format::Preallocation, _) => ("preallocates a WAL segment", String::new()),
+            (Format::Replacement, _) => ("is replaced", format!("by {}", name(MemberId(number)))),
+            (Format::LastingFault, _) => {
+                let states = ["down", "isolated", "cannot receive", "cannot send"];
+                let state = *states.get(number as usize).unwrap_or(&"slow network");
+                ("stays faulty while a quorum heals", state.to_owned())
+            }
         }
-        "load and faults end" => plain("workload and faults stop"),
-        "everything heals" => plain("all faults heal"),
-        "is rid of" => ("fault ends", format!("fault {detail}")),
-        _ if is_fault(kind) => {
-            let label = fault_label(kind);
-            ("fault starts", format!("fault {detail}: {label}"))
+    }
+}
+
+impl EventKind {
+    /// Returns the note that [`Note::recorded`] has stored. The released record can also hold any
+    /// other name, which is only displayed.
+    pub(crate) fn note(&self) -> Option<Note> {
+        let Self::Happens(id, _) = self else {
+            return None;
+        };
+        Note::ALL.iter().copied().find(|it| it.id() == *id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_note_is_read_back_from_the_record() {
+        for &note in Note::ALL {
+            assert_eq!(note.recorded(0).note(), Some(note));
         }
-        _ => with(kind, ""),
     }
 }

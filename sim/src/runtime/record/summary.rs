@@ -14,7 +14,6 @@ use quorate_proto::etcdserverpb::response_op;
 use quorate_proto::raftpb::{self, ConfChange, ConfChangeType, EntryType};
 
 use super::Entry;
-pub(crate) use super::notes::note;
 pub use crate::compat::record_summary::*;
 
 /// Maximum number of characters shown of a key or value.

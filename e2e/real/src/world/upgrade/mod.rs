@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_sim::check::Violation;
+use quorate_sim::internal::Note;
 use quorate_sim_clients::convergence::MemberClient;
 use quorate_sim_clients::recorder::{HistoryRecorder, member_client};
 use quorate_testkit::retry::WAIT_TIMEOUT;
@@ -156,7 +157,7 @@ impl Upgrade {
     /// Sends SIGTERM to a member, and waits until it exits or [`STOP_TIMEOUT`] passes.
     async fn terminate(&self, index: usize) {
         self.cluster.borrow_mut().terminate(index);
-        self.record(index, "receives SIGTERM");
+        self.record(index, Note::ReceivesSigterm);
         let deadline = Instant::now() + STOP_TIMEOUT;
         while Instant::now() < deadline && !self.cluster.borrow_mut().has_stopped(index) {
             sleep(STOP_POLL_INTERVAL).await;
@@ -166,28 +167,28 @@ impl Upgrade {
     fn stop(&self, index: usize) {
         if self.cluster.borrow().state(index) != State::Down {
             self.cluster.borrow_mut().kill(index);
-            self.record(index, "crashes");
+            self.record(index, Note::Crashes);
         }
     }
 
     fn install(&self, index: usize, version: Version) {
         self.cluster.borrow_mut().set_version(index, version);
-        let description = match version {
-            Version::Old => "switches to the old binary",
-            Version::New => "switches to the new binary",
+        let note = match version {
+            Version::Old => Note::SwitchesToOldBinary,
+            Version::New => Note::SwitchesToNewBinary,
         };
-        self.record(index, description);
+        self.record(index, note);
     }
 
     fn start(&self, index: usize) -> Result<(), Violation> {
         let started = self.cluster.borrow_mut().restart(index);
         started.map_err(|error| Violation::new("converge.live", error))?;
-        self.record(index, "restarts");
+        self.record(index, Note::Restarts);
         Ok(())
     }
 
-    fn record(&self, index: usize, description: &'static str) {
-        let event = JournalEvent::Lifecycle(description);
+    fn record(&self, index: usize, note: Note) {
+        let event = JournalEvent::Lifecycle(note);
         self.journal
             .record(Some(self.cluster.borrow().name(index)), event);
     }

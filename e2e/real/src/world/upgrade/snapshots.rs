@@ -5,6 +5,7 @@
 //! a segment.
 
 use quorate_sim::check::Violation;
+use quorate_sim::internal::Note;
 use quorate_testkit::retry::{WAIT_TIMEOUT, until};
 
 use super::Upgrade;
@@ -57,7 +58,7 @@ impl Upgrade {
             }
         });
         logged.await.map_err(fail)?;
-        self.record(RECEIVER, "installs a snapshot");
+        self.record(RECEIVER, Note::InstallsSnapshot);
         self.stats.snapshot = Some(direction);
         Ok(())
     }

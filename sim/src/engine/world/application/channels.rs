@@ -13,6 +13,7 @@ use quorate_proto::etcdserverpb as pb;
 use crate::check::outcome::Checked;
 use crate::engine::world::World;
 use crate::engine::world::event::Event;
+use crate::engine::world::trace_event::MemberEvent;
 use crate::engine::world::workload::call::{Call, Reply};
 use crate::engine::world::workload::client::{ClientResult, OperationId};
 use crate::runtime::record::{self, EventLocation};
@@ -154,7 +155,9 @@ impl World {
             .next_reply(stream, &process.node.view())
             .map(|it| it.response)
         {
-            self.cx.recorder.watch_response(member, watcher, &response);
+            self.cx
+                .recorder
+                .member_event(member, MemberEvent::NotifiesWatcher(watcher, &response));
             return Poll::Ready(Message::Watch(response));
         }
         // The member scans a long history a little at a time.

@@ -6,6 +6,7 @@ use quorate_core::types::MemberId;
 
 use crate::engine::world::World;
 use crate::engine::world::machine::Machine;
+use crate::engine::world::trace_event::MemberEvent;
 use crate::runtime::network::LinkFault;
 
 /// The numbers of the test's own partitions start here, above those of all random faults.
@@ -44,7 +45,7 @@ impl World {
             partitions.push((member, number));
             self.cx
                 .recorder
-                .member_event("partition", member, number as u64);
+                .member_event(member, MemberEvent::FaultBegins(number, "partition"));
             let outside = self.cx.machines.keys().filter(|it| !inside.contains(it));
             let outside: Vec<_> = outside.copied().collect();
             self.cx
@@ -57,7 +58,7 @@ impl World {
         for (member, number) in std::mem::take(&mut self.application().partitions) {
             self.cx
                 .recorder
-                .member_event("is rid of", member, number as u64);
+                .member_event(member, MemberEvent::FaultEnds(number));
             self.cx.heal_links(number);
         }
     }

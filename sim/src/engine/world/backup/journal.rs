@@ -1,8 +1,7 @@
 //! Collects events and counters until the engine records them.
 
 use crate::engine::world::Context;
-use crate::runtime::record::{EventKind, EventLocation};
-use crate::runtime::trace::line;
+use crate::engine::world::trace_event::ClusterEvent;
 
 #[derive(Default)]
 pub(super) struct Journal {
@@ -28,11 +27,8 @@ impl Journal {
 
     pub(super) fn record(self, cx: &mut Context) {
         for (event, content) in self.events {
-            let bytes = [event.as_bytes(), &content].concat();
             cx.recorder
-                .trace(&[30], &bytes, || line("all", "backup", &event));
-            let remark = || EventKind::Remarks(format!("backup: {event}"));
-            cx.recorder.event(EventLocation::Everywhere, remark);
+                .cluster_event(ClusterEvent::Backup(&event, &content));
         }
         self.counts.into_iter().for_each(|it| cx.count(it));
         self.passed.into_iter().for_each(|it| cx.checks.pass(it));

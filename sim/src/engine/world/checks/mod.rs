@@ -39,11 +39,10 @@ use crate::check::snapshot::CheckpointChecker;
 use crate::check::state::Hashes;
 use crate::check::symptoms::Symptom;
 use crate::check::{Facts, show};
+use crate::engine::world::trace_event::MemberEvent;
 use crate::oracle::model::Model;
-use crate::runtime::initial_members::name;
 use crate::runtime::random::{Purpose, Stream};
 use crate::runtime::record;
-use crate::runtime::trace::line;
 use coverage::Coverage;
 use timeliness::Timeliness;
 
@@ -281,11 +280,7 @@ impl Checkers {
         recorder: &mut Recorder,
     ) -> Checked {
         for finding in findings {
-            let kind = finding.kind.to_string();
-            recorder.trace(&[14, member.0], kind.as_bytes(), || {
-                let event = format!("hash check of {}", name(finding.member));
-                line(&name(member), event, &kind)
-            });
+            recorder.member_event(member, MemberEvent::ComparesHashes(finding));
             if finding.kind.is_corruption() {
                 self.count("other data found");
             }
@@ -329,9 +324,8 @@ impl Checkers {
                 show::list(peers)
             )
         })?;
-        recorder.trace(&[15, member.0, u64::from(starts)], &[], || {
-            line(&name(member), verdict, "")
-        });
+
+        recorder.member_event(member, MemberEvent::InitialCheck { starts, verdict });
         Ok(())
     }
 }

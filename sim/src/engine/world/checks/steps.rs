@@ -17,6 +17,7 @@ use crate::check::symptoms::Symptom;
 use crate::check::{Facts, configuration, contract, show, state};
 use crate::engine::world::machine::{Machine, Machines, PendingRequest, Process, Promotion};
 use crate::engine::world::recorder::Recorder;
+use crate::engine::world::trace_event::MemberEvent;
 use crate::engine::world::workload::watcher::{Watcher, watcher_on};
 
 /// The probability, in parts per million, of a full store check after a member has processed a
@@ -379,7 +380,7 @@ impl Checkers {
                 .hashes
                 .compute(&mut self.facts, member, &view, revision)?;
             if let Some(hash) = hash {
-                recorder.trace_hash(7, member, "computes HashKV", hash);
+                recorder.member_event(member, MemberEvent::ComputesHash(hash));
             }
         }
         Ok(())

@@ -17,6 +17,7 @@ use crate::engine::world::offline::{approve, empty_disk};
 use crate::engine::world::rejoin::Data;
 use crate::engine::world::{Context, World};
 use crate::runtime::disk::SimDisk;
+use crate::runtime::record::notes::Note;
 
 const NO_FAULTS: &str = "no fault is pending after a power loss";
 
@@ -92,10 +93,10 @@ impl World {
             return;
         };
         if self.faults.states[number].plan.action != Action::OldDisk {
-            self.cx.note(member, "volume mounted again", "");
+            self.cx.note(member, Note::VolumeRemounted, "");
             self.replace_disk(member, disk, Data::InUse);
         } else if epoch == current_epoch(&self.cx, member) && is_redundant(&self.cx, member) {
-            self.cx.note(member, "old disk restored", "");
+            self.cx.note(member, Note::OldDiskRestored, "");
             self.replace_disk(member, disk, Data::InUse);
             self.cx.checks.raft.add(member);
         }
@@ -147,8 +148,7 @@ impl World {
             }
         }
         if !paths.is_empty() {
-            self.cx
-                .note(member, "has files deleted or truncated", &paths.join(", "));
+            self.cx.note(member, Note::FilesLost, &paths.join(", "));
         }
         !paths.is_empty()
     }

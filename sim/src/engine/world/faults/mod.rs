@@ -22,9 +22,8 @@ use super::workload::call::Call;
 use super::{Command, Context, World, availability, operator};
 use crate::case::plan::{Action, Alteration, Direction, RotTarget, Shape};
 use crate::check::outcome::Checked;
-use crate::runtime::initial_members::name;
+use crate::engine::world::trace_event::MemberEvent;
 use crate::runtime::network::LinkFault;
-use crate::runtime::trace::line;
 use alteration::{alter_rows, replace_checkpoint};
 use state::{FaultStage, Faults};
 
@@ -60,7 +59,8 @@ impl World {
         }
         fault.target = Some(member);
         fault.incarnation = cx.machines[&member].incarnation;
-        cx.recorder.member_event(spec.name, member, number as u64);
+        cx.recorder
+            .member_event(member, MemberEvent::FaultBegins(number, spec.name));
         if !fault.plan.action.is_momentary() {
             let duration_ns = self.faults.activate(number);
             cx.schedule_after(duration_ns, Event::FaultEnds(number));
@@ -300,7 +300,8 @@ impl World {
         let fault = &self.faults.states[number];
         let (member, incarnation) = (fault.member(), fault.incarnation);
         let cx = &mut self.cx;
-        cx.recorder.member_event("is rid of", member, number as u64);
+        cx.recorder
+            .member_event(member, MemberEvent::FaultEnds(number));
         let now_ns = cx.now_ns;
         let machine = &mut cx.machines[&member];
         match fault.plan.action {
@@ -376,9 +377,8 @@ impl Faults {
                     RotTarget::Image => path == DATABASE,
                 });
                 let Some(sector) = sector else { return false };
-                cx.recorder.trace(&[10], sector.as_bytes(), || {
-                    line(&name(member), "suffers bit rot in", &sector)
-                });
+                cx.recorder
+                    .member_event(member, MemberEvent::BitRot(&sector));
                 self.corrupt_file_backed_value(cx, number, &sector);
             }
             other => unreachable!("{other:?} is not a disk fault"),

@@ -41,7 +41,9 @@ use crate::check::outcome::Checked;
 use crate::check::state::everything;
 use crate::check::symptoms::Symptom;
 use crate::check::{convergence, show};
+use crate::engine::world::trace_event::ClusterEvent;
 use crate::runtime::network::LinkFault;
+use crate::runtime::record::notes::Note;
 use state::{Healing, Phase, Round};
 
 /// A placeholder fault index, which no scheduled fault has. When fault injection stops, some runs
@@ -141,8 +143,7 @@ impl Healing {
             fault = 0; // Keep this member down, because its disk is corrupted. As leader, it might have no intact snapshot to send to a lagging follower.
         }
         let delay_factor = (SLOW_NS_MAX / cx.setup.options.network.delay_ns).clamp(1, 20);
-        cx.recorder
-            .member_event("stays outside of the core", member, fault);
+        cx.recorder.note(Note::StaysFaulty, member, fault);
         if fault == 0 {
             cx.machines[&member].is_off = true;
             return self.commands.push(Command::Crash(member));
@@ -435,8 +436,7 @@ pub(super) fn heal_network(cx: &mut Context) {
 
 /// Heals the network, repairs all disks and starts all stopped members. Returns the members.
 fn heal_network_and_disks(cx: &mut Context) -> BTreeSet<MemberId> {
-    cx.recorder
-        .cluster_event(12, "all faults heal", "everything heals");
+    cx.recorder.cluster_event(ClusterEvent::AllHeal);
     heal_network(cx);
     let members: BTreeSet<_> = cx.machines.members().into_iter().collect();
     for &member in &members {

@@ -22,6 +22,7 @@ use crate::engine::world::machine::PendingRequest;
 use crate::engine::world::rejoin::Rejoins;
 use crate::engine::world::workload::call::Call;
 use crate::engine::world::{Command, Commands, Context};
+use crate::runtime::record::notes::Note;
 
 /// The operator's typical delay between two steps, and before it starts a new member.
 const STEP_NS: u64 = 150_000_000;
@@ -145,8 +146,7 @@ impl Operator {
             goals,
             is_replacement: true,
         });
-        cx.recorder
-            .member_event("gives its place to", old, new.id.0);
+        cx.recorder.note(Note::Replaced, old, new.id.0);
         self.schedule_step(cx);
     }
 

@@ -27,9 +27,9 @@ use super::recorder::Recorder;
 use super::setup::Setup;
 use crate::check::outcome::{Checked, violation};
 use crate::check::symptoms::Symptom;
+use crate::engine::world::trace_event::MemberEvent;
 use crate::runtime::initial_members::name;
 use crate::runtime::random::Stream;
-use crate::runtime::trace::line;
 
 /// The number of different losses that one fault tries. A decision is cheap next to a run.
 const LOSSES: usize = 8;
@@ -126,18 +126,12 @@ impl<'a> Recovery<'a> {
             ProbeResult::assume_down(&mut probes, &format!("{:x}", id.0));
         }
         let decision = check_recovery(survivor.summary(), &ProbeResult::evidence_of(&probes));
-        self.checks.coverage.count(outcome(&decision));
-        self.recorder
-            .trace(&[31], outcome(&decision).as_bytes(), || {
-                let probes = probes
-                    .iter()
-                    .map(|it| format!("{}: {}", name(it.record.id), it.detail));
-                line(
-                    &own,
-                    outcome(&decision),
-                    probes.collect::<Vec<_>>().join("; "),
-                )
-            });
+        let outcome = outcome(&decision);
+        self.checks.coverage.count(outcome);
+        let describe = |it: &ProbeResult| format!("{}: {}", name(it.record.id), it.detail);
+        let probes = &probes.iter().map(describe).collect::<Vec<_>>().join("; ");
+        let event = MemberEvent::DecidesRecovery { outcome, probes };
+        self.recorder.member_event(survivor.own().id, event);
         let hazard = self.recovery_hazard(survivor, hosts);
         self.checks.expect(
             "recover.apart",

@@ -18,6 +18,7 @@ use crate::check::show;
 use crate::check::symptoms::Symptom;
 use crate::engine::machine::{Machine, StartupState, Task};
 use crate::engine::world::{Command, Commands, Context};
+use crate::runtime::record::notes::Note;
 
 /// A fork must stop once it has received heartbeats for this many election timeouts. It may first
 /// have to elect itself.
@@ -37,7 +38,7 @@ impl Rejoins {
     }
 
     pub(super) fn start_fork(&mut self, cx: &mut Context, member: MemberId, startup: StartupState) {
-        cx.note(member, "runs a second cluster", "");
+        cx.note(member, Note::RunsSecondCluster, "");
         let host = &cx.machines[&member];
         let (mut settings, stream) = (host.settings.clone(), host.choices.clone());
         settings.disk.stall_ppm = 0;
@@ -88,7 +89,7 @@ impl Rejoins {
         let is_unchanged = process.node.status().last.1 == Term(1);
         let is_restored = self.site(cx, member).data == Data::Restored;
         if is_restored && has_stopped {
-            cx.note(member, "exits after a partial restore", "");
+            cx.note(member, Note::ExitsAfterPartialRestore, "");
             let is_kept = cause.is_none() || !is_unchanged;
             let problem = "gave up the data that an operator had restored";
             expect_of(cx, "repair.justified", member, is_kept, problem)?;

@@ -21,6 +21,7 @@ use super::{Command, Commands, Context};
 use crate::check::outcome::Checked;
 use crate::engine::machine::Task;
 use crate::runtime::random::{Purpose, Stream};
+use crate::runtime::record::notes::Note;
 
 /// The state of all rejoins. A run without `--auto-rejoin` has no sites.
 pub(crate) struct Rejoins {
@@ -196,7 +197,7 @@ impl Rejoins {
 
     /// Moves a site's machine and its link faults from the entry `old` to the entry `new`.
     fn change_id(&mut self, cx: &mut Context, old: MemberId, new: MemberId) -> Command {
-        cx.recorder.member_event("gives its place to", old, new.0);
+        cx.recorder.note(Note::Replaced, old, new.0);
         cx.machines.swap(old, new);
         (cx.machines[&old].id, cx.machines[&new].id) = (old, new);
         self.site_mut(cx, new).own.id = new;

@@ -12,14 +12,15 @@ use crate::check::show;
 use crate::check::symptoms::Symptom;
 use crate::engine::machine::{Boot, JoinStep, StartupState};
 use crate::engine::world::{Command, Commands, Context};
+use crate::runtime::record::notes::Note;
 
-/// A part of a joiner's message, and the name under which that obstacle is counted.
-const OBSTACLES: [(&str, &str); 5] = [
-    ("one at a time", "waits for another rejoin"),
-    ("does not reach this process", "is not at its peer URLs"),
-    ("not a quorum", "finds no quorum"),
-    ("move-leader", "finds no leader with the protocol"),
-    ("no quorum confirms", "finds a disputed leader"),
+/// A part of a joiner's message, and the note under which that obstacle is counted.
+const OBSTACLES: [(&str, Note); 5] = [
+    ("one at a time", Note::WaitsForRejoin),
+    ("does not reach this process", Note::UnreachableAtUrls),
+    ("not a quorum", Note::FindsNoQuorum),
+    ("move-leader", Note::FindsOldLeader),
+    ("no quorum confirms", Note::FindsDisputedLeader),
 ];
 
 impl Rejoins {
@@ -84,9 +85,9 @@ impl Rejoins {
     ) -> Checked<Commands> {
         let has_journal = cx.machines[&member].disk.read_file(JOURNAL).is_some();
         let kind = match journal.cause() {
-            _ if has_journal => "resumes from a journal",
-            Cause::Missing => "has no data",
-            _ => "cannot start from damaged data",
+            _ if has_journal => Note::ResumesJournal,
+            Cause::Missing => Note::HasNoData,
+            _ => Note::HasDamagedData,
         };
         cx.note(member, kind, &journal.cause().to_string());
         self.on_data_abandoned(cx, member, journal.cause(), has_journal)?;
@@ -106,20 +107,20 @@ impl Rejoins {
             Ok(JoinStep::Bootstrap) => return self.bootstrap(cx, member),
             Ok(JoinStep::Stop(message)) => return self.on_joiner_exit(cx, member, &message),
             Ok(JoinStep::Join(startup)) => {
-                cx.note(member, "joins", "");
+                cx.note(member, Note::Joins, "");
                 return match self.check_join(cx, member, startup.member())? {
                     true => Ok(self.start_empty(cx, member, startup)),
                     false => Ok(Vec::new()),
                 };
             }
             Ok(JoinStep::SetAside(reason)) => {
-                cx.note(member, "sets its files aside", &reason);
+                cx.note(member, Note::SetsFilesAside, &reason);
                 self.check_set_aside(cx, member)?;
             }
             Ok(JoinStep::Wait(reason)) if reason == self.site(cx, member).obstacle => {}
             Ok(JoinStep::Wait(reason)) => {
                 let known = OBSTACLES.iter().find(|(text, _)| reason.contains(text));
-                cx.note(member, known.map_or("waits to join", |it| it.1), &reason);
+                cx.note(member, known.map_or(Note::WaitsToJoin, |it| it.1), &reason);
                 self.site_mut(cx, member).obstacle = reason;
             }
         }
@@ -128,7 +129,7 @@ impl Rejoins {
     }
 
     fn bootstrap(&mut self, cx: &mut Context, member: MemberId) -> Checked<Commands> {
-        cx.note(member, "bootstraps", "");
+        cx.note(member, Note::Bootstraps, "");
         let urls = &self.site(cx, member).own.peer_urls;
         let own = cx
             .setup
@@ -161,7 +162,7 @@ impl Rejoins {
         member: MemberId,
         message: &str,
     ) -> Checked<Commands> {
-        cx.note(member, "gives up", message);
+        cx.note(member, Note::GivesUp, message);
         let (site, exit) = (self.site(cx, member), Command::AbortStartup(member));
         let is_unlisted =
             message.contains("no member has its") && cx.checks.is_removed(site.newest_id);
@@ -254,9 +255,9 @@ fn on_rejoin_error(cx: &mut Context, member: MemberId, error: &OpenFailure) -> C
 /// Ends the process of a member that must not use its data again.
 pub(crate) fn condemn(cx: &mut Context, member: MemberId, cause: Cause) -> Checked<Commands> {
     let kind = match cause {
-        Cause::Diverged(_) if cx.machines.is_running(member) => "diverges while running",
-        Cause::Diverged(_) => "diverges at its start",
-        _ => "learns that it has lost state",
+        Cause::Diverged(_) if cx.machines.is_running(member) => Note::DivergesWhileRunning,
+        Cause::Diverged(_) => Note::DivergesAtStart,
+        _ => Note::LearnsOfLostState,
     };
     cx.note(member, kind, &cause.to_string());
     check_cause(cx, member, &cause)?;
