@@ -274,17 +274,27 @@ fn an_analyzed_failure_starts_with_five_lines_whose_command_reproduces_it() {
     // The directory name contains a space, to test that the printed reproduction command quotes its
     // paths.
     let out = concat!(env!("CARGO_TARGET_TMPDIR"), "/analyzed failures");
-    for (bug, seed, property, fault) in [
-        ("B06", "0", "raft.committed-on-quorum", ""),
-        ("B08", "1", "durable.recovered", "power loss"),
-        ("B11", "1", "raft.monotone", ""),
+    for (bug, seed, expected, fault) in [
+        (
+            "B06",
+            "0",
+            "Commit without quorum (raft.committed-on-quorum)",
+            "",
+        ),
+        (
+            "B08",
+            "1",
+            "Data loss on restart (durable.recovered)",
+            "power loss",
+        ),
+        ("B11", "1", "Raft state regression (raft.monotone)", ""),
     ] {
         let command = format!("run --inject-bug {bug} --seed {seed} --shrink-limit 2s");
         let (code, text) = simulate(&command, out);
         assert_eq!(code, Some(1), "{text}");
         assert!(text.lines().count() < 20, "{text}");
         let lines @ [anomaly, evidence, faults, hint, command] = headline(&text);
-        assert!(anomaly.ends_with(&format!(" ({property})")), "{text}");
+        assert_eq!(anomaly, expected, "{text}");
         assert!(faults.contains(fault), "{text}");
         assert!(!faults.contains("unknown"), "{text}");
         assert!(hint.starts_with("event "), "{text}");
