@@ -112,7 +112,7 @@ impl Consensus {
             self.checkpointer.submit(*job);
         }
         self.mailbox
-            .deliver(&mut Vec::new(), flushed.store_advanced);
+            .post(&mut Vec::new(), flushed.store_advanced);
         flushed.has_work
     }
 
