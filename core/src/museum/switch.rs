@@ -88,6 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test is about threads")]
     fn injected_bug_is_thread_local() {
         set_injected(Bug::OldId, true);
         assert!(planted(Bug::OldId) && !planted(Bug::VoteUnsynced));

@@ -109,7 +109,7 @@ mod tests {
         promises.on_written(write.number);
         replica.append(&mut vec![Work::Append(write)]).unwrap();
         assert!(recover(disk.durable_copy(), 4096, &promises).is_err());
-        replica.finish(&mut Vec::new()).unwrap();
+        replica.finish_batch(&mut Vec::new()).unwrap();
         assert_eq!(recover(disk.durable_copy(), 4096, &promises), Ok(()));
     }
 }
