@@ -17,15 +17,9 @@ use crate::check::lock::{LockAcquisition, Locks};
 use crate::check::outcome::DiagnosedViolation as Diagnosed;
 use crate::check::raft::{Position, Raft};
 use crate::check::watch::{WatchChecker, WatchOutcome};
-use crate::check::{Facts, Property, Violation, ledger::Ledger, members::MembershipHistory};
+use crate::check::{Facts, Violation, ledger::Ledger, members::MembershipHistory};
 use crate::check::{purging::CheckpointIndexes, snapshot::CheckpointChecker, state::Hashes};
 use crate::{history::History, random::Stream};
-
-#[rustfmt::skip]
-impl Property {
-    /// Returns [`Self::anomaly`]. Only the checker knows a more specific name, not the message.
-    pub fn anomaly_of(&self, _message: &str) -> &'static str { self.anomaly() }
-}
 
 #[rustfmt::skip]
 pub(crate) mod convergence {

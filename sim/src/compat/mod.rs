@@ -28,6 +28,7 @@ macro_rules! mirror {
 
 mod checkers;
 pub mod options;
+mod phrases;
 pub mod plan;
 pub(crate) mod reports;
 mod resolved;

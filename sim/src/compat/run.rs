@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::options::{Case, Options};
+use super::phrases::symptom_of;
 use super::{copy, optional};
+use crate::check::outcome::DiagnosedViolation;
 use crate::check::{Facts, Property};
 use crate::engine::run;
 pub use crate::engine::run::{ASSERTED, PANICKED, catch_panics};
@@ -47,7 +49,13 @@ mirror!(run::Failure => Failure: checker, message);
 
 impl From<Failure> for run::Failure {
     fn from(it: Failure) -> Self {
-        Self::new(it.checker, it.message)
+        match it
+            .property()
+            .map(|property| symptom_of(property, &it.message))
+        {
+            Some(symptom) => DiagnosedViolation::new(symptom, it.message).into(),
+            None => Self::new(it.checker, it.message),
+        }
     }
 }
 
@@ -55,7 +63,7 @@ impl From<Failure> for run::Failure {
 impl Failure {
     /// Returns the violated property, or `None` for a panic or a failed assertion.
     pub fn property(&self) -> Option<&'static Property> { Property::find(&self.checker) }
-    /// Returns the usual name for a violation of the property, such as "Split brain".
+    /// Returns the usual name of the anomaly, such as "Stale read".
     pub fn anomaly(&self) -> &str { run::Failure::known_anomaly(&copy(self)).unwrap_or(&self.checker) }
     /// Returns a signature that identifies the failure across runs: the first words of the message,
     /// or the source location of a panic or a failed assertion.

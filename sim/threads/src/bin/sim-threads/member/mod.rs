@@ -111,8 +111,7 @@ impl Consensus {
         if let Some(job) = flushed.checkpoint {
             self.checkpointer.submit(*job);
         }
-        self.mailbox
-            .post(&mut Vec::new(), flushed.store_advanced);
+        self.mailbox.post(&mut Vec::new(), flushed.store_advanced);
         flushed.has_work
     }
 
