@@ -3,7 +3,7 @@
 //! The scrubber runs during node steps. It therefore adds no events and consumes no random values,
 //! and a run without damage is the same with or without it.
 
-use quorate_core::internal::CoreError;
+use quorate_core::internal::{CoreError, Input};
 use quorate_core::node::Node;
 use quorate_core::repair::{FileDamage, ValueCopy, ValueId, ValueQuery};
 use quorate_core::scrub::Scrubber;
@@ -61,7 +61,6 @@ impl DamageSearch {
     }
 
     /// Scrubs if that is due, and passes all new damage and fetched values to `node`.
-    #[expect(deprecated, reason = "an input would also advance the node's clock")]
     pub(super) fn step(&mut self, now: Time, node: &mut Node) {
         if self.due <= now {
             self.scrub(now);
@@ -69,11 +68,11 @@ impl DamageSearch {
         self.reported = std::mem::take(&mut self.found);
         for damage in &self.reported {
             node.view().find_damaged_value();
-            node.on_damage(damage.clone());
+            node.handle_input(now, Input::FileDamaged(damage.clone()));
         }
         let (files, values) = (node.damage().len(), node.damaged_values());
         for fetch in self.fetches.extract_if(.., |it| it.arrives_at <= now) {
-            node.on_value_copies(fetch.id, &fetch.copies);
+            node.handle_input(now, Input::ValueFetched(fetch.id, fetch.copies));
         }
         self.reported.extend_from_slice(&node.damage()[files..]);
         self.repaired_values = values - node.damaged_values();

@@ -7,6 +7,7 @@ use quorate_core::boundary::{Peer, Response};
 use quorate_core::corruption::Finding;
 use quorate_core::internal::{CoreError, Input, Output, StopReason};
 use quorate_core::node::{ETCD_VERSION, Node, ProposalBatcher};
+use quorate_core::repair::PeerState;
 use quorate_core::replica::Work;
 use quorate_core::types::{MemberId, Revision, Ticket, Time};
 use quorate_core::wal::WalError;
@@ -33,6 +34,7 @@ pub(crate) enum Effect {
         peers: Vec<MemberId>,
     },
     Compared(Vec<Finding>),
+    RejoinReply(Ticket, Box<PeerState>),
     Peers(Vec<Peer>),
     Stop(StopReason),
 }
@@ -132,7 +134,7 @@ impl<S, E> Machine<S, E> {
             Output::Token(_) => {}
             // A host with peers takes these before it checks the step.
             Output::FetchValue(_) | Output::Decided(_) | Output::Measured(_) => {}
-            Output::RejoinReply(..) => unreachable!("no such request is sent"),
+            Output::RejoinReply(ticket, state) => return Some(Effect::RejoinReply(ticket, state)),
             Output::Send { to, message } => return Some(Effect::Send(to, message)),
             Output::SendSnapshot { to, message } => {
                 let process = self.process_mut();

@@ -197,6 +197,9 @@ impl World {
                 &findings,
                 &mut self.cx.recorder,
             )?,
+            Effect::RejoinReply(ticket, state) => {
+                self.rejoins.on_reply(&mut self.cx, ticket, state)
+            }
             Effect::Peers(peers) if self.application.is_some() => {
                 self.connect_peers(member, &peers)
             }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::repair::PeerState;
-use quorate_core::types::MemberId;
+use quorate_core::types::{MemberId, Ticket};
 
 use super::event::Event;
 use super::setup::Setup;
@@ -34,6 +34,8 @@ pub(crate) struct Rejoins {
     abandoned: BTreeSet<MemberId>,
     /// Whether any member has lost data after it had started.
     has_lost_data: bool,
+    /// The requests that a node has handled, but not replied to yet.
+    served: BTreeMap<Ticket, Query>,
 }
 
 #[derive(Default)]
@@ -112,6 +114,7 @@ impl Rejoins {
             dismissed: BTreeSet::new(),
             abandoned: BTreeSet::new(),
             has_lost_data: false,
+            served: BTreeMap::new(),
         }
     }
 

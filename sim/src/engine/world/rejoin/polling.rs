@@ -2,7 +2,7 @@
 
 use quorate_core::internal::Input;
 use quorate_core::repair::{PeerState, RejoinRequest};
-use quorate_core::types::MemberId;
+use quorate_core::types::{MemberId, Ticket};
 
 use super::{RejoinEvent, Rejoins, schedule_at_site};
 use crate::check::outcome::Checked;
@@ -119,52 +119,66 @@ impl Rejoins {
             Stage::Request => false,
             Stage::Checked(is_confirmed) => is_confirmed,
         };
-        if let Some(state) = self.serve_joiner(cx, (from, to), &query.request, is_at_address)? {
-            query.stage = Stage::Response(Box::new(state));
-            self.send_query(cx, to, from, query);
-        }
-        Ok(())
+        self.serve_joiner(cx, query, is_at_address)
     }
 
-    /// Returns the response of `to`, or `None` if it is down or paused.
-    #[expect(
-        deprecated,
-        reason = "an input would delay the response until the next step"
-    )]
-    fn serve_joiner(
-        &mut self,
-        cx: &mut Context,
-        (from, to): (MemberId, MemberId),
-        request: &RejoinRequest,
-        is_at_address: bool,
-    ) -> Checked<Option<PeerState>> {
+    /// Lets the query's receiver handle it, unless that is down or paused.
+    fn serve_joiner(&mut self, cx: &mut Context, query: Query, is_at_address: bool) -> Checked {
+        let [from, to] = [query.from, query.to].map(|it| self.site(cx, it).own.id);
         if let Some(joiner) = &mut cx.machines[&to].joiner {
-            joiner.on_request(request);
-            return Ok(Some(joiner.state()));
+            joiner.on_request(&query.request);
+            let state = Box::new(joiner.state());
+            self.respond(cx, query, state);
+            return Ok(());
         }
         let Some(node) = cx.machines.node(to).filter(|_| !cx.machines[&to].is_paused) else {
-            return Ok(None);
+            return Ok(());
         };
         let before = node.status();
         self.on_request_served(cx, from, to, &before.members);
         if self.site(cx, to).lacks_protocol {
-            return Ok(Some(PeerState::unsupported(
-                cx.setup.cluster,
-                &before.members,
-            )));
+            let state = PeerState::unsupported(cx.setup.cluster, &before.members);
+            self.respond(cx, query, Box::new(state));
+            return Ok(());
         }
+        let (replaces, request) = (query.request.replaces, Box::new(query.request.clone()));
+        let ticket = self
+            .served
+            .last_key_value()
+            .map_or(Ticket(0), |(it, _)| Ticket(it.0 + 1));
+        self.served.insert(ticket, query);
+        // The input skips the inbox, so that the checks below see only its effects.
         let now = cx.read_clock(to);
         let node = &mut cx.machines.process_mut(to).node;
-        let state = node.on_rejoin_request(now, request, is_at_address);
+        node.handle_input(
+            now,
+            Input::RejoinRequest {
+                ticket,
+                request,
+                is_at_address,
+            },
+        );
         if node.is_leader() {
             let is_listed = |old: &u64| before.members.iter().any(|it| it.id == *old);
             let has_proposed = node.status().last != before.last;
-            if let Some(old) = request.replaces.filter(|it| has_proposed && is_listed(it)) {
+            if let Some(old) = replaces.filter(|it| has_proposed && is_listed(it)) {
                 self.check_replacement(cx, to, MemberId(old))?;
             }
             cx.checks.timeliness.on_rejoin_request(to, now);
-            cx.push_input(to, Input::Wake);
         }
-        Ok(Some(state))
+        cx.wake(to);
+        Ok(())
+    }
+
+    /// Sends a node's reply to the joiner.
+    pub(crate) fn on_reply(&mut self, cx: &mut Context, ticket: Ticket, state: Box<PeerState>) {
+        let query = self.served.remove(&ticket).expect("a node replies once");
+        self.respond(cx, query, state);
+    }
+
+    fn respond(&mut self, cx: &mut Context, query: Query, state: Box<PeerState>) {
+        let [from, to] = [query.from, query.to].map(|it| self.site(cx, it).own.id);
+        let stage = Stage::Response(state);
+        self.send_query(cx, to, from, Query { stage, ..query });
     }
 }
