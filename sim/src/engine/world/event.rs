@@ -116,14 +116,14 @@ pub enum StepKind {
 impl fmt::Display for StepKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Start => "at startup (replica::open, Found::recover)",
-            Self::Turn => "during a Raft step (Node::flush, Hub::advance)",
+            Self::Start => "at startup (replica::open_directory, ExistingData::recover_state)",
+            Self::Turn => "during a Raft step (Node::flush_outputs, Hub::advance)",
             Self::Append => "during a WAL append (Replica::append)",
-            Self::Sync => "during a WAL fsync (Replica::finish)",
-            Self::FailedSync => "during a failed WAL fsync (Replica::finish)",
+            Self::Sync => "during a WAL fsync (Replica::finish_batch)",
+            Self::FailedSync => "during a failed WAL fsync (Replica::finish_batch)",
             Self::Image => "while writing a checkpoint or backup (checkpoint::Job)",
-            Self::Snapshot => "while receiving a snapshot (checkpoint::Arrival)",
-            Self::Pull => "while delivering watch events (Hub::next)",
+            Self::Snapshot => "while receiving a snapshot (checkpoint::SnapshotFileWriter)",
+            Self::Pull => "while delivering watch events (Hub::next_reply)",
             Self::Other => "between Raft steps",
         })
     }
