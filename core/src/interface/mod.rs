@@ -6,7 +6,7 @@
 //! that it depends on is durable. The driver has one obligation: it must report [`Input::Written`]
 //! for a WAL write once that write and all earlier writes are on disk.
 //!
-//! The enums are exhaustive on purpose, so that a new variant fails to compile until both drivers
+//! The enums are exhaustive on purpose, so that a new output fails to compile until both drivers
 //! handle it.
 
 mod input;

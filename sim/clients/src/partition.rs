@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 pub use crate::compat::partition::*;
-use quorate_sim::plan::{Direction, Shape};
+use quorate_sim::internal::plan::{Direction, Shape};
 use quorate_sim::random::Stream;
 
 /// Returns the links blocked by a partition around member `target`, as `(from, to)` member indexes.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_sim::plan::Field;
+use quorate_sim::internal::plan::Field;
 use quorate_sim_clients::plan::ClusterView;
 
 use crate::cluster::Cluster;
