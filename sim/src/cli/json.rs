@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_sim::internal::cause::{Attribution, Headline};
 use quorate_sim::internal::options::Suite;
-use quorate_sim::internal::plan::KINDS;
+use quorate_sim::internal::plan::fault_names;
 use quorate_sim::record::Record;
 use quorate_sim::{points, version};
 use serde_json::{Value, json};
@@ -22,9 +22,9 @@ pub(crate) fn seed_line(
 ) -> String {
     let report = &finished.report;
     let failure = report.failure.as_ref();
-    let faults = KINDS.iter().filter_map(|kind| {
+    let faults = fault_names().filter_map(|kind| {
         let count = report.counts.get(kind)?;
-        Some((*kind, *count))
+        Some((kind, *count))
     });
     let command = failure.map(|_| source.repro(report.seed));
     let mut line = json!({

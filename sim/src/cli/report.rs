@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_sim::check::{Facts, PROPERTIES};
 use quorate_sim::internal::cause::fault_label;
 use quorate_sim::internal::options::Suite;
-use quorate_sim::internal::plan::{ALTERED, KINDS, LOST_QUORUM, is_recovery_test};
+use quorate_sim::internal::plan::{ALTERED, KINDS, LOST_QUORUM, fault_names, is_recovery_test};
 use quorate_sim::internal::run::SeedReport;
 use quorate_sim::scenario::ObservedCoverage;
 
@@ -86,11 +86,13 @@ impl Summary {
         }
     }
 
-    /// Returns the number of injected faults of each kind.
+    /// Returns the number of injected faults of each kind. The usual kinds of a random run are
+    /// listed even if none was injected.
     pub(crate) fn faults(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let count = |kind: &&str| self.counts.get(kind).copied().unwrap_or_default();
-        let kinds = KINDS.iter().chain([&ALTERED, &LOST_QUORUM]);
-        kinds.map(move |kind| (*kind, count(kind)))
+        let is_usual = |kind| KINDS.contains(&kind) || [ALTERED, LOST_QUORUM].contains(&kind);
+        let faults = fault_names().map(move |kind| (kind, count(&kind)));
+        faults.filter(move |(kind, count)| *count > 0 || is_usual(*kind))
     }
 
     pub(crate) fn checks_total(&self) -> u64 {
@@ -366,6 +368,15 @@ mod tests {
         // if enough seeds ran.
         assert_eq!(report.summaries[0].unmet.len(), 1);
         report.passed()
+    }
+
+    #[test]
+    fn every_fault_is_counted_but_no_setting() {
+        let summary = Summary {
+            counts: [("crash", 1), ("wipe-disk", 2), ("auto-rejoin", 4)].into(),
+            ..Summary::default()
+        };
+        assert_eq!(summary.faults_total(), 3);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::fmt;
 use crate::case::points::{POINTS, Point};
 pub(crate) use crate::runtime::action::VOTERS_MAX;
 pub use crate::runtime::action::{Action, Alteration, Direction, RotTarget, Shape, engine_only};
-use crate::runtime::action::{Frequency, SPECS, Spec};
+use crate::runtime::action::{FaultDuration, Frequency, SPECS, Spec};
 use crate::runtime::random::Stream;
 
 const MILLISECOND: u64 = 1_000_000;
@@ -48,6 +48,14 @@ pub const KINDS: &[&str] = {
     };
     FOUND.0.split_at(FOUND.1).0
 };
+
+/// Returns the names of all faults, including those that only scenarios and themes inject.
+pub fn fault_names() -> impl Iterator<Item = &'static str> {
+    let faults = SPECS
+        .iter()
+        .filter(|it| it.duration != FaultDuration::Setting);
+    faults.map(|it| it.name)
+}
 
 /// One planned fault.
 #[derive(Clone, Debug, PartialEq)]
