@@ -210,3 +210,22 @@ fn record_lost_state(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::repair::Cause;
+
+    use super::*;
+    use crate::config::testing::config;
+
+    #[test]
+    fn the_type_of_a_stop_decides_a_restart_and_its_text_does_not() {
+        let config = config("--auto-rejoin");
+        let restarts = |result| restart_delay(&config, &result, Duration::ZERO).is_some();
+        let lost = |cause| Ok(Exit::Stopped(StopReason::LostState(cause)));
+        assert!(restarts(lost(Cause::Missing)));
+        assert!(!restarts(lost(Cause::Conflict("a fork".to_owned()))));
+        let same_text = StartError::Stopped(Cause::Missing.with_remedy());
+        assert!(!restarts(Err(same_text)));
+    }
+}
