@@ -60,7 +60,7 @@ pub enum StartError {
 
 /// The type was released without its TLS variants under madsim.
 #[cfg(madsim)]
-#[expect(non_snake_case, reason = "these stand in for the variants")]
+#[expect(non_snake_case, reason = "these replace the missing variants")]
 impl StartError {
     pub(crate) fn ClientSecurity(error: quorate_net::tls::TlsError) -> Self {
         Self::NotOffered(format!("TLS ({error})"))

@@ -34,7 +34,7 @@ macro_rules! inputs {
         impl Input {
             /// Shows `input` to a released observer.
             #[doc(hidden)] // Internal.
-            pub fn lend(input: &mut internal::Input, observe: impl FnOnce(&Self)) {
+            pub fn show(input: &mut internal::Input, observe: impl FnOnce(&Self)) {
                 if !matches!(input, $(internal::Input::$name { .. })|+) {
                     return observe(&Self::Wake);
                 }

@@ -18,7 +18,7 @@ pub struct DiagnosedViolation {
     pub detail: String,
 }
 
-/// What a failed check has observed, and where to look for the cause.
+/// The symptom of a failed check, and the source hint for its cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Diagnosis {
     /// The way in which the property was violated.

@@ -10,7 +10,7 @@ use super::source_hints::{Hint, LEASE_TIMER};
 /// the hint are optional, and default to those of the property.
 macro_rules! symptoms {
     ($($name:ident: $property:literal $(, $anomaly:literal)? $(=> $phase:expr, $modules:expr)?;)+) => {
-        /// What a failed check has observed.
+        /// The way in which a check has failed.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Symptom {
             /// Any other violation of the property with this ID.

@@ -36,7 +36,7 @@ pub trait Director {
     /// Called just before a member's node handles an input, which the hook must leave as it is.
     #[doc(hidden)] // Internal.
     fn before_input(&mut self, input: &mut Input) {
-        boundary::Input::lend(input, |it| self.on_input(it));
+        boundary::Input::show(input, |it| self.on_input(it));
     }
 
     /// Called after a node has handled a batch of inputs, before any output takes effect.
