@@ -13,7 +13,7 @@ if [ "${1:-}" != --inside ]; then
     "${private[@]}" mount -t tmpfs tmpfs /tmp 2>/dev/null || skip "no file system can be mounted here"
     built=$(cargo test --no-run --lib --test members --message-format=json)
     executable() { # source file
-        grep -F "$1\"" <<<"$built" | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'
+        grep -F "\"$(pwd -P)/$1\"" <<<"$built" | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'
     }
     scratch=$(mktemp -d)
     trap 'rm -rf "$scratch"' EXIT
