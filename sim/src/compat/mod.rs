@@ -26,6 +26,12 @@ macro_rules! mirror {
     };
 }
 
+/// The released keys of counters. Programs read them from `--json` and `SeedReport::counts`.
+pub(crate) mod counter_keys {
+    pub(crate) const BRIDGE_PARTITION: &str = "halves cut apart but for a bridge";
+    pub(crate) const WALL_CLOCK_RESET: &str = "wall clock began anew";
+}
+
 mod checkers;
 pub mod options;
 mod phrases;

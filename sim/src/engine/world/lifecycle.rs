@@ -16,6 +16,7 @@ use crate::check::show;
 use crate::check::source_hints::Hint;
 use crate::check::source_hints::modules::{CHECKPOINT, MVCC, REPLICA, WAL};
 use crate::check::symptoms::Symptom;
+use crate::compat::counter_keys::WALL_CLOCK_RESET;
 use crate::engine::machine::{Exit, StartupState};
 use crate::runtime::record::notes::Note;
 
@@ -229,7 +230,7 @@ pub(super) fn start(cx: &mut Context, member: MemberId, startup: StartupState) -
 
 fn start_process(cx: &mut Context, member: MemberId, startup: StartupState) {
     if cx.setup.options.clocks.forget {
-        cx.count("wall clock began anew");
+        cx.count(WALL_CLOCK_RESET);
         cx.machines[&member].clock.reset_wall(cx.now_ns);
     }
     cx.drive(member, |it, now_ns| {

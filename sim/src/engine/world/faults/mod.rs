@@ -22,6 +22,7 @@ use super::workload::call::Call;
 use super::{Command, Context, World, availability, operator};
 use crate::case::plan::{Action, Alteration, Direction, RotTarget, Shape};
 use crate::check::outcome::Checked;
+use crate::compat::counter_keys::BRIDGE_PARTITION;
 use crate::engine::world::trace_event::MemberEvent;
 use crate::runtime::network::LinkFault;
 use alteration::{alter_rows, replace_checkpoint};
@@ -407,7 +408,7 @@ impl Faults {
             Shape::Isolate => "one cut off",
             Shape::Split(_) => "some cut off",
             Shape::Halves => "halves cut apart",
-            Shape::Bridge => "halves cut apart but for a bridge",
+            Shape::Bridge => BRIDGE_PARTITION,
             Shape::Shatter => "all cut apart",
         });
         if direction != Direction::Both {
