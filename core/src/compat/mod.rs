@@ -269,7 +269,7 @@ pub(crate) mod lifecycle {
     #[doc(hidden)] #[deprecated = "call `OpenFailure::damage`"] pub fn cause_of_error(error: &crate::replica::OpenError) -> Option<crate::repair::Cause> { error.is_damage().then(|| crate::repair::Cause::of_damage(error)) }
 }
 
-/// The start of the message of [`CoreError::DamagedValue`].
+/// The start of the message of [`CoreError::DamagedValue`]. Released functions receive only text.
 const DAMAGED_VALUE: &str = "quorate: this member cannot read a value";
 
 /// Reports missing entries as the released error types do.

@@ -24,7 +24,7 @@ impl CoreError {
         }
     }
 
-    /// Keeps only what a client sees. This is no `From`, so that `?` cannot lose the cause.
+    /// Converts to the error that clients see. A `From` impl would let `?` drop the typed cause.
     pub fn into_client_error(self) -> RequestError {
         match self {
             Self::Request(error) => error,
