@@ -34,7 +34,7 @@ pub struct Availability {
     /// For how long the member has been without a reachable leader. `None` without adaptive
     /// availability.
     pub leaderless_for: Option<Duration>,
-    /// Whether a stalled disk keeps this member from applying entries while another voter's disk
+    /// Whether a stalled or full disk keeps this member from applying entries while another voter's disk
     /// works.
     pub is_left_behind: bool,
     /// Whether the member is giving up leadership because its links are slow. A write would wait
@@ -65,6 +65,10 @@ pub enum Condition {
     DiskHung,
     /// Hung disks leave the leader without a majority that can store entries.
     QuorumHung,
+    /// The data has outgrown the member's volume, but not a peer's.
+    DiskLow,
+    /// The member has no space for more entries, and leaves them to the peers that have.
+    DiskFull,
 }
 
 impl Condition {
@@ -79,17 +83,25 @@ impl Condition {
         Self::DiskStalled,
         Self::DiskHung,
         Self::QuorumHung,
+        Self::DiskLow,
+        Self::DiskFull,
     ];
 
     /// Whether clients should keep sending writes and linearizable reads to this member.
     pub fn can_serve(self) -> bool {
-        !matches!(self, Self::Isolated | Self::NoLeader | Self::DiskStalled)
+        !matches!(
+            self,
+            Self::Isolated | Self::NoLeader | Self::DiskStalled | Self::DiskFull
+        )
     }
 
-    /// Whether a hung disk keeps this member from helping to commit a write. Such a member may
+    /// Whether a hung or full disk keeps this member from helping to commit a write. Such a member may
     /// still serve clients, but it is not safe to stop another one.
     pub fn is_blocked_by_disk(self) -> bool {
-        matches!(self, Self::DiskStalled | Self::DiskHung | Self::QuorumHung)
+        matches!(
+            self,
+            Self::DiskStalled | Self::DiskHung | Self::QuorumHung | Self::DiskFull
+        )
     }
 
     /// Returns the condition's name in metrics and logs.
@@ -104,6 +116,8 @@ impl Condition {
             Self::DiskStalled => "disk_stalled",
             Self::DiskHung => "disk_hung",
             Self::QuorumHung => "quorum_hung",
+            Self::DiskLow => "disk_low",
+            Self::DiskFull => "disk_full",
         }
     }
 }
@@ -120,6 +134,8 @@ impl fmt::Display for Condition {
             Self::DiskStalled => "the member cannot apply entries until its disk responds",
             Self::DiskHung => "the member's disk hangs, so it does not count toward the quorum",
             Self::QuorumHung => "no write can commit, because too few voters have a working disk",
+            Self::DiskLow => "the data has outgrown the member's volume, but not a peer's",
+            Self::DiskFull => "the member's volume is full, so it has stopped storing entries",
         })
     }
 }

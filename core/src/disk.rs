@@ -32,6 +32,32 @@ pub trait Disk {
     /// therefore cannot fail because the disk is full.
     fn create(&mut self, path: &str, length: u64) -> Result<Self::File, DiskError>;
 
+    /// Like [`Self::create`], but only reserves the space instead of writing zeros to it. That is
+    /// faster, but makes later syncs slower.
+    #[doc(hidden)] // Internal.
+    fn allocate(&mut self, path: &str, length: u64) -> Result<Self::File, DiskError> {
+        self.create(path, length)
+    }
+
+    /// Returns the free space on the volume of `directory`, if it is known.
+    #[doc(hidden)] // Internal.
+    fn free_bytes(&self, _directory: &str) -> Option<u64> {
+        None
+    }
+
+    /// Returns whether two directories share their free space.
+    #[doc(hidden)] // Internal.
+    fn is_one_volume(&self, _directory: &str, _other: &str) -> bool {
+        true
+    }
+
+    /// Returns the size of a file, if it exists. A disk that reports its free space must implement
+    /// this method too.
+    #[doc(hidden)] // Internal.
+    fn file_bytes(&self, _path: &str) -> Option<u64> {
+        None
+    }
+
     /// Opens a file for reading and writing.
     fn open(&mut self, path: &str) -> Result<Self::File, DiskError>;
 

@@ -37,8 +37,8 @@ pub use json::to_go_json;
 pub use schema::{AuthContents, Contents, Downgrade, MemberRecord, Rows};
 pub(crate) use schema::{Lookup, row};
 pub use stream::{SharedJob, StreamHeader};
-pub(crate) use temporary::is_received_snapshot;
 pub use temporary::remove_temporary_files;
+pub(crate) use temporary::{is_received_snapshot, is_unfinished};
 pub use version::STORAGE_VERSION;
 
 pub use crate::compat::checkpoint::*;
@@ -125,5 +125,15 @@ pub fn write_database<F: DiskFile>(
     contents: &Contents,
     rows: impl Iterator<Item = Row>,
 ) -> Result<(F, bolt::Written), DiskError> {
-    schema::write(file, contents, rows.map(Ok))
+    write_packed(file, contents, rows, bolt::Packing::Tight)
+}
+
+/// Like [`write_database`], with a choice of page layout.
+pub(crate) fn write_packed<F: DiskFile>(
+    file: F,
+    contents: &Contents,
+    rows: impl Iterator<Item = Row>,
+    packing: bolt::Packing,
+) -> Result<(F, bolt::Written), DiskError> {
+    schema::write(file, contents, rows.map(Ok), packing)
 }

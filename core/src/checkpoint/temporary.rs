@@ -31,6 +31,11 @@ pub(super) fn remove_matching<D: Disk>(
     names.try_for_each(|name| remove_if_exists(disk, &format!("{DIRECTORY}/{name}")))
 }
 
+/// Whether `name` is a checkpoint that is being written, or a snapshot that is not installed yet.
+pub(crate) fn is_unfinished(name: &str) -> bool {
+    is_unfinished_checkpoint(name) || is_unfinished_snapshot(name) || is_received_snapshot(name)
+}
+
 /// Whether `name` is left over from an unfinished checkpoint (`db.tmp`, `db.tmp.membership`),
 /// backup (`db.tmp.backup`) or etcd defragmentation (`db.tmp.<random>`).
 pub(super) fn is_unfinished_checkpoint(name: &str) -> bool {

@@ -6,6 +6,7 @@ use quorate_proto::raftpb;
 use super::Output;
 use crate::apply::ReceivedSnapshot;
 use crate::boundary::{GatheredHashes, Request};
+use crate::policy::space::DiskSpace;
 use crate::repair::{FileDamage, RejoinRequest, ValueCopy, ValueId};
 use crate::types::{Index, MemberId, Ticket, WriteNumber};
 
@@ -88,6 +89,10 @@ pub enum Input {
     /// No client waits for this proposal or membership change any longer. The node does not submit
     /// it from now on, but a copy that Raft already has may still commit. It still gets one reply.
     Canceled(Ticket),
+    /// A new measurement of the disk. A node that gets none assumes that its disk never fills up.
+    SpaceMeasured(DiskSpace),
+    /// The member's memory pressure has changed.
+    MemoryMeasured(MemoryPressure),
     /// A checkpoint or WAL segment is damaged, and needs a local repair. A damaged value is
     /// ignored, because the store reports those itself.
     FileDamaged(FileDamage),
@@ -107,4 +112,18 @@ pub enum Input {
         /// URLs. Only a leader needs it.
         is_at_address: bool,
     },
+}
+
+/// How close a member is to its memory limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum MemoryPressure {
+    /// Usage is below the threshold for rejecting writes.
+    #[default]
+    None,
+    /// Usage is above the threshold, but only because of values that could be evicted.
+    Releasable,
+    /// Like `Releasable`, but so far above the threshold that usage must stop growing.
+    Critical,
+    /// Usage would be above the threshold even without those values.
+    Exhausted,
 }

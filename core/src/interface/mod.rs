@@ -12,5 +12,5 @@
 mod input;
 mod output;
 
-pub use input::Input;
+pub use input::{Input, MemoryPressure};
 pub use output::{Applied, Output, REMOVED, StopReason};

@@ -2,7 +2,7 @@
 //!
 //! A reader that finds such a value lists it here and fails. The node then fetches a copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::RwLockWriteGuard;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -10,7 +10,12 @@ use bytes::Bytes;
 
 use crate::error::core_error::CoreError;
 use crate::repair::{FileDamage, ValueId};
+use crate::sizes::Size;
 use crate::sync::RwLock;
+
+/// The limit on the listed values that the node has not requested yet. A checkpoint fetches the
+/// others, so wide damage takes no more memory than this.
+const NEW_VALUES_MAX: Size = Size::new("damage new values", 1024).at_least(2);
 
 /// The result of reading a value that may be file-backed.
 pub(super) type Verified<T> = Result<T, Box<DamagedValue>>;
@@ -44,7 +49,8 @@ pub(crate) struct DamageList {
 #[derive(Debug, Default)]
 struct Entries {
     values: BTreeMap<ValueId, DamagedValue>,
-    new: Vec<ValueId>,
+    /// The values that the node has not requested yet, oldest first.
+    new: VecDeque<ValueId>,
 }
 
 impl DamageList {
@@ -56,17 +62,39 @@ impl DamageList {
         })
     }
 
+    /// Lists `value`, in place of the oldest new one if the list is full.
     pub(super) fn add(&self, value: &DamagedValue) {
         let mut entries = self.lock();
         if entries.values.insert(value.id, value.clone()).is_none() {
-            entries.new.push(value.id);
-            self.count.fetch_add(1, Ordering::Relaxed);
+            entries.new.push_back(value.id);
         }
+        if entries.new.len() > NEW_VALUES_MAX.get() {
+            let oldest = entries.new.pop_front().expect("the list is not empty");
+            entries.values.remove(&oldest);
+        }
+        self.count.store(entries.values.len(), Ordering::Relaxed);
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.lock().new.len() >= NEW_VALUES_MAX.get()
+    }
+
+    /// Forgets all values. A read lists a value again if it is still damaged.
+    pub(crate) fn clear(&self) {
+        let mut entries = self.lock();
+        *entries = Entries::default();
+        self.count.store(0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn contains(&self, damage: &FileDamage) -> bool {
+        self.lock().values.values().any(|it| it.damage == *damage)
     }
 
     pub(crate) fn remove(&self, id: ValueId) -> Option<DamagedValue> {
-        let value = self.lock().values.remove(&id)?;
-        self.count.fetch_sub(1, Ordering::Relaxed);
+        let mut entries = self.lock();
+        let value = entries.values.remove(&id)?;
+        entries.new.retain(|it| *it != id);
+        self.count.store(entries.values.len(), Ordering::Relaxed);
         Some(value)
     }
 
@@ -78,9 +106,11 @@ impl DamageList {
         self.lock().values.get(&id).cloned()
     }
 
-    /// Returns the values that were listed since the last call.
-    pub(crate) fn take_new(&self) -> Vec<ValueId> {
-        std::mem::take(&mut self.lock().new)
+    /// Takes the newest value that the node has not requested yet, and that `is_wanted`.
+    pub(crate) fn take_new(&self, is_wanted: impl Fn(&FileDamage) -> bool) -> Option<ValueId> {
+        let Entries { values, new } = &mut *self.lock();
+        let at = new.iter().rposition(|id| is_wanted(&values[id].damage))?;
+        new.remove(at)
     }
 
     fn lock(&self) -> RwLockWriteGuard<'_, Entries> {

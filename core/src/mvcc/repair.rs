@@ -1,15 +1,59 @@
-//! Copies single values between the stores of two members, to repair damage.
+//! Verifies single values, and copies them between the stores of two members to repair damage.
 
 use std::sync::RwLockReadGuard;
 
 use super::arena::Location;
+use super::budget::Budget;
 use super::damage::{DamageList, DamagedValue};
-use super::state::{Shared, State};
+use super::scan::{Locked, Scan};
+use super::state::{KeyRange, Shared, State};
 use super::store::Store;
+use super::stored_record::Access;
 use super::view::{PIN_BATCH_ROWS, View};
+use crate::error::core_error::CoreError;
 use crate::repair::{ValueCopy, ValueId};
 
 impl View {
+    /// Returns `true` only if no current value in the range is file-backed. This takes no scan.
+    pub(crate) fn is_in_memory(&self, key: &[u8], range_end: &[u8]) -> bool {
+        let state = self.shared.read();
+        let row = || state.get(key, state.revision);
+        !state.arena.has_out_of_line_values
+            || range_end.is_empty() && (row().is_tombstone() || !state.arena.is_file_backed(row()))
+    }
+
+    /// Reads the current values in the range that are file-backed, and fails if one is damaged.
+    pub(crate) fn verify_values(&self, key: &[u8], range_end: &[u8]) -> Result<(), CoreError> {
+        let (shared, keys) = (&self.shared, KeyRange::new(key, range_end));
+        let (mut scan, mut records) = (None, Vec::new());
+        while !scan.as_ref().is_some_and(Scan::is_done) {
+            let state = shared.read();
+            let scan = scan.get_or_insert_with(|| Scan::new(state.revision));
+            let (store, budget) = (
+                Locked {
+                    shared,
+                    state: &state,
+                },
+                &mut { Budget::UNLIMITED },
+            );
+            if scan
+                .collect(store, keys, usize::MAX, &mut records, budget)
+                .is_err()
+            {
+                // A snapshot has replaced the store, and was verified when it was loaded.
+                return Ok(());
+            }
+            drop(state);
+            for record in records.drain(..) {
+                let verified = record
+                    .load(Access::Random)
+                    .and_then(|()| record.file_value().map_or(Ok(()), |it| it.verify()));
+                shared.damage.check(verified)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Reads the value `id` for a member whose own copy is damaged.
     pub fn copy_value(&self, id: ValueId) -> ValueCopy {
         let damage = &self.shared.damage;

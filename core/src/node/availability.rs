@@ -122,6 +122,8 @@ impl Node {
             disk_latency: cx.consensus.disk_latency(),
             is_disk_stalled: cx.consensus.is_disk_hung()
                 && (cx.consensus.waits_for_disk() || lacks_receipts || self.backlog.is_paused()),
+            space: self.space.report(cx),
+            is_aside: self.space.is_aside(),
             is_ready: self.upkeep.is_published()
                 && !cx.consensus.is_restoring()
                 && cx.state.store.damage().count() == 0

@@ -15,6 +15,7 @@ use raft::eraftpb::Entry;
 use crate::apply::Applying;
 use crate::apply::kv::ResponseMode;
 use crate::mvcc::Budget;
+use crate::repair::FileDamage;
 use crate::types::Time;
 
 /// The number of rows that one flush may scan or delete, which takes a millisecond or two.
@@ -73,16 +74,28 @@ impl Backlog {
 
     /// Whether the partly applied entry waits for a damaged value.
     pub(super) fn is_stalled(&self) -> bool {
+        self.stalled_on().is_some()
+    }
+
+    pub(super) fn stalled_on(&self) -> Option<&FileDamage> {
         self.request
-            .as_ref()
-            .is_some_and(|it| it.applying.progress.is_stalled)
+            .as_ref()?
+            .applying
+            .progress
+            .stalled_on
+            .as_deref()
+    }
+
+    /// Returns when the batch with the partly applied entry began.
+    pub(super) fn paused_since(&self) -> Option<Time> {
+        self.paused.as_ref().map(|(_, began_at)| *began_at)
     }
 
     /// Lets a stalled entry repeat its read. Unless the value `is_repaired`, the entry gives up its
     /// response, which may be all that needs the value.
     pub(super) fn retry_stalled(&mut self, is_repaired: bool) {
         if let Some(request) = &mut self.request
-            && std::mem::take(&mut request.applying.progress.is_stalled)
+            && request.applying.progress.stalled_on.take().is_some()
             && !is_repaired
         {
             request.applying.mode = ResponseMode::Unwanted;

@@ -33,11 +33,28 @@ const ENTRIES_MAX: usize = 2_000_000;
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
+/// What disk space and memory mean for the next checkpoint.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Advice {
+    /// Whether a checkpoint is needed now, to free disk space or memory.
+    pub(super) is_needed: bool,
+    /// Whether it fits. One that does not would take the WAL's space until it fails.
+    pub(super) fits: bool,
+    /// Whether it may fit in a moment, so that even a requested checkpoint should wait.
+    pub(super) may_fit_soon: bool,
+}
+
 /// The checkpoint schedule and the requests that wait for a checkpoint.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     /// The applied index of the latest durable checkpoint.
     durable_index: Index,
+    /// The index of the latest checkpoint that the WAL has a snapshot record for.
+    recorded_index: Index,
+    /// The estimated size of the latest checkpoint that was started, and of the latest one that this
+    /// process has written.
+    started_bytes: u64,
+    written_bytes: Option<u64>,
     /// The bytes of entries applied since the latest checkpoint started.
     bytes_since: u64,
     /// The store's size when the latest checkpoint started.
@@ -79,7 +96,10 @@ impl Checkpoints {
         // follower that needs a snapshot must wait until this member writes a new checkpoint.
         let can_send = cx.state.index > Index(0) && reconciliation.is_none();
         let is_stale = reconciliation.is_some_and(|it| it.is_file_stale);
-        let mut checkpoints = Self::default();
+        let mut checkpoints = Self {
+            recorded_index: cx.consensus.applied(),
+            ..Self::default()
+        };
         checkpoints.adopt(cx, can_send, is_stale);
         checkpoints
     }
@@ -95,6 +115,7 @@ impl Checkpoints {
             "a snapshot was installed while a checkpoint was being written"
         );
         self.adopt(cx, true, is_stale);
+        (self.recorded_index, self.written_bytes) = (cx.state.index, None);
         self.forget_repaired_damage();
     }
 
@@ -123,9 +144,7 @@ impl Checkpoints {
     /// can be ahead of Raft after a restart, and no snapshot record may be written then.
     fn can_repair(&self, cx: &Context) -> bool {
         let is_repairable = |damage| repair_index(damage) <= cx.state.index;
-        self.damage.iter().any(is_repairable)
-            && cx.state.store.damage().count() == 0
-            && cx.consensus.applied() >= cx.state.index
+        self.damage.iter().any(is_repairable) && cx.consensus.applied() >= cx.state.index
     }
 
     fn forget_repaired_damage(&mut self) {
@@ -151,6 +170,40 @@ impl Checkpoints {
 
     pub(super) fn is_writing(&self) -> bool {
         self.in_flight.is_some()
+    }
+
+    /// Whether the checkpoint already holds every applied entry.
+    pub(super) fn is_current(&self, cx: &Context) -> bool {
+        cx.state.index <= self.durable_index
+    }
+
+    /// Whether the last two attempts have failed.
+    pub(super) fn keeps_failing(&self) -> bool {
+        self.backoff
+            .is_some_and(|(_, delay)| delay > RETRY_DELAY_MIN)
+    }
+
+    pub(super) fn started_bytes(&self) -> u64 {
+        self.started_bytes
+    }
+
+    /// Returns the space that a checkpoint of `data_bytes` would gain over the current one, of
+    /// `file_bytes`. Comparing two estimates where possible keeps their error from causing one
+    /// checkpoint after another.
+    pub(super) fn shrinkage(&self, file_bytes: u64, data_bytes: u64) -> u64 {
+        let before = self
+            .written_bytes
+            .map_or(file_bytes, |it| it.min(file_bytes));
+        before.saturating_sub(data_bytes)
+    }
+
+    /// Purges the WAL that is only kept for followers, or that an earlier process has left. Returns
+    /// whether there can be any. With a damaged file, that WAL could be the last correct copy.
+    pub(super) fn purge_covered_wal(&self, cx: &mut Context) -> bool {
+        let before = self.recorded_index.next();
+        self.recorded_index > Index(0)
+            && self.damage.is_empty()
+            && cx.consensus.purge_before(before, &mut cx.out)
     }
 
     pub(super) fn in_progress(&self) -> Option<Index> {
@@ -183,27 +236,39 @@ impl Checkpoints {
         self.downgrade_index = Some(index);
     }
 
-    pub(super) fn start_when_due(&mut self, cx: &mut Context) {
+    /// Starts a checkpoint if one is due, and returns whether it did. `has_values` says whether the
+    /// checkpoint can expect a copy of every damaged value.
+    pub(super) fn start_when_due(
+        &mut self,
+        cx: &mut Context,
+        has_values: bool,
+        advise: impl FnOnce(&Context) -> Advice,
+    ) -> bool {
         if self.is_writing() || cx.consensus.is_restoring() || cx.consensus.is_sending_checkpoint()
         {
-            return;
+            return false;
         }
-        if cx.state.index <= self.durable_index && !self.can_repair(cx) {
+        let can_repair = has_values && self.can_repair(cx);
+        if self.is_current(cx) && !can_repair {
             let response = Ok(Response::Checkpointed(self.durable_index));
-            return reply_to_all(cx, &mut self.waiting, &response);
+            reply_to_all(cx, &mut self.waiting, &response);
+            return false;
         }
-        if self.is_due(cx) {
-            self.stale_since = None;
-            self.bytes_since = 0;
-            self.data_bytes = cx.state.store.size_bytes();
-            self.entries_left = entries_max(cx.state.store.view().row_count());
-            self.in_flight = Some(snapshot_record(&cx.state));
-            self.serving = std::mem::take(&mut self.waiting);
-            cx.consensus.offer_checkpoint(None);
-            let job = Box::new(cx.state.checkpoint());
-            cx.consensus
-                .emit_after_wal(Output::Checkpoint(job), &mut cx.out);
+        if !self.is_due(cx, can_repair, advise(cx)) {
+            return false;
         }
+        self.stale_since = None;
+        self.bytes_since = 0;
+        self.data_bytes = cx.state.store.size_bytes();
+        self.started_bytes = cx.state.size_bytes();
+        self.entries_left = entries_max(cx.state.store.view().row_count());
+        self.in_flight = Some(snapshot_record(&cx.state));
+        self.serving = std::mem::take(&mut self.waiting);
+        cx.consensus.offer_checkpoint(None);
+        let job = Box::new(cx.state.checkpoint());
+        cx.consensus
+            .emit_after_wal(Output::Checkpoint(job), &mut cx.out);
+        true
     }
 
     /// Returns whether to start a checkpoint now. Call this method only if entries have been
@@ -211,7 +276,7 @@ impl Checkpoints {
     ///
     /// Also sets `stale_since` to the current time if the field is unset. Later calls use the field
     /// to tell how long the checkpoint has been out of date.
-    fn is_due(&mut self, cx: &Context) -> bool {
+    fn is_due(&mut self, cx: &Context, can_repair: bool, advice: Advice) -> bool {
         let is_requested = !self.waiting.is_empty();
         if let Some((failed_at, delay)) = self.backoff
             && cx.now < failed_at.after(delay)
@@ -231,9 +296,9 @@ impl Checkpoints {
         // store grows as fast as the Raft log, so the threshold might never be reached.
         let is_log_long = self.bytes_since >= self.data_bytes.max(cx.config.checkpoint_bytes_min)
             || self.entries_left == 0;
-        let is_needed =
-            cx.consensus.wants_checkpoint() || self.is_behind_downgrade() || self.can_repair(cx);
-        is_requested || is_old || is_log_long || is_needed
+        let is_needed = cx.consensus.wants_checkpoint() || self.is_behind_downgrade() || can_repair;
+        is_requested && !advice.may_fit_soon
+            || advice.fits && (is_old || is_log_long || is_needed || advice.is_needed)
     }
 
     /// Replies to the waiting backup requests with a consistent view of the applied state. The
@@ -255,7 +320,8 @@ impl Checkpoints {
         if index == self.durable_index {
             cx.state.store.on_checkpoint_rewritten(index);
         }
-        self.durable_index = index;
+        (self.durable_index, self.recorded_index) = (index, index);
+        self.written_bytes = Some(self.started_bytes);
         self.record = Some(record.clone());
         // Dropping a damaged segment is worth another snapshot for a follower that needs it.
         let segments = self.damage.iter().filter_map(|it| match it.data {

@@ -21,7 +21,7 @@ impl Node {
     #[doc(hidden)] #[deprecated = "send `Input::RejoinRequest`"] pub fn on_rejoin_request(&mut self, now: Time, request: &RejoinRequest, is_at_address: bool) -> PeerState { self.cx.now = self.cx.now.max(now); self.serve_rejoin(request, is_at_address) }
     #[doc(hidden)] #[deprecated = "handle `Output::Decided`"] pub fn take_decisions(&mut self) -> impl Iterator<Item = Decision> + '_ { self.automation.take_decisions() }
     #[doc(hidden)] #[deprecated = "handle `Output::Measured`"] pub fn take_applied(&mut self) -> impl Iterator<Item = Applied> + '_ { self.cx.metrics.take_applied() }
-    #[doc(hidden)] #[deprecated = "handle `Output::FetchValue`"] pub fn take_value_queries(&mut self) -> Vec<ValueQuery> { self.value_repairs.take_queries(&self.cx) }
+    #[doc(hidden)] #[deprecated = "handle `Output::FetchValue`"] pub fn take_value_queries(&mut self) -> Vec<ValueQuery> { self.next_value_queries() }
     #[doc(hidden)] #[deprecated = "handle `Output::Stop`"] pub fn lost_state(&self) -> Option<&Cause> { match self.cx.lifecycle.stop_reason()? { StopReason::LostState(cause) => Some(cause), _ => None } }
 }
 

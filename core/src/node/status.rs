@@ -85,8 +85,8 @@ impl Node {
             downgrade: cx.state.downgrade.clone(),
             is_ready_for_downgrade: versions::is_at_downgrade_target(&cx.state)
                 && !self.checkpoints.is_behind_downgrade(),
-            size_bytes: cx.state.store.size_bytes(),
-            size_in_use_bytes: cx.state.store.size_bytes(),
+            size_bytes: cx.state.size_bytes(),
+            size_in_use_bytes: cx.state.size_bytes(),
             proposals_pending: cx.proposals.open_count(),
             leader_changes: self.leadership.changes(),
         }

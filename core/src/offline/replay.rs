@@ -76,9 +76,9 @@ impl Replay {
         super::fingerprint(self.state.checkpoint().contents(), self.revision())
     }
 
-    /// The store's size as counted against the quota.
+    /// The data's size as counted against the quota.
     pub fn size_bytes(&self) -> u64 {
-        self.state.store.size_bytes()
+        self.state.size_bytes()
     }
 
     /// Returns a read handle for the store.

@@ -16,6 +16,9 @@ const JOURNAL_DIRECTORY: &str = "member";
 /// directories, which can be on different file systems.
 pub const OLD_SUFFIX: &str = ".before-rejoin";
 
+/// This empty file exists if the files that were set aside may be deleted to free space.
+const DISPOSABLE_MARKER: &str = "member/disposable.before-rejoin";
+
 /// The durable record that a member has stopped using its data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journal {
@@ -118,8 +121,31 @@ pub fn old_files(disk: &impl Disk, wal: &wal::Options) -> Result<Vec<String>, Di
     Ok(paths)
 }
 
+/// Like [`old_files`], unless they could be the last correct copy of the data. That includes the
+/// files of a version that did not record why it rejoined.
+pub(crate) fn disposable_files(
+    disk: &impl Disk,
+    wal: &wal::Options,
+) -> Result<Vec<String>, DiskError> {
+    match disk.file_bytes(DISPOSABLE_MARKER) {
+        Some(_) => old_files(disk, wal),
+        None => Ok(Vec::new()),
+    }
+}
+
+/// Records that the files that were set aside may be deleted. If that fails, they are kept.
+pub(super) fn mark_disposable(disk: &mut impl Disk) -> Result<(), DiskError> {
+    match disk.create(DISPOSABLE_MARKER, 0) {
+        Ok(_) => disk.sync_directory(JOURNAL_DIRECTORY),
+        Err(error) if error.kind == DiskErrorKind::Full => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
 /// Durably deletes the files that a rejoin has set aside.
 pub fn remove_old_files(disk: &mut impl Disk, wal: &wal::Options) -> Result<(), DiskError> {
+    remove_if_exists(disk, DISPOSABLE_MARKER)?;
+    disk.sync_directory(JOURNAL_DIRECTORY)?;
     for path in old_files(disk, wal)? {
         remove_if_exists(disk, &path)?;
         let (directory, _) = path.rsplit_once('/').expect("the path has a directory");

@@ -26,9 +26,11 @@ mod tests;
 
 use std::time::Duration;
 
+pub(crate) use journal::disposable_files;
 pub use journal::{JOURNAL, Journal, OLD_SUFFIX, old_files, remove_old_files};
 
 use crate::disk::Disk;
+use crate::lifecycle::may_delete_old_files;
 use crate::member::quorum;
 use crate::museum::failpoint;
 use crate::repair::{
@@ -382,6 +384,9 @@ impl Joiner {
         (self.journal.new_id, self.journal.replaces) = (Some(new_id), replaces);
         self.journal.save(disk)?;
         journal::set_aside(disk, wal, keep)?;
+        if keep && may_delete_old_files(&self.journal.cause) {
+            journal::mark_disposable(disk)?;
+        }
         self.is_set_aside = true;
         Ok(Step::SetAside(match replaces {
             Some(old) => format!("the leader will replace member {old:x} with {new_id:x}"),

@@ -44,6 +44,15 @@ pub enum DamagedData {
 }
 
 impl FileDamage {
+    pub(crate) fn missing(path: &str, data: DamagedData) -> Self {
+        Self {
+            path: path.to_owned(),
+            offset: None,
+            problem: "the file has been deleted".to_owned(),
+            data,
+        }
+    }
+
     /// Returns the message for damage that local repair cannot fix.
     pub fn with_remedy(&self) -> String {
         format!("{self}. {REMEDY}")

@@ -9,7 +9,7 @@ use crate::disk::{Content, Disk, DiskError, DiskErrorKind};
 use crate::interface::Input;
 use crate::lease;
 use crate::node::{ReceivedSnapshot, RecoverError};
-use crate::repair::FileDamage;
+use crate::repair::{FileDamage, ValueCopy, ValueId};
 use crate::types::{Index, Term};
 
 /// Writes a checkpoint. Returns the result, and an [`Input::Checkpointed`] that the caller must
@@ -19,7 +19,21 @@ pub fn run_checkpoint<D: Disk>(
     disk: &mut D,
     job: Job,
 ) -> (Result<CheckpointDone, CheckpointError>, Input) {
-    let (index, written) = (job.index(), job.write(disk));
+    run_repairing_checkpoint(disk, job, |_| Vec::new())
+}
+
+/// Like [`run_checkpoint`], but calls `fetch` for copies of the damaged values that it meets, a few
+/// at a time. `fetch` returns the responses of any members, in any order.
+pub fn run_repairing_checkpoint<D: Disk>(
+    disk: &mut D,
+    job: Job,
+    fetch: impl FnMut(&[ValueId]) -> Vec<ValueCopy>,
+) -> (Result<CheckpointDone, CheckpointError>, Input) {
+    let rows = job.repaired_rows(fetch);
+    let (index, written) = (
+        job.index(),
+        checkpoint::write_checkpoint(disk, job.contents(), rows),
+    );
     let done = written.is_ok();
     (written, Input::Checkpointed { index, done })
 }

@@ -50,6 +50,7 @@ mod salvage;
 mod scan;
 pub(crate) mod segment;
 mod skip;
+mod space;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -62,10 +63,13 @@ pub(crate) use frame::LENGTH_BYTES as FRAME_ALIGNMENT;
 pub(crate) use recover::recover_skipping_covered_damage;
 pub use recover::{Recovered, Repair, exists, recover};
 pub(crate) use salvage::{IntactEntries, owner_of};
-pub(crate) use segment::is_segment_file;
+pub(crate) use segment::{is_live_segment, is_segment_file};
 pub use skip::skip_entry;
+pub use space::SegmentRequest;
+pub(crate) use space::{is_temporary, segment_bytes};
 pub(crate) use verify::SegmentVerifier;
-pub use write::{Purge, SegmentRequest, Wal};
+pub(crate) use write::encoded_bytes_max;
+pub use write::{Purge, Wal};
 
 use bytes::Bytes;
 use prost::Message;
@@ -78,8 +82,8 @@ use crate::types::{ClusterId, MemberId};
 pub struct Options {
     /// The WAL directory. Its parent must exist.
     pub directory: String,
-    /// The preallocated size of a segment in bytes. The default matches etcd; simulations use
-    /// smaller segments.
+    /// The preallocated size of a segment in bytes, unless the volume is nearly full. The default
+    /// matches etcd; simulations use smaller segments.
     pub segment_bytes: u64,
 }
 

@@ -13,7 +13,8 @@ use super::frame::{self, ZEROS};
 use super::record::{Encoder, Mismatch};
 use super::scan::{Scan, Tail};
 use super::segment::{self, Segment};
-use super::write::{Spare, Wal, is_temporary};
+use super::space::{Spare, SyncCount, is_temporary, next_segment_bytes};
+use super::write::Wal;
 use super::{Metadata, Options};
 use crate::boundary::SnapshotRecord;
 use crate::disk::{Disk, DiskErrorKind, DiskFile, remove_on_error, write_synced};
@@ -137,6 +138,7 @@ fn recover_with<D: Disk>(
         snapshot_appended: begin,
         log: scan.log,
         bytes_written: 0,
+        sync_count: SyncCount::default(),
         header_bytes: 0,
         dirty: false,
         crc_due: true,
@@ -349,7 +351,7 @@ fn repair_tail<D: Disk>(
     }))
 }
 
-/// Makes the last segment durable, and extends it to the full segment size.
+/// Makes the last segment durable, and extends it to the full segment size if space is ample.
 ///
 /// An fsync alone is not enough. After a failed fsync, the kernel can mark pages as clean although
 /// they never reached the disk. A later fsync skips such pages. This function therefore first
@@ -364,7 +366,8 @@ fn make_durable<D: Disk>(
     let content = segment.content()?;
     let maybe_unsynced = content.slice(content.len().min(crc_offset as usize)..);
     segment.file.write_at(crc_offset, &maybe_unsynced)?;
-    if segment.file.length() < options.segment_bytes {
+    let is_ample = next_segment_bytes(disk, options) == options.segment_bytes;
+    if is_ample && segment.file.length() < options.segment_bytes {
         segment.file.truncate(options.segment_bytes)?;
     }
     segment.file.sync()?;

@@ -86,6 +86,11 @@ pub(super) fn parse_name(name: &str) -> Option<(u64, Index)> {
     Some((parse_number(sequence)?, Index(parse_number(first)?)))
 }
 
+/// Returns whether `name` is a segment.
+pub(crate) fn is_live_segment(name: &str) -> bool {
+    parse_name(name).is_some()
+}
+
 /// Returns whether `name` is a segment, or the copy of one whose torn tail was repaired.
 pub(crate) fn is_segment_file(name: &str) -> bool {
     parse_name(name.strip_suffix(".broken").unwrap_or(name)).is_some()

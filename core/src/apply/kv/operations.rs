@@ -13,6 +13,7 @@ use crate::museum::failpoint;
 use crate::mvcc::{
     Budget, PausedCompare, PausedDelete, PausedRange, PausedTxn, Store, WriteTxn, header,
 };
+use crate::repair::FileDamage;
 use crate::types::{LeaseId, Revision};
 
 /// Whether a client of this member is waiting for the response to a request.
@@ -38,8 +39,8 @@ pub(crate) struct Progress {
     /// The result of reading the keys that the current delete removes, once that read is complete.
     prev_kvs: Option<Vec<KeyValue>>,
     delete: PausedDelete,
-    /// Whether the last step paused because it needs a damaged value.
-    pub(crate) is_stalled: bool,
+    /// The damaged value for which the last step paused, if any.
+    pub(crate) stalled_on: Option<Box<FileDamage>>,
 }
 
 impl Progress {
@@ -49,10 +50,12 @@ impl Progress {
         &mut self,
         read: Result<T, CoreError>,
     ) -> Poll<Result<T, CoreError>> {
-        self.is_stalled = matches!(read, Err(CoreError::DamagedValue(_)));
-        match self.is_stalled {
-            true => Poll::Pending,
-            false => Poll::Ready(read),
+        match read {
+            Err(CoreError::DamagedValue(damage)) => {
+                self.stalled_on = Some(damage);
+                Poll::Pending
+            }
+            read => Poll::Ready(read),
         }
     }
 }

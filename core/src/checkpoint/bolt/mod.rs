@@ -48,6 +48,7 @@ use checksum::FileChecksum;
 pub(super) use checksum::without_checksum;
 pub(crate) use checksum::{HEADER_BYTES, Verifier};
 pub use read::{Bucket, Database, Item, Items};
+pub(crate) use write::Packing;
 pub use write::{MemoryFile, Writer, Written};
 
 /// The page size of the bbolt files that Quorate writes. etcd uses the same page size on almost all

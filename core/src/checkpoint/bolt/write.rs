@@ -18,15 +18,28 @@ use crate::disk::{Content, DiskError, DiskErrorKind, DiskFile};
 /// Finished pages are buffered, and are written to the file once the buffer reaches this size.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// Pages are filled to 90%, like etcd's `key` bucket, so that later in-place updates by etcd do not
-/// split every page at once.
-const FILL_BYTES: usize = PAGE_SIZE * 9 / 10;
+/// A leaf is padded by at most one part in this many, so that the file's size follows the data's.
+const PADDING_DIVISOR: usize = 64;
+
+/// The part of a page that [`Packing::Loose`] fills.
+const LOOSE_FILL_BYTES: usize = PAGE_SIZE * 9 / 10;
 
 /// The maximum size of a bucket that bbolt stores inline in its parent's page.
 const INLINE_BYTES_MAX: usize = PAGE_SIZE / 4;
 
 /// The page ID of the empty freelist. The tree pages follow it.
 const FREELIST_PAGE: u64 = 2;
+
+/// The rule that decides where a page ends. Every reader accepts both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Packing {
+    /// A leaf grows into overflow pages until it nearly fills the last one. A value of any size then
+    /// takes little more space than its length.
+    Tight,
+    /// The layout of version 0.1.1, which salvage must reproduce to verify such a file. Values of
+    /// just over half a page take a whole page each.
+    Loose,
+}
 
 /// Writes a bbolt file. Buckets must be added in name order, and their pairs in key order.
 #[derive(Debug)]
@@ -61,6 +74,7 @@ impl<F: DiskFile> Writer<F> {
             buffer_page: FREELIST_PAGE,
             next_page: FREELIST_PAGE,
             sum: BlockSums::new(),
+            packing: Packing::Tight,
         };
         pages.append(&Node::new(FLAG_FREELIST))?;
         Ok(Self {
@@ -70,6 +84,11 @@ impl<F: DiskFile> Writer<F> {
             hash: 0,
             pairs: 0,
         })
+    }
+
+    pub(crate) fn with_packing(mut self, packing: Packing) -> Self {
+        self.pages.packing = packing;
+        self
     }
 
     /// Finishes the current bucket and starts a new one. `name` must sort after the previous name.
@@ -171,10 +190,10 @@ impl Tree {
         value: &[u8],
     ) -> Result<(), DiskError> {
         assert!(self.leaf.last_key() < key, "keys come in order");
-        // Keep at least two items in a leaf, even if the leaf then overflows its page. Otherwise
-        // values slightly larger than half a page would each get their own page, and waste nearly
-        // half of it.
-        if self.leaf.elements.len() >= 2 && !self.leaf.fits(key.len() + value.len()) {
+        let is_finished = self
+            .leaf
+            .ends_before(key.len() + value.len(), pages.packing);
+        if self.leaf.elements.len() >= 2 && is_finished {
             let page = pages.append(&self.leaf)?;
             let first = self.leaf.first_key().to_vec();
             self.hash_before_leaf = self.hash();
@@ -198,7 +217,7 @@ impl Tree {
             self.branches.push(Node::new(FLAG_BRANCH));
         }
         let branch = &mut self.branches[level];
-        if branch.elements.len() >= 3 && !branch.fits(key.len()) {
+        if branch.elements.len() >= 3 && branch.ends_before(key.len(), pages.packing) {
             // The branch page is full. Carry its last child over to the next branch page, so that
             // the next page cannot end up with only one child.
             let (moved_key, moved_page) = branch.pop();
@@ -262,8 +281,14 @@ impl Node {
         PAGE_HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.content.len()
     }
 
-    fn fits(&self, content_bytes: usize) -> bool {
-        self.size() + ELEMENT_BYTES + content_bytes <= FILL_BYTES
+    /// Returns whether an item with `content_bytes` belongs in the next page.
+    fn ends_before(&self, content_bytes: usize, packing: Packing) -> bool {
+        let (size, item) = (self.size(), ELEMENT_BYTES + content_bytes);
+        let padding = size.next_multiple_of(PAGE_SIZE) - size;
+        match packing {
+            Packing::Tight => item > padding && padding <= size / PADDING_DIVISOR,
+            Packing::Loose => size + item > LOOSE_FILL_BYTES,
+        }
     }
 
     fn first_key(&self) -> &[u8] {
@@ -315,7 +340,7 @@ impl Node {
         out.extend_from_slice(&count.to_le_bytes());
         out.extend_from_slice(&overflow.to_le_bytes());
         let length = |bytes: usize| {
-            u32::try_from(bytes).expect("values are below 2 GiB, and a page holds two large ones")
+            u32::try_from(bytes).expect("values are below 2 GiB, and a page holds few large ones")
         };
         let mut content_at = 0;
         for (index, element) in self.elements.iter().enumerate() {
@@ -350,6 +375,7 @@ struct PageWriter<F> {
     next_page: u64,
     /// The running CRC-32 of all pages written to the file so far.
     sum: BlockSums,
+    packing: Packing,
 }
 
 impl<F: DiskFile> PageWriter<F> {

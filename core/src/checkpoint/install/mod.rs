@@ -55,6 +55,11 @@ impl Install {
         self.index
     }
 
+    /// Returns the free space that [`Self::commit`] needs.
+    pub(crate) fn extra_bytes(&self) -> u64 {
+        self.snap.len() as u64
+    }
+
     /// Durably replaces the current checkpoint with this snapshot.
     pub fn commit<D: Disk>(&self, disk: &mut D) -> Result<(), DiskError> {
         failpoint!(LogBeforeImage => return disk.rename(&self.path, DATABASE));

@@ -10,15 +10,15 @@
 //! snapshot record to the WAL only after all steps are complete, so the files that a snapshot
 //! record refers to always exist. A `.snap` file that has no snapshot record is ignored.
 
-use super::bolt::Written;
+use super::bolt::{Packing, Written};
 use super::schema::{self, Contents};
 use super::{snap, temporary};
 use crate::disk::{
     Disk, DiskError, DiskErrorKind, DiskFile, remove_if_exists, remove_on_error, write_synced,
 };
 use crate::museum::failpoint;
-use crate::mvcc::{Pin, Row, View};
-use crate::repair::FileDamage;
+use crate::mvcc::{Pin, Row, StoredRow, View};
+use crate::repair::{FileDamage, ValueCopy, ValueId};
 use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
 use crate::types::{Index, Revision};
@@ -42,6 +42,9 @@ const SNAPS_KEPT: usize = 5;
 /// The number of MVCC rows (versions of keys) that a checkpoint job fetches from the store at a
 /// time.
 const BATCH_ROWS: Size = Size::new("job batch rows", if SMALL_SIZES { 5 } else { 1024 });
+
+/// The number of damaged values that a checkpoint job fetches at a time.
+const COPIES_MAX: Size = Size::new("job copies", 16);
 
 /// A checkpoint to be written: a consistent view of all state at one applied index.
 #[derive(Clone, Debug)]
@@ -110,7 +113,7 @@ impl Job {
         &self,
         file: F,
     ) -> Result<(F, Written), CheckpointError> {
-        schema::write(file, &self.contents, self.rows())
+        schema::write(file, &self.contents, self.rows(), Packing::Tight)
     }
 
     /// Returns all state except the MVCC rows.
@@ -120,7 +123,16 @@ impl Job {
 
     /// Returns the MVCC rows that the store held when this job was created, oldest first.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Result<Row, CheckpointError>> {
-        let mut from = (0, 0);
+        self.repaired_rows(|_| Vec::new())
+    }
+
+    /// Like [`Self::rows`], but replaces damaged values with the copies that `fetch` returns. Only a
+    /// few copies are in memory at a time, however wide the damage is.
+    pub(crate) fn repaired_rows(
+        &self,
+        mut fetch: impl FnMut(&[ValueId]) -> Vec<ValueCopy>,
+    ) -> impl Iterator<Item = Result<Row, CheckpointError>> {
+        let (mut from, mut copies) = ((0, 0), Vec::new());
         let mut batch = Vec::new().into_iter();
         std::iter::from_fn(move || {
             if batch.len() == 0 {
@@ -131,7 +143,19 @@ impl Job {
             }
             let row = batch.next()?;
             from = (row.main, row.sub + 1);
-            Some(self.pin.load(row).map_err(damaged_value))
+            let find_copy = |id: ValueId| {
+                if !copies.iter().any(|it| id.is_repaired_by(it)) {
+                    let next = batch.as_slice().iter().filter_map(StoredRow::find_damage);
+                    let ids = std::iter::once(id).chain(next).take(COPIES_MAX.get());
+                    copies = fetch(&ids.collect::<Vec<_>>());
+                }
+                let at = copies.iter().position(|it| id.is_repaired_by(it))?;
+                match copies.remove(at) {
+                    ValueCopy::Found(record) => Some(record),
+                    ValueCopy::Gone | ValueCopy::Unavailable => None,
+                }
+            };
+            Some(self.pin.load(row, find_copy).map_err(damaged_value))
         })
     }
 }
@@ -158,7 +182,8 @@ pub(crate) fn write_checkpoint<D: Disk, E: From<DiskError>>(
     failpoint!(ImageOverwritten => let next = DATABASE);
     remove_on_error(disk, DATABASE_TEMPORARY, |disk| {
         let file = disk.create(next, 0)?;
-        let (mut file, Written { bytes, hash, .. }) = schema::write(file, contents, rows)?;
+        let (mut file, Written { bytes, hash, .. }) =
+            schema::write(file, contents, rows, Packing::Tight)?;
         file.sync()?;
         drop(file);
         let (name, snap) = (snap::file_name(contents), snap::encode(contents));

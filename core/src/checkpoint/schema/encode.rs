@@ -5,7 +5,7 @@ use crc32c::crc32c_append;
 use prost::Message;
 
 use super::{ConfStateJson, Contents, REVISION_SEPARATOR, TOMBSTONE, bucket, name};
-use crate::checkpoint::bolt::{Writer, Written};
+use crate::checkpoint::bolt::{Packing, Writer, Written};
 use crate::checkpoint::json::to_go_json;
 use crate::disk::{DiskError, DiskFile};
 use crate::museum::failpoint;
@@ -21,8 +21,9 @@ pub(in crate::checkpoint) fn write<F: DiskFile, E: From<DiskError>>(
     file: F,
     contents: &Contents,
     mut rows: impl Iterator<Item = Result<Row, E>>,
+    packing: Packing,
 ) -> Result<(F, Written), E> {
-    let mut writer = Writer::new(file)?;
+    let mut writer = Writer::new(file)?.with_packing(packing);
     for (name, pairs) in buckets(contents) {
         writer.bucket(name.as_bytes())?;
         for (key, value) in pairs {

@@ -209,6 +209,10 @@ impl Arena {
         self.chunk(location).file(location.slot())
     }
 
+    pub(super) fn is_file_backed(&self, location: Location) -> bool {
+        self.file(location).is_some()
+    }
+
     /// Returns the row's record, or its stub if the value is file-backed.
     fn stored(&self, location: Location) -> &[u8] {
         let chunk = self.chunk(location);

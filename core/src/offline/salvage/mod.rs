@@ -17,7 +17,7 @@ use quorate_proto::raftpb::Entry;
 
 use self::rows::Scanned;
 use super::{OfflineError, Replay};
-use crate::checkpoint::bolt::Database;
+use crate::checkpoint::bolt::{Database, Packing};
 use crate::disk::{Disk, DiskError, DiskFile as _};
 use crate::wal::{self, IntactEntries};
 use crate::{checkpoint, lease};
@@ -120,7 +120,7 @@ pub fn salvage(
     let rank = |it: &Salvaged| (last.saturating_sub(it.state.index().0), it.doubts.len());
     let (mut best, mut reasons) = (None::<Salvaged>, String::new());
     for (name, start) in rebuilt.chain(whole_log) {
-        match start.and_then(|it| replay(it, &log, last)) {
+        match start.and_then(|it| replay(it, sources, &log, last)) {
             Ok(result) if result.doubts.is_empty() => return Ok(result),
             Ok(result) => best = best.into_iter().chain([result]).min_by_key(rank),
             Err(OfflineError::Disk(error)) => return Err(error.into()),
@@ -154,16 +154,27 @@ fn rebuild(
     scratch: &str,
 ) -> Result<Salvaged, OfflineError> {
     let contents = own.contents.clone()?;
-    let (rows, mut doubts) = own.merge(all);
+    let (patches, mut doubts) = own.find_patches(all);
     let path = format!("{scratch}/db");
-    let (mut file, _) =
-        checkpoint::write_database(disk.create(&path, 0)?, &contents, rows.into_iter())?;
-    file.sync()?;
-    let file = file.content()?;
-    disk.remove(&path)?;
-    if own.damaged.is_empty()
-        || Database::open(file.bytes().clone())?.stored_sum() == own.stored_sum
-    {
+    let mut write = |packing| -> Result<_, OfflineError> {
+        let rows = own.patched_rows(&patches);
+        let (mut file, _) =
+            checkpoint::write_packed(disk.create(&path, 0)?, &contents, rows, packing)?;
+        file.sync()?;
+        let file = file.content()?;
+        disk.remove(&path)?;
+        let sum = Database::open(file.bytes().clone())?.stored_sum();
+        Ok((file, own.damaged.is_empty() || sum == own.stored_sum))
+    };
+    // The file does not record its layout.
+    let (file, is_exact) = match write(Packing::Tight)? {
+        (file, false) if own.stored_sum.is_some() => {
+            drop(file);
+            write(Packing::Loose)?
+        }
+        written => written,
+    };
+    if is_exact {
         doubts.clear();
     } else {
         doubts.insert(0, Doubt::Checkpoint(name.to_owned(), own.damaged.clone()));
@@ -207,10 +218,16 @@ fn merge_logs(sources: &[SalvageSource]) -> IntactEntries {
 /// Applies `log` up to its first gap. `last` is the highest index known to have existed.
 fn replay(
     mut salvaged: Salvaged,
+    sources: &[SalvageSource],
     log: &IntactEntries,
     last: u64,
 ) -> Result<Salvaged, OfflineError> {
     let Salvaged { state, doubts } = &mut salvaged;
+    for source in sources {
+        for segment in &source.segments {
+            state.add_file(&source.name, segment.clone().into());
+        }
+    }
     while let Some(entry) = log.entries.get(&state.index().next().0)
         && entry.term >= state.state.term.0
     {

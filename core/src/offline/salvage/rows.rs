@@ -1,7 +1,7 @@
 //! Rebuilds a damaged checkpoint with rows from the checkpoints of other members.
 
 use std::collections::BTreeMap;
-use std::ops::{Bound, Range};
+use std::ops::{Bound, Range, RangeBounds as _};
 
 use bytes::Bytes;
 
@@ -14,6 +14,9 @@ use crate::offline::{KEY, key_of};
 /// A row's (main, sub) revision.
 type Position = (i64, i64);
 
+/// An interval between verified rows, in which rows can be wrong or missing.
+type Gap = (Bound<Position>, Bound<Position>);
+
 /// The readable parts of one checkpoint.
 pub(super) struct Scanned {
     /// All state except the rows, unless it cannot be decoded.
@@ -21,10 +24,9 @@ pub(super) struct Scanned {
     pub(super) stored_sum: Option<u32>,
     pub(super) damaged: Vec<Range<usize>>,
     pub(super) is_metadata_verified: bool,
-    /// Each row, and whether a checksum covers it.
-    rows: BTreeMap<Position, (Row, bool)>,
-    /// The intervals between verified rows in which rows can be wrong or missing.
-    gaps: Vec<(Bound<Position>, Bound<Position>)>,
+    file: Bytes,
+    /// The bucket of the rows. They are read again for each pass, to keep them out of memory.
+    keys: Option<Bucket>,
 }
 
 impl Scanned {
@@ -35,14 +37,14 @@ impl Scanned {
             stored_sum: database.stored_sum(),
             damaged: database.unverified_ranges(),
             is_metadata_verified: true,
-            rows: BTreeMap::new(),
-            gaps: Vec::new(),
+            file: file.clone(),
+            keys: None,
         };
         for item in items(file, &scanned.damaged.clone(), &database.root()) {
             scanned.is_metadata_verified &= matches!(item, Some((_, true)));
             match item {
                 Some((Item::Bucket(bucket), _)) if bucket.name() == KEY => {
-                    scanned.read_rows(file, &bucket)
+                    scanned.keys = Some(bucket);
                 }
                 Some((Item::Bucket(bucket), _)) => {
                     let mut items = items(file, &scanned.damaged, &bucket);
@@ -54,52 +56,71 @@ impl Scanned {
         Ok(scanned)
     }
 
-    fn read_rows(&mut self, file: &Bytes, bucket: &Bucket) {
-        let (mut last, mut is_in_gap) = (None, false);
-        let after = |last: Option<Position>| last.map_or(Bound::Unbounded, Bound::Excluded);
-        for item in items(file, &self.damaged, bucket) {
-            let row = match item {
-                Some((Item::Pair { key, value }, is_verified)) => {
-                    checkpoint::row(&key, value).ok().zip(Some(is_verified))
-                }
-                _ => None,
+    /// Iterates over the rows, each with whether a checksum covers it, and `None` for an unreadable
+    /// one. The verified rows ascend.
+    fn rows(&self) -> impl Iterator<Item = Option<(Row, bool)>> {
+        let mut last = None;
+        let items = self
+            .keys
+            .iter()
+            .flat_map(|it| items(&self.file, &self.damaged, it));
+        items.map(move |item| {
+            let (Item::Pair { key, value }, is_verified) = item? else {
+                return None;
             };
-            let is_usable = |(row, _): &(Row, bool)| {
-                Some((row.main, row.sub)) > last && mvcc::is_key_value(&row.key_value)
-            };
-            let Some((row, is_verified)) = row.filter(is_usable) else {
+            let row = checkpoint::row(&key, value).ok()?;
+            let is_usable = Some(position(&row)) > last && mvcc::is_key_value(&row.key_value);
+            if is_usable && is_verified {
+                last = Some(position(&row));
+            }
+            is_usable.then_some((row, is_verified))
+        })
+    }
+
+    fn find_gaps(&self) -> Vec<Gap> {
+        let (mut gaps, mut after, mut is_in_gap) = (Vec::new(), Bound::Unbounded, false);
+        for row in self.rows() {
+            let Some((row, true)) = row else {
                 is_in_gap = true;
                 continue;
             };
-            let position = (row.main, row.sub);
-            self.rows.insert(position, (row, is_verified));
-            if is_verified {
-                self.gaps
-                    .extend(is_in_gap.then_some((after(last), Bound::Excluded(position))));
-                last = Some(position);
-            }
-            is_in_gap = !is_verified;
+            let at = Bound::Excluded(position(&row));
+            gaps.extend(std::mem::take(&mut is_in_gap).then_some((after, at)));
+            after = at;
         }
-        self.gaps
-            .extend(is_in_gap.then_some((after(last), Bound::Unbounded)));
+        gaps.extend(is_in_gap.then_some((after, Bound::Unbounded)));
+        gaps
     }
 
-    /// Returns this checkpoint's rows, with the best copy in `all` for each row in a gap, and the
+    /// Returns the rows that lie in one of the ascending `gaps`.
+    fn rows_in(&self, gaps: &[Gap]) -> BTreeMap<Position, (Row, bool)> {
+        let is_in_gap = |at: &Position| {
+            let is_before = |gap: &Gap| matches!(gap.1, Bound::Excluded(end) if end <= *at);
+            let gap = gaps.get(gaps.partition_point(is_before));
+            gap.is_some_and(|gap| gap.contains(at))
+        };
+        let rows = self.rows().flatten().map(|it| (position(&it.0), it));
+        rows.filter(|(at, _)| is_in_gap(at)).collect()
+    }
+
+    /// Returns the best copy in `all` of each row in this checkpoint's gaps, ascending, and the
     /// doubts that remain. `all` includes this checkpoint.
-    pub(super) fn merge(&self, all: &[&Self]) -> (Vec<Row>, Vec<Doubt>) {
-        let verified = self.rows.iter().filter(|(_, it)| it.1);
-        let mut rows: BTreeMap<_, _> = verified.map(|(at, it)| (*at, it.0.clone())).collect();
-        let mut doubts = Vec::new();
-        for gap in &self.gaps {
+    pub(super) fn find_patches(&self, all: &[&Self]) -> (Vec<Row>, Vec<Doubt>) {
+        let (mut patches, mut doubts, gaps) = (Vec::new(), Vec::new(), self.find_gaps());
+        if gaps.is_empty() {
+            return (patches, doubts);
+        }
+        let own = self.rows_in(&gaps);
+        let others: Vec<_> = all.iter().map(|it| (*it, it.rows_in(&gaps))).collect();
+        for gap in gaps {
             let mut copies = BTreeMap::<Position, Vec<&(Row, bool)>>::new();
-            for other in all {
-                let is_wanted =
-                    |at| self.rows.contains_key(at) || self.must_have(other, *at, gap.1);
-                for (at, copy) in other.rows.range(*gap).filter(|it| is_wanted(it.0)) {
+            for (other, rows) in &others {
+                let is_wanted = |at| own.contains_key(at) || self.must_have(other, *at, gap.1);
+                for (at, copy) in rows.range(gap).filter(|it| is_wanted(it.0)) {
                     copies.entry(*at).or_default().push(copy);
                 }
             }
-            for (at, copies) in copies {
+            for copies in copies.into_values() {
                 let has_twin = |row| copies.iter().filter(|it| it.0 == row).count() > 1;
                 let verified = copies.iter().find(|it| it.1);
                 let best = verified.or_else(|| copies.iter().find(|it| has_twin(it.0.clone())));
@@ -111,10 +132,21 @@ impl Scanned {
                         revision: row.main,
                     });
                 }
-                rows.insert(at, row);
+                patches.push(row);
             }
         }
-        (rows.into_values().collect(), doubts)
+        (patches, doubts)
+    }
+
+    /// Merges the verified rows with the result of [`Self::find_patches`].
+    pub(super) fn patched_rows(&self, patches: &[Row]) -> impl Iterator<Item = Row> {
+        let verified = self.rows().flatten().filter(|it| it.1).map(|it| it.0);
+        let (mut verified, mut patches) = (verified.peekable(), patches.iter().peekable());
+        std::iter::from_fn(move || {
+            let next = verified.peek().map(position);
+            let patch = patches.next_if(|it| next.is_none_or(|next| position(it) < next));
+            patch.cloned().or_else(|| verified.next())
+        })
     }
 
     /// Returns whether the row at `at` in `other` also belongs in this checkpoint. A compacted row
@@ -127,6 +159,10 @@ impl Scanned {
             || own.scheduled_compact.is_none_or(|it| it.0 < at.0);
         is_kept && (gap_end != Bound::Unbounded || other.consistent_index <= own.consistent_index)
     }
+}
+
+fn position(row: &Row) -> Position {
+    (row.main, row.sub)
 }
 
 /// Iterates over a bucket, with `None` for an unreadable item or page. An item is verified if no

@@ -1,0 +1,86 @@
+//! Backpressure: limits the entries that enter the log until the node sets a new limit.
+//!
+//! A leader leaves the other proposals in their queues. A follower ignores the other entries of an
+//! append, as if the network had lost them, and the leader sends them again.
+
+use raft::eraftpb::{Entry, Message, MessageType};
+
+use super::Consensus;
+
+/// An upper bound on an entry's framing in the WAL.
+const ENTRY_OVERHEAD_BYTES: u64 = 80;
+
+#[derive(Debug)]
+pub(super) struct Intake {
+    /// An entry is admitted if it starts below this limit, so that a large one cannot starve.
+    soft_bytes: u64,
+    /// An entry is admitted only if it ends below this limit.
+    hard_bytes: u64,
+    /// The entries that count against the limits, apart from those not yet passed to the WAL.
+    used_bytes: u64,
+}
+
+impl Default for Intake {
+    fn default() -> Self {
+        Self {
+            soft_bytes: u64::MAX,
+            hard_bytes: u64::MAX,
+            used_bytes: 0,
+        }
+    }
+}
+
+impl Intake {
+    pub(super) fn on_write(&mut self, entries: &[Entry]) {
+        let bytes = |entry: &Entry| entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES;
+        self.used_bytes += entries.iter().map(bytes).sum::<u64>();
+    }
+}
+
+impl Consensus {
+    /// Sets the limits. The writes in flight count against them, because a measurement of the disk
+    /// may have missed those.
+    pub(crate) fn set_intake(&mut self, soft_bytes: u64, hard_bytes: u64) {
+        self.intake = Intake {
+            soft_bytes,
+            hard_bytes,
+            used_bytes: self.writes.unsynced_bytes() as u64,
+        };
+        // The proposals that have waited here come before this member's own.
+        self.release_held();
+    }
+
+    /// Returns how many of the next entries, given their payload sizes, may enter the log.
+    pub(crate) fn admissible(&self, payloads: impl Iterator<Item = usize>) -> usize {
+        let unwritten = self.raw.raft.raft_log.unstable_entries().len() as u64;
+        let unwritten_payloads = self.raw.raft.raft_log.unstable.entries_size as u64;
+        let mut used =
+            self.intake.used_bytes + unwritten_payloads + unwritten * ENTRY_OVERHEAD_BYTES;
+        let fits = |payload: &usize| {
+            let start = used;
+            used += *payload as u64 + ENTRY_OVERHEAD_BYTES;
+            start < self.intake.soft_bytes && used <= self.intake.hard_bytes
+        };
+        payloads.take_while(fits).count()
+    }
+
+    /// Moves the entries that may not enter the log yet from `message` to a copy of it.
+    pub(super) fn split_excess(&self, message: &mut Message) -> Option<Message> {
+        let count = self.admissible(message.entries.iter().map(|it| it.data.len()));
+        if count == message.entries.len() {
+            return None;
+        }
+        let mut entries = message.take_entries().into_vec();
+        let mut excess = message.clone();
+        excess.entries = entries.split_off(count).into();
+        message.entries = entries.into();
+        Some(excess)
+    }
+
+    /// Shortens an append to the entries that may enter the log. Returns `false` if none may.
+    pub(super) fn admit_append(&self, message: &mut Message) -> bool {
+        message.get_msg_type() != MessageType::MsgAppend
+            || self.split_excess(message).is_none()
+            || !message.entries.is_empty()
+    }
+}

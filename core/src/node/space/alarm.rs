@@ -1,0 +1,95 @@
+//! Makes a NOSPACE alarm that was raised for a shortage end with its cause.
+//!
+//! The member that raised the alarm clears it once it has recovered. The leader clears it if that
+//! member is gone. An alarm for the storage quota waits for an operator, as in etcd.
+
+use quorate_proto::etcdserverpb::AlarmType;
+
+use crate::node::context::Context;
+use crate::node::upkeep::PROPOSAL_RETRY;
+use crate::policy::health::HealthMonitor;
+use crate::request::fits_quota;
+use crate::types::{MemberId, Time};
+
+/// A member that is still full keeps its alarm until its peers have had room for this many election
+/// timeouts. After a restart, their reports are missing for a moment.
+const SETTLING_TIMEOUTS: u32 = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct ShortageAlarm {
+    /// When this member last needed its alarm, or `None` if the alarm is not due to a shortage.
+    needed_at: Option<Time>,
+    /// The latest proposal: whether it raises the alarm, and when to repeat it.
+    proposed: Option<(bool, Time)>,
+    abandoned_due: Time,
+}
+
+impl ShortageAlarm {
+    pub(super) fn adopt(&mut self, cx: &Context) {
+        self.needed_at = Some(cx.now);
+    }
+
+    pub(super) fn is_owned(&self) -> bool {
+        self.needed_at.is_some()
+    }
+
+    /// Raises or clears this member's alarm.
+    pub(super) fn maintain(&mut self, cx: &mut Context, has_shortage: bool, is_needed: bool) {
+        if is_needed {
+            self.needed_at = Some(cx.now);
+        }
+        let Some(unneeded_for) = self.needed_at.map(|at| cx.now.since(at)) else {
+            return;
+        };
+        let own = (cx.config.member.0, AlarmType::Nospace as i32);
+        if cx.state.alarms.contains(&own) == is_needed {
+            // A proposal that raises the alarm can be in flight until it times out.
+            let is_raising = self.proposed.is_some_and(|(raises, _)| raises);
+            if is_needed {
+                self.proposed = None;
+            } else if !is_raising || unneeded_for >= cx.config.request_timeout {
+                (self.needed_at, self.proposed) = (None, None);
+            }
+        } else if is_needed {
+            self.propose(cx, true);
+        } else if !fits_quota(cx.state.size_bytes(), 1, cx.config.quota_bytes) {
+            (self.needed_at, self.proposed) = (None, None);
+        } else if !has_shortage || unneeded_for >= cx.config.election_timeout() * SETTLING_TIMEOUTS
+        {
+            self.propose(cx, false);
+        }
+    }
+
+    fn propose(&mut self, cx: &mut Context, raises: bool) {
+        if self
+            .proposed
+            .is_some_and(|it| it.0 == raises && cx.now < it.1)
+        {
+            return;
+        }
+        self.proposed = Some((raises, cx.now.after(PROPOSAL_RETRY)));
+        match raises {
+            true => cx.raise_alarm(cx.config.member, AlarmType::Nospace),
+            false => cx.clear_alarm(cx.config.member, AlarmType::Nospace),
+        }
+    }
+
+    /// As leader, clears the alarms of removed members, and those that silent members had raised for
+    /// a shortage. If the cause remains, the next write or the member's return raises a new alarm.
+    pub(super) fn clear_abandoned(&mut self, cx: &mut Context, health: Option<&HealthMonitor>) {
+        if cx.state.alarms.is_empty() || !cx.consensus.is_leader() || cx.now < self.abandoned_due {
+            return;
+        }
+        let is_abandoned = |id: &MemberId| {
+            cx.state.membership.is_removed(*id)
+                || health.is_some_and(|it| it.has_abandoned_alarm(*id))
+        };
+        let alarms = cx.state.alarms.iter();
+        let no_space = alarms.filter(|(_, kind)| *kind == AlarmType::Nospace as i32);
+        let owners = no_space.map(|(id, _)| MemberId(*id));
+        for owner in owners.filter(is_abandoned).collect::<Vec<_>>() {
+            self.abandoned_due = cx.now.after(PROPOSAL_RETRY);
+            cx.clear_alarm(owner, AlarmType::Nospace);
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! Carries out the plan for disk space (`policy/space`), and handles shortages of space or memory.
+//!
+//! One small volume must not stop a cluster, so a full member first looks at its peers' health
+//! reports. If a quorum of them has room, it gives up leadership, and *steps aside* once no entry
+//! fits: it stores nothing and diverts its clients, until the data or the volume has changed.
+//! Otherwise it raises NOSPACE, and uses all remaining space for the entries that free space.
+
+mod alarm;
+mod memory;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::AlarmType;
+
+use self::alarm::ShortageAlarm;
+use self::memory::MemoryRelief;
+use super::Node;
+use super::checkpoints::{Advice, Checkpoints};
+use super::context::Context;
+use crate::apply::{entry, quota_cost};
+use crate::interface::MemoryPressure;
+use crate::policy::health::{HealthMonitor, PeerSpace, SpaceReport};
+use crate::policy::space::{Demand, DiskSpace, Plan, Planner};
+use crate::types::Time;
+
+/// A leader that stores no entries for this many election timeouts has found no successor.
+const STUCK_LEADER_TIMEOUTS: u32 = 3;
+/// A member whose checkpoints fail counts as full once its WAL is this many times as large as the
+/// WAL that makes a checkpoint due. Every start replays that WAL.
+const OVERDUE_FACTOR: u64 = 4;
+/// A full member needs room for the data to grow by one part in this many before it recovers, so
+/// that the alarm is not raised and cleared in quick succession.
+const HYSTERESIS_DIVISOR: u64 = 50;
+
+/// The reason why a member cannot take more data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    /// The data leaves too little free space for the WAL and the next checkpoint.
+    Disk,
+    /// Checkpoints keep failing, so the WAL cannot be purged.
+    Checkpoints,
+    /// Memory is near its limit, and neither eviction nor a checkpoint releases enough.
+    Memory,
+}
+
+/// A node's decisions about disk space and memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SpaceStatus {
+    /// The reason why this member cannot take more data, if there is one.
+    pub shortage: Option<Shortage>,
+    /// Whether the member rejects the requests that add data.
+    pub rejects_writes: bool,
+    /// Whether the member has stepped aside: it is full and stores no entries.
+    pub is_aside: bool,
+    /// Whether the member's NOSPACE alarm is due to a shortage, so that it ends by itself.
+    pub owns_alarm: bool,
+    /// Whether the driver must give up its optional files.
+    pub is_short: bool,
+    /// Whether the WAL must not keep a preallocated segment.
+    pub drops_spare: bool,
+    /// How much the data can grow before the member is full. `None` if the space is unknown.
+    pub room_bytes: Option<u64>,
+    /// The bytes of entries that the member accepts until the next measurement.
+    pub allowance_bytes: u64,
+}
+
+/// The node's state for disk space and memory.
+#[derive(Debug, Default)]
+pub(super) struct Space {
+    planner: Planner,
+    /// The latest plan, or `None` if the driver measures nothing.
+    plan: Option<Plan>,
+    /// Since when no entry has fitted, with no checkpoint in sight that would change that.
+    stuck_since: Option<Time>,
+    disk_shortage: Option<Shortage>,
+    memory: MemoryRelief,
+    alarm: ShortageAlarm,
+    /// Whether a shortage of this member must stop the cluster's writes.
+    needs_alarm: bool,
+    status: SpaceStatus,
+}
+
+impl Node {
+    /// Returns the node's decisions about disk space and memory.
+    #[doc(hidden)] // Internal.
+    pub fn space(&self) -> SpaceStatus {
+        SpaceStatus {
+            owns_alarm: self.space.alarm.is_owned(),
+            ..self.space.status
+        }
+    }
+
+    /// Declares that this member's NOSPACE alarm, if it is active, was raised for a shortage. Call
+    /// this before the first input.
+    #[doc(hidden)] // Internal.
+    pub fn adopt_alarm(&mut self) {
+        self.space.alarm.adopt(&self.cx);
+    }
+
+    pub(super) fn on_space_measured(&mut self, measured: DiskSpace) {
+        let peers = peer_space(&self.cx, self.health());
+        let cx = &mut self.cx;
+        let (space, checkpoints) = (&mut self.space, &self.checkpoints);
+        if checkpoints.is_writing() || cx.consensus.is_restoring() || self.snapshots.is_sending() {
+            space.planner.on_replacing(cx.now, cx.state.size_bytes());
+        }
+        space.planner.on_measured(cx.now, measured);
+        space.replan(cx, checkpoints, peers);
+        let is_purgeable = space.status.is_short && measured.closed_segments > 0;
+        if is_purgeable && checkpoints.purge_covered_wal(cx) {
+            space.on_files_replaced(cx);
+        }
+    }
+
+    /// Reacts to memory pressure, and raises or clears alarms.
+    pub(super) fn handle_shortages(&mut self) {
+        if self.space.memory.update(&self.cx, &self.checkpoints) {
+            let peers = peer_space(&self.cx, self.health());
+            self.space.replan(&mut self.cx, &self.checkpoints, peers);
+        }
+        // Before its publication, a restarted member may not have applied the latest alarms.
+        if self.cx.can_propose_internal() && self.upkeep.is_published() {
+            let (space, health) = (
+                &mut self.space,
+                self.adaptive.as_ref().map(|it| &it.monitor),
+            );
+            let has_shortage = space.status.shortage.is_some();
+            space
+                .alarm
+                .maintain(&mut self.cx, has_shortage, space.needs_alarm);
+            space.alarm.clear_abandoned(&mut self.cx, health);
+        }
+    }
+
+    fn health(&self) -> Option<&HealthMonitor> {
+        self.adaptive.as_ref().map(|it| &it.monitor)
+    }
+}
+
+impl Space {
+    pub(super) fn on_memory_pressure(&mut self, pressure: MemoryPressure) {
+        self.memory.set_pressure(pressure);
+    }
+
+    /// Records that a checkpoint or a purge makes the latest plan outdated.
+    pub(super) fn on_files_replaced(&mut self, cx: &Context) {
+        self.planner.on_replacing(cx.now, cx.state.size_bytes());
+        self.plan
+            .iter_mut()
+            .for_each(|it| it.wants_checkpoint = false);
+    }
+
+    /// Returns whether to reject the encoded request `data`, because it adds data.
+    pub(super) fn rejects(&self, data: &Bytes) -> bool {
+        self.status.rejects_writes
+            && entry::with_request(data, quota_cost).is_ok_and(|cost| cost > Some(0))
+    }
+
+    pub(super) fn advice(&self, cx: &Context) -> Advice {
+        let fits = self.plan.is_none() || self.planner.fits(cx.state.size_bytes());
+        let wants_checkpoint = self.plan.is_some_and(|it| it.wants_checkpoint);
+        let store = &cx.state.store;
+        Advice {
+            is_needed: wants_checkpoint || self.memory.wants_checkpoint(cx.now),
+            fits,
+            may_fit_soon: !fits
+                && (wants_checkpoint
+                    || self.planner.is_releasing()
+                    || store.is_compacting() && !store.is_compaction_blocked()),
+        }
+    }
+
+    pub(super) fn report(&self, cx: &Context) -> SpaceReport {
+        let is_sought = self.plan.is_some() && cx.consensus.is_leader();
+        SpaceReport {
+            is_full: self.disk_shortage.is_some(),
+            is_stuck: self.stuck_since.is_some(),
+            owns_alarm: self.alarm.is_owned(),
+            data_bytes: is_sought.then(|| cx.state.size_bytes()),
+        }
+    }
+
+    pub(super) fn is_aside(&self) -> bool {
+        self.status.is_aside
+    }
+
+    /// Decides from the latest measurement how many entries to accept, and whether to reject writes.
+    fn replan(&mut self, cx: &mut Context, checkpoints: &Checkpoints, peers: PeerSpace) {
+        let (mut allowance, mut wal_limit, mut is_aside) = (u64::MAX, u64::MAX, false);
+        let mut is_needed = !peers.has_quorum_with_room;
+        if *self.planner.space() != DiskSpace::default() {
+            let demand = demand(cx, checkpoints, self.planner.space(), peers);
+            let plan = self.planner.plan(demand);
+            self.diagnose(cx, checkpoints, demand, &plan);
+            (self.plan, allowance, wal_limit) = (Some(plan), plan.allowance, plan.wal_limit);
+            if let Some(since) = self.stuck_since {
+                let timeout = cx.config.election_timeout() * STUCK_LEADER_TIMEOUTS;
+                let must_lead = cx.consensus.is_leader() && cx.now.since(since) >= timeout;
+                is_needed |= must_lead;
+                allowance = match must_lead || !peers.has_quorum_storing {
+                    true => u64::MAX,
+                    false => self.allowance_for_catching_up(demand),
+                };
+                is_aside = allowance == 0;
+            } else if plan.wants_checkpoint && checkpoints.is_current(cx) {
+                // A segment is purged only by a checkpoint that reaches into the next one.
+                allowance = allowance.max(1);
+            }
+        }
+        if self.memory.holds_entries() {
+            allowance = 0;
+        }
+        cx.consensus.set_intake(allowance, wal_limit);
+
+        let memory_shortage = self.memory.is_full().then_some(Shortage::Memory);
+        // A learner never counts toward a quorum.
+        is_needed &= cx.consensus.is_voter(cx.config.member);
+        self.needs_alarm = memory_shortage.is_some() || self.disk_shortage.is_some() && is_needed;
+        // A write that the alarm rejects when it is applied still takes space in every WAL.
+        let spares_peer = peers.is_any_stuck && cx.state.has_alarm(AlarmType::Nospace);
+        let plan = self.plan.unwrap_or_default();
+        self.status = SpaceStatus {
+            shortage: memory_shortage.or(self.disk_shortage),
+            rejects_writes: self.needs_alarm || spares_peer,
+            is_aside,
+            owns_alarm: false,
+            is_short: plan.is_short,
+            drops_spare: plan.drops_spare,
+            room_bytes: self.plan.map(|it| match self.disk_shortage {
+                Some(Shortage::Disk) => 0,
+                _ => it.room.max(0) as u64,
+            }),
+            allowance_bytes: allowance.min(wal_limit),
+        };
+    }
+
+    /// Decides whether the member is stuck, and whether it is full.
+    fn diagnose(&mut self, cx: &Context, checkpoints: &Checkpoints, demand: Demand, plan: &Plan) {
+        // A checkpoint holds back compaction, so the data seems larger for a moment.
+        let is_shrinking = cx.state.store.is_compacting() && self.planner.was_replacing(cx.now);
+        if is_shrinking && self.disk_shortage.is_none() {
+            return;
+        }
+        let is_failing = checkpoints.keeps_failing();
+        let awaits_checkpoint = demand.writing.is_some() || plan.wants_checkpoint && !is_failing;
+        let is_stuck = plan.allowance == 0 && !awaits_checkpoint;
+        self.stuck_since = is_stuck.then(|| self.stuck_since.unwrap_or(cx.now));
+        let wal_bytes_max =
+            OVERDUE_FACTOR.saturating_mul(demand.data.max(cx.config.checkpoint_bytes_min));
+        let is_overdue = self.planner.space().closed_segments > wal_bytes_max;
+        let room_min = self
+            .disk_shortage
+            .map_or(0, |_| (demand.data / HYSTERESIS_DIVISOR) as i64);
+        self.disk_shortage = if plan.room < room_min || is_stuck && !plan.wants_checkpoint {
+            Some(Shortage::Disk)
+        } else {
+            (is_failing && (is_stuck || is_overdue)).then_some(Shortage::Checkpoints)
+        };
+    }
+
+    /// Returns the allowance of a stuck member whose leader has less data. It can follow the log
+    /// toward the deletions, as long as the leader's snapshot would still fit.
+    fn allowance_for_catching_up(&self, demand: Demand) -> u64 {
+        let data = demand.leader_data;
+        match data < demand.data {
+            true => self.planner.plan(Demand { data, ..demand }).allowance,
+            false => 0,
+        }
+    }
+}
+
+fn demand(cx: &Context, checkpoints: &Checkpoints, space: &DiskSpace, peers: PeerSpace) -> Demand {
+    let data = cx.state.size_bytes();
+    Demand {
+        data,
+        leader_data: peers.leader_data_bytes.unwrap_or(data),
+        writing: checkpoints
+            .is_writing()
+            .then(|| checkpoints.started_bytes()),
+        shrinkage: checkpoints.shrinkage(space.checkpoint, data),
+    }
+}
+
+/// Without health reports, a member must assume that the cluster needs it.
+fn peer_space(cx: &Context, health: Option<&HealthMonitor>) -> PeerSpace {
+    let voters: Vec<_> = cx.state.membership.voters().map(|it| it.id).collect();
+    health.map_or_else(PeerSpace::default, |it| {
+        it.peer_space(&voters, cx.consensus.leader())
+    })
+}

@@ -1,0 +1,214 @@
+//! The plan for disk space. It keeps one invariant: the next checkpoint fits.
+//!
+//! A checkpoint is written next to the previous one, and only then can the WAL be purged. As space
+//! runs low, a member therefore takes these steps, in order:
+//!
+//! 1. It gives up optional files, such as the copies from before a rejoin.
+//! 2. It checkpoints early, once that would free more space than is left.
+//! 3. It delays new entries until a checkpoint has freed space.
+//! 4. It is *full* once the data leaves no room for that cycle. The way out still fits then, because
+//!    deleting keys and compacting never enlarges a checkpoint.
+//!
+//! `node/space.rs` carries out the plan, and decides what a full member means for its cluster.
+
+use std::time::Duration;
+
+use crate::types::Time;
+use crate::wal;
+
+/// The unwritten part of a checkpoint counts a tenth more than its size. Writing the checkpoint
+/// releases that tenth to the WAL, so clients slow down instead of stalling until the end.
+const PACING_DIVISOR: i64 = 10;
+/// The reserve is a quarter of a WAL segment, or at least this much. It covers the error of the size
+/// estimate, and the entries that are admitted between two measurements.
+const RESERVE_BYTES_MIN: i64 = 32 << 10;
+/// The space that no entry may use is 1/32 of a WAL segment, or at least this much. It is for votes
+/// and snapshot records.
+const FLOOR_BYTES_MIN: i64 = 1 << 10;
+/// How long a replaced file may take to free its space, plus a second for each
+/// [`RELEASE_BYTES_PER_SECOND`] of data. Its values must first be pointed at the new checkpoint.
+const RELEASE_TIME_MIN: Duration = Duration::from_secs(10);
+const RELEASE_BYTES_PER_SECOND: u64 = 32 << 20;
+
+/// One measurement of a member's files and volumes, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// The free space on the checkpoint's volume.
+    pub free: u64,
+    /// The free space on the WAL's volume, if that is another one.
+    pub wal_free: Option<u64>,
+    /// The checkpoint.
+    pub checkpoint: u64,
+    /// The checkpoint that is being written, and the snapshots that are not installed yet.
+    pub unfinished: u64,
+    /// The files on the checkpoint's volume that the member deletes when space is short.
+    pub optional: u64,
+    /// The WAL segments before the active one.
+    pub closed_segments: u64,
+    /// The active WAL segment.
+    pub active_segment: u64,
+    /// The unused end of the active segment.
+    pub tail: u64,
+    /// The preallocated next segment.
+    pub spare_segment: u64,
+    /// The size of a new segment on a volume with ample space.
+    pub segment_max: u64,
+}
+
+/// What a member has to store.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Demand {
+    /// The size of a checkpoint of the applied state.
+    pub(crate) data: u64,
+    /// The size of the leader's data, which may arrive as a snapshot, or else the same as `data`.
+    pub(crate) leader_data: u64,
+    /// The size of the checkpoint that is being written.
+    pub(crate) writing: Option<u64>,
+    /// How much smaller than the current checkpoint a new one would be.
+    pub(crate) shrinkage: u64,
+}
+
+/// The decisions for one measurement.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Plan {
+    /// The bytes of entries that can be added while the next checkpoint still fits.
+    pub(crate) allowance: u64,
+    /// The bytes of entries that the WAL can store at all.
+    pub(crate) wal_limit: u64,
+    /// How much the data can grow before the member is full. It is negative beyond that.
+    pub(crate) room: i64,
+    /// Whether a checkpoint would free enough space, and fits once pending deletions are done.
+    pub(crate) wants_checkpoint: bool,
+    /// Whether to give up the optional files, and the WAL that is only kept for followers.
+    pub(crate) is_short: bool,
+    /// Whether the next checkpoint needs the space of the preallocated segment.
+    pub(crate) drops_spare: bool,
+}
+
+/// Makes plans. It remembers the capacity of the volumes while replaced files still use space.
+#[derive(Debug, Default)]
+pub(crate) struct Planner {
+    space: DiskSpace,
+    /// The space that the member's files can use on the checkpoint's volume and on the WAL's.
+    capacity: [i64; 2],
+    /// Until this time, a sudden loss of capacity is attributed to the member's own deleted files.
+    releases_until: Time,
+}
+
+/// Returns the smallest volume on which a member can keep `data_bytes` up to date.
+pub fn volume_bytes_min(data_bytes: u64) -> u64 {
+    let segment_max = wal::Options::default().segment_bytes;
+    let without_wal = data_bytes.div_ceil(5).saturating_mul(11) + reserve(segment_max) as u64;
+    // On a small volume, each of the two segments takes a sixteenth.
+    without_wal + 2 * wal::segment_bytes(segment_max, without_wal.div_ceil(7).saturating_mul(8))
+}
+
+impl Planner {
+    /// Records that the member is replacing or deleting files, which stay allocated while they are
+    /// mapped or open.
+    pub(crate) fn on_replacing(&mut self, now: Time, data_bytes: u64) {
+        let extra = Duration::from_secs(data_bytes / RELEASE_BYTES_PER_SECOND);
+        self.releases_until = now.after(RELEASE_TIME_MIN + extra);
+    }
+
+    pub(crate) fn was_replacing(&self, now: Time) -> bool {
+        now < self.releases_until
+    }
+
+    pub(crate) fn on_measured(&mut self, now: Time, space: DiskSpace) {
+        let is_trusted = self.was_replacing(now);
+        for (known, measured) in self.capacity.iter_mut().zip(space.capacity()) {
+            // The member's files are larger than half a segment. A smaller loss is another program's.
+            if !is_trusted || measured + space.next_segment(measured) / 2 >= *known {
+                *known = measured;
+            }
+        }
+        self.space = space;
+    }
+
+    /// Returns whether a checkpoint of `data_bytes` fits in the space that is free right now.
+    pub(crate) fn fits(&self, data_bytes: u64) -> bool {
+        signed(self.space.free) >= signed(data_bytes) + reserve(self.space.segment_max) / 2
+    }
+
+    /// Returns whether more space is about to become free.
+    pub(crate) fn is_releasing(&self) -> bool {
+        self.capacity != self.space.capacity() || self.space.optional > 0
+    }
+
+    pub(crate) fn space(&self) -> &DiskSpace {
+        &self.space
+    }
+
+    pub(crate) fn plan(&self, demand: Demand) -> Plan {
+        let (space, [capacity, wal_capacity]) = (&self.space, self.capacity);
+        let (data, reserve) = (signed(demand.data), reserve(space.segment_max));
+        let writing = demand.writing.map(signed);
+        let unwritten = writing.map_or(data, |it| (it - signed(space.unfinished)).max(0));
+        let (segment, tail) = (space.next_segment(wal_capacity), signed(space.tail));
+        let wal = signed(space.closed_segments + space.active_segment);
+        let is_shared = space.wal_free.is_none();
+        let if_shared = |bytes: i64| if is_shared { bytes } else { 0 };
+
+        // The file that is being written replaces the checkpoint, and the next one must fit too.
+        let files = signed(space.checkpoint).max(writing.unwrap_or(0)) + if_shared(wal);
+        let slack = capacity - files - data - unwritten / PACING_DIVISOR - reserve;
+        let wal_slack = match is_shared {
+            true => slack,
+            false => wal_capacity - wal - reserve,
+        } + (tail - segment);
+        // On one volume, a new value takes space twice: in the WAL and in the next checkpoint.
+        let allowance = slack.min(wal_slack / if is_shared { 2 } else { 1 });
+        let will_fit = slack + unwritten / PACING_DIVISOR + reserve / 2 >= 0;
+        let snapshot_excess = signed(demand.leader_data.saturating_sub(demand.data));
+        let left = (slack - snapshot_excess).min(wal_slack);
+        let reclaimable = signed(space.closed_segments + demand.shrinkage);
+
+        let segments = if_shared(signed(space.active_segment).max(segment) + segment);
+        let room = (capacity - segments - reserve) / 11 * 5 - data - snapshot_excess;
+        Plan {
+            allowance: allowance.max(0) as u64,
+            wal_limit: space.wal_limit(if_shared(writing.map_or(0, |_| unwritten))),
+            room,
+            wants_checkpoint: will_fit && reclaimable > left.max(0),
+            is_short: left - signed(space.optional) < reclaimable.max(segment) || room < 0,
+            drops_spare: is_shared && will_fit && slack < segment.max(signed(space.spare_segment)),
+        }
+    }
+}
+
+impl DiskSpace {
+    /// Returns the space that the member's files can use on the checkpoint's volume and on the WAL's.
+    fn capacity(&self) -> [i64; 2] {
+        let wal = signed(self.closed_segments + self.active_segment + self.spare_segment);
+        let rest = signed(self.free) + signed(self.checkpoint + self.unfinished + self.optional);
+        match self.wal_free {
+            None => [rest + wal; 2],
+            Some(wal_free) => [rest, signed(wal_free) + wal],
+        }
+    }
+
+    /// Returns an upper bound on the size of a new segment, on a volume with this `capacity`.
+    fn next_segment(&self, capacity: i64) -> i64 {
+        signed(wal::segment_bytes(self.segment_max, capacity as u64))
+    }
+
+    /// Returns the bytes of entries that the WAL can store, if `promised` bytes stay free.
+    fn wal_limit(&self, promised: i64) -> u64 {
+        let floor = (signed(self.segment_max) / 32).max(FLOOR_BYTES_MIN);
+        let free = signed(self.wal_free.unwrap_or(self.free)) - promised - floor;
+        (signed(self.tail + self.spare_segment) + free.max(0) - floor / 2).max(0) as u64
+    }
+}
+
+fn reserve(segment_max: u64) -> i64 {
+    (signed(segment_max) / 4).max(RESERVE_BYTES_MIN)
+}
+
+/// Some file systems report absurd amounts of free space, which must not overflow a sum.
+fn signed(bytes: u64) -> i64 {
+    bytes.min(1 << 56) as i64
+}
+
+#[cfg(test)]
+mod tests;

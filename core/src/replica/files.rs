@@ -1,0 +1,85 @@
+//! Keeps a member's files in place: reserves space for the WAL, and notices deleted files.
+
+use super::{Replica, Work};
+use crate::checkpoint::{DATABASE, DIRECTORY};
+use crate::disk::{Disk, DiskError, DiskFile as _, remove_on_error};
+use crate::repair::{DamagedData, FileDamage};
+use crate::wal::{self, SegmentRequest, WalError};
+
+impl<D: Disk> Replica<D> {
+    /// Allocates the space that [`Self::append`] needs for `work`. Returns `false` if the disk is
+    /// full. The caller must then try again later, with the same work first.
+    #[doc(hidden)] // Internal.
+    pub fn reserve(&mut self, work: &[Work]) -> Result<bool, WalError> {
+        let (mut wal_bytes, mut install_bytes) = (0, 0);
+        for work in work {
+            if let Work::Append(write) = work {
+                wal_bytes += wal::encoded_bytes_max(write);
+                install_bytes += write.install.as_ref().map_or(0, |it| it.extra_bytes());
+            }
+        }
+        let lacks = |bytes| self.disk.free_bytes(DIRECTORY).is_some_and(|it| it < bytes);
+        let can_install = || install_bytes == 0 || !lacks(install_bytes);
+        Ok(self.wal.reserve(wal_bytes)? && can_install())
+    }
+
+    /// Returns the size of the active segment's unused end.
+    #[doc(hidden)] // Internal.
+    pub fn tail_bytes(&self) -> u64 {
+        self.wal.tail_bytes()
+    }
+
+    /// Deletes the preallocated segment, because the next checkpoint needs its space.
+    #[doc(hidden)] // Internal.
+    pub fn drop_spare(&mut self) -> Result<(), DiskError> {
+        self.wal.drop_spare()
+    }
+
+    /// Returns whether recent syncs were so large that zero-filling the next segment does not pay.
+    #[doc(hidden)] // Internal.
+    pub fn has_large_syncs(&self) -> bool {
+        self.wal.has_large_syncs()
+    }
+
+    /// Looks for files that the next start needs, and that have been deleted. Call this between
+    /// batches. [`Self::take_damage`] returns each such file once.
+    #[doc(hidden)] // Internal.
+    pub fn find_missing_files(&mut self) -> Result<(), WalError> {
+        let mut found = self.wal.find_missing_segments()?;
+        let is_database = |name: &String| DATABASE.rsplit('/').next() == Some(name);
+        let lacks_database = |names: Vec<String>| !names.iter().any(is_database);
+        if self.wal.needs_checkpoint() && self.disk.list(DIRECTORY).is_ok_and(lacks_database) {
+            found.push(FileDamage::missing(DATABASE, DamagedData::Checkpoint));
+        }
+        let paths = found.iter().map(|it| it.path.clone()).collect();
+        let reported = std::mem::replace(&mut self.missing, paths);
+        found.retain(|it| !reported.contains(&it.path));
+        self.damage.append(&mut found);
+        Ok(())
+    }
+}
+
+impl SegmentRequest {
+    /// Creates the segment file, zero-filled, preallocated and synced.
+    pub fn make<D: Disk>(&self, disk: &mut D) -> Result<D::File, DiskError> {
+        self.make_with(disk, D::create)
+    }
+
+    /// Like [`Self::make`], but uses [`Disk::allocate`].
+    #[doc(hidden)] // Internal.
+    pub fn make_unfilled<D: Disk>(&self, disk: &mut D) -> Result<D::File, DiskError> {
+        self.make_with(disk, D::allocate)
+    }
+
+    fn make_with<D: Disk>(
+        &self,
+        disk: &mut D,
+        create: impl FnOnce(&mut D, &str, u64) -> Result<D::File, DiskError>,
+    ) -> Result<D::File, DiskError> {
+        remove_on_error(disk, &self.path, |disk| {
+            let mut file = create(disk, &self.path, self.length)?;
+            file.sync()?;
+            Ok(file)
+        })
+    }
+}
