@@ -86,7 +86,7 @@ impl Member for LocalMember<'_> {
         let condition = self.0.state().availability().get().condition;
         // The condition lags behind an election, so a member with a leader attempts the read.
         let is_leaderless = !condition.can_serve() && self.0.state().leader().is_none();
-        if is_leaderless || condition == Condition::DiskStalled {
+        if is_leaderless || matches!(condition, Condition::DiskStalled | Condition::DiskFull) {
             return Err(condition.to_string());
         }
         match self.0.request(Request::ReadIndex).await {

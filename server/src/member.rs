@@ -11,6 +11,7 @@
 //! | `snapshots`    | Stores received snapshots                                |
 //! | `eviction`     | Moves values between memory and files                    |
 //! | `scrubber`     | Verifies the checkpoint and the closed WAL segments      |
+//! | `space`        | Measures the disk space, and deletes optional files      |
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use std::time::Duration;
 
 use quorate_core::boundary::{self, RequestIds};
 use quorate_core::checkpoint;
-use quorate_core::internal::{Input, StopReason};
+use quorate_core::internal::{Input, SpaceMonitor, StopReason};
 use quorate_core::lease;
 use quorate_core::lifecycle::start_node;
 use quorate_core::node::Node;
@@ -41,6 +42,7 @@ use crate::driver::incremental_sync::{CancelFlag, IncrementalSyncDisk};
 use crate::driver::peers::{PeerOutbox, PeerTask};
 use crate::driver::scrubber::ScrubWorker;
 use crate::driver::snapshots::SnapshotReceiver;
+use crate::driver::space::SpaceWorker;
 use crate::driver::{checkpointer, snapshots, wal_writer};
 use crate::event_loop::mailbox::Mailbox;
 use crate::event_loop::{EventLoop, LoopParts};
@@ -85,6 +87,7 @@ struct Driver {
     snapshot_queue: Arc<Queue<snapshots::Work>>,
     eviction_queue: Arc<Queue<Infallible>>,
     scrub_queue: Arc<Queue<quorate_core::repair::FileDamage>>,
+    space_queue: Arc<Queue<()>>,
     /// The flag that shutdown sets to cancel a checkpoint in progress. Finishing a large checkpoint
     /// could exceed the shutdown timeout.
     cancel_checkpoint: CancelFlag,
@@ -96,6 +99,7 @@ struct Driver {
     snapshot_thread: Thread,
     eviction_thread: Thread,
     scrub_thread: Thread,
+    space_thread: Thread,
 }
 
 /// The handles that the consensus and storage threads use to communicate with the peer and backup
@@ -236,6 +240,11 @@ impl Member {
         })
     }
 
+    /// Returns the consensus thread's input queue.
+    pub(crate) fn inbox(&self) -> Arc<Queue<Input>> {
+        Arc::clone(&self.driver.inbox)
+    }
+
     /// Uploads the writes that the automatic backup does not contain yet.
     pub(crate) async fn flush_backup(&mut self) {
         if let Some(backup) = &mut self.backup {
@@ -318,7 +327,7 @@ impl LoopPartsFactory {
 
 impl Driver {
     fn start<D: SharedDisk>(
-        node: Node,
+        mut node: Node,
         replica: Replica<D>,
         disk: D,
         factory: &LoopPartsFactory,
@@ -336,7 +345,7 @@ impl Driver {
             wal: Arc::clone(&log),
             checkpoints: Arc::clone(&checkpoints),
             peers: PeerOutbox::new(Arc::clone(&links.transport)),
-            peer_tasks: links.peer_tasks,
+            peer_tasks: links.peer_tasks.clone(),
             stop: stop_sender.clone(),
         };
         let eviction_queue = Arc::new(Queue::default());
@@ -353,16 +362,23 @@ impl Driver {
             Arc::clone(&state),
             Arc::clone(&inbox),
         );
+        let monitor = SpaceMonitor::new(disk.clone(), replica.wal_options().clone());
+        if monitor.owns_alarm() {
+            node.adopt_alarm();
+        }
         let consensus = Consensus::new(node, factory.parts.clock, Arc::clone(&state), sinks);
         let (wal_inbox, wal_state) = (Arc::clone(&inbox), Arc::clone(&state));
         let writer =
             wal_writer::WalWriter::new(replica, disk.clone(), wal_inbox, wal_state, links.copies);
+        let space_queue = Arc::clone(&state.space_wakeups);
+        let space = SpaceWorker::new(monitor, Arc::clone(&state), Arc::clone(&inbox));
         let metrics = Arc::clone(&state.metrics);
         let checkpointer = checkpointer::Checkpointer {
             disk: IncrementalSyncDisk::with_metrics(disk.clone(), Arc::clone(&metrics)),
             inbox: Arc::clone(&inbox),
             state,
             transport: links.transport,
+            peer_tasks: links.peer_tasks,
         };
         let cancel_checkpoint = checkpointer.disk.cancel.clone();
         let disk = IncrementalSyncDisk::new(disk);
@@ -375,6 +391,7 @@ impl Driver {
         let eviction_thread =
             host::start_worker("eviction", Arc::clone(&eviction_queue), eviction_worker)?;
         let scrub_thread = host::start_worker("scrubber", Arc::clone(&scrub_queue), scrubber)?;
+        let space_thread = host::start_worker("space", Arc::clone(&space_queue), space)?;
         let consensus = host::start_worker("consensus", Arc::clone(&inbox), consensus)?;
         // Wake the Raft node immediately, so that a sole voter elects itself without waiting for
         // the first Raft tick.
@@ -386,6 +403,7 @@ impl Driver {
             snapshot_queue,
             eviction_queue,
             scrub_queue,
+            space_queue,
             cancel_checkpoint,
             consensus_thread: consensus,
             wal_thread,
@@ -393,6 +411,7 @@ impl Driver {
             snapshot_thread,
             eviction_thread,
             scrub_thread,
+            space_thread,
         })
     }
 
@@ -405,11 +424,13 @@ impl Driver {
         self.wal_queue.close();
         self.eviction_queue.close();
         self.scrub_queue.close();
+        self.space_queue.close();
         self.wal_thread.join().await;
         self.checkpoint_thread.join().await;
         self.snapshot_thread.join().await;
         self.eviction_thread.join().await;
         self.scrub_thread.join().await;
+        self.space_thread.join().await;
     }
 }
 

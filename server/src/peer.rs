@@ -229,6 +229,10 @@ async fn run_tasks(
                 let copies = value_fetch::fetch(&transport, &state, &query).await;
                 inbox.push(Input::ValueFetched(query.id, copies));
             })),
+            PeerTask::CopyValues(ids, reply) => drop(host::spawn(async move {
+                // The send fails only in a simulation, where no thread can wait.
+                let _ = reply.send(value_fetch::fetch_all(&transport, &state, &ids).await);
+            })),
             PeerTask::RejoinReply(ticket, response) => rejoins.complete(ticket, *response, &state),
         }
     }

@@ -152,6 +152,44 @@ impl MmapDisk {
         }
     }
 
+    /// Creates or replaces a file, and calls `extend` to give it its length.
+    fn create_with(
+        &self,
+        path: &str,
+        extend: impl FnOnce(&mut MmapFile) -> io::Result<()>,
+    ) -> Result<MmapFile, DiskError> {
+        let failed = |error: io::Error| failed("create", path, &error);
+        let full_path = self.full_path(path);
+        // Unlink any existing file instead of truncating it, because it may still be mapped.
+        match std::fs::remove_file(&full_path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
+            _ => {}
+        }
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .mode(FILE_MODE)
+            .open(&full_path)
+            .map_err(failed)?;
+        let mut file = MmapFile {
+            write_mode: WriteMode::detect(&file),
+            file,
+            path: path.to_owned(),
+            length: 0,
+            zeros_from: 0,
+            fsync_enabled: self.fsync_enabled,
+            activity: self.activity.clone(),
+        };
+        if let Err(error) = file.lock().and_then(|()| extend(&mut file).map_err(failed)) {
+            // Try to remove the new file. If the disk ran out of space, the partly allocated file
+            // would otherwise keep the disk full.
+            let _ = std::fs::remove_file(&full_path);
+            return Err(error);
+        }
+        Ok(file)
+    }
+
     /// Takes an exclusive `flock` on the file at path `from`, which is about to be renamed over the
     /// database file. etcd locks its database file in the same way. After the rename, the caller
     /// releases the lock on the old database file.
@@ -187,39 +225,30 @@ impl Disk for MmapDisk {
     }
 
     fn create(&mut self, path: &str, length: u64) -> Result<MmapFile, DiskError> {
-        let failed = |error: io::Error| failed("create", path, &error);
-        let full_path = self.full_path(path);
-        // Unlink any existing file instead of truncating it, because it may still be mapped.
-        match std::fs::remove_file(&full_path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
-            _ => {}
-        }
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .mode(FILE_MODE)
-            .open(&full_path)
-            .map_err(failed)?;
-        let mut file = MmapFile {
-            write_mode: WriteMode::detect(&file),
-            file,
-            path: path.to_owned(),
-            length: 0,
-            zeros_from: 0,
-            fsync_enabled: self.fsync_enabled,
-            activity: self.activity.clone(),
-        };
-        if let Err(error) = file
-            .lock()
-            .and_then(|()| file.extend(length).map_err(failed))
-        {
-            // Try to remove the new file. If the disk ran out of space, the partly allocated file
-            // would otherwise keep the disk full.
-            let _ = std::fs::remove_file(&full_path);
-            return Err(error);
-        }
-        Ok(file)
+        self.create_with(path, |file| file.extend(length))
+    }
+
+    fn allocate(&mut self, path: &str, length: u64) -> Result<MmapFile, DiskError> {
+        self.create_with(path, |file| {
+            if !file.write_mode.reserve(&file.file, length)? {
+                return file.extend(length);
+            }
+            file.length = length;
+            Ok(())
+        })
+    }
+
+    fn free_bytes(&self, directory: &str) -> Option<u64> {
+        space::available(rustix::fs::statvfs(self.full_path(directory)).ok()?)
+    }
+
+    fn is_one_volume(&self, directory: &str, other: &str) -> bool {
+        let device = |path| self.full_path(path).metadata().map(|it| it.dev()).ok();
+        device(directory) == device(other)
+    }
+
+    fn file_bytes(&self, path: &str) -> Option<u64> {
+        Some(self.full_path(path).metadata().ok()?.len())
     }
 
     fn open(&mut self, path: &str) -> Result<MmapFile, DiskError> {
@@ -393,7 +422,7 @@ impl MmapFile {
     /// finishing a checkpoint can free space, because old WAL segments can then be deleted.
     fn check_reserve(&self, end: u64) -> io::Result<()> {
         let reserve = space::CHECKPOINT_RESERVE_BYTES;
-        if end > self.length.max(reserve / 8) && self.path.starts_with(checkpoint::DIRECTORY) {
+        if end > self.length.max(reserve / 4) && self.path.starts_with(checkpoint::DIRECTORY) {
             return space::check(&self.file, end - self.length, reserve);
         }
         Ok(())

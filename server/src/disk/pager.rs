@@ -1,4 +1,4 @@
-//! The [`Pager`] of a mapped file: `mincore` finds cold pages, and `MADV_POPULATE_READ` loads them.
+//! The [`Pager`] of a mapped file: `mincore` finds cold pages, and the kernel loads them on request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};

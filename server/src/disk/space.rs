@@ -1,6 +1,7 @@
 //! Gives the WAL priority over other files when the disk is nearly full.
 //!
-//! A failed checkpoint or snapshot transfer is retried, but a failed WAL write stops the member.
+//! The node plans its own use of the disk. These checks cover what it cannot foresee, such as
+//! another program that fills the volume during a checkpoint.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -9,25 +10,17 @@ use std::time::Duration;
 use tracing::warn;
 
 /// The disk space that must remain free when a checkpoint or a received snapshot is written. This
-/// reserve is for directory entries, and for WAL appends on copy-on-write file systems.
-///
-/// The reserve is deliberately too small for a new WAL segment. A larger reserve could reject a
-/// checkpoint that barely fits, and old segments can be purged only after a checkpoint. If the WAL
-/// has no space for a new segment, it calls [`wait`] and retries.
-pub(super) const CHECKPOINT_RESERVE_BYTES: u64 = 8 << 20;
+/// reserve is for directory entries, and for the WAL. It is less than the node plans for.
+pub(super) const CHECKPOINT_RESERVE_BYTES: u64 = 4 << 20;
 
-/// The number of times that the WAL retries allocating a segment on a full disk. The retries take
-/// ten seconds in total.
-///
-/// The disk might be full only because a checkpoint is being written. Ten seconds is enough to wait
-/// for that checkpoint to complete or fail: the free space is smaller than one WAL segment, so the
-/// checkpoint cannot write much more.
+/// The number of times that the WAL retries a write within space that it had reserved, which can
+/// fail on a copy-on-write file system. The retries take ten seconds in total.
 const RETRIES_MAX: u32 = 100;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Fails if writing `bytes` would leave less than `reserve` free on the file system of `file`.
 pub(crate) fn check(file: &File, bytes: u64, reserve: u64) -> io::Result<()> {
-    match available(file) {
+    match rustix::fs::fstatvfs(file).ok().and_then(available) {
         Some(available) if available < bytes.saturating_add(reserve) => Err(io::Error::new(
             ErrorKind::StorageFull,
             format!(
@@ -39,11 +32,11 @@ pub(crate) fn check(file: &File, bytes: u64, reserve: u64) -> io::Result<()> {
     }
 }
 
-/// Called when the disk is too full for a new WAL segment. Sleeps and returns `true` if the WAL
-/// should retry the allocation. Returns `false` immediately if `retries` has reached the limit.
+/// Called when the disk is too full for a WAL write. Sleeps and returns `true` if the WAL should
+/// retry. Returns `false` immediately if `retries` has reached the limit.
 pub(super) fn wait(retries: u32) -> bool {
     if retries == 0 {
-        warn!("no space for the next WAL segment; writes wait up to 10 seconds for free space");
+        warn!("no space for a WAL write; waiting up to 10 seconds for free space");
     }
     if retries >= RETRIES_MAX {
         return false;
@@ -54,10 +47,10 @@ pub(super) fn wait(retries: u32) -> bool {
 
 /// Returns the free space in bytes, or `None` if the file system does not report its size, as with
 /// some FUSE file systems.
-fn available(file: &File) -> Option<u64> {
-    let stats = rustix::fs::fstatvfs(file)
-        .ok()
-        .filter(|it| it.f_blocks > 0)?;
+pub(super) fn available(stats: rustix::fs::StatVfs) -> Option<u64> {
+    if stats.f_blocks == 0 {
+        return None;
+    }
     // The root user can also use the file system's reserved blocks, which only `f_bfree` counts.
     let is_root = rustix::process::geteuid().is_root();
     let blocks = if is_root {

@@ -40,6 +40,15 @@ impl WriteMode {
         }
     }
 
+    /// Allocates the first `length` bytes of an empty file without writing them. Returns `false` if
+    /// the file system cannot do that, or should not.
+    pub(super) fn reserve(self, file: &File, length: u64) -> io::Result<bool> {
+        if self == Self::InPlace {
+            platform::allocate(file, 0, length)?;
+        }
+        Ok(file.metadata()?.len() == length)
+    }
+
     /// Extends the file with zeros over the range `zeros`, which must start at the end of the file.
     pub(super) fn extend(
         self,

@@ -16,7 +16,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorate_core::internal::{Input, Output, StopReason};
+use quorate_core::internal::{Input, Output, SpaceStatus, StopReason};
 use quorate_core::member::version::major_minor;
 use quorate_core::node::{Applied, Node, ProposalBatcher, Status};
 use quorate_core::policy::Decision;
@@ -29,7 +29,7 @@ use super::availability::AvailabilityReporter;
 use super::inline::InlinePolicy;
 use super::peers::{PeerOutbox, PeerTask};
 use super::tickets::slot_of;
-use super::{checkpointer, repair};
+use super::{checkpointer, repair, space};
 use crate::clock::{Clock, stopwatch};
 use crate::config::ETCD_VERSION;
 use crate::corruption_check::{self, HashQuery};
@@ -72,6 +72,7 @@ pub(crate) struct Consensus {
     store_advanced: bool,
     published: Status,
     availability: AvailabilityReporter,
+    space: SpaceStatus,
     /// The unrepaired damage that has been logged.
     damage: Vec<FileDamage>,
 }
@@ -137,6 +138,8 @@ impl Consensus {
         let replies = sinks.mailboxes.iter().map(|_| Vec::new()).collect();
         let published = node.status();
         node.set_stopwatch(stopwatch);
+        let space = node.space();
+        state.metrics.vitals.space.publish(space);
         Self {
             node,
             clock,
@@ -149,6 +152,7 @@ impl Consensus {
             store_advanced: false,
             published,
             availability: AvailabilityReporter::default(),
+            space,
             damage: Vec::new(),
         }
     }
@@ -181,6 +185,7 @@ impl Consensus {
         self.apply_token_changes(&mut outputs);
         self.submit_wal_work(&mut outputs);
         self.publish();
+        space::publish(self.node.space(), &mut self.space, &self.state);
         self.availability
             .publish(now, self.node.availability(), &self.state);
         if let Some(took) = self.state.metrics.work.publish(self.node.counts()) {

@@ -141,6 +141,11 @@ impl<D: Disk> Disk for IncrementalSyncDisk<D> {
         Ok(file)
     }
 
+    fn allocate(&mut self, path: &str, length: u64) -> Result<Self::File, DiskError> {
+        let file = self.disk.allocate(path, length)?;
+        Ok(self.file(path, file))
+    }
+
     fn open(&mut self, path: &str) -> Result<Self::File, DiskError> {
         let file = self.disk.open(path)?;
         Ok(self.file(path, file))

@@ -12,6 +12,7 @@ mod repair;
 pub(crate) mod scrubber;
 mod segments;
 pub(crate) mod snapshots;
+pub(crate) mod space;
 #[cfg(test)]
 mod tests;
 pub mod tickets;

@@ -3,18 +3,20 @@
 use std::sync::Arc;
 
 use quorate_core::boundary::Peer;
-use quorate_core::repair::{PeerState, ValueQuery};
+use quorate_core::repair::{PeerState, ValueCopy, ValueId, ValueQuery};
 use quorate_core::types::{MemberId, Ticket};
 use quorate_net::peer::Transport;
 use quorate_proto::raftpb::Message;
 
 use crate::corruption_check::HashQuery;
 
-/// An output of the node that the peer thread executes. The node limits how many are unfinished.
+/// Work for the peer thread. Its sender limits how many are unfinished.
 #[derive(Debug)]
 pub(crate) enum PeerTask {
     GatherHashes(HashQuery),
     FetchValue(Box<ValueQuery>),
+    /// Fetches the values that a checkpoint waits for.
+    CopyValues(Vec<ValueId>, std::sync::mpsc::Sender<Vec<ValueCopy>>),
     RejoinReply(Ticket, Box<PeerState>),
 }
 

@@ -14,14 +14,27 @@ pub(crate) use self::threaded::SegmentWorker;
 use super::incremental_sync::{IncrementalSyncDisk, IncrementalSyncFile};
 use crate::host::{self, SharedDisk};
 
-/// Creates a zero-filled segment file, and logs a failure unless the work was canceled.
+/// A segment to preallocate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Preallocation {
+    pub(crate) request: SegmentRequest,
+    pub(crate) is_zero_filled: bool,
+}
+
+/// Creates a segment file, and logs a failure unless the work was canceled.
 fn prepare<D: SharedDisk>(
     disk: &mut IncrementalSyncDisk<D>,
-    request: &SegmentRequest,
+    Preallocation {
+        request,
+        is_zero_filled,
+    }: &Preallocation,
 ) -> Result<D::File, DiskError> {
-    // A failure is not fatal here. The WAL tries again when it needs the segment, and only a
-    // failure of that attempt stops the member.
-    let preallocated = request.make(disk).map(IncrementalSyncFile::into_inner);
+    // A failure is not fatal. The WAL tries again when it needs the segment.
+    let made = match is_zero_filled {
+        true => request.make(disk),
+        false => request.make_unfilled(disk),
+    };
+    let preallocated = made.map(IncrementalSyncFile::into_inner);
     if let Some(error) = preallocated
         .as_ref()
         .err()
@@ -55,10 +68,10 @@ mod threaded {
     use std::time::{Duration, Instant};
 
     use quorate_core::disk::DiskError;
-    use quorate_core::wal::{Purge, SegmentRequest};
+    use quorate_core::wal::Purge;
     use tracing::warn;
 
-    use super::{IncrementalSyncDisk, prepare, remove_one, remove_spare};
+    use super::{IncrementalSyncDisk, Preallocation, prepare, remove_one, remove_spare};
     use crate::driver::incremental_sync::CancelFlag;
     use crate::host::{self, SharedDisk, Thread};
 
@@ -78,7 +91,7 @@ mod threaded {
 
     #[derive(Debug)]
     pub(super) enum SegmentJob<F> {
-        Preallocate(SegmentRequest),
+        Preallocate(Preallocation),
         Remove(Purge<F>),
     }
 
@@ -107,7 +120,7 @@ mod threaded {
         pub(super) fn next_request(
             &mut self,
             mut remove: impl FnMut(&mut Purge<F>),
-        ) -> Option<SegmentRequest> {
+        ) -> Option<Preallocation> {
             loop {
                 // Continuing after a failed deletion would leave a gap in the WAL.
                 if host::has_failed() {
@@ -181,8 +194,8 @@ mod threaded {
         }
 
         /// Asks the background thread to preallocate a WAL segment.
-        pub(crate) fn preallocate(&mut self, request: SegmentRequest) {
-            self.spare = Some(request.path.clone());
+        pub(crate) fn preallocate(&mut self, request: Preallocation) {
+            self.spare = Some(request.request.path.clone());
             // Ignore a send error, which means that the background thread is not running. The WAL
             // then creates the segment synchronously.
             let _ = self.jobs.send(SegmentJob::Preallocate(request));
@@ -210,10 +223,10 @@ mod threaded {
 #[cfg(madsim)]
 mod simulated {
     use quorate_core::disk::DiskError;
-    use quorate_core::wal::{Purge, SegmentRequest};
+    use quorate_core::wal::Purge;
     use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-    use super::{IncrementalSyncDisk, prepare, remove_one, remove_spare};
+    use super::{IncrementalSyncDisk, Preallocation, prepare, remove_one, remove_spare};
     use crate::host::SharedDisk;
     use crate::host::director::spawn_thread;
 
@@ -221,7 +234,7 @@ mod simulated {
     #[derive(Debug)]
     pub(crate) struct SegmentWorker<D: SharedDisk> {
         disk: D,
-        requests: UnboundedSender<SegmentRequest>,
+        requests: UnboundedSender<Preallocation>,
         purges: UnboundedSender<Purge<D::File>>,
         preallocated: UnboundedReceiver<Result<D::File, DiskError>>,
         spare: Option<String>,
@@ -260,8 +273,8 @@ mod simulated {
             remove_spare(&mut self.disk, self.spare.as_deref());
         }
 
-        pub(crate) fn preallocate(&mut self, request: SegmentRequest) {
-            self.spare = Some(request.path.clone());
+        pub(crate) fn preallocate(&mut self, request: Preallocation) {
+            self.spare = Some(request.request.path.clone());
             let _ = self.requests.send(request);
         }
 
@@ -335,6 +348,10 @@ mod tests {
         let request = SegmentRequest {
             path: "member/wal/0.tmp".to_owned(),
             length: 4096,
+        };
+        let request = Preallocation {
+            request,
+            is_zero_filled: true,
         };
         let (sender, receiver) = channel();
         let mut jobs = SegmentJobs::new(receiver);

@@ -198,6 +198,11 @@ where
     tokio::task::spawn_blocking(move || tokio::runtime::Handle::current().block_on(task))
 }
 
+/// Blocks the thread until `channel` has a message. Returns `None` if its sender is gone.
+pub(crate) fn receive<T>(channel: &std::sync::mpsc::Receiver<T>) -> Option<T> {
+    channel.recv().ok()
+}
+
 /// Returns the number of file descriptors that the process can still open.
 pub(crate) fn available_descriptors() -> usize {
     open_files::limit().saturating_sub(open_files::count())

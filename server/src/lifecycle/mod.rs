@@ -127,7 +127,7 @@ async fn run_on<D: SharedDisk>(
     };
     let (stop_sender, mut stop_receiver) = mpsc::unbounded_channel();
     let member = Member::start(&launch, disk.clone(), recovery.state, peers, &stop_sender)?;
-    let monitor = || memory::monitor::start(&member.event_loop, &config.data_dir);
+    let monitor = || memory::monitor::start(member.event_loop.state(), member.inbox());
     let _monitor = host::MEASURES_PROCESS.then(monitor).transpose()?;
     let exit = tokio::select! {
         served = frontend.serve(&launch, &member, control) => match served? {},

@@ -116,6 +116,7 @@ impl Mount {
             limit_bytes,
             overhead_bytes: if swaps { 0 } else { others },
             used_bytes,
+            cached_bytes: 0,
         })
     }
 }

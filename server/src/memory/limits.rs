@@ -57,6 +57,7 @@ impl Limits {
                     limit_bytes,
                     overhead_bytes,
                     used_bytes,
+                    cached_bytes: 0,
                 });
             }
         }

@@ -1,7 +1,8 @@
-//! Decides when memory is too scarce for writes, and when to raise or clear the NOSPACE alarm. This
-//! module does no IO.
+//! Decides when memory is too scarce for writes. This module does no IO.
 
 use std::time::Duration;
+
+use quorate_core::internal::MemoryPressure;
 
 /// The minimum gap to keep between memory usage and a memory limit. The gap leaves space for
 /// requests in flight, the Raft log cache and the buffers for writing a checkpoint.
@@ -24,6 +25,10 @@ const GROWTH_BYTES_PER_MS: u64 = 1 << 20;
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
+/// The number of samples, about two seconds' worth, that the allocator gets to return the memory of
+/// evicted values to the kernel.
+const RELEASE_SAMPLES: u32 = 40;
+
 /// One memory limit, and the member's usage under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Sample {
@@ -35,6 +40,8 @@ pub(super) struct Sample {
     /// memory of the thread stacks.
     pub(super) overhead_bytes: u64,
     pub(super) used_bytes: u64,
+    /// The part of `used_bytes` that holds values, which a checkpoint and eviction can release.
+    pub(super) cached_bytes: u64,
 }
 
 impl Sample {
@@ -45,6 +52,7 @@ impl Sample {
             limit_bytes: STORE_BYTES_MAX,
             overhead_bytes: 0,
             used_bytes: data_bytes,
+            cached_bytes: 0,
         })
     }
 
@@ -106,6 +114,9 @@ pub(super) struct Policy {
     /// rejected for lack of memory. It is reset to `None` once memory usage falls well below the
     /// threshold for rejecting writes.
     full_data_bytes: Option<u64>,
+    pressure: MemoryPressure,
+    /// The samples until memory that is still in use no longer counts as recently evicted.
+    release_samples: u32,
 }
 
 impl Policy {
@@ -133,53 +144,36 @@ impl Policy {
             true => sample.ceiling_bytes(),
             false => with_hysteresis(threshold),
         };
-        self.is_full = sample.used_bytes >= allowed;
+        // The values get a minimum share, or every few writes would need a checkpoint.
+        let releasable = sample.cached_bytes.saturating_sub(threshold / 16);
+        let is_releasable = releasable > 0 && sample.used_bytes >= threshold;
+        let is_exhausted = sample.used_bytes.saturating_sub(releasable) >= allowed;
+        self.release_samples = match is_releasable && !is_exhausted {
+            true => RELEASE_SAMPLES,
+            false => self.release_samples.saturating_sub(1),
+        };
+        self.is_full = is_exhausted && (was_full || self.release_samples == 0);
+        self.pressure = if self.is_full {
+            MemoryPressure::Exhausted
+        } else if is_exhausted || is_releasable && sample.used_bytes >= sample.ceiling_bytes() {
+            MemoryPressure::Critical
+        } else if is_releasable {
+            MemoryPressure::Releasable
+        } else {
+            MemoryPressure::None
+        };
         if self.is_full {
             let before = self.full_data_bytes.filter(|_| was_full);
             self.full_data_bytes = before.max(Some(data_bytes));
         } else if sample.used_bytes < threshold - threshold / 16 {
-            self.full_data_bytes = None;
+            (self.full_data_bytes, self.release_samples) = (None, 0);
         }
         let slack = threshold.saturating_sub(sample.used_bytes);
         Duration::from_millis(slack / GROWTH_BYTES_PER_MS).clamp(INTERVAL_MIN, INTERVAL_MAX)
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        self.is_full
-    }
-}
-
-/// The facts that determine whether this member's NOSPACE alarm is raised or cleared.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Alarm {
-    pub(super) is_memory_full: bool,
-    pub(super) is_over_quota: bool,
-    pub(super) is_active: bool,
-    /// Whether the NOSPACE alarm was raised because memory was full. Only such an alarm is cleared
-    /// automatically. If the storage quota caused the alarm, the operator must disarm it.
-    pub(super) is_for_memory: bool,
-}
-
-/// A change to this member's NOSPACE alarm.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
-    Raise,
-    Clear,
-    /// Memory is no longer full, but the storage quota is exceeded. The NOSPACE alarm stays active
-    /// until the operator disarms it.
-    LeaveToOperator,
-}
-
-impl Alarm {
-    pub(super) fn action(self) -> Option<Action> {
-        match (self.is_memory_full, self.is_for_memory) {
-            (true, _) => (!self.is_active).then_some(Action::Raise),
-            (false, false) => None,
-            (false, true) if self.is_over_quota => Some(Action::LeaveToOperator),
-            // Clear the alarm even if it appears inactive (`is_active` is false). The alarm is
-            // raised through a Raft proposal, and that proposal might still be in flight.
-            (false, true) => Some(Action::Clear),
-        }
+    pub(super) fn pressure(&self) -> MemoryPressure {
+        self.pressure
     }
 }
 
@@ -195,6 +189,7 @@ mod tests {
             limit_bytes: limit * MIB,
             overhead_bytes: overhead * MIB,
             used_bytes: used * MIB,
+            cached_bytes: 0,
         }
     }
 
@@ -213,11 +208,11 @@ mod tests {
         let mut policy = Policy::default();
         let states = [749, 750, 740, 700, 740, 2000].map(|used| {
             policy.observe(Some(sample(1000, 0, used)), 500);
-            policy.is_full()
+            policy.is_full
         });
         assert_eq!(states, [false, true, true, false, false, true]);
         policy.observe(None, 500);
-        assert!(!policy.is_full(), "the limit was lifted");
+        assert!(!policy.is_full, "the limit was lifted");
     }
 
     #[test]
@@ -225,7 +220,7 @@ mod tests {
         let mut policy = Policy::default();
         let mut is_full = |used, data_bytes| {
             policy.observe(Some(sample(1000, 0, used)), data_bytes);
-            policy.is_full()
+            policy.is_full
         };
         assert!(is_full(760, 500));
         assert!(is_full(760, 490), "too little was freed");
@@ -245,7 +240,7 @@ mod tests {
         let mut policy = Policy::default();
         let states = [1, 47, 48, 40].map(|gibibytes| {
             policy.observe(Sample::of_store(gibibytes << 30), gibibytes << 30);
-            policy.is_full()
+            policy.is_full
         });
         assert_eq!(states, [false, false, true, false]);
     }
@@ -294,32 +289,26 @@ mod tests {
     }
 
     #[test]
-    fn only_an_alarm_raised_for_memory_is_cleared() {
-        let action = |is_memory_full, is_over_quota, is_active, is_for_memory| {
-            Alarm {
-                is_memory_full,
-                is_over_quota,
-                is_active,
-                is_for_memory,
-            }
-            .action()
+    fn values_that_can_be_evicted_are_released_before_writes_are_rejected() {
+        let mut policy = Policy::default();
+        let mut observe = |used, cached| {
+            let cached_bytes = cached * MIB;
+            policy.observe(
+                Some(Sample {
+                    cached_bytes,
+                    ..sample(1000, 0, used)
+                }),
+                500,
+            );
+            policy.pressure()
         };
-        assert_eq!(action(true, false, false, false), Some(Action::Raise));
-        assert_eq!(
-            action(true, false, false, true),
-            Some(Action::Raise),
-            "an alarm that is disarmed while memory is full is raised again"
-        );
-        assert_eq!(action(true, false, true, false), None);
-        assert_eq!(action(false, false, true, true), Some(Action::Clear));
-        assert_eq!(
-            action(false, true, true, true),
-            Some(Action::LeaveToOperator)
-        );
-        assert_eq!(
-            action(false, false, true, false),
-            None,
-            "an alarm that was raised for the quota is left alone"
-        );
+        assert_eq!(observe(700, 200), MemoryPressure::None);
+        assert_eq!(observe(760, 200), MemoryPressure::Releasable);
+        assert_eq!(observe(820, 200), MemoryPressure::Critical);
+        let after_eviction: Vec<_> = (0..100).map(|_| observe(820, 0)).collect();
+        assert_eq!(after_eviction[0], MemoryPressure::Critical);
+        assert_eq!(after_eviction[99], MemoryPressure::Exhausted);
+        assert_eq!(observe(600, 0), MemoryPressure::None);
+        assert_eq!(observe(760, 10), MemoryPressure::Exhausted);
     }
 }

@@ -30,6 +30,7 @@ mod required_auth;
 mod snapshot;
 mod snapshot_writer;
 pub(crate) mod unary;
+mod value_check;
 mod watch;
 
 use std::convert::Infallible;
@@ -62,7 +63,6 @@ pub(crate) use self::caller::CertificateName;
 pub(crate) use self::cluster::promote_forwarded;
 pub(crate) use self::divert::Diverter;
 pub(crate) use self::kv::compact_internal;
-pub(crate) use self::quota::set_no_space_alarm;
 pub(crate) use self::required_auth::initialize_auth;
 pub(crate) use self::snapshot::start_snapshot;
 pub(crate) use self::snapshot_writer::{SnapshotChunk, SnapshotReceiver, StreamedSnapshot};

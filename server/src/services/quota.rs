@@ -2,9 +2,9 @@
 //! quota is rejected and raises the NOSPACE alarm. The quota is checked again when the request is
 //! applied.
 //!
-//! A member that is near its memory limit also rejects requests that add data, and returns the same
-//! error as for an exceeded quota. In that case, `memory::monitor` raises the NOSPACE alarm, and
-//! this module does not.
+//! A member that is short of disk space or memory also rejects requests that add data, with the same
+//! error. The node decides that. Only a lack of memory is also checked here, to keep such requests
+//! out of the node's queue.
 
 use quorate_core::error::RequestError;
 use quorate_core::request::fits_quota;
@@ -26,7 +26,7 @@ pub(super) async fn check(caller: &Caller, cost_bytes: u64) -> Result<(), Status
     let fits = fits_quota(state.size_bytes(), cost_bytes, state.limits.quota_bytes);
     if !fits {
         // Reject the request even if raising the alarm fails.
-        let _ = set_no_space_alarm(caller.event_loop(), AlarmAction::Activate).await;
+        let _ = raise_alarm(caller.event_loop()).await;
         return Err(status(&RequestError::NoSpace));
     }
     if cost_bytes > 0 && state.metrics.vitals.memory.is_full() {
@@ -35,13 +35,10 @@ pub(super) async fn check(caller: &Caller, cost_bytes: u64) -> Result<(), Status
     Ok(())
 }
 
-/// Raises or clears this member's NOSPACE alarm, and waits until that is applied.
-pub(crate) async fn set_no_space_alarm(
-    event_loop: &EventLoop,
-    action: AlarmAction,
-) -> Result<(), Status> {
+/// Raises this member's NOSPACE alarm, and waits until that is applied.
+async fn raise_alarm(event_loop: &EventLoop) -> Result<(), Status> {
     let alarm = pb::AlarmRequest {
-        action: action.into(),
+        action: AlarmAction::Activate.into(),
         member_id: event_loop.state().member.0,
         alarm: pb::AlarmType::Nospace.into(),
     };

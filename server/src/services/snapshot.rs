@@ -8,7 +8,6 @@
 //! `db` file on disk) is not used.
 
 use std::fmt::Display;
-use std::fs::File;
 use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Instant;
@@ -32,6 +31,7 @@ use crate::host;
 use crate::metrics::Metrics;
 use crate::state::is_v38_client;
 use crate::state::transfers::{Slot, SnapshotStream, Transfer};
+use crate::vitals::Spool;
 
 /// The size of the blob in each response message, as in etcd.
 const BLOB_BYTES: usize = 32 * 1024;
@@ -49,7 +49,7 @@ struct BlobStream {
     buffered: Bytes,
     /// The temporary file with the rest of the snapshot, if the client was so slow that the
     /// snapshot was spilled to disk.
-    spilled: Option<File>,
+    spilled: Option<Spool>,
     remaining: u64,
     version: String,
     /// The response header, which carries the snapshot's revision. Set only if the client supports

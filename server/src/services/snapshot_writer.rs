@@ -6,11 +6,11 @@
 //!
 //! New compactions wait while the thread reads the store, and a slow client must not extend that
 //! time. Once the thread has waited for the client for [`SPILL_TIMEOUT`] in total, it writes the
-//! rest of the snapshot to an unlinked temporary file (the spill file). Only one snapshot is
-//! generated at a time.
+//! rest of the snapshot to an unlinked temporary file (the spill file). If the disk has no
+//! room for that, compactions do wait for the client. Only one snapshot is generated at a time.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -24,6 +24,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
 use crate::metrics::Metrics;
+use crate::vitals::{SharedSpace, Spool};
 
 /// The total time that the writer waits for a slow client. After that, it writes the rest of the
 /// snapshot to a temporary file. The timeout is zero in the madsim simulator, where threads cannot
@@ -34,12 +35,9 @@ pub(super) const SPILL_TIMEOUT: Duration = Duration::from_secs(if cfg!(madsim) {
 /// A simulated member has no limit, because it must not spill to a real file.
 const QUEUED_CHUNKS_MAX: usize = if cfg!(madsim) { 1 << 20 } else { 4 };
 
-/// The free disk space that a write to a spill file must leave for the WAL. It equals the size of
-/// two WAL segments.
-///
-/// A spill file buffers a snapshot on disk for a slow client. Its space is not freed until the
-/// client has read the snapshot, and WAL writes cannot wait that long.
-const SPILL_RESERVE_BYTES: u64 = 128 << 20;
+/// How long a client may read nothing if the disk has no room for a spill file.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const STALLED: &str = "the client has stopped reading, and the disk has no room to buffer the rest";
 
 /// A message from the snapshot writer. The sequence is `Length`, any number of `Data`, optionally
 /// `Spilled`, then `Digest`. `Failed` ends the sequence at any point.
@@ -51,7 +49,7 @@ pub(crate) enum SnapshotChunk {
     Data(Bytes),
     /// The rest of the snapshot, in a temporary file. The writer spills to this file when the
     /// receiver is too slow. The file's cursor is at the start of the file.
-    Spilled(File),
+    Spilled(Spool),
     /// The SHA-256 digest of the snapshot.
     Digest([u8; 32]),
     /// The error that ended the snapshot.
@@ -186,18 +184,29 @@ impl SnapshotWriter {
         let send = |chunk| self.chunks.send(chunk).map_err(|_| disconnected());
         let header = self.job.stream_header()?;
         send(SnapshotChunk::Length(header.bytes))?;
-        let mut digest = Sha256::new();
+        let (mut digest, mut remaining) = (Sha256::new(), header.bytes);
         self.job.stream(&header, |bytes| {
             digest.update(bytes);
-            if self.spill.file.is_none() && self.backpressure.reserve(&mut self.wait_budget)? {
-                return send(SnapshotChunk::Data(Bytes::copy_from_slice(bytes)));
+            let space = &self.metrics.vitals.space;
+            if self.spill.file.is_none() {
+                let mut is_queued = self.backpressure.reserve(&mut self.wait_budget)?;
+                if !is_queued && !has_room(space, remaining) {
+                    is_queued = self.backpressure.reserve(&mut { STALL_TIMEOUT })?;
+                    if !is_queued {
+                        return Err(self.spill.failed(&io::Error::other(STALLED)));
+                    }
+                }
+                if is_queued {
+                    remaining -= bytes.len() as u64;
+                    return send(SnapshotChunk::Data(Bytes::copy_from_slice(bytes)));
+                }
             }
             if self.chunks.is_closed() {
                 return Err(disconnected());
             }
             self.metrics.work.backup_spilled.add(bytes.len() as u64);
             self.spill
-                .append(bytes)
+                .append(bytes, space)
                 .map_err(|error| self.spill.failed(&error))
         })?;
         self.spill.rewind()?;
@@ -231,20 +240,18 @@ impl Drop for SnapshotReceiver {
 struct SpillFile {
     path: PathBuf,
     /// The file, which is created by the first write.
-    file: Option<File>,
+    file: Option<Spool>,
 }
 
 impl SpillFile {
-    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let file = match &mut self.file {
-            Some(file) => file,
-            None => self.file.insert(self.create()?),
-        };
-        crate::disk::space::check(file, bytes.len() as u64, SPILL_RESERVE_BYTES)?;
-        file.write_all(bytes)?;
-        // The sync is not for durability. It prevents hundreds of MiB of dirty pages from being
-        // flushed at once, which would delay WAL syncs.
-        file.sync_data()
+    fn append(&mut self, bytes: &[u8], space: &SharedSpace) -> io::Result<()> {
+        match &mut self.file {
+            Some(file) => file.append(bytes),
+            None => self
+                .file
+                .insert(space.spools.add(self.create()?))
+                .append(bytes),
+        }
     }
 
     fn create(&self) -> io::Result<File> {
@@ -263,7 +270,7 @@ impl SpillFile {
     }
 
     fn rewind(&mut self) -> Result<(), DiskError> {
-        let rewound = self.file.as_mut().map_or(Ok(()), io::Seek::rewind);
+        let rewound = self.file.as_mut().map_or(Ok(()), Spool::rewind);
         rewound.map_err(|error| self.failed(&error))
     }
 
@@ -275,6 +282,12 @@ impl SpillFile {
             message: error.to_string(),
         }
     }
+}
+
+/// Returns whether the node's plan for the disk leaves `bytes` for a spill file.
+fn has_room(space: &SharedSpace, bytes: u64) -> bool {
+    let status = space.status();
+    status.room_bytes.is_none() || !status.is_short && bytes <= status.allowance_bytes
 }
 
 fn disconnected() -> DiskError {
@@ -396,6 +409,26 @@ mod tests {
         let steps = (0..1000).position(|_| store.compact_step(10_000));
         assert!(steps.is_some(), "compaction is not blocked");
         assert_eq!(history_of(receive_all(&mut fixture.receiver)), before);
+    }
+
+    #[test]
+    fn slow_client_is_served_without_a_spill_file_if_the_disk_has_no_room() {
+        let (store, metrics) = (store(), Arc::new(Metrics::for_test()));
+        metrics
+            .vitals
+            .space
+            .publish(quorate_core::internal::SpaceStatus {
+                room_bytes: Some(0),
+                ..Default::default()
+            });
+        let path = "/nonexistent/spill".into();
+        let (writer, mut receiver) = snapshot_channel(job(&store), path, Duration::ZERO, metrics);
+        let writer = thread::spawn(move || writer.run());
+        while receiver.backpressure.lock().queued_chunks < QUEUED_CHUNKS_MAX {
+            thread::yield_now();
+        }
+        assert_eq!(history_of(receive_all(&mut receiver)).len(), 12_000);
+        writer.join().unwrap();
     }
 
     #[test]

@@ -68,6 +68,8 @@ pub struct ServerState {
     pub(crate) is_removed: watch::Sender<bool>,
     /// The scrubber thread's queue. Any thread reports the damage that it runs into here.
     pub(crate) damage_reports: Arc<Queue<FileDamage>>,
+    /// The space thread's queue.
+    pub(crate) space_wakeups: Arc<Queue<()>>,
     /// The exporter of RPC trace spans, if distributed tracing is enabled.
     pub spans: Option<CallTracer>,
     status: watch::Sender<Arc<Status>>,
@@ -124,6 +126,7 @@ impl ServerState {
             snapshot_transfers: Transfers::default(),
             is_removed: watch::Sender::new(false),
             damage_reports: Arc::default(),
+            space_wakeups: Arc::default(),
             spans: None,
             status: watch::Sender::new(Arc::new(status.clone())),
             leader_sender: watch::Sender::new(status.leader),

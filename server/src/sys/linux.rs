@@ -2,8 +2,9 @@
 
 use std::ffi::{c_int, c_long, c_void};
 use std::fs::File;
-use std::io;
-use std::os::fd::AsRawFd as _;
+use std::io::{self, IoSlice};
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -32,23 +33,37 @@ pub(crate) fn is_cached(part: &[u8]) -> bool {
 }
 
 /// Reads `part`, a slice of a mapped file, into the page cache. Returns `false` where an access
-/// would raise `SIGBUS`. Kernels before 5.14 cannot report that, and raise the signal.
+/// would raise `SIGBUS`.
+///
+/// The kernel copies one byte of each page to a scratch file, and so takes the page faults in place
+/// of this thread. Unlike `pread`, that needs no open descriptor for each mapped file.
+/// `MADV_POPULATE_READ` would retry an unreadable sector forever on Linux 5.14 to 6.8.
 pub(crate) fn load_pages(part: &[u8]) -> bool {
-    use rustix::io::{Errno, retry_on_intr};
-    use rustix::mm::{Advice, madvise};
+    use rustix::fs::{MemfdFlags, memfd_create};
+    use rustix::io::{Errno, pwritev, retry_on_intr};
+    /// Below `IOV_MAX`, with one more byte for a chunk that starts within a page.
+    const PAGES_MAX: usize = 256;
+    static SCRATCH: OnceLock<OwnedFd> = OnceLock::new();
 
-    let (start, length) = page_range(part);
-    // SAFETY: The range is mapped, and populating it changes no contents.
-    match retry_on_intr(|| unsafe { madvise(start, length, Advice::LinuxPopulateRead) }) {
-        Ok(()) => true,
-        Err(Errno::FAULT | Errno::HWPOISON) => false,
-        Err(_) => {
-            for byte in part.iter().step_by(page_size()).chain(part.last()) {
-                std::hint::black_box(*byte);
+    // A failure may be temporary, as when the process is out of descriptors.
+    let create = || memfd_create("page-loader", MemfdFlags::CLOEXEC).ok();
+    let scratch = SCRATCH
+        .get()
+        .or_else(|| create().map(|it| SCRATCH.get_or_init(|| it)));
+    part.chunks(PAGES_MAX * page_size()).all(|chunk| {
+        let bytes = || chunk.iter().step_by(page_size()).chain(chunk.last());
+        let slices: Vec<_> = bytes()
+            .map(|it| IoSlice::new(std::slice::from_ref(it)))
+            .collect();
+        match scratch.map(|it| retry_on_intr(|| pwritev(it, &slices, 0))) {
+            Some(Ok(copied)) => copied == slices.len(),
+            Some(Err(Errno::FAULT)) => false,
+            Some(Err(_)) | None => {
+                bytes().for_each(|byte| _ = std::hint::black_box(*byte));
+                true
             }
-            true
         }
-    }
+    })
 }
 
 /// Returns the address and length of `part`, extended to the start of its first page.

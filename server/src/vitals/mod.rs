@@ -1,5 +1,5 @@
-//! Health monitoring: startup progress, WAL fsync latency, CPU starvation, memory usage and
-//! certificate expiry.
+//! Health monitoring: startup progress, WAL fsync latency, CPU starvation, memory usage, disk
+//! space and certificate expiry.
 //!
 //! The member's threads record these measurements in [`Vitals`], and each metrics scrape reports
 //! them. A watchdog thread also checks the measurements every second. It logs each problem that it
@@ -12,6 +12,7 @@ mod availability;
 pub(crate) mod cpu;
 mod memory;
 mod repair;
+mod space;
 mod start;
 mod syncs;
 mod watchdog;
@@ -21,6 +22,7 @@ use std::sync::{Mutex, PoisonError};
 pub(crate) use self::availability::SharedAvailability;
 pub use self::cpu::CpuWaits;
 pub(crate) use self::repair::Repair;
+pub(crate) use self::space::{SharedSpace, Spool};
 pub use self::start::{Activity, Phase, STARTUP_STALL_TIMEOUT, StartupProgress};
 pub use self::syncs::SyncLatency;
 pub(crate) use self::watchdog::Watchdog;
@@ -41,6 +43,7 @@ pub struct Vitals {
     pub(crate) availability: SharedAvailability,
     pub(crate) memory: memory::Memory,
     pub(crate) repair: Repair,
+    pub(crate) space: SharedSpace,
     certificates: Mutex<Vec<Certificate>>,
 }
 

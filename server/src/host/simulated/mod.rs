@@ -142,6 +142,11 @@ pub(crate) fn file_bytes(_: &Path) -> u64 {
     0
 }
 
+/// Returns only a message that has already arrived, because a simulated thread cannot block.
+pub(crate) fn receive<T>(channel: &std::sync::mpsc::Receiver<T>) -> Option<T> {
+    channel.try_recv().ok()
+}
+
 /// Lets the simulation's seed decide.
 pub(crate) fn has_space(_measure: impl FnOnce() -> bool) -> bool {
     entropy().is_multiple_of(2)

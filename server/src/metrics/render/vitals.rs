@@ -3,6 +3,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use quorate_core::internal::{Shortage, SpaceStatus};
+
 use crate::clock::stopwatch;
 use crate::metrics::exposition::Exposition;
 use crate::vitals::Vitals;
@@ -36,6 +38,7 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
     out.metric("quorate_memory_threshold_bytes")
         .help("Memory usage at which writes are rejected; 0 without a limit.")
         .gauge(vitals.memory.threshold_bytes());
+    write_space(vitals.space.status(), out);
     out.metric("quorate_value_cache_budget_bytes")
         .help("Current limit on the size of the values in memory.")
         .gauge(vitals.memory.cache_budget_bytes.load(Relaxed));
@@ -73,5 +76,21 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
             .help("Expiration of the TLS certificate, as a Unix timestamp in seconds.")
             .labels(&[("side", certificate.side)])
             .gauge(certificate.ends);
+    }
+}
+
+fn write_space(status: SpaceStatus, out: &mut Exposition) {
+    out.metric("quorate_disk_room_bytes")
+        .help("How much the data can grow before this member's volume is full; -1 if unknown.")
+        .gauge(status.room_bytes.map_or(-1.0, |bytes| bytes as f64));
+    for (cause, shortage) in [
+        ("checkpoints", Shortage::Checkpoints),
+        ("disk", Shortage::Disk),
+        ("memory", Shortage::Memory),
+    ] {
+        out.metric("quorate_shortage")
+            .help("1 if this member cannot take more data for this cause; otherwise 0.")
+            .labels(&[("cause", cause)])
+            .gauge(u64::from(status.shortage == Some(shortage)));
     }
 }

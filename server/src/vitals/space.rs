@@ -1,0 +1,126 @@
+//! The node's latest decisions about disk space, and the measurements that other threads contribute.
+
+use std::fs::File;
+use std::io::{self, Read, Write as _};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use quorate_core::internal::SpaceStatus;
+
+/// The disk space of one member, for all threads.
+#[derive(Debug, Default)]
+pub(crate) struct SharedSpace {
+    status: Mutex<SpaceStatus>,
+    /// The WAL thread reads this after every batch, without a lock.
+    drops_spare: AtomicBool,
+    wal_tail_bytes: AtomicU64,
+    pub(crate) spools: Spools,
+}
+
+impl SharedSpace {
+    pub(crate) fn publish(&self, status: SpaceStatus) {
+        *lock(&self.status) = status;
+        self.drops_spare
+            .store(status.drops_spare, Ordering::Relaxed);
+    }
+
+    pub(crate) fn status(&self) -> SpaceStatus {
+        *lock(&self.status)
+    }
+
+    pub(crate) fn drops_spare(&self) -> bool {
+        self.drops_spare.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_wal_tail_bytes(&self, bytes: u64) {
+        self.wal_tail_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn wal_tail_bytes(&self) -> u64 {
+        self.wal_tail_bytes.load(Ordering::Relaxed)
+    }
+}
+
+/// The unlinked files that buffer snapshots for slow clients.
+#[derive(Debug, Default)]
+pub(crate) struct Spools(Mutex<Vec<Weak<SpoolFile>>>);
+
+/// One such file. Every operation fails once the member has taken its space back.
+#[derive(Debug)]
+pub(crate) struct Spool(Arc<SpoolFile>);
+
+/// The file, or `None` after it was revoked.
+type SpoolFile = Mutex<Option<File>>;
+
+impl Spools {
+    pub(crate) fn add(&self, file: File) -> Spool {
+        let file = Arc::new(Mutex::new(Some(file)));
+        lock(&self.0).push(Arc::downgrade(&file));
+        Spool(file)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        let size = |spool: Arc<SpoolFile>| Some(lock(&spool).as_ref()?.metadata().ok()?.len());
+        self.open().into_iter().filter_map(size).sum()
+    }
+
+    /// Closes all files, which frees their space. Returns whether there were any.
+    pub(crate) fn revoke_all(&self) -> bool {
+        let files = self.open().into_iter().filter_map(|it| lock(&it).take());
+        files.count() > 0
+    }
+
+    fn open(&self) -> Vec<Arc<SpoolFile>> {
+        let mut spools = lock(&self.0);
+        spools.retain(|it| it.strong_count() > 0);
+        spools.iter().filter_map(Weak::upgrade).collect()
+    }
+}
+
+impl Spool {
+    pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        // The sync is not for durability. It prevents hundreds of MiB of dirty pages from being
+        // flushed at once, which would delay WAL syncs.
+        self.with_file(|file| file.write_all(bytes).and_then(|()| file.sync_data()))
+    }
+
+    pub(crate) fn rewind(&mut self) -> io::Result<()> {
+        self.with_file(io::Seek::rewind)
+    }
+
+    fn with_file<T>(&self, operation: impl FnOnce(&mut File) -> io::Result<T>) -> io::Result<T> {
+        let revoked = "the member needed the disk space that buffered it for a slow client; retry";
+        match &mut *lock(&self.0) {
+            Some(file) => operation(file),
+            None => Err(io::Error::new(io::ErrorKind::StorageFull, revoked)),
+        }
+    }
+}
+
+impl Read for Spool {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.with_file(|file| file.read(buffer))
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revoked_spool_frees_its_space_and_fails_instead_of_ending_early() {
+        let spools = Spools::default();
+        let mut spool = spools.add(tempfile::tempfile().unwrap());
+        spool.append(&[7; 100]).unwrap();
+        spool.rewind().unwrap();
+        spool.read_exact(&mut [0; 50]).unwrap();
+        assert_eq!(spools.bytes(), 100);
+        assert!(spools.revoke_all() && !spools.revoke_all());
+        assert_eq!(spools.bytes(), 0);
+        assert!(spool.read(&mut [0; 50]).is_err() && spool.append(&[7]).is_err());
+    }
+}
