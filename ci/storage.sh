@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The storage tests on ext4, tmpfs and overlayfs, then members on mount points and on a full disk.
+# The storage tests on ext4, tmpfs and overlayfs, then members on mount points.
 # Run it after `cargo test-slow`, whose binaries it reuses. Mounts are made in a private namespace.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -62,8 +62,6 @@ await() { # failure command
     fail "$1"
 }
 
-is_preallocated() { [ "$(stat --format %s "$1" 2>/dev/null)" = 64000000 ]; }
-
 stop() { # signal
     kill "$1" "$member"
     wait "$member" 2>/dev/null || [ "$1" = -KILL ]
@@ -77,12 +75,6 @@ fail() {
 }
 
 ctl() { "$binaries/quoratectl" --endpoints "$client" --command-timeout 60s "$@"; }
-
-put_megabytes() { # count prefix
-    for number in $(seq "$1"); do
-        ctl put "$2$number" <"$scratch/megabyte" >/dev/null || fail "put $2$number"
-    done
-}
 
 survives_a_crash() { # flags
     start "$@"
@@ -108,29 +100,6 @@ mount_points() {
     umount --recursive "$root"
 }
 
-full_disk() {
-    local disk=$scratch/full
-    tmpfs "$disk" 200m
-    head --bytes 1000000 /dev/zero | tr '\0' x >"$scratch/megabyte"
-    start --data-dir "$disk"
-    put_megabytes 40 first
-    # The segment and its preallocated successor take 128 MB. This leaves 20 MiB.
-    await "no segment was preallocated" is_preallocated "$disk/member/wal/0.tmp"
-    fallocate --length $(($(df --block-size 1 --output=avail "$disk" | tail -1) - (20 << 20))) "$disk/other"
-    ! ctl defrag 2>/dev/null || fail "a checkpoint of 40 MB fit into 20 MiB"
-    [ -z "$(ls "$disk/member/snap")" ] || fail "a failed checkpoint left $(ls "$disk/member/snap")"
-
-    # The third segment does not fit until the other file is removed.
-    (
-        await "the WAL did not wait" grep -q "no space for the next WAL segment" "$scratch/log"
-        rm "$disk/other"
-    ) &
-    for _ in $(seq 9); do put_megabytes 10 first; done
-    [ ! -e "$disk/other" ] || fail "the WAL never ran out of space"
-    stop -KILL
-    umount "$disk"
-}
-
 for kind in ext4 tmpfs overlayfs; do
     echo "the storage tests on $kind"
     mkdir "$scratch/$kind"
@@ -143,5 +112,3 @@ for kind in ext4 tmpfs overlayfs; do
 done
 echo "directories that are mount points"
 mount_points
-echo "a full disk"
-full_disk

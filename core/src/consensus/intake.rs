@@ -3,9 +3,12 @@
 //! A leader leaves the other proposals in their queues. A follower ignores the other entries of an
 //! append, as if the network had lost them, and the leader sends them again.
 
+use std::collections::VecDeque;
+
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::Consensus;
+use crate::types::WriteNumber;
 
 /// An upper bound on an entry's framing in the WAL.
 const ENTRY_OVERHEAD_BYTES: u64 = 80;
@@ -18,6 +21,9 @@ pub(super) struct Intake {
     hard_bytes: u64,
     /// The entries that count against the limits, apart from those not yet passed to the WAL.
     used_bytes: u64,
+    /// The size of the entries in each write that is not durable yet, and their sum.
+    unsynced: VecDeque<(WriteNumber, u64)>,
+    unsynced_bytes: u64,
 }
 
 impl Default for Intake {
@@ -26,14 +32,25 @@ impl Default for Intake {
             soft_bytes: u64::MAX,
             hard_bytes: u64::MAX,
             used_bytes: 0,
+            unsynced: VecDeque::new(),
+            unsynced_bytes: 0,
         }
     }
 }
 
 impl Intake {
-    pub(super) fn on_write(&mut self, entries: &[Entry]) {
-        let bytes = |entry: &Entry| entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES;
-        self.used_bytes += entries.iter().map(bytes).sum::<u64>();
+    pub(super) fn on_write(&mut self, number: WriteNumber, entries: &[Entry]) {
+        let size = |entry: &Entry| entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES;
+        let bytes = entries.iter().map(size).sum();
+        self.used_bytes += bytes;
+        self.unsynced_bytes += bytes;
+        self.unsynced.push_back((number, bytes));
+    }
+
+    pub(super) fn on_durable(&mut self, number: WriteNumber) {
+        while let Some((_, bytes)) = self.unsynced.pop_front_if(|it| it.0 <= number) {
+            self.unsynced_bytes -= bytes;
+        }
     }
 }
 
@@ -41,11 +58,9 @@ impl Consensus {
     /// Sets the limits. The writes in flight count against them, because a measurement of the disk
     /// may have missed those.
     pub(crate) fn set_intake(&mut self, soft_bytes: u64, hard_bytes: u64) {
-        self.intake = Intake {
-            soft_bytes,
-            hard_bytes,
-            used_bytes: self.writes.unsynced_bytes() as u64,
-        };
+        let intake = &mut self.intake;
+        (intake.soft_bytes, intake.hard_bytes) = (soft_bytes, hard_bytes);
+        intake.used_bytes = intake.unsynced_bytes;
         // The proposals that have waited here come before this member's own.
         self.release_held();
     }

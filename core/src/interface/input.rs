@@ -91,6 +91,8 @@ pub enum Input {
     Canceled(Ticket),
     /// A new measurement of the disk. A node that gets none assumes that its disk never fills up.
     SpaceMeasured(DiskSpace),
+    /// `SpaceMonitor::owns_alarm` has changed to this value.
+    AlarmRecorded(bool),
     /// The member's memory pressure has changed.
     MemoryMeasured(MemoryPressure),
     /// A checkpoint or WAL segment is damaged, and needs a local repair. A damaged value is

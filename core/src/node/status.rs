@@ -92,6 +92,12 @@ impl Node {
         }
     }
 
+    /// Returns [`Status::size_bytes`], without the cost of the other fields.
+    #[doc(hidden)] // Internal.
+    pub fn size_bytes(&self) -> u64 {
+        self.cx.state.size_bytes()
+    }
+
     /// The current term.
     pub fn term(&self) -> Term {
         self.cx.consensus.term()

@@ -4,6 +4,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::*;
 use crate::checkpoint::{DATABASE, DIRECTORY};
+use crate::internal::{SpaceMonitor, SpaceStatus};
 use crate::testing::{Loss, TestDisk};
 
 const CLUSTER: ClusterId = ClusterId(7);
@@ -300,4 +301,23 @@ fn only_a_voter_can_show_that_an_added_member_has_never_run() {
         "wait",
     );
     assert_starts(&poll(&mut empty(1), 0, [None, peer([0, 2])]), "set aside");
+}
+
+#[test]
+fn old_files_are_deleted_for_space_unless_they_could_be_the_last_correct_copy() {
+    let diverged = Journal::new(Cause::Diverged("its hash differs".to_owned()));
+    for (journal, is_deleted) in [(damaged(), true), (diverged, false)] {
+        let (mut disk, options) = (TestDisk::default(), wal::Options::default());
+        disk.put(DATABASE, b"checkpoint");
+        journal.save(&mut disk).unwrap();
+        rejoin(&mut disk).unwrap();
+        let mut monitor = SpaceMonitor::new(disk.clone(), options.clone());
+        assert_eq!(monitor.execute(&SpaceStatus::default()), Ok(0));
+        let short = SpaceStatus {
+            is_short: true,
+            ..SpaceStatus::default()
+        };
+        monitor.execute(&short).unwrap();
+        assert_eq!(old_files(&disk, &options).unwrap().is_empty(), is_deleted);
+    }
 }

@@ -7,6 +7,7 @@ use super::*;
 use crate::apply;
 use crate::boundary::SnapshotRecord;
 use crate::checkpoint::{DATABASE, DIRECTORY, SnapshotFileWriter, load, write_checkpoint};
+use crate::disk::DiskFile as _;
 use crate::lease;
 use crate::replica::open::OpenFailure;
 use crate::testing::{Random, TestDisk, contents};
@@ -368,4 +369,38 @@ fn read_of_a_damaged_entry_returns_nothing_and_closes_its_segment() {
     run(&mut replica, Work::Append(write(4)));
     let results = run(&mut replica, read(3, 4));
     assert!(matches!(&results[..], [Input::EntriesRead { entries, .. }] if entries.len() == 2));
+}
+
+#[test]
+fn a_full_disk_delays_a_write_and_leaves_the_wal_usable() {
+    let (disk, mut replica) = new_replica();
+    disk.fill();
+    let mut last = 2;
+    while replica.reserve(&[Work::Append(write(last))]).unwrap() {
+        run_batch(&mut replica, vec![Work::Append(write(last))]).unwrap();
+        last += 2;
+    }
+    assert!(last > 2 && !replica.reserve(&[Work::Append(write(last))]).unwrap());
+    run_batch(&mut replica, vec![read(1, last - 2)]).unwrap();
+    replica.close().unwrap();
+}
+
+#[test]
+fn a_deleted_checkpoint_is_reported_once() {
+    let (mut disk, mut replica) = new_replica();
+    run_batch(&mut replica, [2, 4].map(write).map(Work::Append).into()).unwrap();
+    checkpoint_at(&disk, 2).unwrap();
+    let recorded = Write {
+        snapshot: Some(record(2)),
+        ..write(6)
+    };
+    run_batch(&mut replica, vec![Work::Append(recorded)]).unwrap();
+    let mut missing = || {
+        replica.find_missing_files().unwrap();
+        Vec::from_iter(replica.take_damage().into_iter().map(|it| it.path))
+    };
+    assert!(missing().is_empty());
+    disk.remove(DATABASE).unwrap();
+    assert_eq!(missing(), [DATABASE]);
+    assert!(missing().is_empty());
 }

@@ -195,6 +195,10 @@ impl Disk for TestDisk {
         self.open(path)
     }
 
+    fn file_bytes(&self, path: &str) -> Option<u64> {
+        Some(self.clone().open(path).ok()?.length())
+    }
+
     fn open(&mut self, path: &str) -> Result<TestFile, DiskError> {
         Ok(TestFile {
             inode: self.0.borrow_mut().lookup("open", path)?,

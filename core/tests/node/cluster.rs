@@ -12,13 +12,13 @@ use quorate_core::boundary::{
 use quorate_core::checkpoint::{self, DATABASE, MemberRecord, SnapshotFileWriter};
 use quorate_core::corruption::{Finding, MemberHash, PeerHash, PeerHashError};
 use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::internal::{CoreError, Input, Output, StopReason};
+use quorate_core::internal::{CoreError, Input, Output, StopReason, run_repairing_checkpoint};
 use quorate_core::lease;
 use quorate_core::node::{
     Applied, ForcedNewCluster, LogContents, Node, ReceivedSnapshot, RecoverError, Recovered,
 };
 use quorate_core::policy::Decision;
-use quorate_core::repair::{PeerState, ValueQuery};
+use quorate_core::repair::{PeerState, ValueId, ValueQuery};
 use quorate_core::testing::TestDisk;
 use quorate_core::{ClusterId, Index, MemberId, RequestError, Revision, Term, Time, WriteNumber};
 use quorate_proto::raftpb;
@@ -66,6 +66,8 @@ pub(crate) struct Cluster {
     pub(crate) delayed: Vec<(Time, raftpb::Message)>,
     /// The members that start with adaptive availability.
     pub(crate) adaptive: Vec<u64>,
+    /// The size of each member's volume, if it reports one.
+    pub(crate) volumes: BTreeMap<u64, u64>,
     /// The exit reason of each member that has stopped.
     pub(crate) stopped: BTreeMap<u64, StopReason>,
     /// The value queries that have no response yet, by member.
@@ -226,6 +228,7 @@ impl Cluster {
             }
         }
         for id in self.ids() {
+            self.measure_space(id);
             let node = self.nodes.get_mut(&id).unwrap();
             if node.deadline() <= self.now {
                 node.handle_input(self.now, Input::Wake);
@@ -283,10 +286,18 @@ impl Cluster {
                     self.failing_checkpoints -= 1;
                     return self.handle(id, Input::Checkpointed { index, done: false });
                 }
-                let written = job.write(&mut self.disk(id).files);
-                let done = written.is_ok();
-                assert!(done || self.node(id).damaged_values() > 0, "{written:?}");
-                self.handle(id, Input::Checkpointed { index, done });
+                let peers = self.nodes.iter().filter(|it| *it.0 != id);
+                let views: Vec<_> = peers.map(|it| it.1.view()).collect();
+                let copies =
+                    |id: &ValueId| Vec::from_iter(views.iter().map(|it| it.copy_value(*id)));
+                let fetch = |ids: &[ValueId]| ids.iter().flat_map(copies).collect();
+                let (written, input) =
+                    run_repairing_checkpoint(&mut self.disk(id).files, *job, fetch);
+                assert!(
+                    written.is_ok() || self.node(id).damaged_values() > 0,
+                    "{written:?}"
+                );
+                self.handle(id, input);
             }
             Output::Peers(peers) => {
                 let peers = peers.iter().map(|peer| peer.member.0).collect();

@@ -215,3 +215,43 @@ fn only_the_watch_that_needs_a_damaged_value_is_canceled() {
     assert!(!plain.is_damaged && plain.response.events.len() == 1);
     assert!(with_prev_kv.is_damaged && with_prev_kv.response.events.is_empty());
 }
+
+#[test]
+fn wide_damage_is_repaired_without_holding_every_copy_in_memory() {
+    const KEYS: u64 = 2000;
+    let mut cluster = Cluster::new(3);
+    cluster.put_keys(KEYS, &large());
+    for id in 1..=3 {
+        cluster.wait_until_caught_up(id);
+        cluster.checkpoint(id);
+    }
+    cluster.restart_all();
+    for key in 0..KEYS {
+        cluster.damage(1, key as usize);
+        cluster.try_read(1, &format!("key{key}")).unwrap_err();
+    }
+    let checkpoints = cluster.checkpoints.len();
+    cluster.run_until("the repair", |it| {
+        it.checkpoints.len() > checkpoints && it.nodes[&1].damage().is_empty()
+    });
+    let cached = cluster.node(1).view().value_usage().cached_bytes();
+    assert!(cached < KEYS as usize * large().len() * 3 / 5, "{cached}");
+    cluster.restart(1);
+    let hashes = [1, 2].map(|id| {
+        cluster
+            .node(id)
+            .view()
+            .compute_hash_kv(Revision(0))
+            .unwrap()
+    });
+    assert_eq!(hashes[0], hashes[1]);
+}
+
+#[test]
+fn a_sole_member_stops_instead_of_waiting_forever_for_a_value() {
+    let mut cluster = Cluster::with_file_backed_values(1);
+    cluster.damage(1, 0);
+    cluster.swap(1).unwrap_err();
+    let reason = cluster.wait_for_exit(1).to_string();
+    assert!(reason.contains("no other member can supply it"), "{reason}");
+}

@@ -26,6 +26,7 @@ mod rejoin;
 mod released;
 mod restarts;
 mod snapshots;
+mod space;
 mod v2;
 
 use std::time::Duration;

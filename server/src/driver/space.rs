@@ -73,7 +73,11 @@ impl<D: SharedDisk> Worker for SpaceWorker<D> {
                 "disk space is short; canceled the snapshots that were buffered for slow clients"
             );
         }
+        let was_recorded = self.monitor.owns_alarm();
         let executed = self.monitor.execute(&status);
+        if self.monitor.owns_alarm() != was_recorded {
+            self.inbox.push(Input::AlarmRecorded(!was_recorded));
+        }
         match &executed {
             Ok(0) => {}
             Ok(bytes) => warn!(

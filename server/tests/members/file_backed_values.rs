@@ -3,6 +3,8 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_testkit::{Cluster, Member, Signal, requests, wait_until};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -114,4 +116,47 @@ async fn the_flag_limits_the_cache() {
     })
     .await;
     assert!(member.get("key").await.unwrap() == vec![7; VALUE_BYTES]);
+}
+
+#[tokio::test]
+async fn a_comparison_on_a_damaged_value_fails_and_the_key_can_be_deleted() {
+    let flags = ["--value-cache-bytes=1", "--scrub-interval=0"];
+    let mut member = Member::single().with_args(&flags).started();
+    member.put("key", vec![7; VALUE_BYTES]).await;
+    member.defragment().await;
+    member.kill();
+    member.start();
+    let path = member.data_dir.join("member/snap/db");
+    flip(
+        &File::options().read(true).write(true).open(path).unwrap(),
+        0,
+    );
+    let compare = vec![pb::Compare {
+        key: "key".into(),
+        target: pb::compare::CompareTarget::Value.into(),
+        target_union: Some(pb::compare::TargetUnion::Value(vec![7; VALUE_BYTES].into())),
+        ..Default::default()
+    }];
+    let put = requests::txn([Request::RequestPut(requests::put("key", "new"))]);
+    let error = member
+        .kv()
+        .txn(pb::TxnRequest { compare, ..put })
+        .await
+        .unwrap_err();
+    assert!(error.message().contains("is damaged"), "{error}");
+    member
+        .kv()
+        .delete_range(requests::delete("key", ""))
+        .await
+        .unwrap();
+    let revision = member.put("other", "value").await;
+    member
+        .kv()
+        .compact(requests::physical_compaction(revision))
+        .await
+        .unwrap();
+    member.defragment().await;
+    member.kill();
+    member.start();
+    assert!(member.has_key("other").await);
 }

@@ -11,6 +11,7 @@ mod corruption;
 mod deadlines;
 mod directories;
 mod discovery;
+mod disk_space;
 mod downgrade;
 mod embedded;
 mod file_backed_values;

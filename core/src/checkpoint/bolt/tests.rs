@@ -125,8 +125,13 @@ fn file_without_buckets_is_valid() {
 }
 
 #[test]
-fn file_has_no_free_pages_and_leaves_are_90_percent_full() {
-    let buckets = sample_bucket(20_000, 100);
+fn file_is_at_least_97_percent_full_for_any_value_size() {
+    for value_bytes in [100, 1400, 2100, 3000, 4100, 10_000] {
+        assert_full(sample_bucket(2_000_000 / value_bytes, value_bytes));
+    }
+}
+
+fn assert_full(buckets: Buckets) {
     let bytes = assert_round_trip(&buckets);
     let content: usize = buckets
         .values()
@@ -134,7 +139,7 @@ fn file_has_no_free_pages_and_leaves_are_90_percent_full() {
         .map(|(key, value)| ELEMENT_BYTES + key.len() + value.len())
         .sum();
     let fill = content as f64 / bytes.len() as f64;
-    assert!((0.84..0.90).contains(&fill), "filled to {fill}");
+    assert!(fill >= 0.97, "filled to {fill}");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::node::context::Context;
 use crate::node::upkeep::PROPOSAL_RETRY;
 use crate::policy::health::HealthMonitor;
 use crate::request::fits_quota;
-use crate::types::{MemberId, Time};
+use crate::types::{Index, MemberId, Term, Time};
 
 /// A member that is still full keeps its alarm until its peers have had room for this many election
 /// timeouts. After a restart, their reports are missing for a moment.
@@ -21,12 +21,29 @@ pub(super) struct ShortageAlarm {
     needed_at: Option<Time>,
     /// The latest proposal: whether it raises the alarm, and when to repeat it.
     proposed: Option<(bool, Time)>,
+    /// A proposal that raises the alarm may still commit, until this member has applied an entry
+    /// after this index, and has stayed in this term until this time.
+    raising: (Index, Term, Time),
+    /// Whether the driver has durably recorded that the alarm is due to a shortage. If not, the alarm
+    /// is raised at `record_due` at the latest, and would wait for an operator after a crash.
+    is_recorded: bool,
+    record_due: Time,
     abandoned_due: Time,
 }
 
 impl ShortageAlarm {
     pub(super) fn adopt(&mut self, cx: &Context) {
-        self.needed_at = Some(cx.now);
+        (self.needed_at, self.is_recorded) = (Some(cx.now), true);
+        self.on_raising(cx);
+    }
+
+    fn on_raising(&mut self, cx: &Context) {
+        let until = cx.now.after(cx.config.request_timeout);
+        self.raising = (cx.consensus.last_index(), cx.consensus.term(), until);
+    }
+
+    pub(super) fn on_recorded(&mut self, is_recorded: bool) {
+        self.is_recorded = is_recorded;
     }
 
     pub(super) fn is_owned(&self) -> bool {
@@ -35,23 +52,26 @@ impl ShortageAlarm {
 
     /// Raises or clears this member's alarm.
     pub(super) fn maintain(&mut self, cx: &mut Context, has_shortage: bool, is_needed: bool) {
-        if is_needed {
-            self.needed_at = Some(cx.now);
+        if is_needed && self.needed_at.replace(cx.now).is_none() {
+            self.record_due = cx.now.after(cx.config.election_timeout());
         }
         let Some(unneeded_for) = self.needed_at.map(|at| cx.now.since(at)) else {
             return;
         };
         let own = (cx.config.member.0, AlarmType::Nospace as i32);
         if cx.state.alarms.contains(&own) == is_needed {
-            // A proposal that raises the alarm can be in flight until it times out.
-            let is_raising = self.proposed.is_some_and(|(raises, _)| raises);
-            if is_needed {
-                self.proposed = None;
-            } else if !is_raising || unneeded_for >= cx.config.request_timeout {
-                (self.needed_at, self.proposed) = (None, None);
+            self.proposed = None;
+            let (index, term, until) = self.raising;
+            if term != cx.consensus.term() {
+                self.on_raising(cx);
+            } else if !is_needed && cx.state.index > index && cx.now >= until {
+                self.needed_at = None;
             }
         } else if is_needed {
-            self.propose(cx, true);
+            if self.is_recorded || cx.now >= self.record_due {
+                self.on_raising(cx);
+                self.propose(cx, true);
+            }
         } else if !fits_quota(cx.state.size_bytes(), 1, cx.config.quota_bytes) {
             (self.needed_at, self.proposed) = (None, None);
         } else if !has_shortage || unneeded_for >= cx.config.election_timeout() * SETTLING_TIMEOUTS

@@ -141,6 +141,10 @@ impl Space {
         self.memory.set_pressure(pressure);
     }
 
+    pub(super) fn on_alarm_recorded(&mut self, is_recorded: bool) {
+        self.alarm.on_recorded(is_recorded);
+    }
+
     /// Records that a checkpoint or a purge makes the latest plan outdated.
     pub(super) fn on_files_replaced(&mut self, cx: &Context) {
         self.planner.on_replacing(cx.now, cx.state.size_bytes());
@@ -170,12 +174,11 @@ impl Space {
     }
 
     pub(super) fn report(&self, cx: &Context) -> SpaceReport {
-        let is_sought = self.plan.is_some() && cx.consensus.is_leader();
         SpaceReport {
             is_full: self.disk_shortage.is_some(),
             is_stuck: self.stuck_since.is_some(),
             owns_alarm: self.alarm.is_owned(),
-            data_bytes: is_sought.then(|| cx.state.size_bytes()),
+            data_bytes: cx.consensus.is_leader().then(|| cx.state.size_bytes()),
         }
     }
 

@@ -184,3 +184,27 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_checkpoint_in_the_layout_of_version_0_1_1_is_still_verified() {
+    let sources = [1, 2].map(|member| {
+        let mut source = source(7, member);
+        let tight = source.checkpoint.take().unwrap();
+        let loaded = checkpoint::load(tight.clone()).unwrap();
+        let (file, rows) = (
+            checkpoint::bolt::MemoryFile::default(),
+            loaded.rows.map(Result::unwrap),
+        );
+        let (file, _) =
+            checkpoint::write_packed(file, &loaded.contents, rows, Packing::Loose).unwrap();
+        let mut loose = file.read().unwrap();
+        assert!(loose.len() > tight.len());
+        damage(&mut loose, member);
+        SalvageSource {
+            checkpoint: Some(loose),
+            ..source
+        }
+    });
+    let salvaged = run(&sources).unwrap();
+    assert!(salvaged.doubts.is_empty() && is_complete(&salvaged));
+}

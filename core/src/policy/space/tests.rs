@@ -1,1 +1,145 @@
+//! Tests of the plan for disk space, on measurements and on a model of a member's files.
 
+use proptest::prelude::*;
+
+use super::*;
+
+const MB: u64 = 1_000_000;
+const SEGMENT: u64 = 64 * MB;
+
+/// Returns a volume of `capacity` with a checkpoint, a new active segment and `closed` bytes of WAL.
+fn volume(capacity: u64, checkpoint: u64, closed: u64) -> DiskSpace {
+    let active = wal::segment_bytes(SEGMENT, capacity);
+    DiskSpace {
+        free: capacity - checkpoint - closed - active,
+        checkpoint,
+        closed_segments: closed,
+        active_segment: active,
+        tail: active,
+        segment_max: SEGMENT,
+        ..DiskSpace::default()
+    }
+}
+
+fn demand(data: u64) -> Demand {
+    Demand {
+        data,
+        leader_data: data,
+        ..Demand::default()
+    }
+}
+
+fn plan(space: DiskSpace, demand: Demand) -> Plan {
+    let mut planner = Planner::default();
+    planner.on_measured(Time(0), space);
+    planner.plan(demand)
+}
+
+#[test]
+fn the_steps_come_in_order_as_the_wal_grows() {
+    let at = |closed| plan(volume(3000 * MB, 1000 * MB, closed * MB), demand(1000 * MB));
+    let steps = |it: Plan| {
+        (
+            it.is_short,
+            it.wants_checkpoint,
+            it.drops_spare,
+            it.allowance == 0,
+        )
+    };
+    assert_eq!(steps(at(100)), (false, false, false, false));
+    assert_eq!(steps(at(500)), (true, true, false, false));
+    assert_eq!(steps(at(780)), (true, true, true, false));
+    assert_eq!(steps(at(830)), (true, true, true, true));
+    assert!(at(830).room > 0, "a long WAL does not make a member full");
+}
+
+#[test]
+fn optional_files_go_before_they_cost_a_checkpoint() {
+    let space = volume(3000 * MB, 1000 * MB, 64 * MB);
+    let (free, optional) = (space.free - 700 * MB, 700 * MB);
+    let planned = plan(
+        DiskSpace {
+            free,
+            optional,
+            ..space
+        },
+        demand(1000 * MB),
+    );
+    assert!(planned.is_short && !planned.wants_checkpoint);
+    assert_eq!(planned.room, plan(space, demand(1000 * MB)).room);
+}
+
+#[test]
+fn a_follower_keeps_space_for_its_leaders_snapshot() {
+    let space = volume(3000 * MB, 1000 * MB, 0);
+    let leader_data = 1400 * MB;
+    assert!(plan(space, demand(1000 * MB)).room > 0);
+    assert!(
+        plan(
+            space,
+            Demand {
+                leader_data,
+                ..demand(1000 * MB)
+            }
+        )
+        .room
+            < 0
+    );
+}
+
+#[test]
+fn a_separate_wal_volume_limits_entries_but_not_the_data() {
+    let space = DiskSpace {
+        free: 2000 * MB,
+        wal_free: Some(10 * MB),
+        ..volume(9000 * MB, 1000 * MB, 500 * MB)
+    };
+    let planned = plan(DiskSpace { tail: 0, ..space }, demand(1000 * MB));
+    assert!(planned.wants_checkpoint && planned.allowance == 0 && planned.room > 0);
+}
+
+#[test]
+fn a_replaced_file_that_is_still_mapped_does_not_count_as_lost_space() {
+    let (mut planner, before) = (Planner::default(), volume(2500 * MB, 1000 * MB, 0));
+    let during = DiskSpace {
+        free: before.free - 1000 * MB,
+        ..before
+    };
+    planner.on_measured(Time(0), before);
+    planner.on_replacing(Time(0), 1000 * MB);
+    planner.on_measured(Time(1), during);
+    assert!(planner.plan(demand(1000 * MB)).room > 0 && !planner.fits(1000 * MB));
+    planner.on_measured(Time(0).after(Duration::from_secs(60)), during);
+    assert!(
+        planner.plan(demand(1000 * MB)).room < 0,
+        "another program has the space"
+    );
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+
+    /// Writes as much as each plan allows, and checkpoints only when it asks.
+    #[test]
+    fn constant_data_runs_indefinitely_on_the_smallest_volume(data in MB..20_000 * MB, extra in 0..100 * MB) {
+        let capacity = volume_bytes_min(data) + extra;
+        let (mut space, mut written) = (volume(capacity, data, 0), 0);
+        while written < 10 * data {
+            let planned = plan(space, demand(data));
+            prop_assert!(planned.room >= 0, "{planned:?}");
+            if planned.wants_checkpoint {
+                prop_assert!(space.free >= data, "{space:?}");
+                space.free += std::mem::take(&mut space.closed_segments);
+                continue;
+            }
+            prop_assert!(planned.allowance > 0, "{space:?}");
+            let bytes = planned.allowance.max(64 << 10).min(space.tail);
+            (written, space.tail) = (written + bytes, space.tail - bytes);
+            if space.tail == 0 {
+                space.closed_segments += space.active_segment;
+                space.active_segment = wal::segment_bytes(SEGMENT, space.free);
+                (space.tail, space.free) = (space.active_segment, space.free - space.active_segment);
+            }
+        }
+    }
+}

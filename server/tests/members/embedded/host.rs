@@ -1,11 +1,12 @@
 //! Tests of a member's effects on its host. Each runs in a process and namespaces of its own.
 
 use std::path::Path;
-use std::process::Command;
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_server::embed::ErrorKind;
 use quorate_testkit::{Member, free_address, in_network_namespace, wait_until};
+
+use crate::disk_space::{mount_tmpfs, on_tmpfs};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use super::{builder, metrics, mixed_cluster, start_error, started};
@@ -43,29 +44,13 @@ async fn assert_released(before: &[String]) {
     .await;
 }
 
-fn mount_tmpfs(path: &Path, options: &str) {
-    std::fs::create_dir_all(path).unwrap();
-    let mut mount = Command::new("mount");
-    mount.args(["-t", "tmpfs", "-o", options, "tmpfs"]);
-    assert!(mount.arg(path).status().unwrap().success());
-}
-
-/// Puts the member's data on a new tmpfs.
-fn on_tmpfs(options: &str) -> Member {
-    let mut member = Member::single();
-    // A mount inside the member's temporary directory would keep that from being deleted.
-    member.data_dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("mount");
-    mount_tmpfs(&member.data_dir, options);
-    member
-}
-
 #[tokio::test]
 #[ignore = "needs network namespaces"]
 async fn two_hundred_starts_and_stops_leak_nothing() {
     if !in_network_namespace() {
         return;
     }
-    let (member, before) = (on_tmpfs("size=200m"), resources());
+    let (member, before) = (on_tmpfs(Member::single(), "size=200m"), resources());
     let directory = member.data_dir.to_str().unwrap();
     for round in 0..200 {
         let handle = started(builder(&member)).await;
@@ -149,27 +134,21 @@ async fn member_changes_no_process_wide_state_and_opens_no_port_by_default() {
 
 #[tokio::test]
 #[ignore = "needs network namespaces"]
-async fn full_disk_is_an_error_for_the_host_and_loses_no_acknowledged_write() {
+async fn a_full_disk_fails_the_start_but_not_a_running_member() {
     if !in_network_namespace() {
         return;
     }
-    let (member, before) = (on_tmpfs("size=1m"), resources());
+    let (member, before) = (on_tmpfs(Member::single(), "size=64k"), resources());
     assert_eq!(start_error(builder(&member)).await, ErrorKind::DiskFull);
 
-    // There is space for one WAL segment.
-    mount_tmpfs(&member.data_dir, "remount,size=22m");
+    mount_tmpfs(&member.data_dir, "remount,size=30m");
     let handle = started(builder(&member)).await;
-    let mut acknowledged = 0;
-    while let Ok(revision) = member.try_put("key", vec![7; 1 << 20]).await {
-        acknowledged = revision;
-    }
-    let error = handle.stopped().await.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::DiskFull, "{error}");
+    while member.try_put("key", vec![7; 1 << 19]).await.is_ok() {}
     mount_tmpfs(&member.data_dir, "remount,size=400m");
-    member.try_put("later", "").await.unwrap_err();
-    assert_eq!(handle.shutdown().await.unwrap_err().kind(), error.kind());
+    wait_until("a write succeeds", async || {
+        member.try_put("later", "").await.is_ok()
+    })
+    .await;
+    handle.shutdown().await.unwrap();
     assert_released(&before).await;
-
-    let _handle = started(builder(&member)).await;
-    assert_eq!(member.put("later", "").await, acknowledged + 1);
 }

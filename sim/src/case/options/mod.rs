@@ -7,6 +7,7 @@
 mod availability;
 mod backup;
 mod repair;
+mod space;
 mod suites;
 mod themes;
 
@@ -212,6 +213,7 @@ impl Case {
         let stream = &mut Stream::new(seed, Purpose::Plan, 33);
         if !has_rejoins && stream.chance(SINGLE_FAULTS_PPM) {
             availability::single_faults(&mut options, stream);
+            options.add_finite_disks(seed);
             return Self::new(seed, options);
         }
         let policies = options.add_policies(seed);
@@ -219,11 +221,13 @@ impl Case {
         if has_rejoins {
             options.add_rejoins(seed);
         }
+        options.add_shortages(seed);
         options.fit_values_to_quota();
         options.sample_backups(seed);
         if Stream::new(seed, Purpose::Plan, 23).chance(SMALL_BATCHES_PPM) {
             options.add_setting(Action::SmallBatches);
         }
+        options.add_finite_disks(seed);
         Self {
             policies,
             ..Self::new(seed, options)
@@ -335,10 +339,10 @@ impl Options {
         }
     }
 
-    /// Keeps values small in a run with a quota. Some keys are deleted only by the client that
-    /// wrote them, so those keys alone must not be able to fill the quota.
+    /// Keeps values small in a run that can fill up. Some keys are deleted only by the client that
+    /// wrote them, so those keys alone must not be able to fill it.
     fn fit_values_to_quota(&mut self) {
-        if self.quota_room_bytes.is_some() {
+        if self.can_fill_up() {
             for group in &mut self.load.groups {
                 group.value_bytes_max = group.value_bytes_max.min(700);
             }
@@ -381,13 +385,14 @@ impl Options {
     /// Returns whether these options inject no faults. Leadership transfers do not count as faults.
     pub(crate) fn is_fault_free(&self) -> bool {
         let network = &self.network;
-        let is_transfer = |fault: &Fault| matches!(fault.action, Action::Transfer);
+        let is_harmless =
+            |fault: &Fault| matches!(fault.action, Action::Transfer | Action::FiniteDisks { .. });
         (network.loss_ppm, network.hold, network.bandwidth) == (0, false, 0)
             && network.queue_max == u32::MAX
             && self.disk.stall_ppm == 0
             && self.quota_room_bytes.is_none()
             && self.crash_point.is_none()
-            && self.plan.iter().all(is_transfer)
+            && self.plan.iter().all(is_harmless)
     }
 
     /// Returns the faults and settings in the plan.

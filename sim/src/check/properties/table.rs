@@ -434,7 +434,17 @@ pub(super) const ALL: &[Property] = &[
     property(
         "quota.space",
         "Wrong NOSPACE handling",
-        "Only a member over its quota rejects writes for lack of space, and it then raises NOSPACE.",
+        "Only a member over its quota, or short of disk space or memory, rejects writes for lack of space, and it then raises NOSPACE.",
+    ),
+    property(
+        "space.exit",
+        "Exit on a full disk",
+        "A running member never exits because its disk is full.",
+    ),
+    property(
+        "space.shortage",
+        "False report of a full volume",
+        "A member does not count as full on a volume of 2.2 times its data plus a few WAL segments.",
     ),
     property(
         "quota.refused",

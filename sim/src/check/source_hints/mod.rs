@@ -109,6 +109,8 @@ const DEFAULTS: &[(&str, &str, &[Module])] = &[
 
     ("quota.refused", "quota check", &[APPLY, REQUEST]),
     ("quota.space", "quota check", &[APPLY, REQUEST]),
+    ("space.exit", "disk space", &[WAL, REPLICA]),
+    ("space.shortage", "disk space", &[POLICY, NODE]),
 
     ("corruption.no-false-alarm", "corruption check", &[CORRUPTION, MVCC, NODE_CORRUPTION]),
     ("corruption.found", "corruption check", &[CORRUPTION, MVCC, NODE_CORRUPTION]),

@@ -1,6 +1,7 @@
 //! Checks the checkpoint schedule. A member starts a checkpoint when the log has outgrown the last
 //! checkpoint, or when a change has been unsaved for too long. Without one of these reasons, only a
-//! request, a downgrade, a damaged file or a follower's need for a snapshot justifies a checkpoint.
+//! request, a downgrade, a damaged file, a shortage of space or a follower's need for a snapshot
+//! justifies a checkpoint.
 
 use std::time::Duration;
 
@@ -43,6 +44,8 @@ pub(crate) struct CheckpointSchedule {
     is_requested: bool,
     /// Whether the member has had a damaged file since the last checkpoint started.
     has_damage: bool,
+    /// Whether the member has little disk space or memory left.
+    pub(crate) is_short: bool,
     is_writing: bool,
     /// The outcome of the checkpoint in progress, while it waits in the node's inbox.
     outcome: Option<bool>,
@@ -122,6 +125,7 @@ impl CheckpointSchedule {
         let is_due = with_margin(self.log_bytes) >= threshold
             || age >= AGE
             || self.has_damage
+            || self.is_short
             || step.before.leads // A follower may need a snapshot.
             || step.after.leads
             || sets_cluster_version(ledger, self.index, index);

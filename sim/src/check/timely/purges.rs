@@ -27,6 +27,8 @@ pub(crate) struct Retention {
     released_before: u64,
     /// The entries before this index must be released to drop the damaged segments.
     damaged_before: u64,
+    /// Whether the member has so little disk space that it may keep no entries for a follower.
+    pub(crate) is_short: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -107,6 +109,7 @@ impl Retention {
         let most = recent.filter(is_owed).fold(index + 1, first_kept);
         let most = most.max(self.released_before);
         let most = most.max(self.damaged_before.min(index + 1));
+        let most = if self.is_short { index + 1 } else { most };
         facts.check("timely.purge", (least..=most).contains(&released), || {
             let (how, limit) = match released < least {
                 true => ("kept WAL entries too long", least),

@@ -13,6 +13,7 @@ mod rejoin;
 mod repair;
 mod requests;
 mod snapshots;
+mod space;
 mod startup;
 mod step;
 mod storage;
@@ -129,6 +130,8 @@ pub(crate) enum Task {
     PurgeSegment,
     /// The pending checkpoint is written: [`Machine::write_checkpoint`].
     Checkpoint,
+    /// The space thread deletes files or records an alarm: [`Machine::manage_space`].
+    ManageSpace,
 }
 
 /// The way in which a process ends.

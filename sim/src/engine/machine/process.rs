@@ -19,6 +19,7 @@ use quorate_proto::raftpb::Message;
 
 use super::eviction::Eviction;
 use super::repair::DamageSearch;
+use super::space::SpaceThread;
 use crate::runtime::disk::SimDisk;
 
 /// The state that a member loses when it crashes. It dereferences to `S`, the state that the host
@@ -30,6 +31,7 @@ pub(crate) struct Process<S> {
     pub(crate) hub: Hub,
     pub(crate) eviction: Eviction,
     pub(crate) damage_search: DamageSearch,
+    pub(crate) space: SpaceThread,
     /// The ID generator for client requests.
     pub(crate) ids: RequestIds,
     pub(crate) host: S,
@@ -62,6 +64,8 @@ pub(crate) struct Process<S> {
     /// Work queued for the WAL writer.
     pub(super) wal_work: Vec<Work>,
     pub(super) wal_is_busy: bool,
+    /// The size of the batch that is written and not yet synced.
+    pub(super) wal_batch_bytes: u64,
     /// Whether a WAL segment is being preallocated.
     pub(super) is_preallocating: bool,
     /// The obsolete WAL segments that have not been deleted yet, oldest first.

@@ -18,6 +18,7 @@ use super::Machine;
 use super::eviction::Eviction;
 use super::process::Process;
 use super::repair::DamageSearch;
+use super::space::SpaceThread;
 use crate::runtime::disk::SimDisk;
 use crate::runtime::random::{Purpose, Stream};
 
@@ -176,6 +177,7 @@ impl<S, E> Machine<S, E> {
         self.process = Some(Process {
             member,
             damage_search,
+            space: SpaceThread::new(&self.disk, wal_options.clone(), &mut node),
             eviction: Eviction::new(seed, &node.view(), &self.disk, wal_options, self.offloads),
             recovered_term: node.status().last.1.0,
             node,
@@ -201,6 +203,7 @@ impl<S, E> Machine<S, E> {
             watches_due_ns: None,
             wal_work: Vec::new(),
             wal_is_busy: false,
+            wal_batch_bytes: 0,
             is_preallocating: false,
             purges: VecDeque::new(),
             checkpoint: None,

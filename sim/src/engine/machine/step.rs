@@ -94,6 +94,8 @@ impl<S, E> Machine<S, E> {
         process.applied_before = process.node.applied().0;
         process.was_leader = process.node.is_leader();
         process.damage_search.step(now, &mut process.node);
+        self.report_space(now);
+        let process = self.process_mut();
         process.batch_proposals(now);
         if process.inbox.is_empty() || process.node.deadline() <= now {
             process.node.handle_input(now, Input::Wake);
@@ -194,6 +196,7 @@ impl<S, E> Machine<S, E> {
         if let Some(at_ns) = due.into_iter().flatten().min() {
             self.schedule_step(at_ns.max(now_ns + STEP_NS_MIN));
         }
+        self.wake_space_thread(now_ns);
         ready
     }
 
@@ -215,6 +218,7 @@ impl<S, E> Machine<S, E> {
                     self.finish_step(now_ns, outputs);
                 }
             }
+            Task::AppendWal if !self.reserve_wal_space(now_ns)? => {}
             Task::AppendWal => self.append_wal_batch(now_ns)?,
             Task::FinishWal => {
                 let (completions, finished) = self.finish_wal_batch(now_ns);
@@ -225,8 +229,9 @@ impl<S, E> Machine<S, E> {
             }
             Task::PreallocateSegment(request) => drop(self.preallocate_segment(&request)),
             Task::PurgeSegment => self.purge_segment(now_ns)?,
+            Task::ManageSpace => drop(self.manage_space(now_ns)),
             Task::Checkpoint => {
-                let written = self.write_checkpoint();
+                let written = self.write_checkpoint(&[]);
                 self.push_input(now_ns, written.completion);
                 for (to, message) in written.snapshots {
                     on_effect(self, Effect::SendSnapshot(to, message))?;

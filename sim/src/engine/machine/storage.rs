@@ -6,13 +6,18 @@
 
 use quorate_core::checkpoint::Job;
 use quorate_core::disk::Disk as _;
-use quorate_core::internal::Input;
-use quorate_core::replica::{self, Work};
+use quorate_core::internal::{Input, run_repairing_checkpoint};
+use quorate_core::mvcc::View;
+use quorate_core::repair::ValueId;
+use quorate_core::replica::Work;
 use quorate_core::types::{Index, MemberId};
 use quorate_core::wal::{Purge, SegmentRequest, WalError};
 use quorate_proto::raftpb::Message;
 
 use super::{Machine, Task};
+
+/// How often the WAL writer tries again on a full disk.
+const SPACE_RETRY_NS: u64 = 100_000_000;
 
 /// The result of [`Machine::write_checkpoint`].
 pub(crate) struct Checkpointed {
@@ -34,9 +39,21 @@ impl<S, E> Machine<S, E> {
         }
     }
 
+    /// Returns whether the WAL has space for the queued work. If not, schedules another attempt.
+    pub(crate) fn reserve_wal_space(&mut self, now_ns: u64) -> Result<bool, WalError> {
+        let process = self.process_mut();
+        let has_space = process.replica.reserve(&process.wal_work)?;
+        if !has_space {
+            self.scheduled
+                .push((now_ns + SPACE_RETRY_NS, Task::AppendWal));
+        }
+        Ok(has_space)
+    }
+
     /// Writes the queued work to the WAL. `Replica::batch` then describes the batch, even after an
     /// error.
     pub(crate) fn append_wal_batch(&mut self, now_ns: u64) -> Result<(), WalError> {
+        self.process_mut().wal_batch_bytes = self.queued_wal_bytes();
         let process = self.process_mut();
         let is_copy = |work: &&Work| matches!(work, Work::Copy { .. });
         process.wal_copies_requested = process.wal_work.iter().filter(is_copy).count();
@@ -58,7 +75,10 @@ impl<S, E> Machine<S, E> {
     pub(crate) fn finish_wal_batch(&mut self, now_ns: u64) -> (Vec<Input>, Result<(), WalError>) {
         let mut completions = Vec::new();
         let process = self.process_mut();
+        process.wal_batch_bytes = 0;
         let finished = process.replica.finish_batch(&mut completions);
+        let finished = finished.and_then(|()| self.find_missing_files());
+        let process = self.process_mut();
         let damage = process.replica.take_damage();
         process.damage_search.found.extend(damage);
         if finished.is_ok() {
@@ -118,7 +138,7 @@ impl<S, E> Machine<S, E> {
     }
 
     fn request_segment(&mut self, now_ns: u64) {
-        if !self.settings.storage.prepares_segments {
+        if !self.settings.storage.prepares_segments || self.process().node.space().drops_spare {
             return;
         }
         let process = self.process_mut();
@@ -133,7 +153,10 @@ impl<S, E> Machine<S, E> {
     /// Preallocates the next WAL segment, and returns whether that succeeded. After a failure, the
     /// WAL creates the segment on demand.
     pub(crate) fn preallocate_segment(&mut self, request: &SegmentRequest) -> bool {
-        let made = request.make(&mut self.disk);
+        let made = match self.process().replica.has_large_syncs() {
+            true => request.make_unfilled(&mut self.disk),
+            false => request.make(&mut self.disk),
+        };
         let (process, is_made) = (self.process_mut(), made.is_ok());
         process.is_preallocating = false;
         match made {
@@ -149,12 +172,16 @@ impl<S, E> Machine<S, E> {
         self.schedule_disk_task(now_ns, self.settings.disk.sync_ns * 10, 0, Task::Checkpoint);
     }
 
-    /// Writes the pending checkpoint.
-    pub(crate) fn write_checkpoint(&mut self) -> Checkpointed {
+    /// Writes the pending checkpoint, and fetches any damaged values from the stores of `peers`.
+    pub(crate) fn write_checkpoint(&mut self, peers: &[View]) -> Checkpointed {
         let process = self.process_mut();
         let job = process.checkpoint.take().expect("a checkpoint is pending");
         let (index, snapshots) = (job.index(), std::mem::take(&mut process.queued_snapshots));
-        let (written, completion) = replica::run_checkpoint(&mut self.disk, *job);
+        let fetch = |ids: &[ValueId]| {
+            let copies = |id: &ValueId| Vec::from_iter(peers.iter().map(|it| it.copy_value(*id)));
+            ids.iter().flat_map(copies).collect()
+        };
+        let (written, completion) = run_repairing_checkpoint(&mut self.disk, *job, fetch);
         Checkpointed {
             completion,
             index,

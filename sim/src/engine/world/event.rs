@@ -144,7 +144,9 @@ impl Event {
                 ProcessEvent::Task(Task::FinishWal) => StepKind::Sync,
                 ProcessEvent::Task(Task::Checkpoint) | ProcessEvent::Backup(_) => StepKind::Image,
                 ProcessEvent::ReadWatchStream(_) => StepKind::Pull,
-                ProcessEvent::Task(Task::PreallocateSegment(_) | Task::PurgeSegment)
+                ProcessEvent::Task(
+                    Task::PreallocateSegment(_) | Task::PurgeSegment | Task::ManageSpace,
+                )
                 | ProcessEvent::HashQuery(_)
                 | ProcessEvent::ReadRange(_)
                 | ProcessEvent::PeerDown(_)

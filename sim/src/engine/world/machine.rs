@@ -7,7 +7,7 @@ use quorate_core::auth::Identity;
 use quorate_core::availability::Availability;
 use quorate_core::boundary::{MembersChange, Request};
 use quorate_core::error::RequestError;
-use quorate_core::internal::{Input, Output};
+use quorate_core::internal::{Input, Output, SpaceStatus};
 use quorate_core::node::Node;
 use quorate_core::repair::is_rejoining_voter;
 use quorate_core::types::{Index, MemberId, Revision, Ticket, Time};
@@ -19,6 +19,7 @@ use super::batching::HeldProposals;
 use super::event::ProcessEvent;
 use super::links::PeerLinks;
 use super::setup::progress_interval;
+use super::volumes::Pressure;
 use super::workload::call::Call;
 use super::workload::client::PROBE;
 use crate::case::options::Options;
@@ -61,6 +62,9 @@ pub(crate) struct ProcessState {
     /// The database size before the Raft node started to process its current batch of inputs. It is
     /// tracked only in runs with a storage quota.
     pub(super) size_before_step: SizeBeforeStep,
+    /// How little space or memory the member had before its latest step, and what it then decided.
+    pub(super) pressure: Pressure,
+    pub(super) space_status: SpaceStatus,
     pub(super) auto_compactor: Option<AutoCompactor>,
 }
 
@@ -312,10 +316,10 @@ impl Process {
 
     /// Saves the database size before a node step, for the quota checks.
     pub(super) fn save_size_before_step(&mut self) {
-        let view = self.node.view();
+        let (view, bytes) = (self.node.view(), self.node.size_bytes());
         let unfinished = Some(self.size_before_step).filter(|_| self.node.is_mid_request());
         self.host.size_before_step = SizeBeforeStep {
-            bytes: view.size_bytes(),
+            bytes,
             least_bytes: unfinished.map_or(view.size_bytes(), |it| it.least_bytes),
             compacted: view.compact_revision(),
             may_have_shrunk: self.node.counts().is_compacting

@@ -50,6 +50,7 @@ mod snapshots;
 mod solo;
 mod storage;
 mod trace_event;
+mod volumes;
 mod watch_admission;
 mod watches;
 mod workload;
@@ -281,7 +282,7 @@ impl World {
         for setting in plan.filter(|it| it.action.is_setting()) {
             cx.checks.coverage.count(setting.action.name());
         }
-        if cx.setup.has_quota() {
+        if cx.setup.options.can_raise_no_space() {
             cx.schedule(election_ns, Event::OperatorStep);
         }
         if cx.setup.strict_reconfig_check {
@@ -395,6 +396,7 @@ impl World {
             Task::PreallocateSegment(request) => self.preallocate_segment(member, &request),
             Task::PurgeSegment => self.purge_segment(member),
             Task::Checkpoint => self.write_checkpoint(member),
+            Task::ManageSpace => self.manage_space(member),
         }
     }
 }

@@ -29,6 +29,7 @@ const UNREACHABLE_PPM: u32 = 300_000;
 
 impl World {
     pub(super) fn step_node(&mut self, member: MemberId) -> Checked {
+        self.size_volume(member)?;
         let now_ns = self.cx.now_ns;
         let now = self.cx.machines[&member].clock.read(now_ns);
         let machine = &mut self.cx.machines[&member];
@@ -61,6 +62,7 @@ impl World {
         if self.cx.setup.has_quota() {
             process.track_shrinking(&outputs);
         }
+        self.check_shortage(member)?;
         self.observe_adaptive_actions(member, &mut decisions)?;
         for decision in &decisions {
             self.trace_policy_decision(member, decision.step);

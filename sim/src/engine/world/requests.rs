@@ -16,6 +16,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::event::Event;
+use super::faults::bit_rot::depends_on_damage;
 use super::machine::PendingRequest;
 use super::workload::call::{Call, alarm_call};
 use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
@@ -140,7 +141,8 @@ impl World {
         if call.is_serializable_read() {
             return self.local_read(member, client, &call);
         }
-        if client != OPERATOR && self.reject_over_quota(member, &call)? {
+        let is_damaged = matches!(&call, Call::Propose(it) if client < self.workload.clients.len() && depends_on_damage(&self.cx, member, it));
+        if is_damaged || client != OPERATOR && self.reject_over_quota(member, &call)? {
             return self.finish_client_operation(client, &call, &ClientResult::Failed);
         }
         let identity = self.identity(member, client);
@@ -148,7 +150,7 @@ impl World {
         let leader = self.cx.leader();
         let process = self.cx.machines.process_mut(member);
         let size_bytes = match self.cx.setup.has_quota() {
-            true => process.node.view().size_bytes(),
+            true => process.node.size_bytes(),
             false => 0,
         };
         let ticket = Ticket(process.ids.take());
@@ -260,7 +262,7 @@ impl World {
         if !self.cx.setup.has_quota() || self.cx.checks.is_quota_bypassed {
             return Ok(false);
         }
-        let size_bytes = self.cx.machines.process(member).node.view().size_bytes();
+        let size_bytes = self.cx.machines.process(member).node.size_bytes();
         if fits_quota(size_bytes, cost_bytes(request), self.cx.setup.quota_bytes()) {
             return Ok(false);
         }
@@ -288,6 +290,7 @@ impl World {
         cancellation::check_canceled_write(cx, member, ticket, &pending, &result)?;
         let is_fault_free = cx.is_injecting_faults
             && cx.setup.options.is_fault_free()
+            && cx.checks.were_short.is_empty()
             && self.application.is_none();
         let (checks, machine) = (&mut cx.checks, &cx.machines[&member]);
         checks.check_response(

@@ -37,6 +37,8 @@ pub(crate) struct Setup {
     pub(super) policies: Policies,
     /// Whether the members run with `--auto-rejoin`.
     pub(super) auto_rejoin: bool,
+    /// The settings that give members finite volumes.
+    pub(super) volumes: Vec<Action>,
     pub(super) cluster: ClusterId,
     pub(super) learners_max: usize,
     /// The initial cluster configuration, which every initial member starts with.
@@ -63,9 +65,12 @@ impl Setup {
         let strict_reconfig_check = Stream::new(seed, Purpose::Options, 3).chance(strict_ppm);
         let has_small_batches = options.actions().any(|it| it == Action::SmallBatches);
         let auto_rejoin = options.actions().any(|it| it == Action::AutoRejoin);
+        let is_volume =
+            |it: &Action| matches!(it, Action::FiniteDisks { .. } | Action::SmallDisks { .. });
         Self {
             seed,
             auto_rejoin,
+            volumes: options.actions().filter(is_volume).collect(),
             sizes_seed: if has_small_batches { mix(seed) | 1 } else { 0 },
             options,
             policies: Policies::default(),

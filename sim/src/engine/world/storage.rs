@@ -7,6 +7,7 @@ use quorate_core::types::MemberId;
 use quorate_core::wal::{SegmentRequest, WalError};
 
 use super::World;
+use super::faults::bit_rot::reachable_stores;
 use super::machine::Machine;
 use super::trace_event::MemberEvent;
 use crate::check::outcome::{Checked, violation};
@@ -16,6 +17,14 @@ use crate::runtime::record::notes::Note;
 
 impl World {
     pub(super) fn append_wal_batch(&mut self, member: MemberId) -> Checked {
+        match self.cx.drive(member, Machine::reserve_wal_space) {
+            Ok(true) => {}
+            Ok(false) => {
+                self.cx.count("WAL waited for space");
+                return Ok(());
+            }
+            Err(error) => return self.on_wal_error(member, &error),
+        }
         let appended = self.cx.drive(member, Machine::append_wal_batch);
         let batch = self.cx.machines.process(member).replica.batch();
         for index in batch.installed.clone() {
@@ -90,8 +99,9 @@ impl World {
     }
 
     pub(super) fn write_checkpoint(&mut self, member: MemberId) -> Checked {
+        let peers = reachable_stores(&self.cx, member);
         let machine = &mut self.cx.machines[&member];
-        let checkpointed = machine.write_checkpoint();
+        let checkpointed = machine.write_checkpoint(&peers);
         if machine.disk.is_powered_off() {
             return self.lose_power(member);
         }
@@ -117,6 +127,16 @@ impl World {
         Ok(())
     }
 
+    pub(super) fn manage_space(&mut self, member: MemberId) -> Checked {
+        if self.cx.drive(member, Machine::manage_space) > 0 {
+            self.cx.count("optional files deleted");
+        }
+        match self.cx.machines[&member].disk.is_powered_off() {
+            true => self.lose_power(member),
+            false => Ok(()),
+        }
+    }
+
     /// Handles a WAL error. If an injected fault explains the error, the simulated member exits.
     /// Otherwise the error indicates a bug, and is returned as a property violation.
     pub(super) fn on_wal_error(&mut self, member: MemberId, error: &WalError) -> Checked {
@@ -132,6 +152,10 @@ impl World {
                     true => violation(Symptom::MissingSnapshotFile, detail),
                     false => violation(Symptom::MissingWalFile, detail),
                 }
+            }
+            WalError::Disk(error) if error.kind == DiskErrorKind::Full => {
+                let detail = format!("{} exited on a full disk: {error}", show::member(member));
+                violation("space.exit", detail)
             }
             WalError::Disk(_) => self.exit_on_disk_error(member),
             // Only a read can run into damage, and the member must repair that without exiting.

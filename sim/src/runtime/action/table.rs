@@ -244,6 +244,19 @@ actions! {
         /// Makes every member read half of its values from files, as it otherwise does for some
         /// seeds.
         Offload = "offload", "file-backed values", "on", Setting, targets_all;
+        /// Gives every member a volume of this share of the data, plus a few WAL segments. The
+        /// volumes grow with the data.
+        FiniteDisks { percent: Count(220, 100_000) => Fixed(220) }
+            = "finite-disks", "finite volumes", "on", Setting, targets_all;
+        /// Gives the first `members` members a volume that is full once the data has grown by `room`.
+        SmallDisks {
+            room: Bytes(8_000, 1 << 30) => Fixed(16_000),
+            members: Count(1, VOTERS) => Fixed(VOTERS),
+        }
+            = "small-disks", "small volumes", "on", Setting, targets_all;
+        /// Reports memory pressure: 1 calls for a checkpoint, 2 delays entries, 3 rejects writes.
+        LowMemory { level: Count(1, 3) => Between(1, 3) }
+            = "low-memory", "memory pressure", "on", Interval, needs_process;
         /// Gives every member `--auto-rejoin`. The next nine actions have no effect without it.
         AutoRejoin = "auto-rejoin", "--auto-rejoin", "on", Setting, targets_all;
         /// Restarts the machine with an empty disk.

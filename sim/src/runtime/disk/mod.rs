@@ -26,6 +26,7 @@ mod directories;
 mod sectors;
 #[cfg(test)]
 mod tests;
+mod volume;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -53,6 +54,8 @@ struct DiskState {
     tree: Tree,
     stream: Stream,
     faults: DiskFaults,
+    /// The size of the volume. Unlike the capacity in `faults`, it is not a fault.
+    volume_bytes: Option<u64>,
     /// The sequence number of the machine's current process, incremented by each crash.
     process: u64,
     /// The number of disk operations that will still complete before the simulator cuts the power.
@@ -160,6 +163,7 @@ impl SimDisk {
             tree: Tree::new(),
             stream,
             faults,
+            volume_bytes: None,
             process: 1,
             crash_point: None,
             is_powered_off: false,
@@ -282,11 +286,6 @@ impl SimDisk {
         self.state.borrow_mut().faults.torn_ppm = ppm;
     }
 
-    /// Sets the disk's capacity in bytes, or removes the limit.
-    pub fn set_capacity(&self, bytes: Option<u64>) {
-        self.state.borrow_mut().faults.capacity_bytes = bytes;
-    }
-
     /// Disables all further faults. Sectors that are already corrupted stay corrupted.
     pub fn heal(&self) {
         let mut state = self.state.borrow_mut();
@@ -294,11 +293,6 @@ impl SimDisk {
         state.crash_point = None;
         state.fail_sync = false;
         state.write_fault = None;
-    }
-
-    /// Returns the total size of all files, in bytes.
-    pub fn bytes_used(&self) -> u64 {
-        self.state.borrow().tree.bytes_used() as u64
     }
 
     /// Returns a copy of this disk that holds only the synced data. The copy injects no faults, and
@@ -355,19 +349,6 @@ impl SimDisk {
         Ok(completes)
     }
 
-    fn check_capacity(&self, operation: Operation<'_>, extra_bytes: u64) -> Result<(), DiskError> {
-        let mut state = self.state.borrow_mut();
-        let Some(capacity) = state.faults.capacity_bytes else {
-            return Ok(());
-        };
-        if state.tree.bytes_used() as u64 + extra_bytes > capacity {
-            state.counts.full += 1;
-            let message = "no space left on device";
-            return Err(operation.error(DiskErrorKind::Full, message));
-        }
-        Ok(())
-    }
-
     /// Applies an atomic directory change. If power is cut during this operation, the change is
     /// applied either fully or not at all.
     fn change_directory(
@@ -420,6 +401,16 @@ impl Disk for SimDisk {
             inode.map(|_| ())
         })?;
         Ok(self.file(inode.expect("a successful create sets the inode"), path))
+    }
+
+    fn free_bytes(&self, _: &str) -> Option<u64> {
+        let capacity = self.capacity()?;
+        Some(capacity.saturating_sub(self.bytes_used()))
+    }
+
+    fn file_bytes(&self, path: &str) -> Option<u64> {
+        let tree = &self.state.borrow().tree;
+        Some(tree.file(tree.find(path)?)?.current().len() as u64)
     }
 
     fn open(&mut self, path: &str) -> Result<SimFile, DiskError> {

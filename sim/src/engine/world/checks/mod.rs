@@ -62,6 +62,10 @@ pub(crate) struct Checkers {
     /// This is set while the run tests corruption detection. In that phase, the CORRUPT alarm must
     /// be raised, and writes must then be rejected because of that alarm.
     pub(crate) is_quota_bypassed: bool,
+    /// The members that have been short of disk space or memory.
+    pub(crate) were_short: BTreeSet<MemberId>,
+    /// The largest size of any store so far, in runs with finite volumes.
+    pub(crate) data_bytes_max: u64,
     pub(crate) timeliness: Timeliness,
     hashes: Hashes,
     metadata: Metadata,
@@ -94,6 +98,8 @@ impl Checkers {
             leases: lease_checker(setup),
             history: HistoryRecorder::default(),
             is_quota_bypassed: false,
+            were_short: BTreeSet::new(),
+            data_bytes_max: 0,
             timeliness: Timeliness::new(setup),
             hashes: Hashes::default(),
             metadata: Metadata::default(),

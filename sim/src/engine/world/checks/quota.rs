@@ -69,7 +69,7 @@ impl Checkers {
         let added: u64 = applied
             .map(|it| 2 * it.entry.payload().len() as u64 + ROW_BYTES_MAX)
             .sum();
-        let size_bytes = process.node.view().size_bytes();
+        let size_bytes = process.node.size_bytes();
         let peak = process.size_before_step.bytes.max(size_bytes) + added;
         let quota = self.setup.quota_bytes() as u64;
         quota::check_no_space(&mut self.facts, member, request, peak, quota)?;
@@ -102,18 +102,19 @@ impl Checkers {
         quota::check_size(&mut self.facts, member, sizes, &kvs).shows(Symptom::UnderestimatedSize)
     }
 
-    /// Checks that a committed NOSPACE alarm is plausible: the run must have a storage quota, and
-    /// the alarm must name a known member.
+    /// Checks that a committed NOSPACE alarm is plausible: it must name a known member that has a
+    /// storage quota, or that has been short of disk space or memory.
     pub(crate) fn check_no_space_alarm(
         &mut self,
         machines: &Machines,
         member: MemberId,
     ) -> Checked {
-        let is_possible = self.setup.has_quota() && machines.contains_key(&member);
+        let is_possible = self.setup.has_quota() && machines.contains_key(&member)
+            || self.were_short.contains(&member);
         self.facts
             .check(Symptom::AlarmWithoutQuota, is_possible, || {
                 let member = show::member(member);
-                format!("NOSPACE was raised for {member}, which has no quota")
+                format!("NOSPACE was raised for {member}, which has no quota and no shortage")
             })?;
         self.owes_alarm.clear();
         self.count("alarm: NOSPACE");

@@ -310,6 +310,11 @@ impl Checkers {
         if is_no_space && self.check_no_space_error(process, ticket.0, request)? {
             return Ok(());
         }
+        // A member that is short of space, or whose peer is, rejects a write before proposing it.
+        let is_unproposed = is_no_space && self.ledger.indexes_of(ticket.0).is_empty();
+        if is_unproposed && !self.were_short.is_empty() {
+            return Ok(());
+        }
         if !self.exempts_altered(process.member) {
             let committed = pending.commit_at_arrival;
             linearizability::check_write(

@@ -27,6 +27,7 @@ use crate::check::timely::purges::Retention;
 use crate::check::timely::watches::OwedResponses;
 use crate::engine::world::machine::{Machine, Machines, PendingRequest, Process};
 use crate::engine::world::setup::{OUTLIER_DELAYS, Setup};
+use crate::engine::world::volumes::Pressure;
 use crate::engine::world::workload::call::{Call, Reply};
 use crate::runtime::member_map::MemberMap;
 
@@ -357,6 +358,8 @@ impl Checkers {
         if !node.damage().is_empty() {
             timers.checkpoints.on_damage();
         }
+        timers.checkpoints.is_short = process.pressure > Pressure::None;
+        timers.retention.is_short = timers.checkpoints.is_short;
         timers
             .checkpoints
             .on_step(facts, ledger, step, store_bytes)?;

@@ -3,8 +3,11 @@
 //!
 //! Requests that need a damaged value may fail until it is repaired. Serving one fails the run.
 
+use quorate_core::internal::ValueReads;
+use quorate_core::mvcc::View;
 use quorate_core::repair::{Cause, ValueCopy, ValueQuery};
 use quorate_core::types::MemberId;
+use quorate_proto::etcdserverpb as pb;
 
 use super::state::Faults;
 use crate::check::outcome::Checked;
@@ -66,6 +69,31 @@ pub(crate) fn fetch_values(
     Ok(())
 }
 
+/// Returns the stores from which `member` can fetch damaged values.
+pub(crate) fn reachable_stores(cx: &Context, member: MemberId) -> Vec<View> {
+    let responds = |id: &MemberId| !cx.machines[id].is_paused && cx.network.is_linked(member, *id);
+    let peers = cx.machines.peers_of(member).into_iter().filter(responds);
+    peers
+        .filter_map(|id| Some(cx.machines.node(id)?.view()))
+        .collect()
+}
+
+/// Returns whether `member` rejects `request` before it is proposed, because its outcome depends on
+/// a damaged value. Half of the members behave like earlier releases, which propose it.
+pub(crate) fn depends_on_damage(
+    cx: &Context,
+    member: MemberId,
+    request: &pb::InternalRaftRequest,
+) -> bool {
+    if !cx.machines.has_bit_rot(member) || member.0.is_multiple_of(2) {
+        return false;
+    }
+    let view = cx.machines.process(member).node.view();
+    let reads = request.put.as_ref().map(ValueReads::of_put);
+    let reads = reads.or_else(|| request.txn.as_ref().map(ValueReads::of_txn));
+    reads.is_some_and(|it| !it.are_in_memory(&view) && it.verify(&view).is_err())
+}
+
 /// Returns whether `member` reaches a quorum of other voters.
 fn is_dispensable(cx: &Context, member: MemberId) -> bool {
     let responds =
@@ -84,7 +112,10 @@ pub(crate) fn check_exit_for_value(
     if !process.awaits_values() || machine.has_lost_files || !matches!(cause, Cause::Damaged(_)) {
         return Ok(false);
     }
-    let is_allowed = process.was_dispensable || is_dispensable(cx, member);
+    let is_alone = cx.applied_membership(member).voters.len()
+        + cx.applied_membership(member).learners.len()
+        == 1;
+    let is_allowed = is_alone || process.was_dispensable || is_dispensable(cx, member);
     cx.count("stopped by damage");
     cx.checks.expect("repair.quorum", is_allowed, || {
         format!(

@@ -13,7 +13,7 @@ mod triggers;
 mod unplanned;
 
 use quorate_core::checkpoint::{self, DATABASE, Loaded};
-use quorate_core::internal::Input;
+use quorate_core::internal::{Input, MemoryPressure};
 use quorate_core::types::MemberId;
 
 use super::event::Event;
@@ -184,6 +184,13 @@ impl World {
                 return backups.map_or(Ok(false), |it| it.inject(cx, action, target, stream));
             }
             Action::Backups { .. } | Action::BackupScript { .. } | Action::SmallBatches => {}
+            Action::LowMemory { level } => {
+                use MemoryPressure::{Critical, Exhausted, Releasable};
+                let pressure = [Releasable, Critical, Exhausted][level as usize - 1];
+                cx.drive(member, |it, now_ns| {
+                    it.set_memory_pressure(now_ns, pressure)
+                });
+            }
             Action::CutLink => return Ok(faults.cut_link(cx, number, member)),
             Action::FalseSuspicion => {
                 return Ok(availability::report_false_exit(cx, member));
@@ -203,6 +210,8 @@ impl World {
             | Action::Retire => return self.inject_data_loss(number, member, action),
             Action::AutoRejoin
             | Action::Offload
+            | Action::FiniteDisks { .. }
+            | Action::SmallDisks { .. }
             | Action::NotAdaptive { .. }
             | Action::Scrub { .. } => {
                 unreachable!("a setting is never injected")
@@ -326,6 +335,11 @@ impl World {
                 machine.clock.set_rate(now_ns, 1_000_000);
                 self.cx.wake(member);
             }
+            Action::LowMemory { .. } => {
+                cx.drive(member, |it, now_ns| {
+                    it.set_memory_pressure(now_ns, MemoryPressure::None)
+                });
+            }
             Action::SlowDisk(_) => machine.disk_delay_factor = 1,
             Action::StalledDisk => machine.stalled_until_ns = now_ns,
             Action::FullDisk(_) => machine.disk.set_capacity(None),
@@ -363,7 +377,7 @@ impl Faults {
         match action {
             Action::Fuse(operations) => disk.set_crash_point(*operations),
             Action::FailedSync => disk.fail_next_sync(),
-            Action::FullDisk(free_bytes) => disk.set_capacity(Some(disk.bytes_used() + free_bytes)),
+            Action::FullDisk(free_bytes) => disk.fill(*free_bytes),
             Action::SlowDisk(factor) => machine.disk_delay_factor = *factor,
             Action::StalledDisk => {
                 let length_ns = self.states[number].plan.until.latest_ns();

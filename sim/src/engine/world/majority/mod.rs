@@ -104,6 +104,12 @@ impl Majority {
         self.end_episode();
     }
 
+    /// Suspends the checks until the voters have settled again, because a member may delay entries.
+    pub(super) fn on_shortage(&mut self) {
+        self.voters.clear();
+        self.end_episode();
+    }
+
     /// Records that `member` believes `peer` to be dead. The others must still keep their leader.
     pub(super) fn on_peer_down(&mut self, member: MemberId, peer: MemberId) {
         if self.tenure.is_some_and(|(leader, ..)| leader == peer) {

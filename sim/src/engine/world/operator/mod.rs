@@ -2,7 +2,7 @@
 //! after the faults heal.
 //!
 //! To clear NOSPACE, the operator deletes keys, compacts, waits until every member has free space,
-//! and disarms the alarm.
+//! and disarms an alarm for the quota. An alarm for a full volume must end by itself.
 
 mod membership;
 
@@ -10,6 +10,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quorate_core::boundary::MembersChange;
+use quorate_core::internal::Shortage;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -25,6 +26,9 @@ const POLL_NS: u64 = 150_000_000;
 /// The simulated operator disarms the NOSPACE alarm only when every member is at least this many
 /// bytes below its storage quota.
 const MIN_FREE_BYTES: u64 = 4_000;
+
+/// The election timeouts after which the operator disarms the alarm of an absent member.
+const ORPHAN_ELECTIONS: u64 = 20;
 
 /// The state of the simulated operator.
 pub(crate) struct Operator {
@@ -43,6 +47,8 @@ pub(crate) struct Operator {
     /// The number of committed membership changes that the machines reflect.
     followed: usize,
     is_step_scheduled: bool,
+    /// Since when a member that stays faulty has had an alarm.
+    orphaned_since_ns: Option<u64>,
 }
 
 impl Operator {
@@ -57,6 +63,7 @@ impl Operator {
             removed: Vec::new(),
             followed: 0,
             is_step_scheduled: false,
+            orphaned_since_ns: None,
         }
     }
 
@@ -65,7 +72,7 @@ impl Operator {
         self.job.is_none() && self.resizes.is_empty() && self.removed.is_empty()
     }
 
-    /// Schedules the next poll. If NOSPACE is raised, returns the member to send requests to, and
+    /// Schedules the next poll. If NOSPACE is raised or a volume is full, returns the member to send requests to, and
     /// whether any member is short of space. With `healed`, only those members count.
     pub(super) fn poll_alarms(
         &mut self,
@@ -74,14 +81,46 @@ impl Operator {
     ) -> Option<(MemberId, bool)> {
         cx.schedule_after(self.alarm_stream.with_tail(POLL_NS), Event::OperatorStep);
         let members = healed.map_or(cx.machines.members(), |it| it.iter().copied().collect());
-        let size_of = |member| Some((member, cx.machines.node(member)?.view().size_bytes()));
-        let running: Vec<_> = members.into_iter().filter_map(size_of).collect();
-        if !cx.checks.has_no_space() || running.is_empty() {
+        let is_orphaned = self.has_orphaned_alarm(cx, healed);
+        let node_of = |member| Some((member, cx.machines.node(member)?));
+        let running: Vec<_> = members.into_iter().filter_map(node_of).collect();
+        // An alarm for a shortage must end by itself once the operator has freed space.
+        let has_shortage = running
+            .iter()
+            .any(|it| it.1.space().shortage == Some(Shortage::Disk));
+        let has_shortage = has_shortage && cx.setup.options.can_fill_up();
+        let has_quota_alarm = cx.setup.has_quota() && cx.checks.has_no_space();
+        if !has_shortage && !has_quota_alarm && !is_orphaned || running.is_empty() {
             return None;
         }
         let quota = cx.setup.quota_bytes() as u64;
-        let is_full = running.iter().any(|it| it.1 + MIN_FREE_BYTES >= quota);
+        let is_full = has_shortage
+            || running
+                .iter()
+                .any(|it| it.1.size_bytes() + MIN_FREE_BYTES >= quota);
         Some((self.alarm_stream.pick(&running).0, is_full))
+    }
+
+    /// Returns whether the alarm of an absent member has lasted too long. A leader clears such an alarm
+    /// only if it has that member's last health report.
+    fn has_orphaned_alarm(
+        &mut self,
+        cx: &mut Context,
+        healed: Option<&BTreeSet<MemberId>>,
+    ) -> bool {
+        let is_absent = |it: &pb::AlarmMember| {
+            healed.is_some_and(|healed| !healed.contains(&MemberId(it.member_id)))
+        };
+        if !cx.checks.has_no_space() || !cx.checks.ledger.model().alarms().iter().any(is_absent) {
+            self.orphaned_since_ns = None;
+            return false;
+        }
+        let since_ns = *self.orphaned_since_ns.get_or_insert(cx.now_ns);
+        let is_orphaned = cx.now_ns > since_ns + ORPHAN_ELECTIONS * cx.setup.election_ns();
+        cx.checks.coverage.exempts(
+            is_orphaned,
+            "exempt: automatic end of an absent member's alarm",
+        )
     }
 
     /// Returns the requests that disarm the NOSPACE alarms. If a member `is_full`, returns a

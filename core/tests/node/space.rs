@@ -1,0 +1,172 @@
+//! Tests how members handle a shortage of disk space or memory.
+
+use std::time::Duration;
+
+use quorate_core::MemberId;
+use quorate_core::RequestError;
+use quorate_core::availability::Condition;
+use quorate_core::boundary::MembersChange;
+use quorate_core::checkpoint::DATABASE;
+use quorate_core::disk::Disk as _;
+use quorate_core::internal::{DiskSpace, Input, MemoryPressure, Shortage};
+use quorate_proto::etcdserverpb as pb;
+
+use super::availability::cluster;
+use super::cluster::Cluster;
+
+const SMALL: u64 = 600_000;
+const SECOND: Duration = Duration::from_secs(1);
+
+fn value() -> String {
+    "v".repeat(4000)
+}
+
+impl Cluster {
+    /// Reports the member's files. All entries count as closed segments.
+    pub(crate) fn measure_space(&mut self, id: u64) {
+        let Some(&capacity) = self.volumes.get(&id) else {
+            return;
+        };
+        let disk = &self.disks[&id];
+        let checkpoint = disk.files.file_bytes(DATABASE).unwrap_or(0);
+        let closed_segments = disk
+            .entries
+            .values()
+            .map(|it| it.payload().len() as u64)
+            .sum();
+        let space = DiskSpace {
+            free: capacity.checked_sub(checkpoint + closed_segments).unwrap(),
+            checkpoint,
+            closed_segments,
+            segment_max: 4096,
+            ..DiskSpace::default()
+        };
+        self.handle(id, Input::SpaceMeasured(space));
+    }
+
+    fn has_alarm(&self, id: u64) -> bool {
+        !self.status(id).alarms.is_empty()
+    }
+
+    fn delete_all_and_compact(&mut self, id: u64) {
+        let delete = pb::DeleteRangeRequest {
+            key: "key".into(),
+            range_end: "kez".into(),
+            prev_kv: false,
+        };
+        self.apply(id, |it| it.delete_range = Some(delete));
+        self.compact(id, self.status(id).revision.0, true).unwrap();
+    }
+
+    fn exhaust_memory(&mut self, id: u64) {
+        self.handle(id, Input::MemoryMeasured(MemoryPressure::Exhausted));
+        self.run_until("the alarm", |it| it.has_alarm(1) && it.has_alarm(id));
+        self.run_for(SECOND);
+    }
+}
+
+#[test]
+fn equal_volumes_raise_an_alarm_that_ends_after_a_deletion() {
+    let mut cluster = cluster(3);
+    cluster.volumes = (1..=3).map(|id| (id, SMALL)).collect();
+    let error = (0..200).find_map(|it| cluster.put(1, &format!("key{it}"), &value()).err());
+    assert_eq!(error, Some(RequestError::NoSpace));
+    assert!(cluster.status(1).size_bytes > SMALL * 2 / 5);
+    cluster.run_for(5 * SECOND);
+    assert!(cluster.has_alarm(1));
+    cluster.delete_all_and_compact(2);
+    cluster.run_until("the alarm ends", |it| !it.has_alarm(3));
+    cluster.put(3, "key", &value()).unwrap();
+}
+
+#[test]
+fn one_small_volume_stops_only_its_member_until_the_data_shrinks() {
+    let mut cluster = cluster(3);
+    cluster.volumes = [(1, SMALL), (2, 100 * SMALL), (3, 100 * SMALL)].into();
+    for number in 0..150 {
+        cluster.put(2, &format!("key{number}"), &value()).unwrap();
+    }
+    cluster.run_for(5 * SECOND);
+    assert!(cluster.leader() != 1 && !cluster.has_alarm(2));
+    assert_eq!(
+        cluster.node(1).availability().condition,
+        Condition::DiskFull
+    );
+    cluster.delete_all_and_compact(2);
+    cluster.checkpoint(cluster.leader());
+    cluster.wait_until_caught_up(1);
+    cluster.run_until("the recovery", |it| it.nodes[&1].space().shortage.is_none());
+    cluster.put(1, "key", &value()).unwrap();
+}
+
+#[test]
+fn failing_checkpoints_bound_the_wal_with_an_alarm() {
+    let mut cluster = Cluster::new(1);
+    (cluster.checkpoint_bytes_min, cluster.quota_bytes) = (100_000, -1);
+    cluster.restart_all();
+    (cluster.volumes, cluster.failing_checkpoints) = ([(1, 1 << 40)].into(), u64::MAX);
+    let error = (0..2000).find_map(|_| {
+        let _ = cluster.compact(1, cluster.status(1).revision.0, true);
+        cluster.put(1, "key", &value()).err()
+    });
+    assert_eq!(error, Some(RequestError::NoSpace));
+    assert_eq!(
+        cluster.node(1).space().shortage,
+        Some(Shortage::Checkpoints)
+    );
+    cluster.run_until("the alarm", |it| it.has_alarm(1));
+    cluster.failing_checkpoints = 0;
+    cluster.run_until("the alarm ends", |it| !it.has_alarm(1));
+}
+
+#[test]
+fn memory_pressure_starts_a_checkpoint_and_rejects_nothing() {
+    let mut cluster = Cluster::new(1);
+    cluster.put(1, "key", &value()).unwrap();
+    cluster.handle(1, Input::MemoryMeasured(MemoryPressure::Releasable));
+    cluster.put(1, "key", &value()).unwrap();
+    assert!(!cluster.checkpoints.is_empty() && !cluster.has_alarm(1));
+}
+
+#[test]
+fn a_memory_alarm_ends_when_its_member_recovers_dies_or_is_removed() {
+    let endings: [fn(&mut Cluster); 3] = [
+        |it| it.handle(3, Input::MemoryMeasured(MemoryPressure::None)),
+        |it| drop(it.nodes.remove(&3)),
+        |it| {
+            drop(
+                it.change_members(1, MembersChange::Remove(MemberId(3)))
+                    .unwrap(),
+            )
+        },
+    ];
+    for end in endings {
+        let mut cluster = cluster(3);
+        cluster.connect_all();
+        cluster.exhaust_memory(3);
+        assert_eq!(cluster.put(1, "key", ""), Err(RequestError::NoSpace));
+        end(&mut cluster);
+        cluster.run_until("the alarm ends", |it| !it.has_alarm(1));
+    }
+}
+
+#[test]
+fn an_alarm_is_raised_only_once_its_cause_would_survive_a_crash() {
+    let mut cluster = Cluster::new(1);
+    cluster.handle(1, Input::MemoryMeasured(MemoryPressure::Exhausted));
+    cluster.run_steps(10);
+    assert!(cluster.node(1).space().owns_alarm && !cluster.has_alarm(1));
+    cluster.handle(1, Input::AlarmRecorded(true));
+    cluster.run_steps(10);
+    assert!(cluster.has_alarm(1));
+}
+
+#[test]
+fn an_alarm_that_no_shortage_caused_waits_for_the_operator() {
+    let mut cluster = cluster(3);
+    cluster.set_no_space(1, 3, true);
+    cluster.run_for(5 * SECOND);
+    cluster.nodes.remove(&3);
+    cluster.run_for(20 * SECOND);
+    assert!(cluster.has_alarm(1));
+}

@@ -1,0 +1,153 @@
+//! Tests members on small volumes, each of which is a tmpfs in a private mount namespace.
+
+use std::path::Path;
+use std::process::Command;
+
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_testkit::requests::physical_compaction;
+use quorate_testkit::{Cluster, Member, http, in_network_namespace, requests, retry, wait_until};
+
+use crate::quota::NO_SPACE;
+
+const VALUE_BYTES: usize = 200_000;
+
+pub(crate) fn mount_tmpfs(path: &Path, options: &str) {
+    std::fs::create_dir_all(path).unwrap();
+    let mut mount = Command::new("mount");
+    mount.args(["-t", "tmpfs", "-o", options, "tmpfs"]);
+    assert!(mount.arg(path).status().unwrap().success());
+}
+
+/// Puts the member's data on a new tmpfs.
+pub(crate) fn on_tmpfs(mut member: Member, options: &str) -> Member {
+    // A mount inside the member's temporary directory would keep that from being deleted.
+    member.data_dir = Path::new(env!("CARGO_TARGET_TMPDIR"))
+        .join("mount")
+        .join(&member.name);
+    mount_tmpfs(&member.data_dir, options);
+    member
+}
+
+async fn put(member: &Member, number: u8) -> Result<i64, tonic::Status> {
+    member
+        .try_put(&format!("k{number:03}"), vec![number; VALUE_BYTES])
+        .await
+}
+
+/// Deletes the keys from `first` on, and compacts.
+async fn free(member: &Member, first: u8) {
+    let delete = Request::RequestDeleteRange(requests::delete(&format!("k{first:03}"), "l"));
+    let deleted = member.kv().txn(requests::txn([delete])).await.unwrap();
+    let revision = deleted.into_inner().header.unwrap().revision;
+    member
+        .kv()
+        .compact(physical_compaction(revision))
+        .await
+        .unwrap();
+}
+
+fn is_full(member: &Member) -> bool {
+    let metrics = http::get(&member.client_address(), "/metrics").body;
+    metrics.contains("quorate_shortage{cause=\"disk\"} 1")
+}
+
+#[tokio::test]
+#[ignore = "needs network namespaces"]
+async fn three_full_members_recover_after_a_restart_and_a_deletion() {
+    if !in_network_namespace() {
+        return;
+    }
+    let mut members = Cluster::temporary(3)
+        .map(|it| on_tmpfs(it, "size=80m"))
+        .started();
+    let mut count = 0;
+    let error = loop {
+        match put(&members[0], count).await {
+            Ok(_) => count += 1,
+            Err(error) => break error,
+        }
+    };
+    assert!(
+        error.message() == NO_SPACE && count > 100,
+        "{count}: {error}"
+    );
+    members.check_alive().unwrap();
+    members.kill();
+    members.start();
+    for number in 0..count {
+        let value = members[1].get(&format!("k{number:03}")).await.unwrap();
+        assert!(value == vec![number; VALUE_BYTES]);
+    }
+    free(&members[2], count / 2).await;
+    for member in members.iter() {
+        member.defragment().await;
+    }
+    retry::until_accepted(NO_SPACE, async || put(&members[0], 0).await).await;
+    members.check_alive().unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs network namespaces"]
+async fn one_small_volume_stops_no_write_and_its_member_returns() {
+    if !in_network_namespace() {
+        return;
+    }
+    let mut sizes = ["size=40m", "size=400m", "size=400m"].into_iter();
+    let members = Cluster::temporary(3).map(|it| on_tmpfs(it, sizes.next().unwrap()));
+    let mut members = members.started();
+    for number in 0..200 {
+        put(&members[1], number).await.unwrap();
+    }
+    wait_until("the member is full", async || is_full(&members[0])).await;
+    free(&members[1], 10).await;
+    members[members.leader().await].defragment().await;
+    wait_until("the member has recovered", async || !is_full(&members[0])).await;
+    let revision = members[1].put("after", "").await;
+    wait_until("the member has caught up", async || {
+        members[0].status().await.header.unwrap().revision == revision
+    })
+    .await;
+    assert_eq!(
+        members[0].hash_kv(revision).await,
+        members[1].hash_kv(revision).await
+    );
+    members.check_alive().unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs network namespaces"]
+async fn constant_data_survives_ten_times_its_size_in_updates() {
+    if !in_network_namespace() {
+        return;
+    }
+    // 20 MB of values, and a tenth of that as history.
+    let member = on_tmpfs(Member::single(), "size=80m").started();
+    for number in (0..100).cycle().take(1100) {
+        let revision = put(&member, number).await.unwrap();
+        if number % 10 == 0 {
+            member
+                .kv()
+                .compact(physical_compaction(revision))
+                .await
+                .unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs network namespaces"]
+async fn a_member_outlasts_another_program_that_fills_its_volume() {
+    if !in_network_namespace() {
+        return;
+    }
+    let mut member = on_tmpfs(Member::single(), "size=80m").started();
+    put(&member, 1).await.unwrap();
+    let other = member.data_dir.join("other");
+    std::fs::write(&other, vec![0; 80 << 20]).unwrap_err();
+    wait_until("a write fails", async || put(&member, 2).await.is_err()).await;
+    assert!(is_full(&member) && member.has_key("k001").await);
+    member.kill();
+    member.start();
+    std::fs::remove_file(other).unwrap();
+    retry::until_accepted(NO_SPACE, async || put(&member, 3).await).await;
+}

@@ -1,0 +1,125 @@
+//! The space thread, and the WAL writer's care for its files.
+//!
+//! The disk is measured during node steps, so measuring adds no events and consumes no random values.
+
+use quorate_core::internal::{DiskSpace, Input, MemoryPressure, SpaceMonitor};
+use quorate_core::node::Node;
+use quorate_core::replica::Work;
+use quorate_core::types::Time;
+use quorate_core::wal::{self, WalError};
+
+use super::{Machine, Task};
+use crate::runtime::disk::SimDisk;
+
+/// An upper bound on the bytes that an entry counts for, in addition to its payload.
+const ENTRY_OVERHEAD_BYTES: u64 = 100;
+
+/// The space thread of a running member.
+pub(crate) struct SpaceThread {
+    monitor: SpaceMonitor<SimDisk>,
+    /// The latest measurement, and the disk's operation count and capacity at that time.
+    pub(crate) measured: Option<DiskSpace>,
+    disk_version: (u64, Option<u64>),
+    /// The pressure that an injected fault has reported to the node.
+    pub(crate) memory: MemoryPressure,
+    is_scheduled: bool,
+}
+
+impl SpaceThread {
+    pub(super) fn new(disk: &SimDisk, wal: wal::Options, node: &mut Node) -> Self {
+        let monitor = SpaceMonitor::new(disk.clone(), wal);
+        if monitor.owns_alarm() {
+            node.adopt_alarm();
+        }
+        Self {
+            monitor,
+            measured: None,
+            disk_version: (0, None),
+            memory: MemoryPressure::None,
+            is_scheduled: false,
+        }
+    }
+}
+
+impl<S, E> Machine<S, E> {
+    /// Reports a memory pressure to the node, if the member is running.
+    pub(crate) fn set_memory_pressure(&mut self, now_ns: u64, pressure: MemoryPressure) {
+        if let Some(process) = &mut self.process {
+            process.space.memory = pressure;
+            self.push_input(now_ns, Input::MemoryMeasured(pressure));
+        }
+    }
+
+    /// Measures the disk, if it has a size and has changed.
+    pub(crate) fn measure_disk(&mut self) {
+        let version = (self.disk.counts().operations, self.disk.capacity());
+        let process = self.process_mut();
+        let thread = &mut process.space;
+        if version.1.is_some() && std::mem::replace(&mut thread.disk_version, version) != version {
+            thread.measured = thread.monitor.measure(process.replica.tail_bytes());
+        }
+    }
+
+    /// Passes a measurement to the node, if the disk has a size.
+    pub(super) fn report_space(&mut self, now: Time) {
+        self.measure_disk();
+        let process = self.process_mut();
+        if let Some(space) = process.space.measured {
+            process.node.handle_input(now, Input::SpaceMeasured(space));
+        }
+    }
+
+    /// Returns about how much the entries that are not durable yet add to the WAL.
+    pub(crate) fn unsynced_wal_bytes(&self) -> u64 {
+        self.process().wal_batch_bytes + self.queued_wal_bytes()
+    }
+
+    pub(super) fn queued_wal_bytes(&self) -> u64 {
+        let entries = self.process().wal_work.iter().flat_map(|work| match work {
+            Work::Append(write) => &write.entries[..],
+            _ => &[],
+        });
+        entries
+            .map(|it| it.payload().len() as u64 + ENTRY_OVERHEAD_BYTES)
+            .sum()
+    }
+
+    /// Schedules [`Self::manage_space`] if the node's decisions call for it.
+    pub(super) fn wake_space_thread(&mut self, now_ns: u64) {
+        let process = self.process_mut();
+        let (status, thread) = (process.node.space(), &mut process.space);
+        let space = thread.measured.unwrap_or_default();
+        let has_work = status.owns_alarm != thread.monitor.owns_alarm()
+            || status.is_short && space.optional > 0
+            || status.drops_spare && space.spare_segment > 0;
+        if has_work && !std::mem::replace(&mut thread.is_scheduled, true) {
+            self.schedule_disk_task(now_ns, self.settings.disk.sync_ns, 0, Task::ManageSpace);
+        }
+    }
+
+    /// Carries out the node's decisions about files. Returns the size of the deleted optional files.
+    pub(crate) fn manage_space(&mut self, now_ns: u64) -> u64 {
+        let process = self.process_mut();
+        let status = process.node.space();
+        process.space.is_scheduled = false;
+        // The server only logs these errors, and tries again.
+        if status.drops_spare {
+            let _ = process.replica.drop_spare();
+        }
+        let monitor = &mut process.space.monitor;
+        let (was_recorded, deleted) = (monitor.owns_alarm(), monitor.execute(&status));
+        if monitor.owns_alarm() != was_recorded {
+            self.push_input(now_ns, Input::AlarmRecorded(!was_recorded));
+        }
+        deleted.unwrap_or(0)
+    }
+
+    /// Reports the files that have been deleted under the running member.
+    pub(super) fn find_missing_files(&mut self) -> Result<(), WalError> {
+        // Listing the files after each batch would slow every run.
+        match self.disk.counts().operations.is_multiple_of(16) {
+            true => self.process_mut().replica.find_missing_files(),
+            false => Ok(()),
+        }
+    }
+}

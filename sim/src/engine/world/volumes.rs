@@ -1,0 +1,187 @@
+//! Sizes the members' volumes, and checks how the members handle a shortage of space or memory.
+//!
+//! With `finite-disks`, the data always fits, so no member may report that it is full. With
+//! `small-disks`, the workload fills the volumes, and the operator must free space. The sizes come
+//! from the documented limits, and never from the node's own plan.
+
+use quorate_core::internal::{MemoryPressure, Shortage};
+use quorate_core::mvcc::Store;
+use quorate_core::types::MemberId;
+
+use super::World;
+use super::machine::{Machine, Machines};
+use super::setup::Setup;
+use crate::case::plan::Action;
+use crate::check::outcome::Checked;
+use crate::check::show;
+
+/// The space that a member keeps free in addition to its WAL segments, with a margin.
+const RESERVE_BYTES: u64 = 40 << 10;
+
+/// How little space or memory a member has left.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Pressure {
+    #[default]
+    None,
+    /// The member may checkpoint and purge its WAL early.
+    Moderate,
+    /// The member may also delay or reject writes.
+    High,
+}
+
+impl World {
+    /// Prepares a step of the member's node: enlarges its volume, and determines its pressure.
+    pub(super) fn size_volume(&mut self, member: MemberId) -> Checked {
+        let cx = &mut self.cx;
+        let machine = &cx.machines[&member];
+        if cx.setup.volumes.is_empty()
+            && machine.disk.capacity().is_none()
+            && machine.process().space.memory == MemoryPressure::None
+        {
+            cx.machines.process_mut(member).pressure = Pressure::None;
+            return Ok(());
+        }
+        let data = data_bytes(&cx.machines);
+        cx.checks.data_bytes_max = cx.checks.data_bytes_max.max(data);
+        let machine = &mut cx.machines[&member];
+        if machine.disk.capacity().is_none() && volume_bytes(&cx.setup, machine, 0).is_some() {
+            // Only a disk with a size can be measured.
+            machine.disk.grow_volume(0);
+        }
+        machine.measure_disk();
+        if let Some(bytes) = volume_bytes(&cx.setup, machine, cx.checks.data_bytes_max) {
+            machine.disk.grow_volume(bytes);
+        }
+        let pressure = pressure(machine, cx.checks.data_bytes_max);
+        cx.machines.process_mut(member).pressure = pressure;
+        if pressure == Pressure::High {
+            // `on_wal_error` fails the run if the member exits.
+            cx.checks.facts.check("space.exit", true, String::new)?;
+            cx.checks.were_short.insert(member);
+            cx.disturb();
+            self.majority.on_shortage();
+        }
+        Ok(())
+    }
+
+    /// Checks that the member reports a shortage only if it has one.
+    pub(super) fn check_shortage(&mut self, member: MemberId) -> Checked {
+        let cx = &mut self.cx;
+        let process = cx.machines.process_mut(member);
+        let status = process.node.space();
+        let before = std::mem::replace(&mut process.space_status, status);
+        if status.room_bytes.is_none() && status.shortage.is_none() {
+            return Ok(());
+        }
+        let is_new = status.shortage.is_some() && before.shortage.is_none();
+        let is_justified = status.shortage != Some(Shortage::Disk)
+            || small_volume(&cx.setup, &cx.machines[&member]).is_some()
+            || cx.machines[&member].disk.is_filled();
+        cx.checks
+            .expect("space.shortage", !is_new || is_justified, || {
+                let space = cx.machines.process(member).space.measured;
+                format!(
+                    "{} reports a full volume, although its data fits: {space:?}",
+                    show::member(member)
+                )
+            })?;
+        if status.shortage.is_some() {
+            cx.checks.were_short.insert(member);
+            cx.disturb();
+            self.majority.on_shortage();
+        }
+        for (is_now, was, event) in [
+            (is_new, false, "member became full"),
+            (
+                status.is_aside,
+                before.is_aside,
+                "full member stepped aside",
+            ),
+            (
+                status.allowance_bytes == 0,
+                before.allowance_bytes == 0,
+                "entries delayed for space",
+            ),
+            (
+                !status.owns_alarm,
+                !before.owns_alarm,
+                "alarm ended with its shortage",
+            ),
+        ] {
+            if is_now && !was {
+                cx.count(event);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the size of the largest store.
+fn data_bytes(machines: &Machines) -> u64 {
+    let nodes = machines.values().filter_map(|it| it.process.as_ref());
+    nodes.map(|it| it.node.size_bytes()).max().unwrap_or(0)
+}
+
+/// Returns the data that the machine's volume can hold, if it does not grow.
+fn small_volume(setup: &Setup, machine: &Machine) -> Option<u64> {
+    setup.volumes.iter().find_map(|action| match *action {
+        Action::SmallDisks { room, members } if machine.number <= members => {
+            Some(Store::new().size_bytes() + room)
+        }
+        _ => None,
+    })
+}
+
+fn volume_bytes(setup: &Setup, machine: &Machine, data: u64) -> Option<u64> {
+    let (segment, rest) = (
+        setup.options.storage.segment_bytes,
+        RESERVE_BYTES + other_bytes(machine),
+    );
+    if let Some(data) = small_volume(setup, machine) {
+        return Some(data * 11 / 5 + 2 * segment + rest);
+    }
+    setup.volumes.iter().find_map(|action| match action {
+        Action::FiniteDisks { percent } => {
+            Some(data * percent / 100 + 3 * segment_bytes(machine) + rest)
+        }
+        _ => None,
+    })
+}
+
+/// Returns the size of the files that do not grow with the data, such as etcd's `.snap` files, and of
+/// those that the member may not delete.
+fn other_bytes(machine: &Machine) -> u64 {
+    let it = machine.process().space.measured.unwrap_or_default();
+    let wal = it.closed_segments + it.active_segment + it.spare_segment;
+    let counted = it.checkpoint + it.unfinished + it.optional + wal;
+    machine.disk.bytes_used().saturating_sub(counted)
+}
+
+/// Returns the size of a WAL segment. A large batch of entries enlarges the active one.
+fn segment_bytes(machine: &Machine) -> u64 {
+    let active = machine
+        .process()
+        .space
+        .measured
+        .map_or(0, |it| it.active_segment);
+    active.max(machine.settings.storage.segment_bytes)
+}
+
+fn pressure(machine: &Machine, data: u64) -> Pressure {
+    let memory = match machine.process().space.memory {
+        MemoryPressure::None => Pressure::None,
+        MemoryPressure::Releasable => Pressure::Moderate,
+        _ => Pressure::High,
+    };
+    let Some(capacity) = machine.disk.capacity() else {
+        return memory;
+    };
+    // An unsynced entry will take space in the WAL and in the next checkpoint.
+    let used = machine.disk.bytes_used() + 2 * machine.unsynced_wal_bytes();
+    let needed = used + data * 6 / 5 + 2 * segment_bytes(machine) + RESERVE_BYTES;
+    memory.max(match capacity {
+        _ if capacity < needed => Pressure::High,
+        _ if capacity < needed + used => Pressure::Moderate,
+        _ => Pressure::None,
+    })
+}
