@@ -35,7 +35,7 @@ groups:
 
       - alert: QuorateMemberOutOfQuorum
         expr: |
-          quorate_member_condition{job=~".*(quorate|etcd).*",condition=~"disk_hung|disk_stalled|isolated|no_leader"} > 0
+          quorate_member_condition{job=~".*(quorate|etcd).*",condition=~"disk_full|disk_hung|disk_stalled|isolated|no_leader"} > 0
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -161,6 +161,24 @@ groups:
         annotations:
           summary: "At its current growth rate, {{ $labels.instance }} will reach its storage quota within four hours."
           description: "Delete keys and compact the history, or raise --quota-backend-bytes on every member."
+
+      - alert: QuorateVolumeLow
+        expr: |
+          (quorate_disk_room_bytes{job=~".*(quorate|etcd).*"} >= 0) < etcd_mvcc_db_total_size_in_bytes{job=~".*(quorate|etcd).*"} / 4
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The data of {{ $labels.instance }} can grow by only {{ $value | humanize }}B before its volume is full."
+          description: "A volume must hold two checkpoints and the WAL. Enlarge it, or delete keys and compact the history."
+
+      - alert: QuorateMemberFull
+        expr: |
+          quorate_shortage{job=~".*(quorate|etcd).*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot take more data (cause: {{ $labels.cause }})."
+          description: "Run quoratectl check health. The member recovers, and clears its alarm, once the cause is gone."
 
       - alert: QuorateFragmented
         expr: |

@@ -8,6 +8,7 @@
 use std::fs::File;
 
 use quorate_core::disk::Content;
+use quorate_core::internal::volume_bytes_min;
 use quorate_core::lease;
 use quorate_core::mvcc::{Store, View};
 use quorate_core::offline::Replay;
@@ -74,6 +75,12 @@ pub(crate) const FLAGS: &[Flag] = &[
         "30",
         "Number of pods per node (with --nodes)",
     ),
+    Flag::new(
+        "volume-bytes",
+        Kind::Uint,
+        "0",
+        "Fail if a data volume of this size is too small",
+    ),
 ];
 
 /// The measured size of a data set.
@@ -93,6 +100,8 @@ struct Requirements {
     memory_used: u64,
     memory: u64,
     disk: u64,
+    /// The smallest volume on which the data can be updated, but not grow.
+    disk_min: u64,
     quota: u64,
 }
 
@@ -120,8 +129,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
     };
     let requirements = Requirements::estimate(data_size);
+    let verdict = requirements.check_volume(arguments.uint("volume-bytes"));
     if format == Format::Simple {
         output::write(&requirements.text(data_size));
+        output::write(&verdict?);
         return Ok(());
     }
     let cell = |labels, bytes: u64| Cell::new(labels, bytes).shown_as(size(bytes));
@@ -132,8 +143,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         cell(["MEMORY", "Memory", "memory"], requirements.memory),
         cell(["DISK", "Disk", "disk"], requirements.disk),
         cell(["QUOTA", "Quota", "quota"], requirements.quota),
+        cell(["DISK MIN", "DiskMin", "diskMin"], requirements.disk_min),
     ]);
-    Ok(())
+    verdict.map(drop)
 }
 
 impl Requirements {
@@ -152,6 +164,7 @@ impl Requirements {
             // The disk must hold the WAL and two checkpoints. There are two because the current
             // checkpoint is kept while the next one is written.
             disk: 2 * grown + grown.max(CHECKPOINT_BYTES_MIN) + EXTRA_SEGMENTS * SEGMENT_BYTES,
+            disk_min: volume_bytes_min(data_size.checkpoint),
             quota: (2 * data_size.checkpoint)
                 .div_ceil(GIB)
                 .max(QUOTA_MIN / GIB)
@@ -159,16 +172,32 @@ impl Requirements {
         }
     }
 
+    /// Returns the line about a volume of `bytes`, which is empty if no size was given.
+    fn check_volume(&self, bytes: u64) -> Result<String, Failure> {
+        let (volume, needed) = (size(bytes), size(self.disk_min));
+        match bytes {
+            0 => Ok(String::new()),
+            _ if bytes >= self.disk => Ok(format!("volume: {volume} is large enough\n")),
+            _ if bytes >= self.disk_min => Ok(format!(
+                "volume: {volume} is large enough, but less than recommended for growth and speed\n"
+            )),
+            _ => Err(Failure::general(format!(
+                "a volume of {volume} is too small: this data needs at least {needed}"
+            ))),
+        }
+    }
+
     fn text(&self, data_size: DataSize) -> String {
         format!(
             "data:   {} (counts against the quota)\n\
              memory: {} in use; provision {} per member\n\
-             disk:   {} per member\n\
+             disk:   {} per member; writes stop below {}\n\
              quota:  --quota-backend-bytes={}\n",
             size(data_size.checkpoint),
             size(self.memory_used),
             size(self.memory),
             size(self.disk),
+            size(self.disk_min),
             self.quota
         )
     }
@@ -267,6 +296,14 @@ mod tests {
         let large = estimate(4 * GIB, 3 * GIB);
         assert_eq!(large.quota, 6 * GIB);
         assert!(large.memory > large.memory_used && large.disk > 9 * GIB);
+    }
+
+    #[test]
+    fn a_volume_must_hold_two_checkpoints() {
+        let check = |gibibytes| estimate(GIB, 10 * GIB).check_volume(gibibytes * GIB).ok();
+        assert_eq!(check(22), None);
+        assert!(check(23).unwrap().contains("less than recommended"));
+        assert!(check(46).unwrap().ends_with("is large enough\n"));
     }
 
     #[test]

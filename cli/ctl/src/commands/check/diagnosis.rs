@@ -4,8 +4,8 @@
 use quorate_net::tls::Validity;
 use quorate_proto::etcdserverpb as pb;
 
-use super::clients;
 use super::metrics::Metrics;
+use super::{clients, space};
 
 /// A disk is reported as slow if its slowest recent WAL fsync took at least this many seconds. Such
 /// a delay is likely to cause a leader election. On a healthy disk, an fsync takes under 10 ms.
@@ -38,9 +38,9 @@ const LAG_MAX: u64 = 5_000;
 /// write, in seconds. A working backup lags by only a few seconds.
 const BACKUP_SECONDS_MAX: f64 = 60.0;
 
-/// A problem is reported when a member uses this fraction of its storage quota or of its file
-/// descriptor limit.
-const NEARLY_FULL_RATIO: f64 = 0.8;
+/// A problem is reported when a member uses this fraction of its storage quota, of the data that its
+/// volume can hold, or of its file descriptor limit.
+pub(super) const NEARLY_FULL_RATIO: f64 = 0.8;
 
 /// The status and metrics fetched from one member.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    fn critical(self) -> Self {
+    pub(super) fn critical(self) -> Self {
         Self {
             is_critical: true,
             ..self
@@ -120,7 +120,7 @@ pub(super) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
             findings.push(corrupt.critical());
         }
     }
-    findings.extend(check_quota(status));
+    findings.extend(space::check(status, &metrics));
     findings.extend(check_disk(&metrics));
     findings.extend(check_cpu(&metrics));
     findings.extend(check_noisy_client(&metrics));
@@ -171,31 +171,17 @@ fn check_condition(metrics: &Metrics<'_>) -> Option<Finding> {
              disk does not recover",
         )
         .critical(),
+        "disk_full" => finding(
+            "out of the quorum: it stores no entries, and diverts its clients",
+            "stop no other member until this one has free space",
+        )
+        .critical(),
         "quorum_hung" => finding(
             "no quorum of working disks: no write can commit",
             "repair the hung disks, and start any voter that is down",
         )
         .critical(),
         _ => return None,
-    })
-}
-
-fn check_quota(status: &pb::StatusResponse) -> Option<Finding> {
-    let remedy = "delete unneeded keys and run `quoratectl compaction REVISION` and \
-                  `quoratectl defrag`, or raise --quota-backend-bytes; then clear any alarm with \
-                  `quoratectl alarm disarm`";
-    let is_full = status.errors.iter().any(|error| error.contains("NOSPACE"));
-    if is_full {
-        let problem = "storage quota exceeded (alarm NOSPACE): writes are rejected";
-        return Some(finding(problem, remedy).critical());
-    }
-    let share = status.db_size as f64 / status.db_size_quota as f64;
-    (status.db_size_quota > 0 && share >= NEARLY_FULL_RATIO).then(|| {
-        let percent = (share * 100.0) as u64;
-        finding(
-            format!("storage quota almost full: {percent}% used; writes are rejected at 100%"),
-            remedy,
-        )
     })
 }
 

@@ -15,6 +15,7 @@ mod migration;
 mod perf;
 mod progress;
 mod repair;
+mod space;
 mod writers;
 
 use std::ffi::OsString;
@@ -46,7 +47,13 @@ pub(crate) enum Check {
     Health(HiddenArgs),
     /// Check whether a running etcd cluster can migrate to Quorate, and print the migration and
     /// rollback steps
-    Migration(HiddenArgs),
+    Migration {
+        /// The size of each member's data volume, if this command does not run on their hosts
+        #[arg(long)]
+        volume_bytes: Option<u64>,
+        #[command(flatten)]
+        args: HiddenArgs,
+    },
     /// Check the performance of the etcd cluster
     Perf {
         #[command(flatten)]
@@ -95,7 +102,7 @@ impl Check {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self {
             Self::Health(_) => health::run(context).await,
-            Self::Migration(_) => migration::run(context).await,
+            Self::Migration { volume_bytes, .. } => migration::run(context, volume_bytes).await,
             Self::Perf { flags, prefix } => {
                 let workload = Workload::named(&flags.load)?;
                 perf::run(&LoadCheck::new(context, flags, prefix).await?, workload).await

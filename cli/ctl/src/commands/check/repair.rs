@@ -12,8 +12,8 @@ pub(super) fn check_files(state: &MemberState) -> Option<Finding> {
     if metrics.value("quorate_repair_damaged_value", "")? > 0.0 {
         return Some(finding(
             "damaged value: requests that need it fail until another member supplies a copy",
-            "start any stopped members; if none has a copy, overwrite the key that the log names, \
-             and compact. Do not restart this member before then",
+            "start any stopped members; if none has a copy, delete the key that the log names, \
+             then compact and defragment. Do not restart this member before then",
         ));
     }
     let files = metrics.value("quorate_repair_damaged_files", "")?;

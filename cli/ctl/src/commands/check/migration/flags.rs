@@ -105,9 +105,13 @@ pub(super) fn for_restart(arguments: &[String]) -> (Vec<String>, Vec<&str>) {
 
 /// Returns the value of `--config-file`.
 pub(super) fn config_file(arguments: &[String]) -> Option<&str> {
+    value(arguments, "config-file")
+}
+
+pub(super) fn value<'a>(arguments: &'a [String], name: &str) -> Option<&'a str> {
     let mut flags = parse_all(arguments).into_iter();
-    let (flag, _) = flags.rfind(|(flag, _)| flag.name == "config-file")?;
-    flag.value.filter(|path| !path.is_empty())
+    let (flag, _) = flags.rfind(|(flag, _)| flag.name == name)?;
+    flag.value.filter(|value| !value.is_empty())
 }
 
 /// Returns the flags in `arguments` that Quorate ignores.

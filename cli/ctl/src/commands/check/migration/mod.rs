@@ -10,6 +10,7 @@
 //! - `obstacles` finds blockers and their remedies.
 //! - `outcome` predicts how data from old etcd versions is converted.
 //! - `plan` builds the steps.
+//! - `volume` finds out whether a member has enough disk space.
 
 mod config_file;
 mod facts;
@@ -18,6 +19,7 @@ mod obstacles;
 mod outcome;
 mod plan;
 mod text;
+mod volume;
 
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -39,6 +41,8 @@ struct InspectedMember {
     endpoint: String,
     /// The member's version and configuration, or `None` if it is unreachable.
     facts: Option<Facts>,
+    /// The space that the member's files can use, if it is known.
+    volume_bytes: Option<u64>,
     /// The problems that `check health` would report for this member.
     findings: Vec<Finding>,
 }
@@ -78,12 +82,16 @@ struct MemberSummary {
     command_line: Option<Vec<String>>,
 }
 
-pub(super) async fn run(context: &Context) -> Result<(), Failure> {
+pub(super) async fn run(context: &Context, volume_bytes: Option<u64>) -> Result<(), Failure> {
     let session = context.open(CallTimeout::FromFlag).await?;
     let members = health::members(&session.client).await?;
     let now = health::unix_now();
     let (inspected, auth) = tokio::join!(
-        join_all(members.iter().map(|member| inspect(member, now))),
+        join_all(
+            members
+                .iter()
+                .map(|member| inspect(member, now, volume_bytes))
+        ),
         session.client.auth_status(Default::default()),
     );
     let auth = auth.ok().map(|status| status.enabled);
@@ -92,7 +100,7 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     Failure::silent_if(!report.ready)
 }
 
-async fn inspect(member: &Member, now: i64) -> InspectedMember {
+async fn inspect(member: &Member, now: i64, volume_bytes: Option<u64>) -> InspectedMember {
     let fetched = health::fetch_state(member).await;
     let (facts, findings) = match (&fetched, &member.client) {
         (Ok(state), Ok(client)) => {
@@ -112,6 +120,7 @@ async fn inspect(member: &Member, now: i64) -> InspectedMember {
         id: member.id,
         name: member.name.clone(),
         endpoint: member.endpoint(),
+        volume_bytes: volume_bytes.or_else(|| volume::local_bytes(facts.as_ref()?)),
         facts,
         findings,
     }

@@ -6,13 +6,13 @@ use quorate_etcd_cli::table::size;
 use serde::Serialize;
 
 use super::facts::major_minor;
-use super::{InspectedMember, config_file, flags, known_facts};
+use super::{InspectedMember, config_file, flags, known_facts, volume};
 
 /// The largest data size that the migration check accepts. Every checkpoint rewrites all data, and
 /// no larger store has been tested.
 const DATA_BYTES_MAX: i64 = 20 << 30;
 
-/// The data size from which the check reports the memory and disk space that a member needs.
+/// The data size from which the check reports the memory that a member needs.
 const LARGE_DATA_BYTES: i64 = 2 << 30;
 /// The memory for the value cache and for requests, as in `quorateutl sizing`.
 const BASE_MEMORY_BYTES: u64 = 1300 << 20;
@@ -111,10 +111,27 @@ fn check_member(member: &InspectedMember, notes: &mut ObstacleMap) {
         add(true, &problem, remedy);
     } else if facts.status.db_size_in_use > LARGE_DATA_BYTES {
         let memory = size(BASE_MEMORY_BYTES + facts.keys.unwrap_or(0) * MEMORY_BYTES_PER_KEY);
-        let disk = size(3 * facts.status.db_size_in_use as u64);
-        let problem = format!("needs about {memory} of memory and {disk} of disk space");
+        let problem = format!("needs about {memory} of memory");
         let remedy = "check the host; `quorateutl sizing --from SNAPSHOT` measures the actual data";
         add(false, &problem, remedy);
+    }
+    let needed = volume::bytes_needed(facts);
+    match member.volume_bytes {
+        Some(bytes) if bytes >= needed => {}
+        Some(bytes) => {
+            let (bytes, needed) = (size(bytes), size(needed));
+            let problem = format!("its volume has {bytes} for data, but Quorate needs {needed}");
+            let remedy = "enlarge the volume, or delete keys, compact and defragment";
+            add(true, &problem, remedy);
+        }
+        None => {
+            let problem = format!(
+                "needs a volume of at least {}, which cannot be checked from here",
+                size(needed)
+            );
+            let remedy = "run this command on the member's host, or pass --volume-bytes";
+            add(false, &problem, remedy);
+        }
     }
     let Some(arguments) = facts.command_line.as_deref().and_then(|line| line.get(1..)) else {
         return add(
