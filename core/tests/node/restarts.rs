@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use quorate_core::MemberId;
+use quorate_core::boundary::Request;
+use quorate_core::internal::{Input, Output};
 use quorate_core::node::Node;
-use quorate_proto::etcdserverpb as pb;
+use quorate_proto::{etcdserverpb as pb, raftpb};
 
 use crate::cluster::Cluster;
 
@@ -83,4 +86,51 @@ fn entry_that_overwrites_the_recovered_log_changes_tokens() {
     cluster.response(deleted).unwrap();
     cluster.wait_until_caught_up(old);
     assert!(cluster.token_changes.iter().any(|(id, _)| *id == old));
+}
+
+#[test]
+fn a_checkpoint_record_does_not_commit_a_stale_entry() {
+    let (mut cluster, old) = Cluster::with_leader(3);
+    cluster.put(old, "key", "committed").unwrap();
+    cluster.partitioned = vec![old];
+    let (committed, term) = cluster.status(old).last;
+    cluster.start_put(old, "key", "stale");
+    cluster.flush(old);
+    cluster.request(old, Request::Checkpoint);
+    let mut outputs = Vec::new();
+    cluster.node(old).flush_outputs(&mut outputs);
+
+    // The entry that replaces the stale one arrives in the step in which the checkpoint ends.
+    let (from, stale) = (old % 3 + 1, committed.0 + 1);
+    let message = raftpb::Message {
+        r#type: raftpb::MessageType::MsgApp.into(),
+        from,
+        to: old,
+        term: term.0 + 1,
+        index: committed.0,
+        log_term: term.0,
+        entries: vec![raftpb::Entry::normal(term.0 + 1, stale, Default::default())],
+        commit: stale,
+        ..raftpb::Message::default()
+    };
+    cluster.handle(
+        old,
+        Input::Receive {
+            from: MemberId(from),
+            message,
+        },
+    );
+    cluster.handle(
+        old,
+        Input::Checkpointed {
+            index: committed,
+            done: true,
+        },
+    );
+    cluster.node(old).flush_outputs(&mut outputs);
+    let writes = outputs.iter().filter_map(|it| match it {
+        Output::Write(write) => Some((write.entries.len(), write.hard_state?.commit)),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(writes), [(0, committed.0), (1, stale)]);
 }
