@@ -33,6 +33,10 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["LogContents::request_ids_begin_ms"],
     ),
     (
+        "The simulator reaches it through `ValueReads::verify`.",
+        &["ValueReads::ranges"],
+    ),
+    (
         "The simulator reaches it through `Url::parse_list`.",
         &["member::sort"],
     ),

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_testkit::requests::physical_compaction;
 use quorate_testkit::{Cluster, Member, http, in_network_namespace, requests, retry, wait_until};
@@ -146,6 +147,11 @@ async fn a_member_outlasts_another_program_that_fills_its_volume() {
     std::fs::write(&other, vec![0; 80 << 20]).unwrap_err();
     wait_until("a write fails", async || put(&member, 2).await.is_err()).await;
     assert!(is_full(&member) && member.has_key("k001").await);
+    let defragment = member
+        .maintenance()
+        .defragment(pb::DefragmentRequest {})
+        .await;
+    assert!(defragment.is_err() && !member.data_dir.join("member/snap/db.tmp").exists());
     member.kill();
     member.start();
     std::fs::remove_file(other).unwrap();

@@ -8,6 +8,8 @@
 //!   Reaching a page twice would repeat a key, which is an error. A traversal therefore visits no
 //!   more pages than the file has.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::check::PageSet;
@@ -300,13 +302,18 @@ impl Items {
         }
     }
 
-    /// Like `next`, but continues after an error. Also returns the offset of the item's page.
-    pub(crate) fn next_despite_damage(&mut self) -> Option<Result<(Item, usize), DatabaseError>> {
+    /// Like `next`, but continues after an error. Also returns the byte range from the start of the
+    /// item's page to the end of the item's element header.
+    pub(crate) fn next_despite_damage(
+        &mut self,
+    ) -> Option<Result<(Item, Range<usize>), DatabaseError>> {
         // One damaged key must not make the following ones seem out of order.
         self.last_key.clear();
         let item = self.step().transpose()?;
-        let offset = self.stack.last()?.page.location.offset;
-        Some(item.map(|item| (item, offset as usize)))
+        let frame = self.stack.last()?;
+        let start = frame.page.location.offset as usize;
+        let end = start + super::PAGE_HEADER_BYTES + frame.next * super::ELEMENT_BYTES;
+        Some(item.map(|item| (item, start..end)))
     }
 
     fn step(&mut self) -> Result<Option<Item>, DatabaseError> {

@@ -70,6 +70,8 @@ pub(super) struct Space {
     /// The latest plan, or `None` if the driver measures nothing.
     plan: Option<Plan>,
     /// Since when no entry has fitted, with no checkpoint in sight that would change that.
+    blocked_since: Option<Time>,
+    /// Since when no purge has been in sight either.
     stuck_since: Option<Time>,
     disk_shortage: Option<Shortage>,
     memory: MemoryRelief,
@@ -245,7 +247,14 @@ impl Space {
         }
         let is_failing = checkpoints.keeps_failing();
         let awaits_checkpoint = demand.writing.is_some() || plan.wants_checkpoint && !is_failing;
-        let is_stuck = plan.allowance == 0 && !awaits_checkpoint;
+        let is_blocked = plan.allowance == 0 && !awaits_checkpoint;
+        self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(cx.now));
+        // The WAL that a new checkpoint covers takes a moment to be purged.
+        let is_stuck = self.blocked_since.is_some_and(|at| {
+            self.stuck_since.is_some()
+                || !self.planner.was_replacing(cx.now)
+                || cx.now.since(at) >= cx.config.election_timeout()
+        });
         self.stuck_since = is_stuck.then(|| self.stuck_since.unwrap_or(cx.now));
         let wal_bytes_max =
             OVERDUE_FACTOR.saturating_mul(demand.data.max(cx.config.checkpoint_bytes_min));

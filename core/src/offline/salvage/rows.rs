@@ -165,8 +165,8 @@ fn position(row: &Row) -> Position {
     (row.main, row.sub)
 }
 
-/// Iterates over a bucket, with `None` for an unreadable item or page. An item is verified if no
-/// byte from the start of its page to its own end is in a `damaged` range.
+/// Iterates over a bucket, with `None` for an unreadable item or page. An item is verified if
+/// neither its headers nor its key and value overlap a `damaged` range.
 fn items(
     file: &Bytes,
     damaged: &[Range<usize>],
@@ -175,18 +175,20 @@ fn items(
     let mut items = bucket.items().ok();
     let unreadable = items.is_none().then_some(None);
     let readable = std::iter::from_fn(move || {
-        let Ok((item, start)) = items.as_mut()?.next_despite_damage()? else {
+        let Ok((item, headers)) = items.as_mut()?.next_despite_damage()? else {
             return Some(None);
         };
-        let last = match &item {
-            Item::Pair { key, value } => value.last().or(key.last()),
-            Item::Bucket(bucket) => bucket.name().last(),
+        let (first, last) = match &item {
+            Item::Pair { key, value } => (key.first(), value.last().or(key.last())),
+            Item::Bucket(bucket) => (bucket.name().first(), bucket.name().last()),
         };
-        let last = last
-            .and_then(|it| file.element_offset(it))
-            .unwrap_or(file.len());
-        let next_damage = damaged.get(damaged.partition_point(|it| it.end <= start));
-        Some(Some((item, next_damage.is_none_or(|it| it.start > last))))
+        let offset = |byte: Option<&u8>| file.element_offset(byte?);
+        let content = offset(first).unwrap_or(0)..offset(last).unwrap_or(file.len()) + 1;
+        let is_intact = |part: Range<usize>| {
+            let next = damaged.get(damaged.partition_point(|it| it.end <= part.start));
+            next.is_none_or(|it| it.start >= part.end)
+        };
+        Some(Some((item, is_intact(headers) && is_intact(content))))
     });
     // Damaged branch pages can form a cycle, and no file has more items than bytes.
     unreadable.into_iter().chain(readable.take(file.len()))

@@ -199,7 +199,7 @@ fn a_checkpoint_in_the_layout_of_version_0_1_1_is_still_verified() {
             checkpoint::write_packed(file, &loaded.contents, rows, Packing::Loose).unwrap();
         let mut loose = file.read().unwrap();
         assert!(loose.len() > tight.len());
-        damage(&mut loose, member);
+        damage(&mut loose, 8 * member);
         SalvageSource {
             checkpoint: Some(loose),
             ..source

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use quorate_core::internal::volume_bytes_min;
+use quorate_net::internal::volume_bytes_min;
 
 use super::facts::Facts;
 use super::flags;
