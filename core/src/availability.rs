@@ -34,8 +34,8 @@ pub struct Availability {
     /// For how long the member has been without a reachable leader. `None` without adaptive
     /// availability.
     pub leaderless_for: Option<Duration>,
-    /// Whether a stalled or full disk keeps this member from applying entries while another voter's disk
-    /// works.
+    /// Whether a stalled or full disk keeps this member from applying entries while another voter's
+    /// disk works.
     pub is_left_behind: bool,
     /// Whether the member is giving up leadership because its links are slow. A write would wait
     /// here and then cross such a link, possibly after its client has given up and written again.
@@ -95,8 +95,8 @@ impl Condition {
         )
     }
 
-    /// Whether a hung or full disk keeps this member from helping to commit a write. Such a member may
-    /// still serve clients, but it is not safe to stop another one.
+    /// Whether a hung or full disk keeps this member from helping to commit a write. Such a member
+    /// may still serve clients, but it is not safe to stop another one.
     pub fn is_blocked_by_disk(self) -> bool {
         matches!(
             self,

@@ -40,8 +40,8 @@ impl<D: Disk> SpaceMonitor<D> {
         self.has_marker
     }
 
-    /// Records the cause of the alarm, and deletes the optional files if space is short. Returns the
-    /// size of the deleted files. After an error, the next call tries again.
+    /// Records the cause of the alarm, and deletes the optional files if space is short. Returns
+    /// the size of the deleted files. After an error, the next call tries again.
     pub fn execute(&mut self, status: &SpaceStatus) -> Result<u64, DiskError> {
         let deleted = match status.is_short {
             true => self.delete_optional_files(),
@@ -59,8 +59,8 @@ impl<D: Disk> SpaceMonitor<D> {
         deleted
     }
 
-    /// Measures the files and volumes. `tail_bytes` is from `Replica::tail_bytes`. Returns `None` if
-    /// the disk does not report its free space, or a directory cannot be listed.
+    /// Measures the files and volumes. `tail_bytes` is from `Replica::tail_bytes`. Returns `None`
+    /// if the disk does not report its free space, or a directory cannot be listed.
     pub fn measure(&self, tail_bytes: u64) -> Option<DiskSpace> {
         let (disk, wal) = (&self.disk, &self.wal.directory);
         let is_shared = disk.is_one_volume(DIRECTORY, wal);

@@ -33,7 +33,7 @@ const ENTRIES_MAX: usize = 2_000_000;
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
-/// What disk space and memory mean for the next checkpoint.
+/// The effect of disk space and memory on the next checkpoint.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Advice {
     /// Whether a checkpoint is needed now, to free disk space or memory.
@@ -51,8 +51,8 @@ pub(super) struct Checkpoints {
     durable_index: Index,
     /// The index of the latest checkpoint that the WAL has a snapshot record for.
     recorded_index: Index,
-    /// The estimated size of the latest checkpoint that was started, and of the latest one that this
-    /// process has written.
+    /// The estimated size of the latest checkpoint that was started, and of the latest one that
+    /// this process has written.
     started_bytes: u64,
     written_bytes: Option<u64>,
     /// The bytes of entries applied since the latest checkpoint started.

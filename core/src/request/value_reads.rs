@@ -1,7 +1,7 @@
 //! Finds the stored values that applying a write would read.
 //!
-//! A committed entry cannot fail, so one that needs a damaged value stalls all later entries until a
-//! peer supplies a copy. A member therefore verifies those values before it proposes the write.
+//! A committed entry cannot fail, so one that needs a damaged value stalls all later entries until
+//! a peer supplies a copy. A member therefore verifies those values before it proposes the write.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;

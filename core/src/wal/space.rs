@@ -217,8 +217,8 @@ impl<D: Disk> Wal<D> {
         self.disk.sync_directory(&self.options.directory)
     }
 
-    /// Turns the preallocated file into the WAL segment at `path`. Returns `None` if no preallocated
-    /// file is available.
+    /// Turns the preallocated file into the WAL segment at `path`. Returns `None` if no
+    /// preallocated file is available.
     fn activate_spare(&mut self, header: &[u8], path: &str) -> Result<Option<D::File>, DiskError> {
         if matches!(self.spare, Spare::Requested) {
             return Ok(None);

@@ -1,4 +1,5 @@
-//! The [`Pager`] of a mapped file: `mincore` finds cold pages, and the kernel loads them on request.
+//! The [`Pager`] of a mapped file: `mincore` finds cold pages, and the kernel loads them on
+//! request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};

@@ -1,4 +1,5 @@
-//! The space thread: measures the disk for the node, and deletes optional files when space is short.
+//! The space thread: measures the disk for the node, and deletes optional files when space is
+//! short.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

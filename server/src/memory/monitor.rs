@@ -1,7 +1,8 @@
 //! Samples memory usage, and tells the node how close the member is to a limit.
 //!
 //! When memory is low, the value cache shrinks first. The node then checkpoints, so that the newest
-//! values can be evicted too. If that is not enough, it rejects writes and raises the NOSPACE alarm.
+//! values can be evicted too. If that is not enough, it rejects writes and raises the NOSPACE
+//! alarm.
 
 use std::io;
 use std::sync::Arc;

@@ -2,9 +2,9 @@
 //! quota is rejected and raises the NOSPACE alarm. The quota is checked again when the request is
 //! applied.
 //!
-//! A member that is short of disk space or memory also rejects requests that add data, with the same
-//! error. The node decides that. Only a lack of memory is also checked here, to keep such requests
-//! out of the node's queue.
+//! A member that is short of disk space or memory also rejects requests that add data, with the
+//! same error. The node decides that. Only a lack of memory is also checked here, to keep such
+//! requests out of the node's queue.
 
 use quorate_core::error::RequestError;
 use quorate_core::request::fits_quota;

@@ -12,7 +12,8 @@ use super::kv::read_cold;
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Fails if a value in `reads` is damaged, and no member supplies a copy within an election timeout.
+/// Fails if a value in `reads` is damaged, and no member supplies a copy within an election
+/// timeout.
 pub(super) async fn check(caller: &Caller, reads: ValueReads) -> Result<(), Status> {
     if reads.are_in_memory(&caller.state().view) {
         return Ok(());
@@ -22,7 +23,8 @@ pub(super) async fn check(caller: &Caller, reads: ValueReads) -> Result<(), Stat
 }
 
 async fn verify(caller: &Caller, reads: ValueReads) -> Result<(), Status> {
-    // A caller must not cause a scan that it may not read. Its write is rejected when it is applied.
+    // A caller must not cause a scan that it may not read. Its write is rejected when it is
+    // applied.
     let may_scan = |rules: &Rules, identity: &Identity| {
         let mut scans = reads.ranges().filter(|(_, end)| !end.is_empty());
         scans.try_for_each(|(key, end)| rules.permit_range(identity, key, end))

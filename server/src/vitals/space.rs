@@ -1,4 +1,5 @@
-//! The node's latest decisions about disk space, and the measurements that other threads contribute.
+//! The node's latest decisions about disk space, and the measurements that other threads
+//! contribute.
 
 use std::fs::File;
 use std::io::{self, Read, Write as _};

@@ -48,7 +48,7 @@ async fn free(member: &Member, first: u8) {
 }
 
 fn is_full(member: &Member) -> bool {
-    let metrics = http::get(&member.client_address(), "/metrics").body;
+    let metrics = http::get(&member.client_address(), "/metrics").text;
     metrics.contains("quorate_shortage{cause=\"disk\"} 1")
 }
 

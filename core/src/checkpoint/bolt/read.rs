@@ -312,7 +312,7 @@ impl Items {
         let item = self.step().transpose()?;
         let frame = self.stack.last()?;
         let start = frame.page.location.offset as usize;
-        let end = start + super::PAGE_HEADER_BYTES + frame.next * super::ELEMENT_BYTES;
+        let end = start + PAGE_HEADER_BYTES + frame.next * super::ELEMENT_BYTES;
         Some(item.map(|item| (item, start..end)))
     }
 

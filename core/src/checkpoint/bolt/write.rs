@@ -33,8 +33,8 @@ const FREELIST_PAGE: u64 = 2;
 /// The rule that decides where a page ends. Every reader accepts both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Packing {
-    /// A leaf grows into overflow pages until it nearly fills the last one. A value of any size then
-    /// takes little more space than its length.
+    /// A leaf grows into overflow pages until it nearly fills the last one. A value of any size
+    /// then takes little more space than its length.
     Tight,
     /// The layout of version 0.1.1, which salvage must reproduce to verify such a file. Values of
     /// just over half a page take a whole page each.

@@ -126,8 +126,8 @@ impl Job {
         self.repaired_rows(|_| Vec::new())
     }
 
-    /// Like [`Self::rows`], but replaces damaged values with the copies that `fetch` returns. Only a
-    /// few copies are in memory at a time, however wide the damage is.
+    /// Like [`Self::rows`], but replaces damaged values with the copies that `fetch` returns. Only
+    /// a few copies are in memory at a time, however wide the damage is.
     pub(crate) fn repaired_rows(
         &self,
         mut fetch: impl FnMut(&[ValueId]) -> Vec<ValueCopy>,

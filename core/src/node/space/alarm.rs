@@ -24,8 +24,8 @@ pub(super) struct ShortageAlarm {
     /// A proposal that raises the alarm may still commit, until this member has applied an entry
     /// after this index, and has stayed in this term until this time.
     raising: (Index, Term, Time),
-    /// Whether the driver has durably recorded that the alarm is due to a shortage. If not, the alarm
-    /// is raised at `record_due` at the latest, and would wait for an operator after a crash.
+    /// Whether the driver has durably recorded that the alarm is due to a shortage. If not, the
+    /// alarm is raised at `record_due` at the latest, and would wait for an operator after a crash.
     is_recorded: bool,
     record_due: Time,
     abandoned_due: Time,
@@ -94,8 +94,9 @@ impl ShortageAlarm {
         }
     }
 
-    /// As leader, clears the alarms of removed members, and those that silent members had raised for
-    /// a shortage. If the cause remains, the next write or the member's return raises a new alarm.
+    /// As leader, clears the alarms of removed members, and those that silent members had raised
+    /// for a shortage. If the cause remains, the next write or the member's return raises a new
+    /// alarm.
     pub(super) fn clear_abandoned(&mut self, cx: &mut Context, health: Option<&HealthMonitor>) {
         if cx.state.alarms.is_empty() || !cx.consensus.is_leader() || cx.now < self.abandoned_due {
             return;

@@ -21,8 +21,8 @@ pub(super) struct MemoryRelief {
     has_changed: bool,
     /// When a checkpoint was last seen in progress.
     checkpointed_at: Time,
-    /// While the pressure is critical: the smallest size of the cache, and when that or a checkpoint
-    /// last showed progress.
+    /// While the pressure is critical: the smallest size of the cache, and when that or a
+    /// checkpoint last showed progress.
     progress: Option<(usize, Time)>,
     is_full: bool,
 }

@@ -188,7 +188,8 @@ impl Space {
         self.status.is_aside
     }
 
-    /// Decides from the latest measurement how many entries to accept, and whether to reject writes.
+    /// Decides from the latest measurement how many entries to accept, and whether to reject
+    /// writes.
     fn replan(&mut self, cx: &mut Context, checkpoints: &Checkpoints, peers: PeerSpace) {
         let (mut allowance, mut wal_limit, mut is_aside) = (u64::MAX, u64::MAX, false);
         let mut is_needed = !peers.has_quorum_with_room;

@@ -6,10 +6,10 @@
 //! 1. It gives up optional files, such as the copies from before a rejoin.
 //! 2. It checkpoints early, once that would free more space than is left.
 //! 3. It delays new entries until a checkpoint has freed space.
-//! 4. It is *full* once the data leaves no room for that cycle. The way out still fits then, because
-//!    deleting keys and compacting never enlarges a checkpoint.
+//! 4. It is *full* once the data leaves no room for that cycle. The way out still fits then,
+//!    because deleting keys and compacting never enlarges a checkpoint.
 //!
-//! `node/space.rs` carries out the plan, and decides what a full member means for its cluster.
+//! `node/space` carries out the plan, and decides what a full member means for its cluster.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use crate::wal;
 /// The unwritten part of a checkpoint counts a tenth more than its size. Writing the checkpoint
 /// releases that tenth to the WAL, so clients slow down instead of stalling until the end.
 const PACING_DIVISOR: i64 = 10;
-/// The reserve is a quarter of a WAL segment, or at least this much. It covers the error of the size
-/// estimate, and the entries that are admitted between two measurements.
+/// The reserve is a quarter of a WAL segment, or at least this much. It covers the error of the
+/// size estimate, and the entries that are admitted between two measurements.
 const RESERVE_BYTES_MIN: i64 = 32 << 10;
 /// The space that no entry may use is 1/32 of a WAL segment, or at least this much. It is for votes
 /// and snapshot records.
@@ -55,7 +55,7 @@ pub struct DiskSpace {
     pub segment_max: u64,
 }
 
-/// What a member has to store.
+/// The sizes that a member has to store.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Demand {
     /// The size of a checkpoint of the applied state.
@@ -118,7 +118,8 @@ impl Planner {
     pub(crate) fn on_measured(&mut self, now: Time, space: DiskSpace) {
         let is_trusted = self.was_replacing(now);
         for (known, measured) in self.capacity.iter_mut().zip(space.capacity()) {
-            // The member's files are larger than half a segment. A smaller loss is another program's.
+            // The member's files are larger than half a segment. A smaller loss is another
+            // program's.
             if !is_trusted || measured + space.next_segment(measured) / 2 >= *known {
                 *known = measured;
             }
@@ -178,7 +179,8 @@ impl Planner {
 }
 
 impl DiskSpace {
-    /// Returns the space that the member's files can use on the checkpoint's volume and on the WAL's.
+    /// Returns the space that the member's files can use on the checkpoint's volume and on the
+    /// WAL's.
     fn capacity(&self) -> [i64; 2] {
         let wal = signed(self.closed_segments + self.active_segment + self.spare_segment);
         let rest = signed(self.free) + signed(self.checkpoint + self.unfinished + self.optional);

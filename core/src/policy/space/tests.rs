@@ -7,7 +7,8 @@ use super::*;
 const MB: u64 = 1_000_000;
 const SEGMENT: u64 = 64 * MB;
 
-/// Returns a volume of `capacity` with a checkpoint, a new active segment and `closed` bytes of WAL.
+/// Returns a volume of `capacity` with a checkpoint, a new active segment and `closed` bytes of
+/// WAL.
 fn volume(capacity: u64, checkpoint: u64, closed: u64) -> DiskSpace {
     let active = wal::segment_bytes(SEGMENT, capacity);
     DiskSpace {

@@ -1,7 +1,5 @@
 //! Tests of a member's effects on its host. Each runs in a process and namespaces of its own.
 
-use std::path::Path;
-
 use quorate_proto::etcdserverpb as pb;
 use quorate_server::embed::ErrorKind;
 use quorate_testkit::{Member, free_address, in_network_namespace, wait_until};

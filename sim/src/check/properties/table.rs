@@ -439,12 +439,12 @@ pub(super) const ALL: &[Property] = &[
     property(
         "space.exit",
         "Exit on a full disk",
-        "A running member never exits because its disk is full.",
+        "A running member never exits because its disk is full, and a member whose data fits its volume can start.",
     ),
     property(
         "space.shortage",
-        "False report of a full volume",
-        "A member does not count as full on a volume of 2.2 times its data plus a few WAL segments.",
+        "Needless lack of space",
+        "Every checkpoint fits, and a member is not full on a volume of 2.2 times its data plus a few WAL segments.",
     ),
     property(
         "quota.refused",

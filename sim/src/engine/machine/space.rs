@@ -1,6 +1,7 @@
 //! The space thread, and the WAL writer's care for its files.
 //!
-//! The disk is measured during node steps, so measuring adds no events and consumes no random values.
+//! The disk is measured during node steps, so measuring adds no events and consumes no random
+//! values.
 
 use quorate_core::internal::{DiskSpace, Input, MemoryPressure, SpaceMonitor};
 use quorate_core::node::Node;
@@ -97,7 +98,8 @@ impl<S, E> Machine<S, E> {
         }
     }
 
-    /// Carries out the node's decisions about files. Returns the size of the deleted optional files.
+    /// Carries out the node's decisions about files. Returns the size of the deleted optional
+    /// files.
     pub(crate) fn manage_space(&mut self, now_ns: u64) -> u64 {
         let process = self.process_mut();
         let status = process.node.space();

@@ -9,6 +9,7 @@ use quorate_core::types::MemberId;
 use super::event::Event;
 use super::machine::ProcessState;
 use super::trace_event::MemberEvent;
+use super::volumes::lacked_space;
 use super::{Context, World, auto_compaction, availability};
 use crate::check::durability::RecoveredLog;
 use crate::check::outcome::{Checked, Diagnose, violation};
@@ -40,12 +41,20 @@ impl World {
             return self.boot_or_rejoin(member);
         }
         let config = self.cx.setup.node_config(member, machine, 0);
+        let refusals = machine.disk.counts().full;
         let opened = self.cx.machines[&member].open(config, &self.cx.setup.initial_members);
         if self.cx.machines[&member].disk.is_powered_off() {
             return self.lose_power(member);
         }
         let startup = match opened {
             Ok(startup) => startup,
+            Err(error) if lacked_space(&self.cx.machines[&member].disk, refusals) => {
+                let detail = format!(
+                    "{} cannot start on its volume: {error}",
+                    show::member(member)
+                );
+                return violation("space.exit", detail);
+            }
             Err(error) if error.is_disk_error() => return self.exit_on_disk_error(member),
             Err(error) if self.cx.machines[&member].disk.is_corrupted() => {
                 self.cx.count("damage refused");

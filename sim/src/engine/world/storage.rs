@@ -10,6 +10,7 @@ use super::World;
 use super::faults::bit_rot::reachable_stores;
 use super::machine::Machine;
 use super::trace_event::MemberEvent;
+use super::volumes::lacked_space;
 use crate::check::outcome::{Checked, violation};
 use crate::check::symptoms::Symptom;
 use crate::check::{purging, show};
@@ -101,9 +102,14 @@ impl World {
     pub(super) fn write_checkpoint(&mut self, member: MemberId) -> Checked {
         let peers = reachable_stores(&self.cx, member);
         let machine = &mut self.cx.machines[&member];
+        let refusals = machine.disk.counts().full;
         let checkpointed = machine.write_checkpoint(&peers);
         if machine.disk.is_powered_off() {
             return self.lose_power(member);
+        }
+        if lacked_space(&machine.disk, refusals) {
+            let detail = format!("a checkpoint of {} did not fit", show::member(member));
+            return violation("space.shortage", detail);
         }
         let index = checkpointed.index.0;
         if checkpointed.is_written {

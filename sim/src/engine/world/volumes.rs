@@ -14,6 +14,7 @@ use super::setup::Setup;
 use crate::case::plan::Action;
 use crate::check::outcome::Checked;
 use crate::check::show;
+use crate::runtime::disk::SimDisk;
 
 /// The space that a member keeps free in addition to its WAL segments, with a margin.
 const RESERVE_BYTES: u64 = 40 << 10;
@@ -116,6 +117,12 @@ impl World {
     }
 }
 
+/// Returns whether `disk` has refused more than `refusals` operations for lack of space, although
+/// no other program uses it.
+pub(super) fn lacked_space(disk: &SimDisk, refusals: u64) -> bool {
+    disk.counts().full > refusals && !disk.is_filled()
+}
+
 /// Returns the size of the largest store.
 fn data_bytes(machines: &Machines) -> u64 {
     let nodes = machines.values().filter_map(|it| it.process.as_ref());
@@ -148,8 +155,8 @@ fn volume_bytes(setup: &Setup, machine: &Machine, data: u64) -> Option<u64> {
     })
 }
 
-/// Returns the size of the files that do not grow with the data, such as etcd's `.snap` files, and of
-/// those that the member may not delete.
+/// Returns the size of the files that do not grow with the data, such as etcd's `.snap` files, and
+/// of those that the member may not delete.
 fn other_bytes(machine: &Machine) -> u64 {
     let it = machine.process().space.measured.unwrap_or_default();
     let wal = it.closed_segments + it.active_segment + it.spare_segment;

@@ -248,7 +248,8 @@ actions! {
         /// volumes grow with the data.
         FiniteDisks { percent: Count(220, 100_000) => Fixed(220) }
             = "finite-disks", "finite volumes", "on", Setting, targets_all;
-        /// Gives the first `members` members a volume that is full once the data has grown by `room`.
+        /// Gives the first `members` members a volume that is full once the data has grown by
+        /// `room`.
         SmallDisks {
             room: Bytes(8_000, 1 << 30) => Fixed(16_000),
             members: Count(1, VOTERS) => Fixed(VOTERS),

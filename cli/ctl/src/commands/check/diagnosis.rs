@@ -38,8 +38,8 @@ const LAG_MAX: u64 = 5_000;
 /// write, in seconds. A working backup lags by only a few seconds.
 const BACKUP_SECONDS_MAX: f64 = 60.0;
 
-/// A problem is reported when a member uses this fraction of its storage quota, of the data that its
-/// volume can hold, or of its file descriptor limit.
+/// A problem is reported when a member uses this fraction of its storage quota, of the data that
+/// its volume can hold, or of its file descriptor limit.
 pub(super) const NEARLY_FULL_RATIO: f64 = 0.8;
 
 /// The status and metrics fetched from one member.

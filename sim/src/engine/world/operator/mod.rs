@@ -72,8 +72,9 @@ impl Operator {
         self.job.is_none() && self.resizes.is_empty() && self.removed.is_empty()
     }
 
-    /// Schedules the next poll. If NOSPACE is raised or a volume is full, returns the member to send requests to, and
-    /// whether any member is short of space. With `healed`, only those members count.
+    /// Schedules the next poll. If NOSPACE is raised or a volume is full, returns the member to
+    /// send requests to, and whether any member is short of space. With `healed`, only those
+    /// members count.
     pub(super) fn poll_alarms(
         &mut self,
         cx: &mut Context,
@@ -101,8 +102,8 @@ impl Operator {
         Some((self.alarm_stream.pick(&running).0, is_full))
     }
 
-    /// Returns whether the alarm of an absent member has lasted too long. A leader clears such an alarm
-    /// only if it has that member's last health report.
+    /// Returns whether the alarm of an absent member has lasted too long. A leader clears such an
+    /// alarm only if it has that member's last health report.
     fn has_orphaned_alarm(
         &mut self,
         cx: &mut Context,
