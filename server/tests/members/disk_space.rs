@@ -101,7 +101,8 @@ async fn one_small_volume_stops_no_write_and_its_member_returns() {
     }
     wait_until("the member is full", async || is_full(&members[0])).await;
     free(&members[1], 10).await;
-    members[members.leader().await].defragment().await;
+    members[1].defragment().await;
+    members[2].defragment().await;
     wait_until("the member has recovered", async || !is_full(&members[0])).await;
     let revision = members[1].put("after", "").await;
     wait_until("the member has caught up", async || {
