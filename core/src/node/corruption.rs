@@ -239,6 +239,12 @@ impl CorruptionChecks {
             (&self.stage, &gathered.own)
             && own.hash.compact_revision == own.hash.hash_revision
         {
+            // A diverged member can miss the later writes, so that only the cached hashes compare.
+            let mut cached = cx.state.store.view().compaction_hashes();
+            cached.retain(|it| it.hash_revision == own.hash.hash_revision);
+            if let Some(cached) = cached.last().filter(|_| self.self_check.is_some()) {
+                stop_if_outvoted(cx, *cached, &gathered.peers);
+            }
             self.own_hash = Some(*own);
             self.request_hashes(cx, Some(Revision(0)), other_members(cx));
         }
@@ -318,17 +324,21 @@ impl CorruptionChecks {
 /// Stops this member if the voters outvote it. The leader clears the alarm once all members agree,
 /// because the diverged member can also be repaired by a snapshot or lose its disk.
 fn finish_self_check(cx: &mut Context, own: MemberHash, peers: &[PeerHash]) {
-    let voters: Vec<_> = cx.state.membership.voters().map(|it| it.id).collect();
     let view = cx.state.store.view();
-    if view.is_hash_comparable_at(own.hash.hash_revision)
-        && let Some(cause) = find_divergence(own.hash, peers, &voters)
-    {
-        return cx.lifecycle.stop(StopReason::LostState(cause), &mut cx.out);
+    if view.is_hash_comparable_at(own.hash.hash_revision) {
+        stop_if_outvoted(cx, own.hash, peers);
     }
     if cx.consensus.is_leader() && peers.iter().all(|peer| peer.answer == Ok(own)) {
         for member in corrupt_members(cx) {
             cx.clear_alarm(member, pb::AlarmType::Corrupt);
         }
+    }
+}
+
+fn stop_if_outvoted(cx: &mut Context, own: HashKv, peers: &[PeerHash]) {
+    let voters: Vec<_> = cx.state.membership.voters().map(|it| it.id).collect();
+    if let Some(cause) = find_divergence(own, peers, &voters) {
+        cx.lifecycle.stop(StopReason::LostState(cause), &mut cx.out);
     }
 }
 

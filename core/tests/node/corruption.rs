@@ -15,6 +15,7 @@ use quorate_core::types::Revision;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
+use super::client::put_request;
 use super::cluster::Cluster;
 
 /// Returns a three-member cluster with a few keys, a checkpoint on each member, and the given
@@ -185,6 +186,36 @@ fn only_the_outvoted_member_stops_even_if_the_alarm_names_another() {
     cluster.run_for(Duration::from_secs(10));
     assert_eq!(cluster.stopped.len(), 1);
     assert_eq!(cluster.status(1).alarms[0].member_id, 1);
+}
+
+#[test]
+fn a_member_is_outvoted_although_it_has_no_revision_after_its_compaction() {
+    let mut cluster = cluster_with_checks(false, true);
+    let (leader, diverged) = (cluster.leader(), cluster.follower());
+    corrupt(&mut cluster, diverged);
+    let compare = pb::Compare {
+        key: "key4".into(),
+        target: pb::compare::CompareTarget::Value.into(),
+        target_union: Some(pb::compare::TargetUnion::Value("value".into())),
+        ..Default::default()
+    };
+    let request = Some(pb::request_op::Request::RequestPut(put_request("a", "b")));
+    let txn = pb::TxnRequest {
+        compare: vec![compare],
+        success: vec![pb::RequestOp { request }],
+        failure: Vec::new(),
+    };
+    cluster.apply(leader, |request| request.txn = Some(txn));
+    cluster.compact(leader, 6, true).unwrap();
+    wait_for_alarm(&mut cluster, diverged);
+    assert_eq!(cluster.node(diverged).view().revision(), Revision(6));
+    assert_eq!(cluster.node(leader).view().revision(), Revision(7));
+
+    (1..=3).for_each(|id| cluster.node(id).stop_if_diverged());
+    let reason = cluster.wait_for_exit(diverged).to_string();
+    assert!(reason.contains("a quorum of voters has"), "{reason}");
+    cluster.run_for(Duration::from_secs(10));
+    assert_eq!(cluster.stopped.len(), 1);
 }
 
 #[test]
