@@ -192,6 +192,8 @@ fn only_the_outvoted_member_stops_even_if_the_alarm_names_another() {
 fn a_member_is_outvoted_although_it_has_no_revision_after_its_compaction() {
     let mut cluster = cluster_with_checks(false, true);
     let (leader, diverged) = (cluster.leader(), cluster.follower());
+    cluster.wait_until_caught_up(diverged);
+    cluster.checkpoint(diverged);
     corrupt(&mut cluster, diverged);
     let compare = pb::Compare {
         key: "key4".into(),
