@@ -186,7 +186,8 @@ fn leases_are_ordered_by_remaining_time_on_the_leader_and_by_id_elsewhere() {
 #[test]
 fn revocations_are_rate_limited_and_retried() {
     let mut lessor = leader(false);
-    for id in 1..=2000 {
+    let in_flight = REVOKES_IN_FLIGHT_MAX as i64;
+    for id in 1..=REVOKES_PER_WINDOW as i64 + 10 {
         lessor.grant(at(0), LeaseId(id), 2).unwrap();
     }
     assert_eq!(expired_ids(&mut lessor, 2_000).len(), REVOKES_IN_FLIGHT_MAX);
@@ -198,14 +199,14 @@ fn revocations_are_rate_limited_and_retried() {
     );
     assert_eq!(
         expired_ids(&mut lessor, 5_000),
-        (1..=16).collect::<Vec<_>>(),
+        (1..=in_flight).collect::<Vec<_>>(),
         "unapplied revocations are retried"
     );
 
     // From here on, the test applies each revocation immediately. The limit on revocations in
     // flight therefore never stops the loop; only the rate limit does.
-    let mut proposed = 16;
-    for id in 1..=16 {
+    let mut proposed = REVOKES_IN_FLIGHT_MAX;
+    for id in 1..=in_flight {
         lessor.revoke(LeaseId(id)).unwrap();
     }
     loop {
@@ -231,14 +232,15 @@ fn revocations_are_rate_limited_and_retried() {
 #[test]
 fn applied_revocation_frees_an_in_flight_slot() {
     let mut lessor = leader(false);
-    for id in 1..=17 {
+    let last = REVOKES_IN_FLIGHT_MAX as i64 + 1;
+    for id in 1..=last {
         lessor.grant(at(0), LeaseId(id), 2).unwrap();
     }
-    assert_eq!(expired_ids(&mut lessor, 2_000).len(), 16);
+    assert_eq!(expired_ids(&mut lessor, 2_000).len(), REVOKES_IN_FLIGHT_MAX);
     assert_eq!(lessor.deadline(), at(5_000));
     lessor.revoke(LeaseId(3)).unwrap();
     assert!(lessor.deadline() <= at(2_000));
-    assert_eq!(expired_ids(&mut lessor, 2_000), [17]);
+    assert_eq!(expired_ids(&mut lessor, 2_000), [last]);
 }
 
 #[test]

@@ -4,19 +4,20 @@
 //! only a budget of rows, and Raft keeps running in between. A paused request has no visible
 //! effect: its rows are above the store's revision, and the applied index is still that of the
 //! previous entry. The node starts no checkpoint and serves no lease query until the batch of
-//! entries is complete.
+//! entries is complete. It does renew the leases that no waiting entry revokes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::etcdserverpb as pb;
 use raft::eraftpb::Entry;
 
-use crate::apply::Applying;
 use crate::apply::kv::ResponseMode;
+use crate::apply::{Applying, entry};
 use crate::mvcc::Budget;
 use crate::repair::FileDamage;
-use crate::types::Time;
+use crate::types::{Index, LeaseId, Time};
 
 /// The number of rows that one flush may scan or delete, which takes a millisecond or two.
 const ROWS_PER_FLUSH: usize = 4096;
@@ -34,6 +35,10 @@ pub(super) struct Backlog {
     pub(super) request: Option<Box<PausedRequest>>,
     /// The entries that were committed after the batch began. They form the next batch.
     waiting: Vec<Entry>,
+    /// The last entry that has been in the backlog.
+    last: Index,
+    /// The leases that the backlog's entries revoke, each with the last such entry.
+    revocations: BTreeMap<LeaseId, Index>,
 }
 
 /// A partly applied request.
@@ -54,6 +59,8 @@ impl Default for Backlog {
             paused: None,
             request: None,
             waiting: Vec::new(),
+            last: Index(0),
+            revocations: BTreeMap::new(),
         }
     }
 }
@@ -104,6 +111,9 @@ impl Backlog {
 
     /// Renews the budget. Returns the batch to continue or begin, and the time when it began.
     pub(super) fn begin_flush(&mut self, now: Time) -> (Vec<Entry>, Time) {
+        if self.is_empty() {
+            self.revocations.clear();
+        }
         self.budget = Budget::new(self.rows_per_flush);
         let next = || (std::mem::take(&mut self.waiting), now);
         self.paused.take().unwrap_or_else(next)
@@ -115,10 +125,29 @@ impl Backlog {
     }
 
     pub(super) fn pause(&mut self, rest: Vec<Entry>, began_at: Time) {
+        self.note_revocations(&rest);
         self.paused = Some((rest, began_at));
     }
 
     pub(super) fn push(&mut self, entries: Vec<Entry>) {
+        self.note_revocations(&entries);
         self.waiting.extend(entries);
+    }
+
+    /// Returns whether the backlog holds all entries after `applied` up to `index`, and none of its
+    /// entries revokes `lease`.
+    pub(super) fn spares(&self, lease: LeaseId, applied: Index, index: Index) -> bool {
+        let revoked_at = self.revocations.get(&lease);
+        index <= self.last && revoked_at.is_none_or(|at| *at <= applied)
+    }
+
+    fn note_revocations(&mut self, entries: &[Entry]) {
+        let known = entries.partition_point(|it| it.index <= self.last.0);
+        for entry in &entries[known..] {
+            self.last = Index(entry.index);
+            if let Some(lease) = entry::revoked_lease(&entry.data) {
+                self.revocations.insert(lease, self.last);
+            }
+        }
     }
 }

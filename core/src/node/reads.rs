@@ -181,12 +181,22 @@ impl Reads {
     /// Handles a ReadIndex response. A round is one ReadIndex request, shared by a batch of reads.
     /// The round identified by `context` and all earlier rounds get `index` as their read index.
     /// Does nothing if that round was abandoned or already has a read index.
-    pub(super) fn confirm(&mut self, context: &[u8], index: Index) {
+    ///
+    /// Returns the lease renewals among the reads. They leave the queue now, because they need not
+    /// wait for every entry up to `index`.
+    pub(super) fn confirm(&mut self, context: &[u8], index: Index) -> Vec<Ticket> {
+        let mut renewals = Vec::new();
         if let Some(position) = self.rounds.iter().position(|it| it.context == context) {
             let rounds = self.rounds.drain(..=position);
-            let reads = rounds.flat_map(|round| round.reads).collect();
+            let mut reads: VecDeque<_> = rounds.flat_map(|round| round.reads).collect();
+            reads.retain(|read| {
+                let is_renewal = read.purpose == ReadPurpose::Renewal;
+                renewals.extend(is_renewal.then_some(read.ticket));
+                !is_renewal
+            });
             self.confirmed.push(index, reads);
         }
+        renewals
     }
 
     /// Removes and returns the confirmed reads whose read index is at most `applied`.

@@ -120,11 +120,32 @@ fn checkpoint_and_lease_query_wait_for_a_partly_applied_request() {
 }
 
 #[test]
-fn lease_does_not_expire_while_its_renewal_waits_for_a_large_request() {
+fn renewal_overtakes_a_large_request_but_not_the_grant_or_revocation_of_its_lease() {
     let (mut cluster, leader) = slow_cluster();
     cluster.grant(leader, 8, 2);
-    cluster.propose(leader, |it| it.delete_range = Some(delete_all()));
+    cluster.grant(leader, 9, 60);
+    let delete = cluster.propose(leader, |it| it.delete_range = Some(delete_all()));
+    let (revoke, grant) = (
+        pb::LeaseRevokeRequest { id: 9 },
+        pb::LeaseGrantRequest { id: 10, ttl: 30 },
+    );
+    cluster.propose(leader, |it| it.lease_revoke = Some(revoke));
+    cluster.propose(leader, |it| it.lease_grant = Some(grant));
     cluster.run_for(Duration::from_millis(500));
+    let [unaffected, revoked, granted] =
+        [8, 9, 10].map(|id| cluster.request(leader, Request::LeaseRenew(LeaseId(id))));
+    let renewed = |ttl| Ok(Response::LeaseRenewed { ttl });
+    assert_eq!(cluster.response(unaffected), renewed(2));
+    assert!(!cluster.responses.contains_key(&delete));
+    assert_eq!(cluster.response(revoked), renewed(0));
+    assert_eq!(cluster.response(granted), renewed(30));
+}
+
+#[test]
+fn lease_does_not_expire_during_a_large_request() {
+    let (mut cluster, leader) = slow_cluster();
+    cluster.grant(leader, 8, 2);
+    cluster.apply(leader, |it| it.delete_range = Some(delete_all()));
     let renewed = cluster.call(leader, Request::LeaseRenew(LeaseId(8)));
     assert_eq!(renewed, Ok(Response::LeaseRenewed { ttl: 2 }));
 }

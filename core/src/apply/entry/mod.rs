@@ -15,6 +15,7 @@ use super::ApplyError;
 use crate::checkpoint::bolt::KEY_BYTES_MAX;
 pub use crate::compat::apply_entry::*;
 use crate::error::RequestError;
+use crate::types::LeaseId;
 
 /// The maximum length of a user or role name, in bytes. etcd stores these names as bbolt keys, and
 /// an etcd member crashes if a name exceeds bbolt's key size limit.
@@ -66,6 +67,18 @@ pub(crate) fn first_key(entry: &[u8]) -> Option<&[u8]> {
         },
         _ => None,
     }
+}
+
+/// Returns the lease that the entry revokes.
+pub(crate) fn revoked_lease(entry: &Bytes) -> Option<LeaseId> {
+    /// Decoding skips all other fields of the `InternalRaftRequest` without copying them.
+    #[derive(Message)]
+    struct Revocation {
+        #[prost(message, tag = "9")]
+        lease_revoke: Option<pb::LeaseRevokeRequest>,
+    }
+    let revoke = Revocation::decode(&entry[..]).ok()?.lease_revoke?;
+    Some(LeaseId(revoke.id))
 }
 
 /// Returns the tag and contents of the first non-varint field of a protobuf message.
