@@ -318,7 +318,7 @@ impl Injector {
             }
             Kind::Overload => {
                 let _blocking = state.block(Block::Peers(member));
-                let _flood = cluster.overload(member).await?;
+                let _rejecting = state.block(Block::Admission(member));
                 active.release_and_wait().await;
             }
             Kind::Restore => {

@@ -18,6 +18,8 @@ pub(crate) enum Block {
     Peers(usize),
     /// The traffic between this member and its clients.
     Clients(usize),
+    /// New calls to this member, which fail with "too many requests" instead of waiting.
+    Admission(usize),
     KeepAlives,
     Writes,
 }

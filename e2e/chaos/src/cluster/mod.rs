@@ -4,7 +4,6 @@
 //! the proxies. A client that discovers endpoints from the member list therefore cannot bypass the
 //! faults, and this module cannot connect to a server that it did not start.
 
-mod flood;
 mod peers;
 mod recorder;
 
@@ -37,8 +36,6 @@ const FLAGS: [&str; 4] = [
 ];
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
-/// Longer than any request timeout. It only guards against a member that never responds.
-const FLOOD_TIMEOUT: Duration = Duration::from_secs(110);
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// The longest path of a Unix socket.
 const SOCKET_PATH_MAX: usize = if cfg!(target_os = "linux") { 107 } else { 103 };
@@ -137,8 +134,7 @@ impl Cluster {
         }
         let id = {
             let process = &mut lock(&self.members)[member];
-            // A member that starts on one CPU has one I/O thread, and so a single request queue
-            // for the overload fault to fill.
+            // A member that starts on one CPU has one I/O thread, which keeps it small.
             let launched = cpus::on_one(member, || process.try_launch());
             launched.map_err(|error| format!("cannot start the server {error}"))?;
             process.process_id().expect("the member was launched")
@@ -258,33 +254,6 @@ impl Cluster {
         let response =
             self.on_leader(|client, _| client.lease_revoke(pb::LeaseRevokeRequest { id }));
         response.await.map(drop)
-    }
-
-    /// Floods `member`, which must be partitioned, and waits until it rejects requests. Dropping
-    /// the result stops the flood.
-    pub(crate) async fn overload(&self, member: usize) -> Result<JoinSet<()>, String> {
-        let socket = self.client_socket(member);
-        let first_timeout = flood::first_timeout(&socket).await.map_err(text)?;
-        let flood = flood::flood(&socket).await.map_err(text)?;
-        tokio::select! {
-            () = self.wait_for_rejection(member) => Ok(flood),
-            _ = timeout(FLOOD_TIMEOUT, first_timeout) => {
-                Err("the member did not reject any request before the flood timed out".to_owned())
-            }
-        }
-    }
-
-    async fn wait_for_rejection(&self, member: usize) {
-        // A probe that is admitted may need a quorum, so it cannot be awaited for long. The limit
-        // grows because a member that is short of CPU time also rejects slowly.
-        let mut limit = 25 * POLL_INTERVAL;
-        loop {
-            match timeout(limit, self.clients[member].member_list(false)).await {
-                Ok(Err(error)) if error.to_string().ends_with("too many requests") => return,
-                Ok(_) => tokio::time::sleep(5 * POLL_INTERVAL).await,
-                Err(_) => limit += 25 * POLL_INTERVAL,
-            }
-        }
     }
 
     /// Raises or clears the NOSPACE alarm of `member_id`.

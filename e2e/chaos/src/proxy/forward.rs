@@ -48,7 +48,7 @@ struct ClientSide(Arc<Call>);
 
 /// Reads a streaming body one message at a time.
 struct Messages {
-    body: Incoming,
+    body: Body,
     buffer: BytesMut,
 }
 
@@ -84,7 +84,18 @@ impl Upstream {
         }
     }
 
-    async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, Error> {
+    async fn send(&self, request: Request<Body>) -> Result<Response<Body>, Error> {
+        let state = &self.injector.state;
+        if state.is_blocked(Block::Admission(self.link.member))
+            && let Some(rejection) = reject(&request)
+        {
+            return Ok(rejection);
+        }
+        let response = self.send_to_member(request).await?;
+        Ok(response.map(boxed))
+    }
+
+    async fn send_to_member(&self, request: Request<Body>) -> Result<Response<Incoming>, Error> {
         if request.version() != Version::HTTP_2 {
             let (mut sender, connection) = http1::handshake(self.connect().await?).await?;
             tokio::spawn(connection.with_upgrades());
@@ -145,7 +156,7 @@ impl ClientSide {
     async fn stream(self, request: Request<Incoming>) -> Result<Response<Body>, Error> {
         let call = self.0.clone();
         let request = request.map(|body| {
-            let state = (Messages::new(body), call.clone());
+            let state = (Messages::new(boxed(body)), call.clone());
             let frames = stream::try_unfold(state, async |(mut messages, call)| {
                 let frame = messages.next(&call.codec).await?;
                 if let Some(message) = frame.as_ref().and_then(Frame::data_ref) {
@@ -234,7 +245,7 @@ impl Call {
     async fn round_trip(self: Arc<Self>, request: Request<Bytes>) -> Result<Response<Body>, Error> {
         let sent = self.on_request(request.body()).await?;
         let (head, body) = self.upstream.send(request.map(full)).await?.into_parts();
-        let body = Limited::new(body, MESSAGE_BYTES_MAX).collect().await?;
+        let body = limit(body).collect().await?;
         let trailers = body.trailers().cloned();
         let body = body.to_bytes();
         let error = grpc_error(trailers.as_ref().unwrap_or(&head.headers));
@@ -301,12 +312,12 @@ impl Call {
                 }
             });
         }
-        Ok(response.map(|body| body.map_err(Error::from).boxed_unsync()))
+        Ok(response)
     }
 }
 
 impl Messages {
-    fn new(body: Incoming) -> Self {
+    fn new(body: Body) -> Self {
         let buffer = BytesMut::new();
         Self { body, buffer }
     }
@@ -332,9 +343,40 @@ impl Messages {
     }
 }
 
+/// Returns the response of an overloaded member, or `None` for a status or health request. The proxy
+/// has to produce it, because a member rejects only the client that overloads it.
+fn reject(request: &Request<Body>) -> Option<Response<Body>> {
+    const MESSAGE: &str = "etcdserver: too many requests";
+    let path = request.uri().path();
+    if path.to_ascii_lowercase().ends_with("maintenance/status") {
+        return None;
+    }
+    if Codec::new(path, request.headers()).is_grpc {
+        return Some(
+            tonic::Status::unknown(MESSAGE)
+                .into_http()
+                .map(|()| empty()),
+        );
+    }
+    let error = serde_json::json!({"code": tonic::Code::Unknown as i32, "message": MESSAGE});
+    let response = Response::builder()
+        .status(StatusCode::INTERNAL_SERVER_ERROR)
+        .header(http::header::CONTENT_TYPE, "application/json");
+    let response = response.body(full(error.to_string().into()));
+    response.ok().filter(|_| path.starts_with("/v3"))
+}
+
 fn grpc_error(headers: &HeaderMap) -> Option<String> {
     let status = tonic::Status::from_header_map(headers)?;
     (status.code() != tonic::Code::Ok).then(|| status.message().to_owned())
+}
+
+fn limit(body: Body) -> Body {
+    Limited::new(body, MESSAGE_BYTES_MAX).boxed_unsync()
+}
+
+fn boxed(body: Incoming) -> Body {
+    body.map_err(Error::from).boxed_unsync()
 }
 
 fn full(bytes: Bytes) -> Body {

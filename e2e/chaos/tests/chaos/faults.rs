@@ -3,7 +3,6 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::net::TcpStream;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -14,7 +13,7 @@ use quorate_net::tls::TlsInfo;
 use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::retry::wait_for;
 use quorate_testkit::{
-    Process, Signal, TIMEOUT, assert_contains, http, quorate, requests, tls_channel, wait_until,
+    Process, Signal, TIMEOUT, assert_contains, http, requests, tls_channel, wait_until,
 };
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -268,18 +267,7 @@ async fn a_blackhole_holds_a_request_until_it_ends() {
 
 #[tokio::test]
 async fn members_reject_writes_during_no_space_and_overload() {
-    // The flood must queue 20,000 reads before the first one times out, which an unoptimized member
-    // on a busy machine cannot do in the usual 5.6 s. This raises m2's request timeout to 105 s.
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let (wrapper, server) = (directory.path().join("quorate"), quorate());
-    let script = format!(
-        r#"#!/bin/sh
-        case "$*" in *"--name m2 "*) set -- "$@" --election-timeout=50000 ;; esac
-        exec {server:?} "$@""#
-    );
-    fs::write(&wrapper, script).unwrap();
-    fs::set_permissions(&wrapper, PermissionsExt::from_mode(0o755)).unwrap();
-    let served = Served::start(&["--binary", wrapper.to_str().unwrap()]);
+    let served = Served::start(&[]);
     for (fault, error) in [
         (
             json!({"do": "no-space", "for": "1h"}),
