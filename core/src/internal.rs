@@ -2,11 +2,14 @@
 
 pub use crate::error::core_error::CoreError;
 pub use crate::interface::{Input, MemoryPressure, Output, StopReason};
+pub use crate::mvcc::prefixes::{PrefixSet, PrefixSizes};
+pub use crate::mvcc::transaction::ListedTxn;
 pub use crate::node::phases::PhaseStart;
 pub use crate::node::space::{Shortage, SpaceStatus};
 pub use crate::policy::space::{DiskSpace, volume_bytes_min};
 pub use crate::replica::checkpoints::run_repairing_checkpoint;
 pub use crate::replica::open::OpenFailure;
+pub use crate::request::footprint::Footprint;
 pub use crate::request::value_reads::ValueReads;
 pub use crate::space::SpaceMonitor;
 pub use crate::watch::deliver::WatchReply;

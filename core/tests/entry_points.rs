@@ -37,6 +37,20 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["ValueReads::ranges"],
     ),
     (
+        "The simulator reaches these through `View::read_transaction`.",
+        &["ListedTxn::decode_all", "View::list_transaction"],
+    ),
+    (
+        "These only delay or reject a request before it reaches the node, in the server's own code.",
+        &[
+            "Footprint::of_txn",
+            "Footprint::of_write",
+            "PrefixSet::matching",
+            "PrefixSet::new",
+            "PrefixSizes::new",
+        ],
+    ),
+    (
         "The simulator reaches it through `Url::parse_list`.",
         &["member::sort"],
     ),

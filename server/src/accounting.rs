@@ -7,8 +7,10 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
+use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use http::HeaderMap;
@@ -17,10 +19,21 @@ use quorate_net::rt::Remote;
 
 use crate::metrics::{Client, Cost, Costs};
 
+static NEXT_CONNECTION: AtomicU64 = AtomicU64::new(1);
+
+/// The sender of a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Source {
+    /// Identifies the user, or else the source address.
+    pub(crate) client: u64,
+    pub(crate) connection: u64,
+}
+
 /// Tracks the resources (requests, bytes and time) that one connection's client has used during the
 /// current poll of that connection.
 struct Account {
     client: Arc<Client>,
+    source: Source,
     spent: Cost,
     /// The total resource usage of every client. After each poll of this connection, `spent` is
     /// added to the total for `client`.
@@ -46,6 +59,10 @@ pub(crate) async fn charge<F: Future>(
     };
     let mut account = Some(Account {
         client: Arc::new(Client::anonymous(&address, "")),
+        source: Source {
+            connection: NEXT_CONNECTION.fetch_add(1, Ordering::Relaxed),
+            ..source_at(remote)
+        },
         spent: Cost::default(),
         costs,
     });
@@ -63,6 +80,30 @@ pub(crate) async fn charge<F: Future>(
         polled
     })
     .await
+}
+
+/// Returns the source that stands for all connections from the address of `remote`.
+pub(crate) fn source_at(remote: Remote) -> Source {
+    let client = hash(remote.address().map(|it| it.ip().to_canonical()));
+    let connection = 0;
+    Source { client, connection }
+}
+
+/// Returns the source of the connection that this thread is currently polling. All of the member's
+/// own requests share one source.
+pub(crate) fn current_source() -> Source {
+    CURRENT_ACCOUNT.with_borrow(|account| account.as_ref().map(|it| it.source).unwrap_or_default())
+}
+
+fn hash(identity: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    identity.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Counts a request of the current connection that admission control has delayed or rejected.
+pub(crate) fn count_throttled(is_rejected: bool) {
+    with_account(|account| account.costs.add_throttled(&account.client, is_rejected));
 }
 
 /// Counts a request for the connection that this thread is currently polling. A client without a
@@ -97,6 +138,7 @@ pub(crate) fn set_user(user: &str) {
     with_account(|account| {
         if account.client.user != user {
             account.client = Arc::new(Client::user(user));
+            account.source.client = hash(user);
         }
     });
 }

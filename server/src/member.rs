@@ -55,11 +55,9 @@ use crate::peer::{PeerParts, PeerThread};
 use crate::queue::Queue;
 use crate::spans::CallTracer;
 use crate::start_error::StartError;
+use crate::state::prefix_quotas::{self, PrefixQuotas};
 use crate::state::{Limits, ServerState};
 use crate::vitals::Vitals;
-
-/// The maximum number of IO threads. Benchmarks showed no gain from more.
-const IO_THREADS_MAX: usize = 4;
 
 /// The configuration, command line and health monitoring state that a member starts with.
 pub(crate) struct LaunchContext<'a> {
@@ -163,8 +161,7 @@ impl Member {
             mismatched_peer,
         } = bootstrapped;
         let metadata = replica.metadata();
-        let io_count =
-            std::thread::available_parallelism().map_or(1, |cpus| cpus.get().min(IO_THREADS_MAX));
+        let io_count = crate::state::io_thread_count();
         let tickets = TicketSlots::new(metadata, ids_start_ms, io_count);
         let clock = Clock::start();
         let node_config = node_config(config, metadata, tickets.node_generator());
@@ -191,6 +188,7 @@ impl Member {
         let event_loop = EventLoop::new(factory.next_parts());
         host::spawn(event_loop.clone().tick_forever());
         host::spawn(compactor::run(config.retention, event_loop.clone()));
+        host::spawn(prefix_quotas::run(Arc::clone(event_loop.state())));
         let snapshot_queue = Arc::new(Queue::default());
         let (peer_tasks, tasks) = mpsc::unbounded_channel();
         let peers = start_peers(
@@ -447,7 +445,7 @@ fn server_state(
         extensive: config.metrics_extensive,
     });
     let metrics = Arc::new(metrics.with_vitals(Arc::clone(&launch.vitals)));
-    let state = ServerState::new(
+    let mut state = ServerState::new(
         metadata,
         limits(config),
         node.view(),
@@ -457,6 +455,7 @@ fn server_state(
         HttpEndpoints::for_member(config, metrics, launch.arguments.to_vec()),
         config.data_dir.join(checkpoint::DATABASE),
     );
+    state.prefix_quotas = PrefixQuotas::new(&config.prefix_quotas);
     if let Some(options) = &config.tracing {
         let spans = CallTracer::open(options).map_err(StartError::Tracing)?;
         tracing::info!("distributed tracing setup enabled");

@@ -68,7 +68,7 @@ methods! {
     MemberList: CLUSTER, "MemberList", Unary, Voters, Users, None;
     MemberPromote: CLUSTER, "MemberPromote", Unary, Voters, Admins, None;
     Alarm: MAINTENANCE, "Alarm", Unary, Voters, ByRules, Some("Alarm");
-    Status: MAINTENANCE, "Status", Unary, Always, Users, None;
+    Status: MAINTENANCE, "Status", Unary, Learners, Users, None;
     Defragment: MAINTENANCE, "Defragment", Unary, Voters, Admins, None;
     Hash: MAINTENANCE, "Hash", Unary, Voters, Admins, None;
     HashKv: MAINTENANCE, "HashKV", Unary, Voters, Admins, None;
@@ -132,12 +132,10 @@ pub enum MethodType {
 /// The conditions under which a member accepts an RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// Accepted only by a voter that is not overloaded.
+    /// Accepted only by a voter.
     Voters,
-    /// Accepted by both voters and learners, unless the member is overloaded.
+    /// Accepted by both voters and learners.
     Learners,
-    /// Accepted by any member, even under overload.
-    Always,
 }
 
 /// The privileges that an RPC requires while authentication is enabled.

@@ -35,6 +35,7 @@ mod history;
 mod index;
 mod listing;
 mod offload;
+pub(crate) mod prefixes;
 mod range;
 mod record;
 mod repair;
@@ -47,6 +48,7 @@ mod stored_record;
 mod streaming;
 #[cfg(test)]
 mod tests;
+pub(crate) mod transaction;
 mod usage;
 mod versions;
 mod view;

@@ -1,9 +1,7 @@
 //! Hashes and verifies passwords with bcrypt on the blocking thread pool, with bounded concurrency.
 //!
 //! By design, one hash takes about 50 ms of CPU time. To keep login attempts from occupying every
-//! CPU, at most [`PasswordHasher::max_concurrency`] hashes run at once, and the queue is bounded.
-
-use std::sync::Arc;
+//! CPU, at most [`PasswordHasher::max_concurrency`] hashes run at once. Clients take turns.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,15 +9,12 @@ use bcrypt::Version;
 use bytes::Bytes;
 use quorate_core::auth::{Identity, Rules};
 use quorate_core::error::RequestError;
-use tokio::sync::Semaphore;
 
 use crate::accounting::charge_to_current_client;
+use crate::admission::{Gate, password_gate};
 
 /// bcrypt's input limit. Longer passwords are rejected, because bcrypt would truncate them.
 const PASSWORD_BYTES_MAX: usize = 72;
-/// The maximum number of queued or running bcrypt operations. Further requests are rejected
-/// immediately.
-const QUEUED_MAX: usize = 256;
 
 /// etcd's error message for a password login by a user that was created without a password.
 const NO_PASSWORD_USER: &str =
@@ -32,16 +27,14 @@ const PASSWORD_TOO_LONG: &str = "bcrypt: password length exceeds 72 bytes";
 #[derive(Debug)]
 pub(crate) struct PasswordHasher {
     cost: u32,
-    hash_permits: Arc<Semaphore>,
-    queue_permits: Semaphore,
+    gate: Gate,
 }
 
 impl PasswordHasher {
     pub(super) fn new(cost: u32) -> Self {
         Self {
             cost,
-            hash_permits: Arc::new(Semaphore::new(Self::max_concurrency())),
-            queue_permits: Semaphore::new(QUEUED_MAX),
+            gate: password_gate(Self::max_concurrency()),
         }
     }
 
@@ -101,16 +94,13 @@ impl PasswordHasher {
     }
 
     /// Runs `work` on the blocking thread pool, as soon as fewer than [`Self::max_concurrency`]
-    /// hashes are running. Fails immediately if too many are already queued. Dropping the future
-    /// frees its place in the queue, but does not cancel work that has started.
+    /// hashes are running. Dropping the future frees its place in the queue, but does not cancel
+    /// work that has started.
     async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, RequestError> {
-        let queued = self.queue_permits.try_acquire();
-        let _queue_permit = queued.map_err(|_| RequestError::RequestTooManyRequests)?;
-        let permit = Arc::clone(&self.hash_permits).acquire_owned().await;
-        let permit = permit.expect("the semaphore is never closed");
+        let permit = self.gate.acquire(1).await?;
         let run = move || {
             let _permit = permit;
             work()
@@ -138,6 +128,8 @@ mod tests {
     use quorate_core::auth::Auth;
     use quorate_core::checkpoint::AuthContents;
     use quorate_proto::authpb::{User, UserAddOptions};
+
+    use std::sync::Arc;
 
     use super::*;
 
@@ -214,13 +206,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn full_queue_rejects_requests() {
+    async fn a_herd_of_logins_waits_and_is_not_rejected() {
         let passwords = passwords();
-        let permits = passwords.queue_permits.try_acquire_many(QUEUED_MAX as u32);
-        assert!(permits.is_ok());
-        let result = passwords.hash("x".into()).await;
-        assert_eq!(result, Err(RequestError::RequestTooManyRequests));
-        drop(permits);
-        assert!(passwords.hash("x".into()).await.is_ok());
+        let herd = (0..1_000).map(|_| passwords.run(|| ()));
+        assert!(futures_util::future::try_join_all(herd).await.is_ok());
     }
 }

@@ -160,7 +160,7 @@ impl LoggedFlags {
     #[doc(hidden)] #[deprecated = "use `get`"] pub fn of(&self, flag: &str) -> serde_json::Value { self.get(flag) }
 
     /// Returns the part that equality and `Debug` cover.
-    fn contents(&self) -> impl Eq + fmt::Debug { (&self.0.logged_flags, self.0.repair, &self.0.required_auth, self.0.value_cache_bytes) }
+    fn contents(&self) -> impl Eq + fmt::Debug { (&self.0.logged_flags, self.0.repair, &self.0.required_auth, self.0.value_cache_bytes, &self.0.prefix_quotas) }
 }
 
 impl PartialEq for LoggedFlags {

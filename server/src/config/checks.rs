@@ -183,6 +183,27 @@ fn check_advertised(settings: &Settings, origin: Origin) -> Result<(), ConfigErr
     Ok(())
 }
 
+/// Parses `--prefix-quota-bytes`. A prefix can contain `=`, so the size follows the last one.
+pub(super) fn prefix_quotas(settings: &Settings) -> Result<Vec<(String, u64)>, ConfigError> {
+    let mut quotas = std::collections::BTreeMap::new();
+    for item in settings.list("prefix-quota-bytes") {
+        let parts = item.rsplit_once('=');
+        let parsed = parts.and_then(|(prefix, bytes)| Some((prefix, bytes.parse().ok()?)));
+        let problem = match parsed {
+            None => "is not PREFIX=BYTES, such as /jobs/=1000000",
+            Some((prefix, _)) if prefix.trim() != prefix => "has spaces around its prefix",
+            Some(("", _)) => "has no prefix; use --quota-backend-bytes to limit all keys",
+            Some((_, 0)) => "has a quota of 0; omit the prefix to leave it unlimited",
+            Some((prefix, bytes)) => match quotas.insert(prefix.to_owned(), bytes) {
+                Some(_) => "repeats a prefix",
+                None => continue,
+            },
+        };
+        return Err(format!("--prefix-quota-bytes: {item:?} {problem}").into());
+    }
+    Ok(quotas.into_iter().collect())
+}
+
 /// Parses the auto-compaction flags. If the retention is a plain number, it counts hours in
 /// `periodic` mode and revisions in `revision` mode. Any other retention is parsed as a Go
 /// duration.

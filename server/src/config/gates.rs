@@ -82,7 +82,7 @@ pub const GATES: [Gate; 12] = [
         "PriorityRequest",
         Stage::Alpha,
         false,
-        Support::NoEffect("lease revocations are never throttled"),
+        Support::NoEffect("the revocation of an expired lease never waits for admission"),
     ),
     gate("SetMemberLocalAddr", Stage::Alpha, false, Support::Works),
     gate(

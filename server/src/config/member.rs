@@ -67,6 +67,8 @@ pub struct MemberConfig {
     pub memory_mlock: bool,
     /// The size of the value cache (`--value-cache-bytes`), or `None` for the default budget.
     pub value_cache_bytes: Option<usize>,
+    /// `--prefix-quota-bytes`: distinct key prefixes, each with its quota.
+    pub prefix_quotas: Vec<(String, u64)>,
     /// The size thresholds that have no flag.
     pub tuning: Tuning,
 
@@ -211,6 +213,7 @@ impl MemberConfig {
             memory_mlock: settings.bool("memory-mlock"),
             value_cache_bytes: Some(saturating_usize(settings.unsigned("value-cache-bytes")))
                 .filter(|&bytes| bytes > 0),
+            prefix_quotas: checks::prefix_quotas(settings)?,
             tuning: Tuning::default(),
             heartbeat_interval: Duration::from_millis(heartbeat_ms),
             election_ticks: u32::try_from(settings.unsigned("election-timeout") / heartbeat_ms)

@@ -242,6 +242,24 @@ fn invalid_settings_produce_etcds_error_messages() {
 }
 
 #[test]
+fn prefix_quotas_are_parsed_or_rejected_with_the_reason() {
+    let quotas = config("--prefix-quota-bytes=/b/=2,/a=b/=1").prefix_quotas;
+    assert_eq!(quotas, [("/a=b/".to_owned(), 1), ("/b/".to_owned(), 2)]);
+    for (value, problem) in [
+        ("/a/", "is not PREFIX=BYTES"),
+        ("/a/=-1", "is not PREFIX=BYTES"),
+        ("=5", "has no prefix"),
+        ("/a/=0", "has a quota of 0"),
+        ("/a/=1,/a/=2", "repeats a prefix"),
+    ] {
+        let error = rejection(&format!("--prefix-quota-bytes={value}"), &[])
+            .error
+            .0;
+        assert!(error.contains(problem), "{error}");
+    }
+}
+
+#[test]
 fn listen_urls_must_have_an_ip_address() {
     for listener in ["client", "peer", "client-http", "metrics"] {
         let line = format!("--listen-{listener}-urls=http://foo:1");

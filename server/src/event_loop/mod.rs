@@ -50,12 +50,13 @@ use self::socket::Socket;
 pub(crate) use self::socket::{CoalescingStream, LastRead};
 pub(crate) use self::teardown::Teardown;
 use self::watches::Watches;
+use crate::admission::Permit;
 use crate::clock::{Clock, stopwatch};
 use crate::queue::Queue;
 use crate::state::ServerState;
 
-/// How often the watch lag and per-client metrics are refreshed.
-const METRICS_INTERVAL: Duration = Duration::from_secs(1);
+/// The period of [`EventLoop::maintain_forever`].
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The resources that an event loop is created from.
 #[derive(Clone, Debug)]
@@ -132,11 +133,7 @@ impl EventLoop {
             )),
             clock: parts.clock,
             peers: parts.peers,
-            requests: RefCell::new(OpenRequests::new(
-                parts.ids,
-                limits.open_requests_max,
-                limits.open_bytes_max,
-            )),
+            requests: RefCell::new(OpenRequests::new(parts.ids)),
             inbox: parts.inbox,
             mailbox: parts.mailbox,
             state: parts.state,
@@ -171,7 +168,7 @@ impl EventLoop {
     /// Sends a request to the Raft node. Dropping the future discards the response, and cancels a
     /// write that Raft does not have yet.
     pub(crate) fn request(&self, request: Request) -> ResponseFuture<'_> {
-        self.request_with_ticket(self.take_ticket(), request)
+        self.request_with_ticket(self.take_ticket(), request, None)
     }
 
     /// Like [`Self::request`], for a request that reads no value and so has only etcd's errors.
@@ -188,14 +185,16 @@ impl EventLoop {
     }
 
     /// Sends a request to the Raft node, with a request ID from [`EventLoop::take_ticket`].
+    /// `permit` is held until the node replies.
     pub(crate) fn request_with_ticket(
         &self,
         ticket: Ticket,
         request: Request,
+        permit: Option<Permit>,
     ) -> ResponseFuture<'_> {
         let local = self.local();
         let is_write = matches!(request, Request::Propose(_) | Request::ChangeMembers(_));
-        let opened = local.requests.borrow_mut().open(ticket, request);
+        let opened = local.requests.borrow_mut().open(ticket, request, permit);
         if opened.is_ok() {
             local.schedule();
         }
@@ -206,12 +205,6 @@ impl EventLoop {
             open: true,
             cancels_on_drop: is_write,
         }
-    }
-
-    /// Returns whether the number or size of this event loop's pending requests has reached its
-    /// limit. A request is pending until it gets a reply.
-    pub(crate) fn is_overloaded(&self) -> bool {
-        self.local().requests.borrow().is_full()
     }
 
     /// Calls `work` with this event loop's watch streams. `work` might set a watch timer that is
@@ -244,11 +237,12 @@ impl EventLoop {
     }
 
     /// Periodically refreshes two metrics of this event loop: how far its watchers lag behind, and
-    /// the recent cost of each client.
-    pub(crate) async fn refresh_metrics_forever(self) {
-        let mut interval = tokio::time::interval(METRICS_INTERVAL);
+    /// the recent cost of each client. Also releases the permits of proposals, which may be lost.
+    pub(crate) async fn maintain_forever(self) {
+        let mut interval = tokio::time::interval(MAINTENANCE_INTERVAL);
         loop {
             interval.tick().await;
+            self.local().requests.borrow_mut().release_proposals();
             self.local().watches.borrow().update_lag();
             let metrics = &self.state().metrics;
             metrics.thread().costs.advance(stopwatch());

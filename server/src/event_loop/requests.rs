@@ -1,4 +1,4 @@
-//! Tracks an event loop's in-flight requests to the Raft node, and bounds their number and size.
+//! Tracks an event loop's in-flight requests to the Raft node.
 //!
 //! Each request gets a ticket (a request ID) and is queued. The event loop sends all queued
 //! requests to the consensus thread as one batch, and each reply wakes the future that waits for
@@ -15,6 +15,7 @@ use quorate_core::internal::{CoreError, Input};
 use quorate_core::types::Ticket;
 
 use super::mailbox::Reply;
+use crate::admission::Permit;
 
 type RequestResult = Result<Response, CoreError>;
 
@@ -27,19 +28,15 @@ pub(super) struct OpenRequests {
     /// The writes whose cancellation the node has yet to learn of.
     canceled: Vec<Ticket>,
     open: HashMap<u64, OpenRequest, BuildHasherDefault<TicketHasher>>,
-    /// The total size of the proposals that are waiting for a reply.
-    open_bytes: usize,
-    requests_max: usize,
-    bytes_max: usize,
     /// Whether the Raft node has stopped.
     stopped: bool,
 }
 
 #[derive(Debug)]
 struct OpenRequest {
-    /// The size of the proposal, which counts toward the limit on the total size of pending
-    /// proposals (`bytes_max`). Zero if the request is not a proposal.
-    bytes: usize,
+    /// The request's admission, which lasts until the reply even if the client has gone.
+    permit: Option<Permit>,
+    is_proposal: bool,
     state: RequestState,
 }
 
@@ -52,15 +49,12 @@ enum RequestState {
 }
 
 impl OpenRequests {
-    pub(super) fn new(ids: RequestIds, requests_max: usize, bytes_max: usize) -> Self {
+    pub(super) fn new(ids: RequestIds) -> Self {
         Self {
             ids,
             outbox: Vec::new(),
             canceled: Vec::new(),
             open: HashMap::default(),
-            open_bytes: 0,
-            requests_max,
-            bytes_max,
             stopped: false,
         }
     }
@@ -70,36 +64,33 @@ impl OpenRequests {
         Ticket(self.ids.take())
     }
 
-    /// Returns whether the number or total size of the in-flight requests has reached its limit, so
-    /// that new requests are rejected.
-    pub(super) fn is_full(&self) -> bool {
-        self.open.len() >= self.requests_max || self.open_bytes >= self.bytes_max
-    }
-
     /// Registers a request and queues it for the next batch to the consensus thread. Fails if the
-    /// Raft node has stopped or too many requests are in flight.
-    pub(super) fn open(&mut self, ticket: Ticket, request: Request) -> Result<(), RequestError> {
+    /// Raft node has stopped.
+    pub(super) fn open(
+        &mut self,
+        ticket: Ticket,
+        request: Request,
+        permit: Option<Permit>,
+    ) -> Result<(), RequestError> {
         if self.stopped {
             return Err(RequestError::Stopped);
         }
-        if self.is_full() {
-            return Err(RequestError::RequestTooManyRequests);
-        }
-        let bytes = match &request {
-            Request::Propose(entry) => entry.len(),
-            _ => 0,
+        let open = OpenRequest {
+            permit,
+            is_proposal: matches!(request, Request::Propose(_)),
+            state: RequestState::Waiting(None),
         };
-        self.open_bytes += bytes;
-        let before = self.open.insert(
-            ticket.0,
-            OpenRequest {
-                bytes,
-                state: RequestState::Waiting(None),
-            },
-        );
+        let before = self.open.insert(ticket.0, open);
         assert!(before.is_none(), "ticket {} is already open", ticket.0);
         self.outbox.push(Input::Request { ticket, request });
         Ok(())
+    }
+
+    /// Releases the permits of the open proposals. A proposal can be lost without notice, and must
+    /// not hold back other writes until it times out.
+    pub(super) fn release_proposals(&mut self) {
+        let proposals = self.open.values_mut().filter(|it| it.is_proposal);
+        proposals.for_each(|it| it.permit = None);
     }
 
     /// Returns the queued inputs for the caller to drain.
@@ -168,7 +159,7 @@ impl OpenRequests {
             let Some(open) = self.open.get_mut(&ticket.0) else {
                 continue;
             };
-            self.open_bytes -= std::mem::take(&mut open.bytes);
+            open.permit = None;
             match std::mem::replace(&mut open.state, RequestState::Completed(result)) {
                 RequestState::Waiting(waker) => wakers.extend(waker),
                 RequestState::Abandoned => {
@@ -186,6 +177,7 @@ impl OpenRequests {
         self.open
             .retain(|_, open| !matches!(open.state, RequestState::Abandoned));
         for open in self.open.values_mut() {
+            open.permit = None;
             if let RequestState::Waiting(waker) = &mut open.state {
                 wakers.extend(waker.take());
                 open.state = RequestState::Completed(Err(RequestError::Stopped.into()));
@@ -223,6 +215,8 @@ mod tests {
     use quorate_core::types::MemberId;
 
     use super::*;
+    use crate::accounting::Source;
+    use crate::admission::password_gate;
 
     #[derive(Default)]
     struct WakeCounter(AtomicUsize);
@@ -234,7 +228,7 @@ mod tests {
     }
 
     fn requests() -> OpenRequests {
-        OpenRequests::new(RequestIds::new(MemberId(1), 0, 0, 1), 2, 100)
+        OpenRequests::new(RequestIds::new(MemberId(1), 0, 0, 1))
     }
 
     fn complete(requests: &mut OpenRequests, ticket: Ticket) -> Vec<Waker> {
@@ -255,7 +249,7 @@ mod tests {
         let count = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&count));
         let ticket = requests.take_ticket();
-        requests.open(ticket, Request::ReadIndex).unwrap();
+        requests.open(ticket, Request::ReadIndex, None).unwrap();
         assert!(requests.poll(ticket, &waker).is_pending());
         complete(&mut requests, ticket)
             .into_iter()
@@ -269,38 +263,27 @@ mod tests {
     }
 
     #[test]
-    fn abandoned_requests_count_until_the_node_replies() {
-        let mut requests = requests();
-        let (first, second) = (requests.take_ticket(), requests.take_ticket());
-        requests.open(first, Request::ReadIndex).unwrap();
-        requests.open(second, Request::ReadIndex).unwrap();
-        requests.abandon(first);
-        let third = requests.take_ticket();
-        assert_eq!(
-            requests.open(third, Request::ReadIndex),
-            Err(RequestError::RequestTooManyRequests)
-        );
-        assert!(complete(&mut requests, first).is_empty());
-        requests.open(third, Request::ReadIndex).unwrap();
-    }
-
-    #[test]
-    fn open_proposals_are_bounded_in_bytes() {
-        let mut requests = requests();
-        let first = requests.take_ticket();
-        requests
-            .open(first, Request::Propose(Bytes::from(vec![0; 100])))
-            .unwrap();
-        assert!(requests.is_full());
-        complete(&mut requests, first);
-        assert!(!requests.is_full());
+    fn a_permit_lasts_until_the_reply_and_that_of_a_lost_proposal_is_released() {
+        let (mut requests, gate) = (requests(), password_gate(1));
+        let acquire = || gate.try_acquire(Source::default(), 1);
+        let (read, write) = (requests.take_ticket(), requests.take_ticket());
+        requests.open(read, Request::ReadIndex, acquire()).unwrap();
+        requests.abandon(read);
+        requests.release_proposals();
+        assert!(acquire().is_none());
+        assert!(complete(&mut requests, read).is_empty());
+        let proposal = Request::Propose(Bytes::new());
+        requests.open(write, proposal, acquire()).unwrap();
+        assert!(acquire().is_none());
+        requests.release_proposals();
+        assert!(acquire().is_some());
     }
 
     #[test]
     fn stop_fails_open_and_later_requests() {
         let mut requests = requests();
         let ticket = requests.take_ticket();
-        requests.open(ticket, Request::ReadIndex).unwrap();
+        requests.open(ticket, Request::ReadIndex, None).unwrap();
         requests.stop(&mut Vec::new());
         assert_eq!(
             requests.poll(ticket, Waker::noop()),
@@ -308,7 +291,7 @@ mod tests {
         );
         let late = requests.take_ticket();
         assert_eq!(
-            requests.open(late, Request::ReadIndex),
+            requests.open(late, Request::ReadIndex, None),
             Err(RequestError::Stopped)
         );
     }

@@ -89,7 +89,7 @@ fn dropped_write_is_canceled_unless_it_was_detached() {
     let event_loop = event_loop();
     let write = || Request::Propose("entry".into());
     let ticket = event_loop.take_ticket();
-    drop(event_loop.request_with_ticket(ticket, write()));
+    drop(event_loop.request_with_ticket(ticket, write(), None));
     event_loop.request(write()).detach();
     drop(event_loop.request(Request::ReadIndex));
     event_loop.local().send_requests();

@@ -2,11 +2,11 @@
 //! nor wait for slow clients.
 //!
 //! ```text
-//! accept ─► read first byte (only if the port also serves plaintext) ─► handshake ─► IO thread
+//! accept ─► read first byte ─► wait for admission ─► handshake ─► IO thread
 //! ```
 //!
-//! Handshakes have a timeout and a concurrency limit. After its handshake, a connection moves to
-//! the least loaded IO thread, together with its TLS session and the client's identity.
+//! Handshakes have a timeout and a concurrency limit for each source address. After its handshake,
+//! a connection moves to the least loaded IO thread, with its TLS session and the client's identity.
 
 use std::io;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_net::rt::{self, ConnectionPermit, Detached, Remote};
-use quorate_net::tls::{PeerCertificate, ServerTls};
+use quorate_net::tls::{HANDSHAKE_TIMEOUT, PeerCertificate, ServerTls};
 use tokio::io::AsyncReadExt as _;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tracing::{debug, warn};
 
 use super::{ClientIdentity, ConnectionSetup, IoThreadSender, Traffic, dispatch};
@@ -24,12 +24,10 @@ pub use crate::compat::io_handshakes::*;
 use crate::event_loop::TlsSession;
 use crate::host::{self, Runtime};
 use crate::priority::ThreadPriority;
+use crate::{accounting, admission};
 
 /// The capacity of the queue of accepted connections for the handshake thread.
 const QUEUE_MAX: usize = 256;
-
-/// The maximum number of concurrent handshakes.
-const HANDSHAKES_MAX: usize = 1024;
 
 /// The timeout for a client's first byte on a port that accepts both TLS and plaintext. The first
 /// byte shows which of the two the client uses. The other client ports apply the same timeout.
@@ -106,12 +104,12 @@ impl Handshakes {
 
 async fn run(mut pending: mpsc::Receiver<PendingConnection>, threads: Vec<IoThreadSender>) {
     let threads: Arc<[IoThreadSender]> = threads.into();
-    let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    let gate = admission::handshake_gate();
     while let Some(pending) = pending.recv().await {
-        let (threads, permits) = (Arc::clone(&threads), Arc::clone(&permits));
+        let (threads, gate) = (Arc::clone(&threads), gate.clone());
         host::spawn(async move {
             let remote = pending.remote;
-            if let Err(error) = establish(pending, &threads, &permits).await {
+            if let Err(error) = establish(pending, &threads, &gate).await {
                 log_rejected(remote, &error);
             }
         });
@@ -123,7 +121,7 @@ async fn run(mut pending: mpsc::Receiver<PendingConnection>, threads: Vec<IoThre
 async fn establish(
     pending: PendingConnection,
     threads: &[IoThreadSender],
-    permits: &Semaphore,
+    gate: &admission::Gate,
 ) -> io::Result<()> {
     let PendingConnection {
         stream,
@@ -134,23 +132,25 @@ async fn establish(
     } = pending;
     let mut stream = rt::attach(stream)?;
     stream.set_nodelay(true)?;
-    let mut first = Bytes::new();
-    if tls_config.is_mixed {
-        let waited = tokio::time::timeout(FIRST_BYTE_TIMEOUT, stream.read_u8()).await;
-        let byte = waited.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-        first = Bytes::copy_from_slice(&[byte]);
-        if byte != HANDSHAKE_RECORD {
-            let setup = ConnectionSetup {
-                read_ahead: first,
-                permit,
-                ..ConnectionSetup::default()
-            };
-            dispatch(threads, rt::detach(stream)?, remote, kind, setup).await;
-            return Ok(());
-        }
+    // An idle connection must not hold a permit.
+    let timeout = match tls_config.is_mixed {
+        true => FIRST_BYTE_TIMEOUT,
+        false => HANDSHAKE_TIMEOUT,
+    };
+    let waited = tokio::time::timeout(timeout, stream.read_u8()).await;
+    let byte = waited.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+    let first = Bytes::copy_from_slice(&[byte]);
+    if tls_config.is_mixed && byte != HANDSHAKE_RECORD {
+        let setup = ConnectionSetup {
+            read_ahead: first,
+            permit,
+            ..ConnectionSetup::default()
+        };
+        dispatch(threads, rt::detach(stream)?, remote, kind, setup).await;
+        return Ok(());
     }
-    let handshake = permits.acquire().await;
-    // Replay the byte, if any, that was read to detect TLS.
+    let handshake = gate.acquire_for(accounting::source_at(remote), 1, 0).await;
+    // Replay the first byte.
     let (reader, writer) = tokio::io::split(stream);
     let prefixed = tokio::io::join(io::Cursor::new(first).chain(reader), writer);
     let address = remote.address().map(|address| address.ip());

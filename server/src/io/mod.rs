@@ -179,7 +179,7 @@ async fn run(
 ) {
     let event_loop = EventLoop::new(parts);
     let tick = host::spawn(event_loop.clone().tick_forever());
-    let metrics = host::spawn(event_loop.clone().refresh_metrics_forever());
+    let metrics = host::spawn(event_loop.clone().maintain_forever());
     serve_connections(event_loop, accepted, &live, closing).await;
     metrics.abort();
     tick.abort();

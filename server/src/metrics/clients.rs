@@ -60,6 +60,14 @@ pub struct Cost {
     pub time: Duration,
 }
 
+/// A client's cost, and the number of its requests that admission control has held back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Usage {
+    pub(super) cost: Cost,
+    pub(super) delayed: u64,
+    pub(super) rejected: u64,
+}
+
 /// The resources that each client has recently consumed on one IO thread.
 #[derive(Debug, Default)]
 pub struct Costs(Mutex<Periods>);
@@ -77,7 +85,7 @@ struct Sketch(Vec<Entry>);
 #[derive(Debug)]
 struct Entry {
     client: Arc<Client>,
-    cost: Cost,
+    usage: Usage,
     /// The eviction weight: the IO thread time spent on this client, plus the weight inherited from
     /// the entry that this client replaced. When the table is full, a new client evicts the entry
     /// with the lowest weight.
@@ -130,10 +138,36 @@ impl AddAssign for Cost {
     }
 }
 
+impl AddAssign for Usage {
+    fn add_assign(&mut self, other: Self) {
+        self.cost += other.cost;
+        self.delayed += other.delayed;
+        self.rejected += other.rejected;
+    }
+}
+
+impl From<Cost> for Usage {
+    fn from(cost: Cost) -> Self {
+        Self {
+            cost,
+            ..Self::default()
+        }
+    }
+}
+
 impl Costs {
     /// Adds `cost` to the client's total for the current period.
     pub fn add(&self, client: &Arc<Client>, cost: Cost) {
-        lock(&self.0).current.add(client, cost);
+        lock(&self.0).current.add(client, cost.into());
+    }
+
+    pub(crate) fn add_throttled(&self, client: &Arc<Client>, is_rejected: bool) {
+        let usage = Usage {
+            cost: Cost::default(),
+            delayed: u64::from(!is_rejected),
+            rejected: u64::from(is_rejected),
+        };
+        lock(&self.0).current.add(client, usage);
     }
 
     /// Starts a new measurement period if the current one has ended. Only the costs of the current
@@ -159,12 +193,12 @@ impl Periods {
 }
 
 impl Sketch {
-    fn add(&mut self, client: &Arc<Client>, cost: Cost) {
+    fn add(&mut self, client: &Arc<Client>, usage: Usage) {
         let entries = &mut self.0;
         let is_same = |entry: &Entry| Arc::ptr_eq(&entry.client, client) || entry.client == *client;
         if let Some(index) = entries.iter().position(is_same) {
-            entries[index].cost += cost;
-            entries[index].weight += cost.time;
+            entries[index].usage += usage;
+            entries[index].weight += usage.cost.time;
             // Move the entry one step toward the front, so that the linear search finds frequent
             // clients quickly.
             entries.swap(index, index.saturating_sub(1));
@@ -172,8 +206,8 @@ impl Sketch {
         }
         let mut entry = Entry {
             client: Arc::clone(client),
-            cost,
-            weight: cost.time,
+            usage,
+            weight: usage.cost.time,
         };
         if entries.len() < CLIENTS_MAX {
             entries.push(entry);
@@ -193,17 +227,17 @@ fn period(now: Duration) -> u32 {
 pub(super) fn top_clients<'a>(
     per_thread: impl Iterator<Item = &'a Costs>,
     now: Duration,
-) -> (Vec<(Arc<Client>, Cost)>, Duration) {
-    let mut sums = BTreeMap::<Arc<Client>, Cost>::new();
+) -> (Vec<(Arc<Client>, Usage)>, Duration) {
+    let mut sums = BTreeMap::<Arc<Client>, Usage>::new();
     for costs in per_thread {
         let mut periods = lock(&costs.0);
         periods.advance(now);
         for entry in periods.current.0.iter().chain(&periods.previous.0) {
-            *sums.entry(Arc::clone(&entry.client)).or_default() += entry.cost;
+            *sums.entry(Arc::clone(&entry.client)).or_default() += entry.usage;
         }
     }
     let mut clients: Vec<_> = sums.into_iter().collect();
-    clients.sort_by_key(|(_, cost)| std::cmp::Reverse(cost.time));
+    clients.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.cost.time));
     clients.truncate(TOP_CLIENTS_MAX);
     let window_start = PERIOD * period(now).saturating_sub(1);
     // The caller divides the costs by the window length. Return at least one second, because a rate
@@ -225,7 +259,7 @@ mod tests {
 
     fn top_request_counts(costs: &Costs, now: Duration) -> Vec<(String, u64)> {
         let (clients, _) = top_clients([costs].into_iter(), now);
-        let name = |(client, cost): (Arc<Client>, Cost)| (client.address.clone(), cost.requests);
+        let name = |(client, it): (Arc<Client>, Usage)| (client.address.clone(), it.cost.requests);
         clients.into_iter().map(name).collect()
     }
 
@@ -257,7 +291,7 @@ mod tests {
         }
         costs[0].add(&Arc::new(Client::anonymous("a", "x/2")), cost(9));
         let (clients, _) = top_clients(costs.iter(), Duration::ZERO);
-        let requests: Vec<_> = clients.iter().map(|(_, cost)| cost.requests).collect();
+        let requests: Vec<_> = clients.iter().map(|(_, it)| it.cost.requests).collect();
         assert_eq!(requests, [1, 3]);
     }
 

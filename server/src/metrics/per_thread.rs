@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::clients::{self, Client, Cost, Costs};
+use super::clients::{self, Client, Costs, Usage};
 use super::grpc::{METHODS, MethodMetrics, method_index};
 use super::value::{Buckets, Counter, Histogram, doubling};
 use super::{FROM_1_MS, HistogramSnapshot, lock};
@@ -250,7 +250,7 @@ impl ThreadShards {
 
     /// Returns the clients that used the most IO thread time, and the length of the period over
     /// which that time was measured. `now` is the time since startup.
-    pub(super) fn top_clients(&self, now: Duration) -> (Vec<(Arc<Client>, Cost)>, Duration) {
+    pub(super) fn top_clients(&self, now: Duration) -> (Vec<(Arc<Client>, Usage)>, Duration) {
         let costs = self.assigned().iter().map(|thread| &*thread.costs);
         clients::top_clients(costs, now)
     }

@@ -1,4 +1,5 @@
-//! Admission control: the checks that run for every gRPC call before its message is decoded.
+//! The protocol checks that run for every gRPC call before its message is decoded. Load is not among
+//! them: a call waits for each resource that it needs (see [`crate::admission`]).
 
 use std::time::Duration;
 
@@ -30,9 +31,6 @@ pub(super) fn admit(
     }
     if requires_leader(headers) && state.leader().is_none() && !awaits_leader(state, rpc, headers) {
         return Err(RequestError::NoLeader);
-    }
-    if event_loop.is_overloaded() && admission != Admission::Always {
-        return Err(RequestError::RequestTooManyRequests);
     }
     Ok(())
 }

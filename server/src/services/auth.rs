@@ -78,7 +78,8 @@ impl auth_server::Auth for Api {
             let (passwords, view) = (&authenticator.passwords, &authenticator.rules);
             let checking = passwords.check(&view.rules(), &login.name, &login.password);
             let identity = checking.await.map_err(|error| {
-                if error != RequestError::AuthNotEnabled {
+                use RequestError::{AuthNotEnabled, RequestTooManyRequests, Stopped};
+                if !matches!(error, AuthNotEnabled | RequestTooManyRequests | Stopped) {
                     warn!(user = %login.name, error = %error, "invalid authentication was requested");
                 }
                 status(&error)

@@ -19,7 +19,7 @@ use futures_util::stream::{Stream, StreamExt as _};
 use http::Response;
 use http_body::Frame;
 use prost::Message as _;
-use quorate_core::internal::CoreError;
+use quorate_core::internal::{CoreError, ListedTxn};
 use quorate_core::mvcc::{Listing, StreamedListing};
 use quorate_net::rt::tunable;
 use quorate_proto::etcdserverpb as pb;
@@ -40,8 +40,16 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// [`CHUNK_BYTES`]. If the pair needs more, the buffer is reallocated.
 const LAST_ROW_BYTES: usize = 32 * 1024;
 
-/// The protobuf tag of the `range_response` field in `RangeStreamResponse`.
+/// The protobuf tag of the range in a `RangeStreamResponse`, and in a `ResponseOp`.
 const TAG_RANGE_RESPONSE: u8 = 0x0a;
+/// The protobuf tag of the `responses` field in `TxnResponse`.
+const TAG_TXN_RESPONSES: u8 = 0x1a;
+
+/// Returns the most that a streamed response has encoded at a time: one chunk that is being sent,
+/// and one that waits for flow control.
+pub(super) fn buffered_bytes(row_bytes: usize) -> usize {
+    2 * (CHUNK_BYTES + row_bytes.max(LAST_ROW_BYTES))
+}
 
 /// A range response that holds references to key-value pairs in the store, instead of copies. The
 /// values are read when the response is encoded.
@@ -71,7 +79,7 @@ pub(super) enum ResponseKind {
     RangeStream,
 }
 
-/// Encodes one gRPC range response, a chunk at a time. `rows` holds the key-value pairs. `head` and
+/// Encodes one range response, a chunk at a time. `rows` holds the key-value pairs. `head` and
 /// `tail` are the already encoded bytes that come before and after those pairs.
 #[derive(Debug)]
 pub(super) struct MessageEncoder {
@@ -85,7 +93,35 @@ type Chunk = Result<Option<Bytes>, Status>;
 impl MessageEncoder {
     /// Prepares to encode `response`. Fails if it exceeds gRPC's 4 GiB message limit.
     pub(super) fn new(response: LazyRangeResponse, kind: ResponseKind) -> Result<Self, Status> {
-        let LazyRangeResponse { header, rows } = response;
+        let (mut encoder, mut len) = Self::unframed(response);
+        if kind == ResponseKind::RangeStream {
+            len = encoder.nest(TAG_RANGE_RESPONSE, len);
+        }
+        encoder.head.splice(..0, prefix(len)?);
+        Ok(encoder)
+    }
+
+    /// Returns the encoders whose outputs together form the response of `txn`.
+    pub(super) fn for_txn(txn: ListedTxn) -> Result<Vec<Self>, Status> {
+        let mut encoders = vec![Self {
+            head: txn.head.encode_to_vec(),
+            rows: StreamedListing::new(Listing::default()),
+            tail: Vec::new(),
+        }];
+        let mut total = encoders[0].head.len();
+        for rows in txn.ranges {
+            let header = Some(rows.header());
+            let (mut encoder, len) = Self::unframed(LazyRangeResponse { header, rows });
+            let len = encoder.nest(TAG_RANGE_RESPONSE, len);
+            total += encoder.nest(TAG_TXN_RESPONSES, len);
+            encoders.push(encoder);
+        }
+        encoders[0].head.splice(..0, prefix(total)?);
+        Ok(encoders)
+    }
+
+    /// Returns the encoder of a bare `RangeResponse`, and the length of its output.
+    fn unframed(LazyRangeResponse { header, rows }: LazyRangeResponse) -> (Self, usize) {
         let header_fields = pb::RangeResponse {
             header,
             ..Default::default()
@@ -95,20 +131,22 @@ impl MessageEncoder {
             count: rows.count,
             ..Default::default()
         };
-        let response_len =
-            header_fields.encoded_len() + rows.encoded_len() + trailing_fields.encoded_len();
-        let mut wrapper = Vec::new();
-        if kind == ResponseKind::RangeStream {
-            wrapper.push(TAG_RANGE_RESPONSE);
-            prost::encode_length_delimiter(response_len, &mut wrapper)
-                .expect("encoding into a Vec cannot fail");
-        }
-        let mut head = prefix(wrapper.len() + response_len)?.to_vec();
-        head.append(&mut wrapper);
-        header_fields.encode_raw(&mut head);
-        let tail = trailing_fields.encode_to_vec();
+        let (head, tail) = (
+            header_fields.encode_to_vec(),
+            trailing_fields.encode_to_vec(),
+        );
+        let len = head.len() + rows.encoded_len() + tail.len();
         let rows = StreamedListing::new(rows);
-        Ok(Self { head, rows, tail })
+        (Self { head, rows, tail }, len)
+    }
+
+    /// Turns the output, of `len` bytes, into a field of another message. Returns the new length.
+    fn nest(&mut self, tag: u8, len: usize) -> usize {
+        let mut key = vec![tag];
+        prost::encode_length_delimiter(len, &mut key).expect("encoding into a Vec cannot fail");
+        let nested_len = key.len() + len;
+        self.head.splice(..0, key);
+        nested_len
     }
 
     /// Encodes the next chunk, or returns `None` once the message is complete.
@@ -152,36 +190,38 @@ impl Drop for MessageEncoder {
     }
 }
 
-/// A response extension that carries the real messages of a response. The service gives tonic only
-/// an empty placeholder message, and `take_body` later builds the response body from this
-/// extension. The messages can be taken only once.
+/// A response extension that carries the real body of a response. It can be taken only once.
 #[derive(Clone)]
-struct BodyMarker(Arc<Mutex<Option<ResponseStream<MessageEncoder>>>>);
+struct BodyMarker(Arc<Mutex<Option<Body>>>);
 
-/// Returns a tonic response whose real content is `messages`, stored in an HTTP extension.
-/// `take_body` later turns that extension into a body that is encoded incrementally. tonic requires
-/// a message, so the response also holds `placeholder`, which is never sent.
+/// Returns a tonic response whose real content is the output of `messages`.
 pub(super) fn respond<M>(
+    event_loop: &EventLoop,
     placeholder: M,
     messages: impl Stream<Item = Result<MessageEncoder, Status>> + Send + 'static,
 ) -> tonic::Response<M> {
+    let body = IncrementalBody {
+        event_loop: event_loop.clone(),
+        messages: Some(Box::pin(messages)),
+        current: None,
+        cold: None,
+    };
+    respond_with_body(placeholder, Body::new(body))
+}
+
+/// Returns a tonic response whose real content is `body`, stored in an HTTP extension. tonic
+/// requires a message, so the response also holds `placeholder`, which is never sent.
+pub(super) fn respond_with_body<M>(placeholder: M, body: Body) -> tonic::Response<M> {
     let mut response = tonic::Response::new(placeholder);
-    let marker = BodyMarker(Arc::new(Mutex::new(Some(Box::pin(messages)))));
+    let marker = BodyMarker(Arc::new(Mutex::new(Some(body))));
     response.extensions_mut().insert(marker);
     response
 }
 
-/// Returns the incrementally encoded body to send for `response`. Returns `None` if `response` was
-/// not created by [`respond`].
-pub(super) fn take_body(event_loop: &EventLoop, response: &mut Response<Body>) -> Option<Body> {
+/// Returns the body to send for `response`, if [`respond_with_body`] has created it.
+pub(super) fn take_body(response: &mut Response<Body>) -> Option<Body> {
     let BodyMarker(marker) = response.extensions_mut().remove()?;
-    let messages = marker.lock().expect("never poisoned").take()?;
-    Some(Body::new(IncrementalBody {
-        event_loop: event_loop.clone(),
-        messages: Some(messages),
-        current: None,
-        cold: None,
-    }))
+    marker.lock().expect("never poisoned").take()
 }
 
 /// A gRPC response body that encodes its messages one chunk at a time.

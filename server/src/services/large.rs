@@ -1,11 +1,10 @@
-//! Encodes large gRPC responses on the blocking thread pool, one at a time per event loop.
+//! Encodes large gRPC responses on the blocking thread pool.
 //!
 //! A range over all keys copies megabytes into one message. Doing that on the IO thread would stall
 //! its other connections.
 
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
@@ -19,8 +18,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::accounting::charge_to_current_client;
-use crate::event_loop::EventLoop;
-use crate::event_loop::scheduler::{self, QueuePermit};
+use crate::admission::{Charge, Gate, Permit};
 
 /// The maximum size of an uncompressed response that is encoded on the IO thread.
 const INLINE_BYTES_MAX: usize = 256 * 1024;
@@ -40,22 +38,11 @@ struct SizeMarker {
     /// Whether the response exceeds [`INLINE_BYTES_MAX`]. If so, it is encoded on another thread.
     /// If not, it is encoded on the IO thread, unless it must also be compressed.
     is_large: bool,
-    /// Each event loop has one permit for large responses, so that the loop handles only one such
-    /// response at a time. This field holds that permit if the request already acquired it to read
-    /// its key range.
-    encode_permit: Option<Arc<QueuePermit>>,
 }
 
 /// Wraps `message`, which has `rows` key-value pairs, in a response. Attaches a [`SizeMarker`] if
 /// the response might be too large to encode on the IO thread.
-///
-/// An event loop handles only one large response at a time, which a single permit enforces. Pass
-/// that permit as `encode_permit` if it was already acquired for reading the range.
-pub(super) fn respond<M: Message>(
-    message: M,
-    rows: usize,
-    encode_permit: Option<QueuePermit>,
-) -> tonic::Response<M> {
+pub(super) fn respond<M: Message>(message: M, rows: usize) -> tonic::Response<M> {
     let bytes = if rows > MEASURED_ROWS_MAX {
         usize::MAX
     } else {
@@ -64,51 +51,39 @@ pub(super) fn respond<M: Message>(
     let mut response = tonic::Response::new(message);
     if bytes > COMPRESSED_INLINE_BYTES_MAX {
         let is_large = bytes > tunable("inline response", INLINE_BYTES_MAX, 20);
-        let encode_permit = encode_permit.map(Arc::new);
-        response.extensions_mut().insert(SizeMarker {
-            is_large,
-            encode_permit,
-        });
+        response.extensions_mut().insert(SizeMarker { is_large });
     }
     response
 }
 
-/// Decides whether `response` must be encoded outside the IO thread, and returns `Some` if so.
-///
-/// `respond` attaches a `SizeMarker` extension to a response that might be expensive to encode.
-/// This function removes the marker. The result is `Some` if the response had the marker, and the
-/// response is large or will be compressed.
-pub(super) fn take_marker(response: &mut Response<Body>) -> Option<LargeResponse> {
-    let marker = response.extensions_mut().remove::<SizeMarker>()?;
-    let is_large = marker.is_large || response.headers().contains_key("grpc-encoding");
-    is_large.then_some(LargeResponse(marker.encode_permit))
+/// Keeps `memory` charged until `response` has been sent.
+pub(super) fn charged<M>(
+    mut response: tonic::Response<M>,
+    memory: Option<Permit>,
+) -> tonic::Response<M> {
+    if let Some(permit) = memory {
+        response.extensions_mut().insert(Charge::new(permit));
+    }
+    response
 }
 
-/// Marks a response that is too expensive to encode on the IO thread.
-///
-/// Each event loop has a single permit for large responses, so it handles only one at a time. The
-/// field holds that permit if the request already acquired it to read its keys. Otherwise, the
-/// field is `None`.
-#[derive(Debug)]
-pub(super) struct LargeResponse(Option<Arc<QueuePermit>>);
+/// Removes the [`SizeMarker`] of `response`, and returns whether the response must be encoded
+/// outside the IO thread: it had a marker, and it is large or will be compressed.
+pub(super) fn take_marker(response: &mut Response<Body>) -> bool {
+    let marker = response.extensions_mut().remove::<SizeMarker>();
+    marker.is_some_and(|it| it.is_large || response.headers().contains_key("grpc-encoding"))
+}
 
-/// Encodes the response body on the blocking thread pool, and returns the response with the encoded
-/// body.
-///
-/// A permit limits each event loop to encoding one large response at a time. If `encode_permit` is
-/// `None`, this function first waits for that permit.
+/// Encodes the response body on the blocking thread pool, once `workers` admits it.
 pub(super) async fn encode(
-    event_loop: EventLoop,
+    workers: Gate,
     response: Response<Body>,
-    LargeResponse(encode_permit): LargeResponse,
 ) -> Result<Response<Body>, Infallible> {
-    let encode_permit = match encode_permit {
-        Some(encode_permit) => encode_permit,
-        None => Arc::new(scheduler::acquire_encoding_permit(&event_loop).await),
-    };
+    // A write has been applied by now, so a full queue must not make it fail.
+    let worker = workers.acquire(1).await;
     let (head, body) = response.into_parts();
     let encoded = tokio::task::spawn_blocking(charge_to_current_client(move || {
-        let _encode_permit = encode_permit;
+        let _worker = worker;
         collect_frames(body)
     }));
     let frames = match encoded.await {
@@ -160,7 +135,7 @@ mod tests {
             (300_000, 1, true, true),
             (1_000, 5_000, true, true),
         ] {
-            let extensions = respond(range(bytes), rows, None).into_parts().2;
+            let extensions = respond(range(bytes), rows).into_parts().2;
             for (is_compressed, is_large) in [(false, plain), (true, compressed)] {
                 let mut response = Response::new(Body::default());
                 *response.extensions_mut() = extensions.clone();
@@ -169,11 +144,11 @@ mod tests {
                     response.headers_mut().insert("grpc-encoding", gzip);
                 }
                 assert_eq!(
-                    take_marker(&mut response).is_some(),
+                    take_marker(&mut response),
                     is_large,
                     "{bytes} bytes, {rows} rows"
                 );
-                assert!(take_marker(&mut response).is_none());
+                assert!(!take_marker(&mut response));
             }
         }
     }

@@ -2,12 +2,13 @@
 //!
 //! A service decodes a request, passes it to the node (this member's Raft state machine) or reads
 //! the store, and encodes the response. All storage logic is in `quorate_core`. [`Services::call`]
-//! routes calls to tonic's generated stubs and applies the checks common to all calls: load
-//! shedding, metadata validation and learner restrictions.
+//! routes calls to tonic's generated stubs and applies the checks common to all calls:
+//! metadata validation and learner restrictions.
 
 mod admission;
 mod api_version;
 mod auth;
+mod budget;
 mod call_metrics;
 mod caller;
 mod cluster;
@@ -32,6 +33,7 @@ mod snapshot_writer;
 pub(crate) mod unary;
 mod value_check;
 mod watch;
+mod watch_body;
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -66,6 +68,7 @@ pub(crate) use self::kv::compact_internal;
 pub(crate) use self::required_auth::initialize_auth;
 pub(crate) use self::snapshot::start_snapshot;
 pub(crate) use self::snapshot_writer::{SnapshotChunk, SnapshotReceiver, StreamedSnapshot};
+use crate::admission::Charge;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 use crate::state::ServerState;
@@ -231,13 +234,16 @@ impl Future for ResponseFuture {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let profile = self.profile;
         let Ok(mut response) = ready!(profile.scope(|| self.handler.as_mut().poll(context)));
-        if let Some(mark) = large::take_marker(&mut response) {
-            let event_loop = self.services.event_loop.clone();
-            self.handler = Box::pin(large::encode(event_loop, response, mark));
+        if large::take_marker(&mut response) {
+            let workers = self.services.event_loop.state().gates.workers.clone();
+            self.handler = Box::pin(large::encode(workers, response));
             return self.poll(context);
         }
-        if let Some(body) = incremental::take_body(&self.services.event_loop, &mut response) {
+        if let Some(body) = incremental::take_body(&mut response) {
             *response.body_mut() = body;
+        }
+        if let Some(charge) = response.extensions().get::<Charge>().cloned() {
+            response = response.map(|body| charge.attach_to_body(body));
         }
         let mut response = profile.wrap_stream(response);
         admission::rewrite_too_large_error(&mut response);

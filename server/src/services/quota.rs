@@ -35,6 +35,14 @@ pub(super) async fn check(caller: &Caller, cost_bytes: u64) -> Result<(), Status
     Ok(())
 }
 
+/// Fails if `is_rejected` by the quota of a key prefix. This raises no alarm.
+pub(super) fn check_prefix(is_rejected: bool) -> Result<(), Status> {
+    match is_rejected {
+        true => Err(status(&RequestError::NoSpace)),
+        false => Ok(()),
+    }
+}
+
 /// Raises this member's NOSPACE alarm, and waits until that is applied.
 async fn raise_alarm(event_loop: &EventLoop) -> Result<(), Status> {
     let alarm = pb::AlarmRequest {

@@ -72,7 +72,8 @@ pub(crate) fn txn(
     services: Arc<Services>,
     request: Box<Request<impl RequestBody>>,
 ) -> impl Future<Output = Reply> + Send {
-    serve_unary(services, Rpc::Txn, request, kv::txn)
+    let serve = |caller, txn| kv::txn(caller, txn, false);
+    serve_unary(services, Rpc::Txn, request, serve)
 }
 
 /// Serves a unary KV RPC by calling `serve` directly. The RPC falls back to tonic's generated stubs

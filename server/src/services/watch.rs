@@ -13,7 +13,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use futures_util::Stream;
+use futures_util::{Stream, stream};
 use quorate_core::auth::permit_watch;
 use quorate_core::error::RequestError;
 use quorate_core::internal::WatchReply;
@@ -21,11 +21,13 @@ use quorate_core::watch::StreamId;
 use quorate_net::grpc::etcdserverpb::watch_server;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use tonic::body::Body;
 use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
-use super::Api;
 use super::caller::Caller;
 use super::leader_watch::{OnOutage, ResponseStream};
+use super::watch_body::WatchBody;
+use super::{Api, incremental, kv};
 use crate::spans::{OperationSpan, TraceContext};
 
 #[async_trait]
@@ -37,6 +39,7 @@ impl watch_server::Watch for Api {
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let caller = self.caller(&request);
+        let is_compressed = kv::is_compressed(&request);
         let on_outage = OnOutage::RequireProgress.if_requested(request.metadata().as_ref());
         let spans = WatchSpans {
             trace: TraceContext::of(&request),
@@ -51,7 +54,9 @@ impl watch_server::Watch for Api {
             spans,
         };
         let responses = on_outage.wrap(self.state(), watches);
-        Ok(Response::new(responses))
+        let body = Body::new(WatchBody::new(self.state(), responses, is_compressed));
+        let placeholder: Self::WatchStream = Box::pin(stream::empty());
+        Ok(incremental::respond_with_body(placeholder, body))
     }
 }
 

@@ -2,6 +2,14 @@
 
 use std::time::Duration;
 
+/// The maximum number of IO threads. Benchmarks showed no gain from more.
+const IO_THREADS_MAX: usize = 4;
+
+/// Returns the number of IO threads that a member runs.
+pub(crate) fn io_thread_count() -> usize {
+    std::thread::available_parallelism().map_or(1, |cpus| cpus.get().min(IO_THREADS_MAX))
+}
+
 /// The limits and timeouts that all services share.
 #[derive(Clone, Debug)]
 pub struct Limits {
@@ -13,11 +21,10 @@ pub struct Limits {
     /// `--max-concurrent-streams`: the maximum number of concurrent streams on one HTTP/2
     /// connection.
     pub concurrent_streams_max: u32,
-    /// The maximum number of requests that one event loop may have waiting for the consensus
-    /// thread. Further requests fail with "too many requests".
+    /// The number of requests per event loop that may wait for admission to one resource. Further
+    /// requests of the clients that are over their share fail with "too many requests".
     pub open_requests_max: usize,
-    /// The maximum total size of the proposals that one event loop may have waiting for the
-    /// consensus thread.
+    /// The same limit on the total size of those requests.
     pub open_bytes_max: usize,
     /// Ranges with more keys than this are read on another thread, so that they do not block the IO
     /// thread.

@@ -7,6 +7,7 @@
 
 mod headers;
 mod limits;
+pub(crate) mod prefix_quotas;
 pub(crate) mod transfers;
 mod watch_counts;
 
@@ -23,9 +24,12 @@ use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::headers::{is_v38_client, with_client_version};
 pub use self::limits::Limits;
+pub(crate) use self::limits::io_thread_count;
+use self::prefix_quotas::PrefixQuotas;
 use self::transfers::{SnapshotStream, Transfers};
 pub use self::watch_counts::WatchCounts;
 pub(crate) use self::watch_counts::WatchGauges;
+use crate::admission::Gates;
 use crate::auth::Authenticator;
 pub use crate::compat::state::*;
 use crate::http::HttpEndpoints;
@@ -62,6 +66,8 @@ pub struct ServerState {
     pub(crate) backup_permit: Arc<Semaphore>,
     /// Limits the threads that wait for values from the disk.
     pub(crate) cold_reads: Arc<Semaphore>,
+    pub(crate) gates: Gates,
+    pub(crate) prefix_quotas: PrefixQuotas,
     pub(crate) snapshot_transfers: Transfers<SnapshotStream>,
     /// Whether a peer has reported that this member was removed from the cluster. The report can
     /// arrive before the removal appears in the local Raft log.
@@ -115,6 +121,12 @@ impl ServerState {
         let state = Self {
             member: metadata.member,
             cluster: metadata.cluster,
+            gates: Gates::new(
+                io_thread_count(),
+                limits.open_requests_max,
+                limits.open_bytes_max,
+            ),
+            prefix_quotas: PrefixQuotas::default(),
             limits,
             view,
             guard,

@@ -4,7 +4,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_testkit::requests::physical_compaction;
-use quorate_testkit::{Cluster, Member, assert_contains, requests};
+use quorate_testkit::{Cluster, Member, assert_contains, requests, wait_until};
 use tonic::{Code, Status};
 
 use crate::assert_rejected;
@@ -106,6 +106,33 @@ async fn exceeded_quota_rejects_writes_on_every_member_until_disarmed() {
         "the alarm was already cleared"
     );
     members[1].put("key", VALUE).await;
+}
+
+#[tokio::test]
+async fn full_prefix_rejects_only_its_own_puts_until_it_is_compacted() {
+    let mut member = Member::single()
+        .with_flag("--prefix-quota-bytes", "key=20000")
+        .started();
+    fill(&member).await;
+    member.terminate();
+    member.start();
+    let is_full = async || member.try_put("key", VALUE).await.is_err();
+    wait_until("the prefix is measured", is_full).await;
+    let put = Request::RequestPut(requests::put("key1", VALUE));
+    let nested = requests::txn([Request::RequestTxn(requests::txn([put]))]);
+    assert_no_space(member.kv().txn(nested).await);
+    assert_eq!(member.alarms().await, []);
+
+    let delete = requests::delete("key", "kez");
+    member.kv().delete_range(delete).await.unwrap();
+    let last = member.put("other", VALUE).await;
+    assert_no_space(member.try_put("key", VALUE).await);
+    member
+        .kv()
+        .compact(physical_compaction(last))
+        .await
+        .unwrap();
+    wait_until("a put", async || member.try_put("key", VALUE).await.is_ok()).await;
 }
 
 #[tokio::test]

@@ -110,6 +110,29 @@ fn first_write_makes_revision_2_and_versions_start_over_after_a_delete() {
 }
 
 #[test]
+fn prefix_sizes_include_history_until_it_is_compacted() {
+    use crate::mvcc::prefixes::{PrefixSet, PrefixSizes};
+
+    let prefixes = || PrefixSizes::new(PrefixSet::new(["a", "a/b", "c"].map(Into::into)));
+    let (mut store, mut sizes) = (Store::new(), prefixes());
+    let mut thousands = |store: &Store| {
+        let incremental = sizes.update(&store.view());
+        assert_eq!(incremental, prefixes().update(&store.view()));
+        incremental.iter().map(|it| it / 1000).collect::<Vec<_>>()
+    };
+    for key in ["a/b/1", "a/b/1", "a", "b"] {
+        put(&mut store, key, &"v".repeat(1000));
+        thousands(&store);
+    }
+    assert_eq!(thousands(&store), [3, 2, 0]);
+    delete(&mut store, "a");
+    let last = put(&mut store, "c", &"v".repeat(1000));
+    assert_eq!(thousands(&store), [3, 2, 1]);
+    compact_fully(&mut store, last.0);
+    assert_eq!(thousands(&store), [1, 1, 1]);
+}
+
+#[test]
 fn sub_revisions_count_changes_in_order() {
     let mut store = Store::new();
     let mut txn = store.begin();

@@ -82,12 +82,9 @@ pub(super) struct Scheduler {
     /// The queue for requests to the HTTP endpoints, such as `/metrics`. It admits one request at a
     /// time, across all endpoints.
     http_queue: Arc<Semaphore>,
-    /// Admits one large response at a time for encoding.
-    encoding_queue: Arc<Semaphore>,
     /// The semaphore of the connection that is being polled. Each connection has its own. A request
-    /// must acquire its connection's semaphore before it waits in `http_queue` or `encoding_queue`.
-    /// A connection therefore has at most one request in those shared queues, even if its client
-    /// sends thousands at once.
+    /// must acquire its connection's semaphore before it waits in `http_queue`. A connection
+    /// therefore has at most one request in that queue, even if its client sends thousands at once.
     connection_queue: RefCell<Arc<Semaphore>>,
 }
 
@@ -103,7 +100,6 @@ impl Default for Scheduler {
             new_queue: queue(),
             bulk_queue: queue(),
             http_queue: queue(),
-            encoding_queue: queue(),
             connection_queue: RefCell::new(queue()),
         }
     }
@@ -179,7 +175,7 @@ impl Scheduler {
 /// A pair of semaphore permits that a request must hold to use a resource of the event loop. The
 /// first permit comes from the semaphore of the request's connection. The second comes from a
 /// semaphore that all connections of the event loop share.
-pub(crate) type QueuePermit = [OwnedSemaphorePermit; 2];
+type QueuePermit = [OwnedSemaphorePermit; 2];
 
 async fn enter(queue: Arc<Semaphore>) -> OwnedSemaphorePermit {
     let permit = queue.acquire_owned().await;
@@ -203,14 +199,6 @@ pub(crate) async fn wait_for_http_slot(event_loop: &EventLoop) {
     // If the request is canceled, the `JoinSet` is dropped and aborts the task. The task then
     // leaves the queue for the permit.
     task.join_next().await;
-}
-
-/// Waits for the permit that limits this event loop to encoding one large response at a time.
-pub(crate) fn acquire_encoding_permit(
-    event_loop: &EventLoop,
-) -> impl Future<Output = QueuePermit> + Send + 'static {
-    let scheduler = &event_loop.local().scheduler;
-    scheduler.acquire(&scheduler.encoding_queue)
 }
 
 /// Runs `connection` under the event loop's scheduler, which makes it yield to other connections

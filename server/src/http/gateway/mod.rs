@@ -33,13 +33,14 @@ use tonic::{Code, Status};
 use self::requests::RequestBody;
 use self::responses::{JsonLines, check_status};
 use self::routes::ROUTES;
+use crate::admission::Charge;
 use crate::rpc::Rpc;
 
 /// HTTP headers with this prefix are forwarded as gRPC metadata, with the prefix removed.
 const METADATA_PREFIX: &str = "grpc-metadata-";
 /// The metadata key that marks a call as coming from the gateway. For such a call, the server does
 /// not use the TLS client certificate to identify the user.
-const GATEWAY_ACCEPT: HeaderName = HeaderName::from_static("grpcgateway-accept");
+pub(crate) const GATEWAY_ACCEPT: HeaderName = HeaderName::from_static("grpcgateway-accept");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
@@ -212,11 +213,16 @@ async fn translate(
     grpc_response: Response<Body>,
 ) -> Result<Response<Body>, Status> {
     check_status(Some(grpc_response.headers()))?;
+    let charge = grpc_response.extensions().get::<Charge>().cloned();
     let lines = JsonLines::new(transcoder.response.clone(), grpc_response.into_body());
     let body = if transcoder.streams_responses {
         lines.into_stream().await?
     } else {
-        Body::new(Full::from(lines.into_unary().await?))
+        let text = lines.into_unary().await?;
+        Body::new(Full::from(match charge {
+            Some(charge) => charge.attach(text),
+            None => text,
+        }))
     };
     let mut response = Response::new(body);
     let headers = response.headers_mut();

@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::{Buf, BufMut as _, Bytes, BytesMut};
 use http::HeaderMap;
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt as _;
@@ -13,6 +13,10 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::{FRAME_HEADER_BYTES, error_line, frame_header};
+use crate::accounting::charge_to_current_client;
+
+/// The size of the largest unary response that the IO thread converts to JSON itself.
+const INLINE_BYTES_MAX: usize = 16 * 1024;
 
 /// An HTTP response body with one line of JSON per gRPC response message.
 #[derive(Debug)]
@@ -24,6 +28,8 @@ pub(super) struct JsonLines {
     body: Option<Body>,
     /// The line that [`Self::into_stream`] has read ahead.
     first_line: Option<Bytes>,
+    /// The latest gRPC frame, which keeps its memory charged while its lines are unsent.
+    frame: Bytes,
 }
 
 impl JsonLines {
@@ -33,6 +39,7 @@ impl JsonLines {
             buffer: BytesMut::new(),
             body: Some(body),
             first_line: None,
+            frame: Bytes::new(),
         }
     }
 
@@ -48,7 +55,17 @@ impl JsonLines {
         let body = self.body.take().expect("the body has not been read yet");
         let collected = body.collect().await?;
         check_status(collected.trailers())?;
-        self.buffer.extend_from_slice(&collected.to_bytes());
+        let frames = collected.aggregate();
+        if frames.remaining() <= INLINE_BYTES_MAX {
+            return self.convert(frames);
+        }
+        let convert = charge_to_current_client(move || self.convert(frames));
+        let converted = tokio::task::spawn_blocking(convert).await;
+        converted.map_err(|_| Status::internal("quorate: the conversion to JSON was aborted"))?
+    }
+
+    fn convert(mut self, frames: impl Buf) -> Result<Bytes, Status> {
+        self.buffer.put(frames);
         let message = self
             .take_message()?
             .ok_or_else(|| Status::internal("quorate: the gRPC service returned no response"))?;
@@ -67,6 +84,10 @@ impl JsonLines {
         }
         self.buffer.advance(FRAME_HEADER_BYTES);
         let message = self.buffer.split_to(length);
+        if self.buffer.is_empty() {
+            // An idle stream must not keep the allocation of its largest message.
+            self.buffer = BytesMut::new();
+        }
         DynamicMessage::decode(self.descriptor.clone(), message)
             .map(Some)
             .map_err(|error| Status::internal(error.to_string()))
@@ -92,9 +113,13 @@ impl JsonLines {
             let Some(body) = &mut self.body else {
                 return Poll::Ready(Ok(None));
             };
+            self.frame = Bytes::new();
             let frame = ready!(Pin::new(body).poll_frame(context)).transpose()?;
             match frame.map(Frame::into_data) {
-                Some(Ok(frames)) => self.buffer.extend_from_slice(&frames),
+                Some(Ok(frames)) => {
+                    self.buffer.extend_from_slice(&frames);
+                    self.frame = frames;
+                }
                 Some(Err(frame)) => {
                     self.body = None;
                     check_status(frame.trailers_ref())?;

@@ -4,6 +4,7 @@
 mod compression;
 mod http2;
 mod large_ranges;
+mod overload;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

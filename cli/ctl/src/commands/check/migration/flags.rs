@@ -27,7 +27,7 @@ const IGNORED: [&str; 16] = [
 /// Quorate does not support etcd's legacy discovery flags, and etcd does not support Quorate's own
 /// flags. `force-new-cluster` is removed because it would make the member leave its cluster at
 /// every start.
-const DROPPED_ON_RESTART: [&str; 14] = [
+const DROPPED_ON_RESTART: [&str; 15] = [
     "discovery",
     "discovery-proxy",
     "force-new-cluster",
@@ -42,6 +42,7 @@ const DROPPED_ON_RESTART: [&str; 14] = [
     "require-auth",
     "scrub-interval",
     "value-cache-bytes",
+    "prefix-quota-bytes",
 ];
 
 /// A flag parsed from a command line.

@@ -1,0 +1,399 @@
+//! The admission policy: two-level fair queuing for one scarce resource. It has no clock or lock.
+//!
+//! While the resource is free, a request is admitted at once. Otherwise it waits, and the clients
+//! are served in turn, weighted by cost. The connections of one client share its turns in the same
+//! way, so opening more of them gains nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::accounting::Source;
+
+/// The size and the kind of a resource.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rules {
+    /// The total cost at which requests start to wait. The last admitted one can exceed it.
+    pub(crate) capacity: u64,
+    /// Whether a client decides how long it holds the resource, as it does by not reading a
+    /// response. Turns alone cannot help the others then, so part of the resource is kept free.
+    pub(crate) can_stall: bool,
+    /// The total size of the waiting requests at which those over their share are rejected. At
+    /// twice this size, all are.
+    pub(crate) queue_size: u64,
+}
+
+/// A request for part of a resource.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Claim {
+    pub(crate) source: Source,
+    pub(crate) cost: u64,
+    /// The memory that the request occupies while it waits.
+    pub(crate) size: u64,
+}
+
+/// The holders of a resource, and the requests that wait for it. `T` notifies a waiting request.
+#[derive(Debug)]
+pub(super) struct FairQueue<T> {
+    rules: Rules,
+    used: u64,
+    /// The cost that each client and each connection holds. Empty unless `rules.can_stall`.
+    by_client: BTreeMap<u64, u64>,
+    by_connection: BTreeMap<Source, u64>,
+    /// The waiting requests by client, connection and ID.
+    waiting: Turns<Turns<BTreeMap<u64, (Claim, T)>>>,
+    next_id: u64,
+}
+
+/// Self-clocked fair queuing (Golestani, 1994) over the flows that have waiting requests.
+#[derive(Debug)]
+struct Turns<Q> {
+    /// The virtual time: the latest turn that was served.
+    now: u64,
+    /// The size of the waiting requests of all flows.
+    size: u64,
+    flows: BTreeMap<u64, Flow<Q>>,
+    /// The turn and the key of every flow.
+    order: BTreeSet<(Turn, u64)>,
+}
+
+/// A virtual time, and a request ID that orders equal times by arrival.
+type Turn = (u64, u64);
+
+#[derive(Debug)]
+struct Flow<Q> {
+    turn: Turn,
+    size: u64,
+    queue: Q,
+}
+
+impl<T> FairQueue<T> {
+    pub(super) fn new(rules: Rules) -> Self {
+        Self {
+            rules,
+            used: 0,
+            by_client: BTreeMap::new(),
+            by_connection: BTreeMap::new(),
+            waiting: Turns::default(),
+            next_id: 0,
+        }
+    }
+
+    pub(super) fn used(&self) -> u64 {
+        self.used
+    }
+
+    /// Takes `cost` for `source` if it need not wait, and returns whether it did.
+    ///
+    /// This overtakes no waiting request that could run, provided that the caller calls
+    /// [`Self::admit_next`] until it returns `None` after every release.
+    pub(super) fn try_admit(&mut self, source: Source, cost: u64) -> bool {
+        let has_room = self.has_room(source);
+        if has_room {
+            self.take(source, cost);
+        }
+        has_room
+    }
+
+    /// Takes `cost` regardless of the capacity, for a resource that is already in use.
+    pub(super) fn take(&mut self, source: Source, cost: u64) {
+        let cost = self.held_for(cost);
+        self.used += cost;
+        if self.rules.can_stall {
+            *self.by_client.entry(source.client).or_default() += cost;
+            *self.by_connection.entry(source).or_default() += cost;
+        }
+    }
+
+    pub(super) fn release(&mut self, source: Source, cost: u64) {
+        let cost = self.held_for(cost);
+        self.used -= cost;
+        if self.rules.can_stall {
+            subtract(&mut self.by_client, source.client, cost);
+            subtract(&mut self.by_connection, source, cost);
+        }
+    }
+
+    /// Queues a request and returns its ID, or returns `None` to reject it.
+    pub(super) fn enqueue(&mut self, claim: Claim, notifier: T) -> Option<u64> {
+        let Claim { source, size, .. } = claim;
+        if self.waiting.size >= self.rules.queue_size
+            && (self.waiting.size / 2 >= self.rules.queue_size || self.is_over_share(source))
+        {
+            return None;
+        }
+        self.next_id += 1;
+        let (id, cost) = (self.next_id, claim.cost);
+        let connections = self.waiting.push(source.client, id, cost, size);
+        let requests = connections.push(source.connection, id, cost, size);
+        requests.insert(id, (claim, notifier));
+        Some(id)
+    }
+
+    /// Removes a request, if it is still waiting.
+    pub(super) fn cancel(&mut self, source: Source, id: u64) -> Option<(Claim, T)> {
+        let connections = &mut self.waiting.flows.get_mut(&source.client)?.queue;
+        let requests = &mut connections.flows.get_mut(&source.connection)?.queue;
+        let (claim, notifier) = requests.remove(&id)?;
+        let is_empty = requests.is_empty();
+        connections.pop(source.connection, claim.size, is_empty);
+        let is_empty = connections.flows.is_empty();
+        self.waiting.pop(source.client, claim.size, is_empty);
+        Some((claim, notifier))
+    }
+
+    /// Admits the waiting request whose turn it is, if there is room for one.
+    pub(super) fn admit_next(&mut self) -> Option<(Claim, T)> {
+        if !self.rules.can_stall && self.used >= self.rules.capacity {
+            return None;
+        }
+        let source = self.waiting.keys().find_map(|client| {
+            let connections = self.waiting.flows[&client].queue.keys();
+            let mut sources = connections.map(|connection| Source { client, connection });
+            sources.find(|source| self.has_room(*source))
+        })?;
+        let connections = &mut self.waiting.flows.get_mut(&source.client)?.queue;
+        let requests = &connections.flows[&source.connection].queue;
+        let (id, cost) = requests
+            .first_key_value()
+            .map(|(id, it)| (*id, it.0.cost))?;
+        connections.advance(source.connection, cost);
+        self.waiting.advance(source.client, cost);
+        self.take(source, cost);
+        self.cancel(source, id)
+    }
+
+    /// A holder that can stall may take more only while it has less than remains free for others
+    /// (a dynamic threshold, Choudhury and Hahne, 1998). An idle client or connection always gets
+    /// one request, unless its client is busy and the resource is exhausted.
+    fn has_room(&self, source: Source) -> bool {
+        let free = self.rules.capacity.saturating_sub(self.used);
+        if !self.rules.can_stall {
+            return free > 0;
+        }
+        let (client, connection) = (&self.by_client, &self.by_connection);
+        match (client.get(&source.client), connection.get(&source)) {
+            (None, _) => true,
+            (Some(_), None) => free > 0,
+            (Some(client), Some(connection)) => client + connection < free,
+        }
+    }
+
+    /// Keeps one huge response from blocking its client's other connections.
+    fn held_for(&self, cost: u64) -> u64 {
+        match self.rules.can_stall {
+            true => cost.clamp(1, self.rules.capacity.div_ceil(2)),
+            false => cost,
+        }
+    }
+
+    fn is_over_share(&self, source: Source) -> bool {
+        let client = self.waiting.above_average(source.client);
+        client.is_some_and(|it| it.above_average(source.connection).is_some())
+    }
+}
+
+fn subtract<K: Ord>(held: &mut BTreeMap<K, u64>, key: K, cost: u64) {
+    let total = held.get_mut(&key).expect("the cost was taken");
+    *total -= cost;
+    if *total == 0 {
+        held.remove(&key);
+    }
+}
+
+impl<Q> Default for Turns<Q> {
+    fn default() -> Self {
+        Self {
+            now: 0,
+            size: 0,
+            flows: BTreeMap::new(),
+            order: BTreeSet::new(),
+        }
+    }
+}
+
+impl<Q: Default> Turns<Q> {
+    /// Iterates over the keys of the flows, in the order of their turns.
+    fn keys(&self) -> impl Iterator<Item = u64> {
+        self.order.iter().map(|(_, key)| *key)
+    }
+
+    /// Accounts for a new request, and returns the queue to put it in. A new flow pays in advance,
+    /// or one that sends its expensive requests one at a time would always go first.
+    fn push(&mut self, key: u64, id: u64, cost: u64, size: u64) -> &mut Q {
+        if self.flows.is_empty() {
+            self.now = 0;
+        }
+        let flow = self.flows.entry(key).or_insert_with(|| {
+            let turn = (self.now.saturating_add(cost), id);
+            self.order.insert((turn, key));
+            Flow {
+                turn,
+                size: 0,
+                queue: Q::default(),
+            }
+        });
+        self.size += size;
+        flow.size += size;
+        &mut flow.queue
+    }
+
+    /// Accounts for a request that has left its queue.
+    fn pop(&mut self, key: u64, size: u64, is_last: bool) {
+        let flow = self.flows.get_mut(&key).expect("the flow is waiting");
+        self.size -= size;
+        flow.size -= size;
+        if is_last {
+            self.order.remove(&(flow.turn, key));
+            self.flows.remove(&key);
+        }
+    }
+
+    /// Serves a flow's turn, and schedules its next one.
+    fn advance(&mut self, key: u64, cost: u64) {
+        let flow = self.flows.get_mut(&key).expect("the flow is waiting");
+        self.order.remove(&(flow.turn, key));
+        self.now = self.now.max(flow.turn.0);
+        flow.turn.0 = self.now.saturating_add(cost);
+        self.order.insert((flow.turn, key));
+    }
+
+    /// Returns the queue of a flow, if it is at least as large as the average one.
+    fn above_average(&self, key: u64) -> Option<&Q> {
+        let flow = self.flows.get(&key)?;
+        (flow.size >= self.size / self.flows.len() as u64).then_some(&flow.queue)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    fn queue(capacity: u64, can_stall: bool, queue_size: u64) -> FairQueue<()> {
+        FairQueue::new(Rules {
+            capacity,
+            can_stall,
+            queue_size,
+        })
+    }
+
+    fn claim(client: u64, connection: u64, cost: u64) -> Claim {
+        let (source, size) = (Source { client, connection }, 1);
+        Claim { source, cost, size }
+    }
+
+    /// Serves `count` requests one at a time, and returns the cost by source. `claims` are queued at
+    /// the start, and each is queued again once it has been served.
+    fn serve(claims: &[Claim], count: usize) -> BTreeMap<(u64, u64), u64> {
+        let (mut queue, mut served) = (queue(1, false, u64::MAX), BTreeMap::new());
+        for claim in claims {
+            queue.enqueue(*claim, ()).unwrap();
+        }
+        for _ in 0..count {
+            let (claim, ()) = queue.admit_next().unwrap();
+            assert!(queue.admit_next().is_none());
+            let Source { client, connection } = claim.source;
+            *served.entry((client, connection)).or_default() += claim.cost;
+            queue.enqueue(claim, ()).unwrap();
+            queue.release(claim.source, claim.cost);
+        }
+        served
+    }
+
+    fn hold_all(queue: &mut FairQueue<()>, client: u64, connection: u64) -> usize {
+        let source = Source { client, connection };
+        (0..).take_while(|_| queue.try_admit(source, 1)).count()
+    }
+
+    #[test]
+    fn a_lone_client_gets_the_whole_capacity() {
+        assert_eq!(hold_all(&mut queue(90, false, 0), 1, 1), 90);
+    }
+
+    #[test]
+    fn more_connections_and_more_requests_gain_nothing() {
+        let mut claims = vec![claim(2, 0, 1), claim(1, 0, 1)];
+        claims.extend((0..900).map(|it| claim(1, 1 + it % 9, 1)));
+        let served = serve(&claims, 2_000);
+        assert_eq!(served[&(2, 0)], 1_000);
+        assert!((0..10).all(|it| served[&(1, it)] == 100), "{served:?}");
+    }
+
+    #[test]
+    fn clients_get_equal_cost_however_they_split_it() {
+        for expensive in [1, 50] {
+            let mut claims = vec![claim(1, 1, 100); expensive];
+            claims.extend([claim(2, 2, 1); 50]);
+            let served = serve(&claims, 1_010);
+            assert_eq!((served[&(1, 1)], served[&(2, 2)]), (1_000, 1_000));
+        }
+    }
+
+    #[test]
+    fn stalled_holders_leave_room_for_other_connections_and_clients() {
+        let mut queue = queue(90, true, 0);
+        assert_eq!(hold_all(&mut queue, 1, 1), 30);
+        assert_eq!(hold_all(&mut queue, 1, 2), 10);
+        assert_eq!(hold_all(&mut queue, 2, 3), 17);
+        let many: usize = (4..1_000).map(|it| hold_all(&mut queue, 1, it)).sum();
+        assert_eq!((many, queue.used()), (33, 90));
+        assert_eq!(hold_all(&mut queue, 3, 1_000), 1);
+    }
+
+    #[test]
+    fn a_full_queue_rejects_only_the_source_that_is_over_its_share() {
+        let mut queue = queue(1, false, 10);
+        let mut fill = |client, connection| {
+            let accepted = |_: &u32| queue.enqueue(claim(client, connection, 1), ()).is_some();
+            (0..).take_while(accepted).count()
+        };
+        assert_eq!(fill(1, 1), 10);
+        assert_eq!(fill(1, 2), 9);
+        assert_eq!(fill(2, 3), 1, "twice the size is a hard limit");
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(69), ..Default::default() })]
+
+        #[test]
+        fn every_request_is_served_or_canceled_and_nothing_leaks(
+            can_stall: bool,
+            steps in prop::collection::vec((0..4_u8, 0..3_u64, 0..3_u64, 1..30_u64), 0..200),
+        ) {
+            let mut queue = queue(40, can_stall, u64::MAX);
+            let (mut held, mut ids, mut waiting) = (Vec::<Claim>::new(), Vec::new(), 0);
+            for (action, client, connection, cost) in steps {
+                let claim = claim(client, connection, cost);
+                match action {
+                    0 if !held.is_empty() => {
+                        let done = held.swap_remove(cost as usize % held.len());
+                        queue.release(done.source, done.cost);
+                        while let Some((claim, ())) = queue.admit_next() {
+                            held.push(claim);
+                            waiting -= 1;
+                        }
+                    }
+                    1 if !ids.is_empty() => {
+                        let (source, id) = ids.swap_remove(cost as usize % ids.len());
+                        waiting -= u64::from(queue.cancel(source, id).is_some());
+                    }
+                    _ if queue.try_admit(claim.source, cost) => held.push(claim),
+                    _ => {
+                        ids.push((claim.source, queue.enqueue(claim, ()).unwrap()));
+                        waiting += 1;
+                    }
+                }
+                prop_assert_eq!(queue.waiting.size, waiting);
+                let overshoot = if can_stall { 3 * 20 } else { 30 };
+                prop_assert!(queue.used() < 40 + overshoot);
+            }
+            while let Some(done) = held.pop() {
+                queue.release(done.source, done.cost);
+                held.extend(std::iter::from_fn(|| queue.admit_next()).map(|it| it.0));
+            }
+            prop_assert_eq!((queue.used(), queue.waiting.size), (0, 0));
+            prop_assert!(queue.waiting.order.is_empty() && queue.by_connection.is_empty());
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Tests that a client which takes too much of a resource delays only itself.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http_body_util::{BodyExt as _, Full};
+use prost::Message;
+use quorate_core::mvcc::Store;
+use quorate_core::types::LeaseId;
+use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
+use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request::RequestRange;
+use quorate_testkit::{requests, wait_until};
+use tonic::body::Body;
+use tonic::codec::CompressionEncoding::Gzip;
+use tonic::transport::Channel;
+use tower::ServiceExt as _;
+
+use super::{EchoServer, put};
+use crate::accounting::Source;
+use crate::event_loop::tests::state_with_store;
+use crate::state::{Limits, ServerState};
+
+/// Starts a server with `keys` values of `bytes` each, under the prefix `k`.
+fn start(keys: usize, bytes: usize, limits: Limits) -> (EchoServer, Arc<ServerState>) {
+    let mut store = Store::new();
+    for number in 0..keys {
+        let mut txn = store.begin();
+        txn.put(format!("k{number}").as_bytes(), &vec![7; bytes], LeaseId(0));
+        txn.end();
+    }
+    let state = state_with_store(store.view(), limits);
+    (EchoServer::with_state(1, Arc::clone(&state)), state)
+}
+
+fn connect(server: &EchoServer) -> Channel {
+    requests::channel(&server.address.to_string())
+}
+
+fn list() -> pb::RangeRequest {
+    pb::RangeRequest {
+        serializable: true,
+        ..requests::range("k", "l")
+    }
+}
+
+/// Waits until the per-client metric `name` is above zero.
+async fn wait_for_metric(state: &ServerState, name: &str) {
+    let is_set = |line: &str| line.starts_with(name) && !line.ends_with(" 0");
+    let render = || state.metrics.render(&Default::default());
+    wait_until(name, async || render().lines().any(is_set)).await;
+}
+
+/// Starts a call, and returns its response without reading the body.
+async fn call(channel: Channel, method: &str, message: impl Message) -> http::Response<Body> {
+    let message = message.encode_to_vec();
+    let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+    let request = http::Request::post(format!("/etcdserverpb.{method}"))
+        .header("content-type", "application/grpc")
+        .body(Body::new(Full::new(Bytes::from(frame))));
+    channel.oneshot(request.unwrap()).await.unwrap()
+}
+
+#[tokio::test]
+async fn queued_writes_reject_only_their_own_connection() {
+    let limits = Limits {
+        open_requests_max: 50,
+        ..Limits::default()
+    };
+    let (server, state) = start(1, 1, limits);
+    let backlog = state.gates.proposals.charge(Source::default(), 1 << 30);
+    let noisy = KvClient::new(connect(&server));
+    let write = |mut client: KvClient<Channel>| async move { client.put(put(1)).await };
+    let flood = tokio::spawn(join_all((0..300).map(|_| write(noisy.clone()))));
+    wait_for_metric(&state, "quorate_client_rejected_per_second").await;
+
+    let quiet = connect(&server);
+    let queued = tokio::spawn(write(KvClient::new(quiet.clone())));
+    let range = KvClient::new(quiet.clone()).range(list()).await;
+    assert_eq!(range.unwrap().into_inner().count, 1);
+    let mut watch = requests::open_watch(quiet, "k0", 0).await;
+    assert!(watch.message().await.unwrap().unwrap().created);
+    assert!(!queued.is_finished());
+    drop(backlog);
+    queued.await.unwrap().unwrap();
+    let results = flood.await.unwrap();
+    assert!(results.iter().filter(|it| it.is_ok()).count() >= 50);
+    for error in results.into_iter().filter_map(Result::err) {
+        assert_eq!(error.message(), "etcdserver: too many requests");
+    }
+}
+
+#[tokio::test]
+async fn stalled_watchers_wait_for_memory_and_other_connections_do_not() {
+    let (server, state) = start(100, 10_000, Limits::default());
+    let (noisy, request) = (connect(&server), requests::watch("k", "l", 1));
+    let open = |_| call(noisy.clone(), "Watch/Watch", request.clone());
+    let stalled = join_all((0..200).map(open)).await;
+    wait_for_metric(&state, "quorate_client_delayed_per_second").await;
+
+    let plain = WatchClient::new(connect(&server));
+    for mut client in [
+        plain.clone(),
+        plain.send_compressed(Gzip).accept_compressed(Gzip),
+    ] {
+        let opened = client
+            .watch(futures_util::stream::iter([request.clone()]))
+            .await;
+        let (mut stream, mut events) = (opened.unwrap().into_inner(), 0);
+        while events < 100 {
+            events += stream.message().await.unwrap().unwrap().events.len();
+        }
+    }
+    let read = |response: http::Response<Body>| async move {
+        let (mut body, mut bytes) = (response.into_body(), 0);
+        while bytes < 1_000_000 {
+            bytes += body
+                .frame()
+                .await
+                .unwrap()
+                .unwrap()
+                .data_ref()
+                .unwrap()
+                .len();
+        }
+    };
+    join_all(stalled.into_iter().map(read)).await;
+    wait_until("the release", async || state.gates.events.is_idle()).await;
+}
+
+#[tokio::test]
+async fn unread_transactions_wait_for_memory_and_other_connections_do_not() {
+    let (server, state) = start(2_000, 2_000, Limits::default());
+    let txn = requests::txn(vec![RequestRange(list()); 100]);
+    let noisy = connect(&server);
+    let send = |_| call(noisy.clone(), "KV/Txn", txn.clone());
+    // Each response has 400 MB, of which only the list of keys is in memory.
+    let stalled = tokio::spawn(join_all((0..10).map(send)));
+    wait_until("the budget", async || !state.gates.responses.is_idle()).await;
+
+    let mut quiet = KvClient::new(connect(&server)).max_decoding_message_size(usize::MAX);
+    let mut txn = requests::txn([RequestRange(list()), RequestRange(list())]);
+    let response = quiet.txn(txn.clone()).await.unwrap().into_inner();
+    let expected = state.view.read_transaction(&txn).unwrap();
+    assert_eq!(response.responses, expected.responses);
+    assert!(response.succeeded && response.header.unwrap().member_id != 0);
+    txn.success.truncate(1);
+    let mut compressed = quiet.send_compressed(Gzip).accept_compressed(Gzip);
+    let response = compressed.txn(txn).await.unwrap().into_inner();
+    assert_eq!(response.responses, expected.responses[..1]);
+    assert!(
+        !stalled.is_finished(),
+        "some transactions have no response yet"
+    );
+    stalled.abort();
+    wait_until("the release", async || state.gates.responses.is_idle()).await;
+}

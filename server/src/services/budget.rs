@@ -1,0 +1,119 @@
+//! Runs reads on the blocking thread pool, within the member's memory for responses.
+//!
+//! The size of a response is known only once its keys are listed. A read that then finds no room
+//! drops its list, waits, and lists the keys again, so a waiting read holds no memory.
+
+use std::sync::Arc;
+
+use quorate_core::internal::CoreError;
+use quorate_core::mvcc::{Listing, View};
+use quorate_net::rt::tunable;
+use tonic::Status;
+
+use super::kv::{read_cold, run_blocking};
+use super::{OrStatus as _, incremental};
+use crate::accounting::{self, Source};
+use crate::admission::{Gate, Permit, UNCHARGED_BYTES_MAX};
+use crate::state::ServerState;
+
+/// The memory of a key in a [`Listing`], and of a decoded key-value pair without its contents.
+const LISTED_ROW_BYTES: usize = 48;
+const DECODED_ROW_BYTES: usize = 128;
+/// A response that is not streamed also exists in encoded form, and as gzip or JSON.
+const BUFFERED_COPIES: usize = 3;
+
+/// The limit on the threads that run a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lane {
+    /// None, for a read of a few keys.
+    Small,
+    /// The limit on reads that wait for the disk.
+    Cold,
+    /// The gate for scans.
+    Large,
+}
+
+/// The memory that one read holds or needs.
+#[derive(Debug)]
+pub(super) struct Reservation {
+    gate: Gate,
+    source: Source,
+    bytes: u64,
+    permit: Option<Permit>,
+}
+
+impl Reservation {
+    /// Creates an empty reservation for the connection that is being polled.
+    pub(super) fn new(state: &ServerState) -> Self {
+        Self {
+            gate: state.gates.responses.clone(),
+            source: accounting::current_source(),
+            bytes: 0,
+            permit: None,
+        }
+    }
+
+    /// Reserves `bytes`, or returns `None` if the read must wait for them.
+    pub(super) fn cover(&mut self, bytes: usize) -> Option<()> {
+        self.bytes = bytes as u64;
+        if is_uncharged(bytes) {
+            self.permit = None;
+        } else if self.permit.is_some() {
+            // The read has waited for about this much.
+            self.permit = Some(self.gate.charge(self.source, self.bytes));
+        } else {
+            self.permit = Some(self.gate.try_acquire(self.source, self.bytes)?);
+        }
+        Some(())
+    }
+
+    pub(super) fn into_permit(self) -> Option<Permit> {
+        self.permit
+    }
+}
+
+pub(super) fn is_uncharged(bytes: usize) -> bool {
+    bytes <= tunable("uncharged response", UNCHARGED_BYTES_MAX, 16)
+}
+
+/// Returns the memory that sending `listings` takes, in chunks if `is_streamed`.
+pub(super) fn memory_bytes(listings: &[Listing], is_streamed: bool) -> usize {
+    let rows: usize = listings.iter().map(Listing::len).sum();
+    let encoded: usize = listings.iter().map(Listing::encoded_len).sum();
+    if is_streamed {
+        let buffered = incremental::buffered_bytes(encoded / rows.max(1));
+        rows * LISTED_ROW_BYTES + encoded.min(buffered)
+    } else {
+        rows * DECODED_ROW_BYTES + encoded * BUFFERED_COPIES
+    }
+}
+
+/// Runs `read` until its call to [`Reservation::cover`] succeeds. `read` returns `None` if not.
+pub(super) async fn read<T: Send + 'static>(
+    state: &ServerState,
+    lane: Lane,
+    read: impl Fn(&View, &mut Reservation) -> Result<Option<T>, CoreError> + Send + Sync + 'static,
+) -> Result<(T, Option<Permit>), Status> {
+    let (read, mut reservation) = (Arc::new(read), Reservation::new(state));
+    loop {
+        let worker = match lane {
+            Lane::Large => Some(state.gates.workers.acquire(1).await.or_status()?),
+            Lane::Small | Lane::Cold => None,
+        };
+        let (read, view) = (Arc::clone(&read), state.view.clone());
+        let attempt = move || {
+            let _worker = worker;
+            Ok((read(&view, &mut reservation)?, reservation))
+        };
+        let result;
+        (result, reservation) = match lane {
+            Lane::Cold => read_cold(state, attempt).await?,
+            Lane::Small | Lane::Large => run_blocking(attempt).await?,
+        };
+        if let Some(result) = result {
+            return Ok((result, reservation.permit));
+        }
+        let permit = state.gates.responses.acquire(reservation.bytes).await;
+        reservation.permit = Some(permit.or_status()?);
+    }
+}
