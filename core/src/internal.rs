@@ -12,7 +12,7 @@ pub use crate::replica::open::OpenFailure;
 pub use crate::request::footprint::Footprint;
 pub use crate::request::value_reads::ValueReads;
 pub use crate::space::SpaceMonitor;
-pub use crate::watch::deliver::WatchReply;
+pub use crate::watch::deliver::{ReplyBudget, WatchReply};
 
 /// The registry of injected bugs, and the switch that enables them.
 #[cfg(feature = "museum")]

@@ -41,6 +41,10 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["ListedTxn::decode_all", "View::list_transaction"],
     ),
     (
+        "The simulator reaches it through `Hub::next_reply`. The simulated server sets a budget.",
+        &["Hub::next_reply_within"],
+    ),
+    (
         "These only delay or reject a request before it reaches the node, in the server's own code.",
         &[
             "Footprint::of_txn",

@@ -1,4 +1,4 @@
-//! Measures how many keys a request will visit, from the index's counts and without a scan.
+//! Estimates the work and the response size of a request, from the index and without a scan.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -6,55 +6,106 @@ use quorate_proto::etcdserverpb::request_op::Request;
 
 use crate::mvcc::{View, is_in_order};
 
-/// The work that a request causes beyond its single-key operations.
+/// The number of keys at the start of a range whose sizes stand for all of its keys.
+const SAMPLE_ROWS: i64 = 16;
+
+/// The work that a request causes, at the current revision. Both branches of a transaction count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Footprint {
-    /// The keys that its ranges read, compare or delete, at the current revision.
+    /// The keys that its ranges read, compare or delete. Single-key operations do not count.
     pub scanned_rows: u64,
+    /// The key-value pairs in the response to a write.
+    pub returned_rows: u64,
+    /// An estimate of their encoded size.
+    pub returned_bytes: u64,
 }
 
 impl Footprint {
-    /// Returns the footprint of a write. Both branches of a transaction count.
+    /// Returns the footprint of a write.
     pub fn of_write(request: &pb::InternalRaftRequest, view: &View) -> Self {
-        let mut footprint = match &request.txn {
-            Some(txn) => Self::of_txn(txn, view),
-            None => Self::default(),
-        };
+        let mut footprint = Self::default();
+        if let Some(put) = &request.put {
+            footprint.add_put(view, put);
+        }
         if let Some(delete) = &request.delete_range {
-            footprint.scanned_rows += count(view, &delete.key, &delete.range_end);
+            footprint.add_delete(view, delete);
+        }
+        if let Some(txn) = &request.txn {
+            footprint.add_txn(view, txn, true);
         }
         footprint
     }
 
-    /// Returns the footprint of both branches of `txn`.
+    /// Returns the footprint of a read-only transaction, without the size of its response.
     pub fn of_txn(txn: &pb::TxnRequest, view: &View) -> Self {
-        let (mut next, mut nested, mut scanned_rows) = (Some(txn), Vec::new(), 0);
+        let mut footprint = Self::default();
+        footprint.add_txn(view, txn, false);
+        footprint
+    }
+
+    fn add_txn(&mut self, view: &View, txn: &pb::TxnRequest, is_write: bool) {
+        let (mut next, mut nested) = (Some(txn), Vec::new());
         while let Some(txn) = next.take().or_else(|| nested.pop()) {
             for compare in &txn.compare {
-                scanned_rows += count(view, &compare.key, &compare.range_end);
+                self.scanned_rows += count(view, &compare.key, &compare.range_end);
             }
             for operation in txn.success.iter().chain(&txn.failure) {
                 match &operation.request {
-                    Some(Request::RequestRange(range)) => scanned_rows += rows_read(view, range),
-                    Some(Request::RequestDeleteRange(delete)) => {
-                        scanned_rows += count(view, &delete.key, &delete.range_end);
-                    }
+                    Some(Request::RequestRange(range)) => self.add_range(view, range, is_write),
+                    Some(Request::RequestDeleteRange(delete)) => self.add_delete(view, delete),
+                    Some(Request::RequestPut(put)) => self.add_put(view, put),
                     Some(Request::RequestTxn(txn)) => nested.push(txn),
-                    Some(Request::RequestPut(_)) | None => {}
+                    None => {}
                 }
             }
         }
-        Self { scanned_rows }
     }
-}
 
-fn rows_read(view: &View, range: &pb::RangeRequest) -> u64 {
-    let rows = count(view, &range.key, &range.range_end);
-    match u64::try_from(range.limit) {
-        _ if !is_in_order(range) => rows,
-        _ if range.count_only && range.revision == 0 => 0,
-        Ok(limit @ 1..) => rows.min(limit),
-        _ => rows,
+    fn add_range(&mut self, view: &View, range: &pb::RangeRequest, is_write: bool) {
+        let rows = count(view, &range.key, &range.range_end);
+        let limited = match u64::try_from(range.limit) {
+            Ok(limit @ 1..) => rows.min(limit),
+            _ => rows,
+        };
+        self.scanned_rows += match is_in_order(range) {
+            false => rows,
+            true if range.count_only && range.revision == 0 => 0,
+            true => limited,
+        };
+        if is_write && !range.count_only {
+            self.add_returned(view, &range.key, &range.range_end, limited, range.keys_only);
+        }
+    }
+
+    fn add_put(&mut self, view: &View, put: &pb::PutRequest) {
+        if put.prev_kv {
+            self.add_returned(view, &put.key, &Bytes::new(), 1, false);
+        }
+    }
+
+    fn add_delete(&mut self, view: &View, delete: &pb::DeleteRangeRequest) {
+        let rows = count(view, &delete.key, &delete.range_end);
+        self.scanned_rows += rows;
+        if delete.prev_kv {
+            self.add_returned(view, &delete.key, &delete.range_end, rows, false);
+        }
+    }
+
+    /// Adds `rows` keys of a range to the response, or a single key.
+    fn add_returned(&mut self, view: &View, key: &Bytes, end: &Bytes, rows: u64, keys_only: bool) {
+        let sample = pb::RangeRequest {
+            key: key.clone(),
+            range_end: end.clone(),
+            limit: SAMPLE_ROWS,
+            keys_only,
+            ..Default::default()
+        };
+        if let Ok(sample) = view.list_range_uncounted(&sample)
+            && let Some(row_bytes) = sample.encoded_len().checked_div(sample.len())
+        {
+            self.returned_rows += rows.max(1);
+            self.returned_bytes += rows.max(1) * row_bytes as u64;
+        }
     }
 }
 
@@ -110,5 +161,48 @@ mod tests {
             prev_kv: false,
         };
         assert_eq!(rows(Request::RequestDeleteRange(delete)), 50);
+    }
+
+    #[test]
+    fn only_the_values_that_a_write_returns_count() {
+        let mut store = Store::new();
+        let mut txn = store.begin();
+        (0..50).for_each(|number| _ = txn.put(&[1, number], &[0; 1000], LeaseId(0)));
+        txn.end();
+        let returned = |request: Request| {
+            let request = Some(request);
+            let mut write = pb::InternalRaftRequest::default();
+            write.txn.get_or_insert_default().success = vec![pb::RequestOp { request }];
+            let footprint = Footprint::of_write(&write, &store.view());
+            (footprint.returned_rows, footprint.returned_bytes / 1000)
+        };
+        let (key, range_end) = (Bytes::from_static(&[1, 0]), Bytes::from_static(&[2]));
+        for (prev_kv, rows) in [(false, 0), (true, 1)] {
+            let put = pb::PutRequest {
+                key: key.clone(),
+                prev_kv,
+                ..Default::default()
+            };
+            assert_eq!(returned(Request::RequestPut(put)), (rows, rows));
+            let delete = pb::DeleteRangeRequest {
+                key: key.clone(),
+                range_end: range_end.clone(),
+                prev_kv,
+            };
+            assert_eq!(
+                returned(Request::RequestDeleteRange(delete)),
+                (50 * rows, 50 * rows)
+            );
+        }
+        for (keys_only, kilobytes) in [(false, 20), (true, 0)] {
+            let range = pb::RangeRequest {
+                key: key.clone(),
+                range_end: range_end.clone(),
+                limit: 20,
+                keys_only,
+                ..Default::default()
+            };
+            assert_eq!(returned(Request::RequestRange(range)), (20, kilobytes));
+        }
     }
 }

@@ -156,6 +156,12 @@ impl Stream {
         self.queue.push_front(QueueItem::Events(watcher));
     }
 
+    /// Like [`Self::push_front`], for a watcher that may have been parked since it was dequeued.
+    pub(super) fn put_back(&mut self, watcher: WatcherKey) {
+        self.parked.remove(&watcher);
+        self.push_front(watcher);
+    }
+
     pub(super) fn pop(&mut self) -> Option<QueueItem> {
         loop {
             let item = self.queue.pop_front()?;

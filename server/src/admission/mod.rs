@@ -14,9 +14,11 @@ pub(crate) use self::charge::{Charge, UNCHARGED_BYTES_MAX};
 pub(crate) use self::gate::{Gate, Permit};
 use self::policy::Rules;
 
-/// The cost of the proposals in flight, in bytes. This much takes about 10 ms to replicate and
-/// apply, which is all that the next client's write has to wait for.
+/// The cost of the proposals in flight, in bytes. The next client's write waits for at most this
+/// much to be replicated and applied.
 const PROPOSAL_WINDOW: usize = 4 << 20;
+/// Most Kubernetes objects are smaller than this.
+const LARGE_PROPOSAL_COST: u64 = 32 << 10;
 /// The cost of a proposal in addition to its size.
 const PROPOSAL_COST: u64 = 1024;
 /// The cost of scanning or deleting one key while a proposal is applied.
@@ -53,6 +55,7 @@ impl Gates {
             let rules = Rules {
                 capacity: capacity as u64,
                 can_stall,
+                large_cost: LARGE_PROPOSAL_COST,
                 queue_size,
             };
             Gate::new(rules, size_min.max(1))
@@ -76,6 +79,7 @@ pub(crate) fn password_gate(concurrency: usize) -> Gate {
     let rules = Rules {
         capacity: concurrency as u64,
         can_stall: false,
+        large_cost: u64::MAX,
         queue_size: WAITING_PASSWORDS,
     };
     Gate::new(rules, 1)
@@ -86,6 +90,7 @@ pub(crate) fn handshake_gate() -> Gate {
     let rules = Rules {
         capacity: HANDSHAKES as u64,
         can_stall: true,
+        large_cost: u64::MAX,
         queue_size: u64::MAX,
     };
     Gate::new(rules, 1)

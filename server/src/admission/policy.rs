@@ -8,6 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::accounting::Source;
 
+/// A small request waits behind all admitted ones. While other connections send small requests, a
+/// large one therefore takes this multiple of its cost, so that fewer are admitted at a time.
+const CONTENDED_WEIGHT: u64 = 3;
+/// The number of large requests for which one small request has that effect.
+const CONTENDED_REQUESTS: u32 = 32;
+
 /// The size and the kind of a resource.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
@@ -16,6 +22,8 @@ pub(crate) struct Rules {
     /// Whether a client decides how long it holds the resource, as it does by not reading a
     /// response. Turns alone cannot help the others then, so part of the resource is kept free.
     pub(crate) can_stall: bool,
+    /// The cost above which a request is large. See [`CONTENDED_WEIGHT`].
+    pub(crate) large_cost: u64,
     /// The total size of the waiting requests at which those over their share are rejected. At
     /// twice this size, all are.
     pub(crate) queue_size: u64,
@@ -41,6 +49,10 @@ pub(super) struct FairQueue<T> {
     /// The waiting requests by client, connection and ID.
     waiting: Turns<Turns<BTreeMap<u64, (Claim, T)>>>,
     next_id: u64,
+    /// The source of the latest large request.
+    last_large: Source,
+    /// The number of further large requests that take [`CONTENDED_WEIGHT`].
+    contended: u32,
 }
 
 /// Self-clocked fair queuing (Golestani, 1994) over the flows that have waiting requests.
@@ -74,6 +86,8 @@ impl<T> FairQueue<T> {
             by_connection: BTreeMap::new(),
             waiting: Turns::default(),
             next_id: 0,
+            last_large: Source::default(),
+            contended: 0,
         }
     }
 
@@ -81,30 +95,27 @@ impl<T> FairQueue<T> {
         self.used
     }
 
-    /// Takes `cost` for `source` if it need not wait, and returns whether it did.
+    /// Takes `cost` for `source` if it need not wait, and returns the amount to release.
     ///
     /// This overtakes no waiting request that could run, provided that the caller calls
     /// [`Self::admit_next`] until it returns `None` after every release.
-    pub(super) fn try_admit(&mut self, source: Source, cost: u64) -> bool {
-        let has_room = self.has_room(source);
-        if has_room {
-            self.take(source, cost);
-        }
-        has_room
+    pub(super) fn try_admit(&mut self, source: Source, cost: u64) -> Option<u64> {
+        self.has_room(source).then(|| self.take(source, cost))
     }
 
-    /// Takes `cost` regardless of the capacity, for a resource that is already in use.
-    pub(super) fn take(&mut self, source: Source, cost: u64) {
-        let cost = self.held_for(cost);
+    /// Takes `cost` regardless of the capacity, for a resource that is already in use. Returns the
+    /// amount to release.
+    pub(super) fn take(&mut self, source: Source, cost: u64) -> u64 {
+        let cost = self.weigh(source, cost);
         self.used += cost;
         if self.rules.can_stall {
             *self.by_client.entry(source.client).or_default() += cost;
             *self.by_connection.entry(source).or_default() += cost;
         }
+        cost
     }
 
     pub(super) fn release(&mut self, source: Source, cost: u64) {
-        let cost = self.held_for(cost);
         self.used -= cost;
         if self.rules.can_stall {
             subtract(&mut self.by_client, source.client, cost);
@@ -140,7 +151,8 @@ impl<T> FairQueue<T> {
         Some((claim, notifier))
     }
 
-    /// Admits the waiting request whose turn it is, if there is room for one.
+    /// Admits the waiting request whose turn it is, if there is room for one. The returned claim's
+    /// cost is the amount to release.
     pub(super) fn admit_next(&mut self) -> Option<(Claim, T)> {
         if !self.rules.can_stall && self.used >= self.rules.capacity {
             return None;
@@ -157,8 +169,9 @@ impl<T> FairQueue<T> {
             .map(|(id, it)| (*id, it.0.cost))?;
         connections.advance(source.connection, cost);
         self.waiting.advance(source.client, cost);
-        self.take(source, cost);
-        self.cancel(source, id)
+        let (claim, notifier) = self.cancel(source, id)?;
+        let cost = self.take(source, cost);
+        Some((Claim { cost, ..claim }, notifier))
     }
 
     /// A holder that can stall may take more only while it has less than remains free for others
@@ -177,12 +190,25 @@ impl<T> FairQueue<T> {
         }
     }
 
-    /// Keeps one huge response from blocking its client's other connections.
-    fn held_for(&self, cost: u64) -> u64 {
-        match self.rules.can_stall {
-            true => cost.clamp(1, self.rules.capacity.div_ceil(2)),
-            false => cost,
+    /// Returns the amount that an admitted request holds.
+    fn weigh(&mut self, source: Source, cost: u64) -> u64 {
+        if self.rules.can_stall {
+            // One huge response must not block its client's other connections.
+            return cost.clamp(1, self.rules.capacity.div_ceil(2));
         }
+        if cost <= self.rules.large_cost {
+            if source != self.last_large {
+                self.contended = CONTENDED_REQUESTS;
+            }
+            return cost;
+        }
+        let weight = if self.contended > 0 {
+            CONTENDED_WEIGHT
+        } else {
+            1
+        };
+        (self.last_large, self.contended) = (source, self.contended.saturating_sub(1));
+        cost * weight
     }
 
     fn is_over_share(&self, source: Source) -> bool {
@@ -274,6 +300,7 @@ mod tests {
         FairQueue::new(Rules {
             capacity,
             can_stall,
+            large_cost: 25,
             queue_size,
         })
     }
@@ -287,6 +314,7 @@ mod tests {
     /// the start, and each is queued again once it has been served.
     fn serve(claims: &[Claim], count: usize) -> BTreeMap<(u64, u64), u64> {
         let (mut queue, mut served) = (queue(1, false, u64::MAX), BTreeMap::new());
+        queue.rules.large_cost = u64::MAX;
         for claim in claims {
             queue.enqueue(*claim, ()).unwrap();
         }
@@ -303,12 +331,29 @@ mod tests {
 
     fn hold_all(queue: &mut FairQueue<()>, client: u64, connection: u64) -> usize {
         let source = Source { client, connection };
-        (0..).take_while(|_| queue.try_admit(source, 1)).count()
+        (0..).map_while(|_| queue.try_admit(source, 1)).count()
     }
 
     #[test]
     fn a_lone_client_gets_the_whole_capacity() {
         assert_eq!(hold_all(&mut queue(90, false, 0), 1, 1), 90);
+    }
+
+    #[test]
+    fn fewer_large_requests_are_admitted_while_another_connection_sends_small_ones() {
+        let mut queue = queue(300, false, 0);
+        let mut admit = |connection, cost| {
+            let source = claim(1, connection, cost).source;
+            let held: Vec<_> = std::iter::from_fn(|| queue.try_admit(source, cost)).collect();
+            held.iter().for_each(|it| queue.release(source, *it));
+            held.len()
+        };
+        assert_eq!([admit(1, 50), admit(1, 1), admit(1, 50)], [6, 300, 6]);
+        assert_eq!(admit(2, 1), 300);
+        for _ in 0..CONTENDED_REQUESTS / 2 {
+            assert_eq!(admit(1, 50), 2);
+        }
+        assert_eq!(admit(1, 50), 6);
     }
 
     #[test]
@@ -378,14 +423,16 @@ mod tests {
                         let (source, id) = ids.swap_remove(cost as usize % ids.len());
                         waiting -= u64::from(queue.cancel(source, id).is_some());
                     }
-                    _ if queue.try_admit(claim.source, cost) => held.push(claim),
-                    _ => {
-                        ids.push((claim.source, queue.enqueue(claim, ()).unwrap()));
-                        waiting += 1;
-                    }
+                    _ => match queue.try_admit(claim.source, cost) {
+                        Some(cost) => held.push(Claim { cost, ..claim }),
+                        None => {
+                            ids.push((claim.source, queue.enqueue(claim, ()).unwrap()));
+                            waiting += 1;
+                        }
+                    },
                 }
                 prop_assert_eq!(queue.waiting.size, waiting);
-                let overshoot = if can_stall { 3 * 20 } else { 30 };
+                let overshoot = if can_stall { 3 * 20 } else { CONTENDED_WEIGHT * 30 };
                 prop_assert!(queue.used() < 40 + overshoot);
             }
             while let Some(done) = held.pop() {

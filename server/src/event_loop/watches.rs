@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use quorate_core::error::RequestError;
-use quorate_core::internal::WatchReply;
+use quorate_core::internal::{ReplyBudget, WatchReply};
 use quorate_core::mvcc::View;
 use quorate_core::types::Time;
 use quorate_core::watch::{Hub, HubConfig, StreamId};
@@ -98,7 +98,18 @@ impl Watches {
     /// Returns the next response of stream `id`. If there is none, registers `waker` to be woken
     /// when there may be one.
     pub(crate) fn next(&mut self, id: StreamId, waker: &Waker) -> Option<WatchReply> {
-        let response = self.hub.next_reply(id, &self.view);
+        let (batch_bytes, admit) = (usize::MAX, &mut |_| true);
+        self.next_within(id, ReplyBudget { batch_bytes, admit }, waker)
+    }
+
+    /// Like [`Self::next`], for a response that `budget` admits.
+    pub(crate) fn next_within(
+        &mut self,
+        id: StreamId,
+        budget: ReplyBudget<'_>,
+        waker: &Waker,
+    ) -> Option<WatchReply> {
+        let response = self.hub.next_reply_within(id, &self.view, budget);
         self.publish_counts();
         if response.is_none() {
             self.wakers

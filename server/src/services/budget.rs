@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use quorate_core::internal::CoreError;
+use quorate_core::internal::{CoreError, Footprint};
 use quorate_core::mvcc::{Listing, View};
 use quorate_net::rt::tunable;
 use tonic::Status;
@@ -19,8 +19,33 @@ use crate::state::ServerState;
 /// The memory of a key in a [`Listing`], and of a decoded key-value pair without its contents.
 const LISTED_ROW_BYTES: usize = 48;
 const DECODED_ROW_BYTES: usize = 128;
-/// A response that is not streamed also exists in encoded form, and as gzip or JSON.
+/// A response that is not streamed also exists in encoded form, and possibly as gzip.
 const BUFFERED_COPIES: usize = 3;
+/// The most memory for a response that is built whole only to compress it.
+const COMPRESSED_MEMORY_MAX: usize = 64 << 20;
+
+/// The form in which a caller wants the result of a large read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// In chunks, which are encoded as they are sent.
+    Streamed,
+    /// Whole, because gRPC sends the compressed length first. A result that is too large for that
+    /// is streamed without compression, which gRPC allows for any message.
+    Compressed,
+    /// Whole, for the member's own use.
+    Decoded,
+}
+
+impl Form {
+    pub(super) fn streams(self, listings: &[Listing]) -> bool {
+        let compressed_max = || tunable("compressed response", COMPRESSED_MEMORY_MAX, 64);
+        match self {
+            Self::Streamed => true,
+            Self::Compressed => memory_bytes(listings, false) > compressed_max(),
+            Self::Decoded => false,
+        }
+    }
+}
 
 /// The limit on the threads that run a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +58,7 @@ pub(super) enum Lane {
     Large,
 }
 
-/// The memory that one read holds or needs.
+/// The memory that one response holds or needs.
 #[derive(Debug)]
 pub(super) struct Reservation {
     gate: Gate,
@@ -44,22 +69,22 @@ pub(super) struct Reservation {
 
 impl Reservation {
     /// Creates an empty reservation for the connection that is being polled.
-    pub(super) fn new(state: &ServerState) -> Self {
+    pub(super) fn new(gate: &Gate) -> Self {
         Self {
-            gate: state.gates.responses.clone(),
+            gate: gate.clone(),
             source: accounting::current_source(),
             bytes: 0,
             permit: None,
         }
     }
 
-    /// Reserves `bytes`, or returns `None` if the read must wait for them.
+    /// Reserves `bytes`, or returns `None` if the response must [wait](Self::wait) for them.
     pub(super) fn cover(&mut self, bytes: usize) -> Option<()> {
         self.bytes = bytes as u64;
         if is_uncharged(bytes) {
             self.permit = None;
         } else if self.permit.is_some() {
-            // The read has waited for about this much.
+            // The response has waited for about this much.
             self.permit = Some(self.gate.charge(self.source, self.bytes));
         } else {
             self.permit = Some(self.gate.try_acquire(self.source, self.bytes)?);
@@ -67,8 +92,15 @@ impl Reservation {
         Some(())
     }
 
-    pub(super) fn into_permit(self) -> Option<Permit> {
-        self.permit
+    /// Waits for the memory that [`Self::cover`] did not get.
+    pub(super) async fn wait(mut self) -> Result<Self, Status> {
+        let permit = self.gate.acquire_for(self.source, self.bytes, 0).await;
+        self.permit = Some(permit.or_status()?);
+        Ok(self)
+    }
+
+    pub(super) fn take_permit(&mut self) -> Option<Permit> {
+        self.permit.take()
     }
 }
 
@@ -84,8 +116,21 @@ pub(super) fn memory_bytes(listings: &[Listing], is_streamed: bool) -> usize {
         let buffered = incremental::buffered_bytes(encoded / rows.max(1));
         rows * LISTED_ROW_BYTES + encoded.min(buffered)
     } else {
-        rows * DECODED_ROW_BYTES + encoded * BUFFERED_COPIES
+        buffered_bytes(rows, encoded)
     }
+}
+
+fn buffered_bytes(rows: usize, encoded: usize) -> usize {
+    rows * DECODED_ROW_BYTES + encoded * BUFFERED_COPIES
+}
+
+/// Returns the memory that the response to a write is expected to take, unless that is negligible.
+pub(super) fn write_response_bytes(footprint: Footprint) -> Option<u64> {
+    let (rows, encoded) = (
+        footprint.returned_rows as usize,
+        footprint.returned_bytes as usize,
+    );
+    (!is_uncharged(encoded)).then(|| buffered_bytes(rows, encoded) as u64)
 }
 
 /// Runs `read` until its call to [`Reservation::cover`] succeeds. `read` returns `None` if not.
@@ -94,7 +139,7 @@ pub(super) async fn read<T: Send + 'static>(
     lane: Lane,
     read: impl Fn(&View, &mut Reservation) -> Result<Option<T>, CoreError> + Send + Sync + 'static,
 ) -> Result<(T, Option<Permit>), Status> {
-    let (read, mut reservation) = (Arc::new(read), Reservation::new(state));
+    let (read, mut reservation) = (Arc::new(read), Reservation::new(&state.gates.responses));
     loop {
         let worker = match lane {
             Lane::Large => Some(state.gates.workers.acquire(1).await.or_status()?),
@@ -113,7 +158,6 @@ pub(super) async fn read<T: Send + 'static>(
         if let Some(result) = result {
             return Ok((result, reservation.permit));
         }
-        let permit = state.gates.responses.acquire(reservation.bytes).await;
-        reservation.permit = Some(permit.or_status()?);
+        reservation = reservation.wait().await?;
     }
 }

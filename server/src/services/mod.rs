@@ -34,6 +34,7 @@ pub(crate) mod unary;
 mod value_check;
 mod watch;
 mod watch_body;
+mod watch_memory;
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -242,7 +243,7 @@ impl Future for ResponseFuture {
         if let Some(body) = incremental::take_body(&mut response) {
             *response.body_mut() = body;
         }
-        if let Some(charge) = response.extensions().get::<Charge>().cloned() {
+        if let Some(charge) = response.extensions_mut().remove::<Charge>() {
             response = response.map(|body| charge.attach_to_body(body));
         }
         let mut response = profile.wrap_stream(response);

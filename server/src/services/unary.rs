@@ -24,6 +24,7 @@ use quorate_proto::read::{Fields, decode};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::budget::Form;
 use super::caller::Caller;
 use super::framing::{prefix, trailers};
 use super::{HandlerFuture, ResponseFuture, Services, kv, reject};
@@ -55,7 +56,7 @@ pub(crate) fn range(
     services: Arc<Services>,
     request: Box<Request<impl RequestBody>>,
 ) -> impl Future<Output = Reply> + Send {
-    let serve = |caller, range| kv::range(caller, range, false);
+    let serve = |caller, range| kv::range(caller, range, Form::Streamed);
     serve_unary(services, Rpc::Range, request, serve)
 }
 
@@ -72,7 +73,7 @@ pub(crate) fn txn(
     services: Arc<Services>,
     request: Box<Request<impl RequestBody>>,
 ) -> impl Future<Output = Reply> + Send {
-    let serve = |caller, txn| kv::txn(caller, txn, false);
+    let serve = |caller, txn| kv::txn(caller, txn, Form::Streamed);
     serve_unary(services, Rpc::Txn, request, serve)
 }
 

@@ -10,13 +10,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use futures_util::{Stream, stream};
 use quorate_core::auth::permit_watch;
 use quorate_core::error::RequestError;
-use quorate_core::internal::WatchReply;
+use quorate_core::internal::{ReplyBudget, WatchReply};
 use quorate_core::watch::StreamId;
 use quorate_net::grpc::etcdserverpb::watch_server;
 use quorate_proto::etcdserverpb as pb;
@@ -26,8 +26,10 @@ use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
 use super::caller::Caller;
 use super::leader_watch::{OnOutage, ResponseStream};
-use super::watch_body::WatchBody;
+use super::watch_body::{ChargedResponse, WatchBody};
+use super::watch_memory::WatchMemory;
 use super::{Api, incremental, kv};
+use crate::event_loop::EventLoop;
 use crate::spans::{OperationSpan, TraceContext};
 
 #[async_trait]
@@ -51,10 +53,11 @@ impl watch_server::Watch for Api {
             requests: Some(request.into_inner()),
             caller,
             pending_auth: None,
+            memory: WatchMemory::new(self.state().gates.events.clone()),
             spans,
         };
         let responses = on_outage.wrap(self.state(), watches);
-        let body = Body::new(WatchBody::new(self.state(), responses, is_compressed));
+        let body = Body::new(WatchBody::new(responses, is_compressed));
         let placeholder: Self::WatchStream = Box::pin(stream::empty());
         Ok(incremental::respond_with_body(placeholder, body))
     }
@@ -70,6 +73,7 @@ struct WatchSession {
     caller: Caller,
     /// The create request that is being authorized, if any.
     pending_auth: Option<AuthFuture>,
+    memory: WatchMemory,
     spans: WatchSpans,
 }
 
@@ -164,30 +168,11 @@ impl WatchSession {
         Ok(())
     }
 
-    /// Returns the next response for any watch on this stream. If there is none, registers the
-    /// waker and returns `None`.
-    fn next_response(&self, context: &Context<'_>) -> Option<WatchReply> {
-        let event_loop = self.caller.event_loop();
-        let start = Instant::now();
-        let mut reply = event_loop.watches(|watches| watches.next(self.id, context.waker()))?;
-        let response = &mut reply.response;
-        let (events, is_control) = (response.events.len(), response.created || response.canceled);
-        let state = event_loop.state();
-        let metrics = state.metrics.thread();
-        metrics.record_watch_response(events, is_control, start.elapsed());
-        if let Some(header) = &mut response.header {
-            let filled = state.header_without_revision();
-            *header = pb::ResponseHeader {
-                revision: header.revision,
-                ..filled
-            };
-        }
-        Some(reply)
-    }
-
     fn handle_request(&mut self, request: pb::WatchRequest) {
-        if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
-            self.spans.on_creation(create);
+        match &request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => self.spans.on_creation(create),
+            Some(RequestUnion::CancelRequest(_)) => self.memory.forget_wait(),
+            Some(RequestUnion::ProgressRequest(_)) | None => {}
         }
         let event_loop = self.caller.event_loop();
         let is_enabled = event_loop.state().guard.rules.is_enabled();
@@ -204,6 +189,32 @@ impl WatchSession {
     }
 }
 
+/// Returns the next response for any watch on stream `id`. If there is none, registers the
+/// waker and returns `None`.
+fn next_response(
+    event_loop: &EventLoop,
+    id: StreamId,
+    budget: ReplyBudget<'_>,
+    context: &Context<'_>,
+) -> Option<WatchReply> {
+    let start = Instant::now();
+    let mut reply =
+        event_loop.watches(|watches| watches.next_within(id, budget, context.waker()))?;
+    let response = &mut reply.response;
+    let (events, is_control) = (response.events.len(), response.created || response.canceled);
+    let state = event_loop.state();
+    let metrics = state.metrics.thread();
+    metrics.record_watch_response(events, is_control, start.elapsed());
+    if let Some(header) = &mut response.header {
+        let filled = state.header_without_revision();
+        *header = pb::ResponseHeader {
+            revision: header.revision,
+            ..filled
+        };
+    }
+    Some(reply)
+}
+
 fn create_request(create: pb::WatchCreateRequest) -> pb::WatchRequest {
     pb::WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(create)),
@@ -211,25 +222,27 @@ fn create_request(create: pb::WatchCreateRequest) -> pb::WatchRequest {
 }
 
 impl Stream for WatchSession {
-    type Item = Result<pb::WatchResponse, Status>;
+    type Item = Result<ChargedResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if let Err(error) = self.poll_requests(context) {
             return Poll::Ready(Some(Err(error)));
         }
-        let Some(WatchReply {
+        let this = &mut *self;
+        let pull = |budget: ReplyBudget<'_>, context: &Context<'_>| {
+            next_response(this.caller.event_loop(), this.id, budget, context)
+        };
+        let (reply, charge) = ready!(this.memory.poll_reply(context, pull))?;
+        let WatchReply {
             response,
             is_damaged,
-        }) = self.next_response(context)
-        else {
-            return Poll::Pending;
-        };
+        } = reply;
         // Clients resume the watches of a broken stream, but not a canceled watch.
         if is_damaged && self.caller.state().status().members.len() > 1 {
             return Poll::Ready(Some(Err(Status::unavailable(response.cancel_reason))));
         }
         self.spans.on_response(&response);
-        Poll::Ready(Some(Ok(response)))
+        Poll::Ready(Some(Ok((response, charge))))
     }
 }
 

@@ -199,6 +199,25 @@ async fn stalled_handshakes_do_not_block_other_clients() {
 }
 
 #[tokio::test]
+async fn idle_connections_do_not_use_up_the_handshakes_of_their_address() {
+    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+    let files = rustix::process::Rlimit {
+        current: files.maximum,
+        ..files
+    };
+    rustix::process::setrlimit(rustix::process::Resource::Nofile, files).unwrap();
+    let ca = CertificateAuthority::new();
+    let member = tls_member(&ca).started();
+    let connect = |_| std::net::TcpStream::connect(member.client_address()).unwrap();
+    let idle: Vec<_> = (0..1_100).map(connect).collect();
+    put(&member, &ca.trust(), "k").await.unwrap();
+    // The put did not have to wait until the first handshakes timed out.
+    idle[0].set_nonblocking(true).unwrap();
+    let error = idle[0].peek(&mut [0]).unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
+}
+
+#[tokio::test]
 async fn auto_tls_certificate_works_and_survives_a_restart() {
     let mut member = https_member().with_args(&["--auto-tls"]).started();
     let cert_path = member.data_dir.join("fixtures/client/cert.pem");

@@ -60,6 +60,8 @@ enum Step {
         stream: u8,
         responses: u8,
     },
+    /// Pulls a response for which there is no memory.
+    Deny(u8),
     AdvanceClock,
     Reopen(u8),
 }
@@ -106,6 +108,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0..2u8).prop_map(Step::RequestProgress),
         6 => Just(Step::Advance),
         6 => (0..2u8, 1..12u8).prop_map(|(stream, responses)| Step::Pull { stream, responses }),
+        2 => (0..2u8).prop_map(Step::Deny),
         1 => Just(Step::AdvanceClock),
         1 => (0..2u8).prop_map(Step::Reopen),
     ]

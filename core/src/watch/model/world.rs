@@ -197,14 +197,19 @@ impl World {
     /// Pulls one response or fragment from `stream`, and checks the response once it is complete.
     /// Returns false if there was nothing to pull.
     pub(super) fn pull(&mut self, stream: StreamId) -> bool {
-        let Some(response) = self
+        self.pull_within(stream, usize::MAX, true)
+    }
+
+    fn pull_within(&mut self, stream: StreamId, batch_bytes: usize, is_admitted: bool) -> bool {
+        let admit = &mut |_| is_admitted;
+        let budget = deliver::ReplyBudget { batch_bytes, admit };
+        let reply = self
             .hub
-            .next_reply(stream, &self.store.view())
-            .map(|it| it.response)
-        else {
+            .next_reply_within(stream, &self.store.view(), budget);
+        self.hub.check();
+        let Some(response) = reply.map(|it| it.response) else {
             return false;
         };
-        self.hub.check();
         let response = match self.partial.remove(&stream) {
             None => response,
             Some(mut partial) => {
@@ -261,6 +266,13 @@ impl World {
                 self.send(self.streams[usize::from(stream)], request);
             }
             Step::Advance => self.hub.advance(self.now, &self.store.view()),
+            Step::Deny(stream) => {
+                let stream = self.streams[usize::from(stream)];
+                self.pull_within(stream, 60, false);
+                // The watchers of this stream may now read the history, which can be compacted.
+                let clients = self.clients.iter_mut().filter(|it| it.0.0 == stream);
+                clients.for_each(|(_, client)| client.drained = 0);
+            }
             Step::Pull { stream, responses } => {
                 let stream = self.streams[usize::from(stream)];
                 for _ in 0..responses {

@@ -240,3 +240,30 @@ fn hub_is_send() {
     fn assert_send<T: Send>() {}
     assert_send::<Hub>();
 }
+
+#[test]
+fn a_response_without_memory_is_read_again_later() {
+    let mut world = World::new();
+    world.create(watch("a", ""));
+    world.check(expect!["0 rev 3 created"]);
+    world.put_and_advance("a", 3);
+    world.request_progress();
+    let mut sizes = Vec::new();
+    for batch_bytes in [usize::MAX, 1] {
+        let admit = &mut |bytes| {
+            sizes.push(bytes);
+            false
+        };
+        let budget = deliver::ReplyBudget { batch_bytes, admit };
+        let view = world.store.view();
+        assert_eq!(
+            world.hub.next_reply_within(world.stream, &view, budget),
+            None
+        );
+        world.hub.check();
+    }
+    assert_eq!(sizes[0], 3 * sizes[1]);
+    world.check(expect![[r#"
+        0 rev 6 | a=x @4 | a=x @5 | a=x @6
+        -1 rev 6"#]]);
+}

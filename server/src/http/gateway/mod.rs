@@ -9,6 +9,7 @@
 //! line per message. The HTTP status waits for the first message or error, because clients such as
 //! Patroni take status 200 to mean that the call has succeeded.
 
+mod json_stream;
 mod normalize;
 mod requests;
 mod responses;
@@ -33,7 +34,6 @@ use tonic::{Code, Status};
 use self::requests::RequestBody;
 use self::responses::{JsonLines, check_status};
 use self::routes::ROUTES;
-use crate::admission::Charge;
 use crate::rpc::Rpc;
 
 /// HTTP headers with this prefix are forwarded as gRPC metadata, with the prefix removed.
@@ -213,16 +213,11 @@ async fn translate(
     grpc_response: Response<Body>,
 ) -> Result<Response<Body>, Status> {
     check_status(Some(grpc_response.headers()))?;
-    let charge = grpc_response.extensions().get::<Charge>().cloned();
     let lines = JsonLines::new(transcoder.response.clone(), grpc_response.into_body());
     let body = if transcoder.streams_responses {
         lines.into_stream().await?
     } else {
-        let text = lines.into_unary().await?;
-        Body::new(Full::from(match charge {
-            Some(charge) => charge.attach(text),
-            None => text,
-        }))
+        lines.into_unary().await?
     };
     let mut response = Response::new(body);
     let headers = response.headers_mut();

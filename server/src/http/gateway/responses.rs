@@ -4,19 +4,17 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Buf, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
+use futures_util::stream;
 use http::HeaderMap;
 use http_body::{Body as _, Frame};
-use http_body_util::BodyExt as _;
+use http_body_util::{Full, StreamBody};
 use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::json_stream::{JsonStream, STEP_BYTES};
 use super::{FRAME_HEADER_BYTES, error_line, frame_header};
-use crate::accounting::charge_to_current_client;
-
-/// The size of the largest unary response that the IO thread converts to JSON itself.
-const INLINE_BYTES_MAX: usize = 16 * 1024;
 
 /// An HTTP response body with one line of JSON per gRPC response message.
 #[derive(Debug)]
@@ -50,28 +48,53 @@ impl JsonLines {
         Ok(Body::new(self))
     }
 
-    /// Reads the single response of a unary call and returns it as JSON.
-    pub(super) async fn into_unary(mut self) -> Result<Bytes, Status> {
-        let body = self.body.take().expect("the body has not been read yet");
-        let collected = body.collect().await?;
-        check_status(collected.trailers())?;
-        let frames = collected.aggregate();
-        if frames.remaining() <= INLINE_BYTES_MAX {
-            return self.convert(frames);
-        }
-        let convert = charge_to_current_client(move || self.convert(frames));
-        let converted = tokio::task::spawn_blocking(convert).await;
-        converted.map_err(|_| Status::internal("quorate: the conversion to JSON was aborted"))?
+    /// Returns the JSON of a unary call's response. A large one is converted as it is sent.
+    pub(super) async fn into_unary(mut self) -> Result<Body, Status> {
+        let length = loop {
+            let length = frame_header(&self.buffer).map(|(_, length)| length);
+            match length.filter(|it| *it > STEP_BYTES) {
+                Some(length) => break length,
+                None if self.body.is_none() => return self.convert_whole(),
+                None => poll_fn(|context| self.poll_input(context)).await?,
+            }
+        };
+        self.buffer.advance(FRAME_HEADER_BYTES);
+        let mut text = Vec::new();
+        let json = JsonStream::new(self.descriptor.clone(), length, STEP_BYTES, &mut text);
+        let chunks = stream::try_unfold((self, json, text), async |(mut lines, mut json, text)| {
+            let chunk = lines.next_chunk(&mut json, text).await?;
+            let frame = (!chunk.is_empty()).then(|| Frame::data(Bytes::from(chunk)));
+            Ok::<_, Status>(frame.map(|frame| (frame, (lines, json, Vec::new()))))
+        });
+        Ok(Body::new(StreamBody::new(chunks)))
     }
 
-    fn convert(mut self, frames: impl Buf) -> Result<Bytes, Status> {
-        self.buffer.put(frames);
-        let message = self
-            .take_message()?
-            .ok_or_else(|| Status::internal("quorate: the gRPC service returned no response"))?;
+    fn convert_whole(mut self) -> Result<Body, Status> {
+        let message = self.take_message()?.ok_or_else(incomplete)?;
         let mut text = Vec::new();
         write_json(&message, &mut text)?;
-        Ok(text.into())
+        Ok(Body::new(Full::new(Bytes::from(text))))
+    }
+
+    /// Appends the next part of the response to `text`, or nothing if the response is complete.
+    async fn next_chunk(
+        &mut self,
+        json: &mut JsonStream,
+        mut text: Vec<u8>,
+    ) -> Result<Vec<u8>, Status> {
+        // Let the thread's other connections run between chunks.
+        tokio::task::yield_now().await;
+        while text.len() < STEP_BYTES && !json.is_finished() {
+            if !json.step(&mut self.buffer, &mut text)? {
+                self.body.as_ref().ok_or_else(incomplete)?;
+                poll_fn(|context| self.poll_input(context)).await?;
+            }
+        }
+        // The call counts as canceled unless its trailers are read.
+        while json.is_finished() && self.body.is_some() {
+            poll_fn(|context| self.poll_input(context)).await?;
+        }
+        Ok(text)
     }
 
     /// Removes and decodes the first complete message in the buffer, if there is one.
@@ -110,24 +133,35 @@ impl JsonLines {
             if let Some(line) = self.take_line()? {
                 return Poll::Ready(Ok(Some(line)));
             }
-            let Some(body) = &mut self.body else {
+            if self.body.is_none() {
                 return Poll::Ready(Ok(None));
-            };
-            self.frame = Bytes::new();
-            let frame = ready!(Pin::new(body).poll_frame(context)).transpose()?;
-            match frame.map(Frame::into_data) {
-                Some(Ok(frames)) => {
-                    self.buffer.extend_from_slice(&frames);
-                    self.frame = frames;
-                }
-                Some(Err(frame)) => {
-                    self.body = None;
-                    check_status(frame.trailers_ref())?;
-                }
-                None => self.body = None,
             }
+            ready!(self.poll_input(context))?;
         }
     }
+
+    /// Reads one frame of the gRPC body, which must not have ended.
+    fn poll_input(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        self.frame = Bytes::new();
+        let body = self.body.as_mut().expect("the body has not ended");
+        let frame = ready!(Pin::new(body).poll_frame(context)).transpose()?;
+        match frame.map(Frame::into_data) {
+            Some(Ok(frames)) => {
+                self.buffer.extend_from_slice(&frames);
+                self.frame = frames;
+            }
+            Some(Err(frame)) => {
+                self.body = None;
+                check_status(frame.trailers_ref())?;
+            }
+            None => self.body = None,
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+fn incomplete() -> Status {
+    Status::internal("quorate: the gRPC service returned no complete response")
 }
 
 impl http_body::Body for JsonLines {
@@ -172,6 +206,7 @@ pub(super) fn write_json(message: &DynamicMessage, out: &mut Vec<u8>) -> Result<
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
+    use http_body_util::BodyExt as _;
 
     use super::*;
 
@@ -179,7 +214,7 @@ mod tests {
     fn each_message_is_its_own_frame_even_if_they_arrive_together() {
         let pool = prost_reflect::DescriptorPool::global();
         let descriptor = pool.get_message_by_name("google.protobuf.Empty").unwrap();
-        let three_empty_messages = http_body_util::Full::new(Bytes::from_static(&[0; 15]));
+        let three_empty_messages = Full::new(Bytes::from_static(&[0; 15]));
         let mut body = JsonLines::new(descriptor, Body::new(three_empty_messages));
         let frames = std::iter::from_fn(|| body.frame().now_or_never()?);
         let lines: Vec<_> = frames.map(|it| it.unwrap().into_data().unwrap()).collect();

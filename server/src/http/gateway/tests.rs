@@ -8,6 +8,7 @@ use prost_reflect::DynamicMessage;
 use quorate_proto::etcdserverpb as pb;
 use tokio_stream::StreamExt as _;
 
+use super::json_stream::JsonStream;
 use super::requests::{next_request, read_all};
 use super::responses::write_json;
 use super::*;
@@ -174,6 +175,96 @@ fn responses_omit_defaults_and_quote_64_bit_integers() {
     assert_eq!(
         response("/v3/cluster/member/list", &members),
         r#"{"members":[{"ID":"1","peerURLs":["http://a:1"]}]}"#
+    );
+}
+
+#[test]
+fn json_in_steps_equals_the_whole_for_any_step_and_chunk_size() {
+    use pb::response_op::Response::{ResponsePut, ResponseRange, ResponseTxn};
+    let header = Some(pb::ResponseHeader {
+        revision: 2,
+        leader_id: 7,
+        ..Default::default()
+    });
+    let pair = |length: usize| quorate_proto::mvccpb::KeyValue {
+        key: "k".repeat(length % 3).into(),
+        value: vec![0xff; length].into(),
+        ..Default::default()
+    };
+    let range = pb::RangeResponse {
+        header,
+        kvs: [0, 1, 200, 2, 3, 4, 5, 50].map(pair).into(),
+        more: true,
+        count: 300,
+    };
+    let txn = |responses: Vec<_>| pb::TxnResponse {
+        header,
+        succeeded: true,
+        responses: (responses.into_iter())
+            .map(|it| pb::ResponseOp { response: Some(it) })
+            .collect(),
+    };
+    let empty = ResponsePut(pb::PutResponse::default());
+    let nested = txn(vec![ResponseRange(range.clone()), empty.clone()]);
+    let message = txn(vec![empty, ResponseTxn(nested), ResponseRange(range)]);
+    let (expected, encoded) = (
+        response("/v3/kv/txn", &message),
+        prost::Message::encode_to_vec(&message),
+    );
+    for step_bytes in [0, 1, 5, 20, 100, 300, 10_000] {
+        for chunk_bytes in [1, 7, 10_000] {
+            let (mut input, mut text) = (bytes::BytesMut::new(), Vec::new());
+            let descriptor = transcoder("/v3/kv/txn").response;
+            let mut json = JsonStream::new(descriptor, encoded.len(), step_bytes, &mut text);
+            for chunk in encoded.chunks(chunk_bytes) {
+                input.extend_from_slice(chunk);
+                while json.step(&mut input, &mut text).unwrap() {}
+            }
+            assert!(json.is_finished());
+            assert_eq!(String::from_utf8(text).unwrap(), expected, "{step_bytes}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_large_response_is_sent_before_all_of_it_exists_and_an_error_truncates_it() {
+    let pair = quorate_proto::mvccpb::KeyValue {
+        value: vec![7; 1_000].into(),
+        ..Default::default()
+    };
+    let range = pb::RangeResponse {
+        kvs: vec![pair; 1_000],
+        ..Default::default()
+    };
+    let encoded = prost::Message::encode_to_vec(&range);
+    let length = (encoded.len() as u32).to_be_bytes();
+    let half = Bytes::from([&[0][..], &length, &encoded[..500_000]].concat());
+    let mut trailers = HeaderMap::new();
+    Status::unavailable("down")
+        .add_header(&mut trailers)
+        .unwrap();
+    let frames = [Frame::data(half), Frame::trailers(trailers)];
+    let body = StreamBody::new(tokio_stream::iter(frames).map(Ok::<_, Status>));
+    let lines = JsonLines::new(transcoder("/v3/kv/range").response, Body::new(body));
+    let (mut json, mut text) = (lines.into_unary().await.unwrap(), Vec::new());
+    let error = loop {
+        match json
+            .frame()
+            .await
+            .unwrap()
+            .map(|it| it.into_data().unwrap())
+        {
+            Ok(chunk) if chunk.len() < 50_000 => text.extend(chunk),
+            Ok(chunk) => panic!("a chunk has {} bytes", chunk.len()),
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(error.message(), "down");
+    assert!(
+        text.len() > 600_000
+            && response("/v3/kv/range", &range)
+                .as_bytes()
+                .starts_with(&text)
     );
 }
 

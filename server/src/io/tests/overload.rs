@@ -94,7 +94,7 @@ async fn queued_writes_reject_only_their_own_connection() {
 
 #[tokio::test]
 async fn stalled_watchers_wait_for_memory_and_other_connections_do_not() {
-    let (server, state) = start(100, 10_000, Limits::default());
+    let (server, state) = start(4, 1_000_000, Limits::default());
     let (noisy, request) = (connect(&server), requests::watch("k", "l", 1));
     let open = |_| call(noisy.clone(), "Watch/Watch", request.clone());
     let stalled = join_all((0..200).map(open)).await;
@@ -109,13 +109,13 @@ async fn stalled_watchers_wait_for_memory_and_other_connections_do_not() {
             .watch(futures_util::stream::iter([request.clone()]))
             .await;
         let (mut stream, mut events) = (opened.unwrap().into_inner(), 0);
-        while events < 100 {
+        while events < 4 {
             events += stream.message().await.unwrap().unwrap().events.len();
         }
     }
     let read = |response: http::Response<Body>| async move {
         let (mut body, mut bytes) = (response.into_body(), 0);
-        while bytes < 1_000_000 {
+        while bytes < 4_000_000 {
             bytes += body
                 .frame()
                 .await
@@ -128,6 +128,95 @@ async fn stalled_watchers_wait_for_memory_and_other_connections_do_not() {
     };
     join_all(stalled.into_iter().map(read)).await;
     wait_until("the release", async || state.gates.events.is_idle()).await;
+}
+
+#[tokio::test]
+async fn small_events_flow_on_a_connection_that_has_no_memory_left() {
+    let mut store = Store::new();
+    for (key, bytes) in [("large", 1_000_000), ("small", 1_000)] {
+        for _ in 0..50 {
+            let mut txn = store.begin();
+            txn.put(key.as_bytes(), &vec![7; bytes], LeaseId(0));
+            txn.end();
+        }
+    }
+    let state = state_with_store(store.view(), Limits::default());
+    let server = EchoServer::with_state(1, Arc::clone(&state));
+    let endpoint = Channel::from_shared(format!("http://{}", server.address)).unwrap();
+    let endpoint = endpoint.initial_stream_window_size(65_535);
+    let channel = endpoint
+        .initial_connection_window_size(1 << 30)
+        .connect_lazy();
+    let open = |_| {
+        call(
+            channel.clone(),
+            "Watch/Watch",
+            requests::watch("large", "", 1),
+        )
+    };
+    let _stalled = join_all((0..100).map(open)).await;
+    wait_for_metric(&state, "quorate_client_delayed_per_second").await;
+
+    let (mut watch, mut events) = (requests::open_watch(channel, "small", 1).await, 0);
+    while events < 50 {
+        events += watch.message().await.unwrap().unwrap().events.len();
+    }
+}
+
+#[tokio::test]
+async fn a_write_waits_for_the_memory_of_its_response_before_it_is_proposed() {
+    let (server, state) = start(1, 100_000, Limits::default());
+    let address = quorate_net::rt::Remote::Network(server.address);
+    let source = crate::accounting::source_at(address);
+    let unread = [(); 2].map(|()| state.gates.responses.charge(source, 1 << 30));
+    let mut client = KvClient::new(connect(&server));
+    let returning = pb::PutRequest {
+        prev_kv: true,
+        ..requests::put("k0", "v")
+    };
+    let mut waiter = client.clone();
+    let waiting = tokio::spawn(async move { waiter.put(returning).await });
+    wait_for_metric(&state, "quorate_client_delayed_per_second").await;
+    client.put(requests::put("k0", "v")).await.unwrap();
+    assert!(!waiting.is_finished());
+    drop(unread);
+    waiting.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn one_timeout_covers_the_wait_and_the_request() {
+    let limits = Limits {
+        request_timeout: std::time::Duration::from_secs(2),
+        ..Limits::default()
+    };
+    let (server, state) = start(1, 1, limits);
+    let backlog = state.gates.read_indexes.charge(Source::default(), 1 << 30);
+    let mut client = KvClient::new(connect(&server));
+    let read = tokio::spawn(async move { client.range(requests::get("k0")).await });
+    wait_for_metric(&state, "quorate_client_delayed_per_second").await;
+    // This node never replies to a read, and has no timeout of its own.
+    drop(backlog);
+    let error = read.await.unwrap().unwrap_err();
+    assert_eq!(error.message(), "etcdserver: request timed out");
+}
+
+#[tokio::test]
+async fn a_response_that_is_too_large_to_compress_is_streamed_without_compression() {
+    let (server, _) = start(30, 1_000_000, Limits::default());
+    for (limit, is_compressed) in [(2, true), (30, false)] {
+        let message = pb::RangeRequest { limit, ..list() }.encode_to_vec();
+        let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+        let request = http::Request::post("/etcdserverpb.KV/Range")
+            .header("content-type", "application/grpc")
+            .header("grpc-encoding", "gzip")
+            .body(Body::new(Full::new(Bytes::from(frame))));
+        let response = connect(&server).oneshot(request.unwrap()).await.unwrap();
+        let body = response.collect().await.unwrap().to_bytes();
+        assert_eq!(body[0] == 1, is_compressed);
+        if !is_compressed {
+            assert_eq!(pb::RangeResponse::decode(&body[5..]).unwrap().kvs.len(), 30);
+        }
+    }
 }
 
 #[tokio::test]
