@@ -3,7 +3,7 @@
 #
 #   differential   sends OPERATIONS random operations to both, and compares the responses
 #   encodings      sends REQUESTS unusually encoded requests to both, and to a mixed cluster
-#   benchmarks     runs short versions of the sustained, Kubernetes and scaling benchmarks
+#   benchmarks     runs short versions of the sustained, overload, Kubernetes and scaling benchmarks
 #
 # SEED selects the requests. ETCD names etcd's binary, which is otherwise built. QUORATE_BIN names
 # a directory of built binaries.
@@ -52,6 +52,7 @@ benchmarks() {
     output=$("$bin/quorate-bench" compare --ours "$bin/quorate" --etcd "$ETCD" --sustained --members 3 \
         --keys 1000 --seconds 2 --rounds 1 2>&1) || { echo "$output" && return 1; }
     grep 'compacted to revision [1-9]' <<<"$output"
+    "$bin/quorate-bench" availability --ours "$bin/quorate" --overload --rounds 1 --seconds 2
     "$bin/quorate-bench" kubernetes --ours "$bin/quorate" --etcd "$ETCD" --short
     "$bin/quorate-bench" scaling --ours "$bin/quorate" --etcd "$ETCD" --scale 0.01
 }

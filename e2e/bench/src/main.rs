@@ -44,8 +44,8 @@ enum Command {
     Encodings(encodings::Options),
     /// Compare throughput, latency, CPU time and memory with etcd under the same load.
     Compare(compare::Options),
-    /// Count the requests that fail or are slow while one member is faulty, or check which watches,
-    /// locks and leases survive. Needs network namespaces and strace.
+    /// Count the requests that fail or are slow while one member is faulty or one client is noisy,
+    /// or check which watches, locks and leases survive. Needs network namespaces and strace.
     Availability(availability::Options),
     /// Compare the time and memory that a backup, a restore, a restart and a new member need.
     Upkeep(compare::upkeep::Options),

@@ -16,10 +16,12 @@ use crate::error::Context as _;
 pub(super) struct Setup<'a> {
     pub(super) options: &'a Options,
     pub(super) binary: &'a Path,
-    /// The cluster uses as many of these as it has members.
+    /// The cluster uses as many of these as it has members. Without any, it runs on loopback.
     pub(super) hosts: &'a [Host],
     pub(super) fault: Fault,
     pub(super) has_auth: bool,
+    /// Further flags of every member.
+    pub(super) flags: &'a [String],
 }
 
 impl Setup<'_> {
@@ -49,16 +51,19 @@ impl Setup<'_> {
     }
 
     fn configure(&self, directory: &Path, ca: Option<&CertificateAuthority>) -> Cluster {
-        let hosts = &self.hosts[..self.options.members(self.fault).into()];
-        let members = hosts.iter().enumerate().map(|(number, host)| {
+        let members = (0..self.options.members(self.fault).into()).map(|number: usize| {
             let other = self.options.mixed_with.as_deref().filter(|_| number == 0);
             let binary = other.unwrap_or(self.binary);
             let member = Member::new(binary, directory, &format!("m{number}"));
-            on_host(member, host, ca)
+            match self.hosts.get(number) {
+                Some(host) => on_host(member, host, ca),
+                None => member,
+            }
         });
         // The Go client logs in for every stream, so the default cost would dominate CPU time.
         let cluster = Cluster::from_members(members).with_args(&["--bcrypt-cost=4"]);
-        cluster.with_args(self.fault.flags())
+        let flags: Vec<_> = self.flags.iter().map(String::as_str).collect();
+        cluster.with_args(self.fault.flags()).with_args(&flags)
     }
 
     async fn connect(

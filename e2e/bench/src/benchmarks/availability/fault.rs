@@ -105,6 +105,24 @@ impl Fault {
         )
     }
 
+    /// Returns whether the fault leaves the network alone.
+    pub(super) fn works_on_loopback(self) -> bool {
+        matches!(
+            self,
+            Self::None
+                | Self::LeaderStopped
+                | Self::LeaderKilled
+                | Self::LeaderFrozen
+                | Self::LeaderCpuThrottled
+                | Self::LeaderDiskSlow
+                | Self::FollowerDiskSlow
+                | Self::LeaderDiskHung
+                | Self::FollowerDiskHung
+                | Self::AllDisksSlow
+                | Self::DiskHungAndLeaderKilled
+        )
+    }
+
     /// Returns whether the fault treats the member after the leader unlike the other followers.
     pub(super) fn singles_out_follower(self) -> bool {
         matches!(

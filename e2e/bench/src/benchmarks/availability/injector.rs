@@ -50,7 +50,7 @@ impl<'a> Injector<'a> {
         Self {
             fault,
             follower: (leader + 1) % cluster.len(),
-            hosts: &hosts[..cluster.len()],
+            hosts: &hosts[..cluster.len().min(hosts.len())],
             cluster,
             admin,
             leader,
@@ -62,7 +62,7 @@ impl<'a> Injector<'a> {
     /// Starts the fault. A periodic fault also needs [`Self::sustain`].
     pub(super) async fn inject(&mut self) -> Result<(), String> {
         let (hosts, leader, follower) = (self.hosts, self.leader, self.follower);
-        let all = 0..hosts.len();
+        let all = 0..self.cluster.len();
         let on_links = |member: usize, apply: fn(&Host, &Host)| {
             for peer in hosts {
                 apply(&hosts[member], peer);

@@ -2,17 +2,18 @@
 //!
 //! Every run starts a new cluster on a virtual network, injects one fault, and sends puts and
 //! linearizable gets at a fixed rate (open loop). With `--survival`, it runs the [`survival`]
-//! matrix instead.
+//! matrix instead. With `--overload`, it adds a noisy client.
 
 mod client;
 mod cluster;
 mod fault;
 mod injector;
+mod overload;
 mod report;
 mod survival;
 mod trial;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use quorate_sim_real::network::{self, Host, Network};
 use self::client::Balancer;
 use self::cluster::Setup;
 use self::fault::Fault;
+use self::overload::Overload;
 use self::report::{OURS, Row};
 use super::output::write_report;
 use super::threads::in_parallel;
@@ -61,6 +63,16 @@ pub(crate) struct Options {
     /// Run the survival matrix only with a password, or only without.
     #[arg(long, value_name = "BOOL", requires = "survival")]
     with_password: Option<bool>,
+    /// Let a noisy client overload the leader in these ways, or in all of them. One cluster runs at
+    /// a time, without a fault unless --only selects a process or disk fault.
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        num_args = 0..,
+        conflicts_with_all = ["survival", "stability", "secure", "flap", "jobs"]
+    )]
+    overload: Option<Vec<Overload>>,
     /// Number of members in each cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
     members: u8,
@@ -103,12 +115,19 @@ impl Options {
     fn faults(&self) -> Vec<Fault> {
         let is_selected = |fault: &Fault| match self.only.is_empty() {
             false => self.only.contains(fault),
+            true if self.overload.is_some() => *fault == Fault::None,
             true if self.stability => fault.is_uniform(),
             true if self.is_survival() => !fault.is_uniform(),
             true => fault.is_basic(),
         };
         let all = Fault::value_variants().iter().copied();
         all.filter(is_selected).collect()
+    }
+
+    fn servers(&self) -> Vec<(&'static str, &Path)> {
+        let mut servers = vec![(OURS, self.ours.as_path())];
+        servers.extend(self.etcd.as_deref().map(|binary| ("etcd", binary)));
+        servers
     }
 
     fn members(&self, fault: Fault) -> u8 {
@@ -137,6 +156,9 @@ impl Options {
 
 pub(crate) fn run(options: &Options) -> Result<bool, String> {
     let faults = options.faults();
+    if let Some(overloads) = &options.overload {
+        return overload::run(options, overloads, &faults);
+    }
     if (options.secure || options.is_survival()) && faults.contains(&Fault::FullLoad) {
         return Err(
             "full-load supports neither --secure nor --survival; select other faults with --only"
@@ -175,8 +197,7 @@ fn measure_requests(
     faults: &[Fault],
     jobs: &[Vec<Host>],
 ) -> Result<bool, String> {
-    let mut servers = vec![(OURS, &options.ours)];
-    servers.extend(options.etcd.iter().map(|binary| ("etcd", binary)));
+    let servers = options.servers();
     let cases = faults
         .iter()
         .flat_map(|&fault| servers.iter().map(move |&it| (fault, it)));
@@ -190,6 +211,7 @@ fn measure_requests(
             hosts,
             fault,
             has_auth: options.secure,
+            flags: &[],
         };
         let figures = setup.run(async |cluster, config| trial::run(&setup, cluster, config).await);
         let figures = figures.context(&name)?;
@@ -245,6 +267,7 @@ mod tests {
         };
         assert_eq!(count("availability"), 11);
         assert_eq!(count("availability --stability"), 3);
+        assert_eq!(count("availability --overload"), 1);
         assert_eq!(count("availability --etcd e --survival a,b"), 29);
     }
 }

@@ -103,17 +103,39 @@ pub(super) fn table(rows: &[Row]) -> String {
     text + &format!("\nA bad request failed or took over {LATENCY_MAX:?}. Figures are medians.\n")
 }
 
-/// Draws the share of bad requests as horizontal bars.
+/// Draws the share of bad requests.
 pub(super) fn chart(rows: &[Row], path: &Path) -> ChartResult {
+    let bars = rows.iter().map(|row| {
+        let share = row.median(|it| it.bad) / row.median(|it| it.requests);
+        Bar {
+            group: row.fault,
+            server: row.server,
+            share,
+            label: format!("{:.1} %", 100.0 * share),
+        }
+    });
+    let title = "Requests that fail or take over 100 ms after a fault";
+    draw_bars(title, &bars.collect::<Vec<_>>(), path)
+}
+
+/// One horizontal bar. The bars of a group are adjacent.
+pub(super) struct Bar<'a> {
+    pub(super) group: &'a str,
+    pub(super) server: &'static str,
+    /// The length, from 0 to 1.
+    pub(super) share: f64,
+    pub(super) label: String,
+}
+
+pub(super) fn draw_bars(title: &str, bars: &[Bar<'_>], path: &Path) -> ChartResult {
     const BAR_LEFT: f64 = 240.0;
-    const PIXELS_PER_PERCENT: f64 = 3.7;
+    const BAR_WIDTH_MAX: f64 = 370.0;
     let (mut body, mut y) = (String::new(), 34);
-    for group in rows.chunk_by(|a, b| a.fault == b.fault) {
-        let (middle, fault) = (y + 7 * group.len() + 4, group[0].fault);
-        writeln!(body, r#"<text x="12" y="{middle}">{fault}</text>"#)?;
-        for row @ Row { server, .. } in group {
-            let percent = 100.0 * row.median(|it| it.bad) / row.median(|it| it.requests);
-            let width = (percent * PIXELS_PER_PERCENT).round().max(1.0);
+    for group in bars.chunk_by(|a, b| a.group == b.group) {
+        let (middle, name) = (y + 7 * group.len() + 4, group[0].group);
+        writeln!(body, r#"<text x="12" y="{middle}">{name}</text>"#)?;
+        for bar @ Bar { server, label, .. } in group {
+            let width = (bar.share * BAR_WIDTH_MAX).round().max(1.0);
             let color = if *server == OURS {
                 "#2563eb"
             } else {
@@ -123,7 +145,7 @@ pub(super) fn chart(rows: &[Row], path: &Path) -> ChartResult {
             writeln!(
                 body,
                 r#"<rect x="{BAR_LEFT}" y="{y}" width="{width}" height="12" fill="{color}"/>
-<text x="{x}" y="{baseline}" font-size="11">{server}: {percent:.1} %</text>"#
+<text x="{x}" y="{baseline}" font-size="11">{server}: {label}</text>"#
             )?;
             y += 14;
         }
@@ -133,7 +155,7 @@ pub(super) fn chart(rows: &[Row], path: &Path) -> ChartResult {
         r##"<svg xmlns="http://www.w3.org/2000/svg" width="720" height="{y}" viewBox="0 0 720 {y}"
  font-family="sans-serif" font-size="13" fill="#1f2328">
 <rect width="720" height="{y}" rx="6" fill="#fff"/>
-<text x="12" y="20" fill="#59636e">Requests that fail or take over 100 ms after a fault</text>
+<text x="12" y="20" fill="#59636e">{title}</text>
 {body}</svg>
 "##
     );

@@ -18,7 +18,7 @@ use crate::benchmarks::compare::load::saturate_with_puts;
 use crate::error::Context as _;
 
 const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
-const WARM_UP: Duration = Duration::from_secs(1);
+pub(super) const WARM_UP: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(
     setup: &Setup<'_>,
@@ -52,7 +52,10 @@ pub(super) async fn run(
     Ok(Figures::new(&samples, duration, term))
 }
 
-async fn send_requests(sender: &Arc<Sender>, duration: Duration) -> Result<Vec<Sample>, String> {
+pub(super) async fn send_requests(
+    sender: &Arc<Sender>,
+    duration: Duration,
+) -> Result<Vec<Sample>, String> {
     let start = Instant::now();
     let mut tasks = Vec::new();
     for number in 0..duration.div_duration_f64(REQUEST_INTERVAL).round() as u32 {

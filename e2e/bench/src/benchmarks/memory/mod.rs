@@ -11,7 +11,7 @@
 mod disk;
 pub(crate) mod objects;
 mod parts;
-mod peak;
+pub(super) mod peak;
 mod plot;
 mod wire;
 

@@ -10,10 +10,10 @@ use crate::usage::anonymous_bytes;
 const INTERVAL: Duration = Duration::from_millis(50);
 
 /// Samples a process's memory on a background thread until this value is dropped.
-pub(super) struct PeakSampler(Arc<AtomicU64>);
+pub(crate) struct PeakSampler(Arc<AtomicU64>);
 
 impl PeakSampler {
-    pub(super) fn start(pid: u32) -> Self {
+    pub(crate) fn start(pid: u32) -> Self {
         let peak = Arc::new(AtomicU64::new(0));
         let weak = Arc::downgrade(&peak);
         std::thread::spawn(move || {
@@ -25,7 +25,7 @@ impl PeakSampler {
         Self(peak)
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }

@@ -98,6 +98,7 @@ fn run_case(
         hosts,
         fault: case.fault,
         has_auth: case.password,
+        flags: &[],
     };
     for _ in 0..ATTEMPTS_MAX {
         match setup.run(async |cluster, config| trial::run(&setup, cluster, config).await)? {

@@ -1,0 +1,192 @@
+//! Measures what a bystander sees while a noisy client overloads the leader, with or without a
+//! faulty member.
+//!
+//! The members run on loopback, because the virtual switch would be the first thing to overload.
+
+mod noise;
+mod trial;
+
+use std::path::Path;
+
+use clap::ValueEnum as _;
+use serde::Serialize;
+
+pub(super) use self::noise::Overload;
+use self::trial::Figures;
+use super::Options;
+use super::cluster::Setup;
+use super::fault::Fault;
+use super::report::{Bar, OURS, draw_bars};
+use crate::benchmarks::output::{ChartResult, write_report};
+use crate::benchmarks::threads::in_parallel;
+use crate::error::Context as _;
+use crate::stats::median;
+
+/// The bystander's deadline, which is the highest possible latency.
+const LATENCY_MAX_MS: f64 = 5_000.0;
+
+/// All runs of one server under one overload and fault.
+#[derive(Serialize)]
+struct Row {
+    case: String,
+    server: &'static str,
+    runs: Vec<Figures>,
+}
+
+impl Row {
+    fn median(&self, figure: fn(&Figures) -> f64) -> f64 {
+        median(self.runs.iter().map(figure))
+    }
+}
+
+pub(super) fn run(
+    options: &Options,
+    overloads: &[Overload],
+    faults: &[Fault],
+) -> Result<bool, String> {
+    if let Some(fault) = faults.iter().find(|it| !it.works_on_loopback()) {
+        let name = fault.to_possible_value().expect("no fault is hidden");
+        return Err(format!(
+            "--overload cannot inject {}; select a process or disk fault with --only",
+            name.get_name()
+        ));
+    }
+    let overloads = match overloads {
+        [] => Overload::value_variants(),
+        selected => selected,
+    };
+    let mut rows = Vec::new();
+    for (&fault, &overload) in faults
+        .iter()
+        .flat_map(|it| std::iter::repeat(it).zip(overloads))
+    {
+        // Each run starts a runtime, which this thread already has.
+        let measured = in_parallel([()], |()| measure(options, overload, fault))?;
+        rows.extend(measured.into_iter().flatten());
+    }
+    write_report(
+        &options.output,
+        "overload",
+        &table(&rows),
+        &rows,
+        Some(chart),
+    )?;
+    Ok(true)
+}
+
+/// Runs one case on each server in turn, round after round.
+fn measure(options: &Options, overload: Overload, fault: Fault) -> Result<Vec<Row>, String> {
+    let case = match fault {
+        Fault::None => overload.title().to_owned(),
+        _ => format!("{}; {}", overload.title(), fault.title()),
+    };
+    let servers = options.servers();
+    let row = |&(server, _)| Row {
+        case: case.clone(),
+        server,
+        runs: Vec::new(),
+    };
+    let mut rows: Vec<_> = servers.iter().map(row).collect();
+    for _ in 0..options.rounds.unwrap_or(5) {
+        for (row, &(server, binary)) in rows.iter_mut().zip(&servers) {
+            let setup = Setup {
+                options,
+                binary,
+                hosts: &[],
+                fault,
+                has_auth: overload == Overload::Logins,
+                flags: &flags(overload, server),
+            };
+            let figures = setup
+                .run(async |cluster, config| trial::run(&setup, overload, cluster, config).await);
+            let figures = figures.context(format_args!("{case}, {server}"))?;
+            println!("{case}, {server}: {figures:.1?}");
+            row.runs.push(figures);
+        }
+    }
+    Ok(rows)
+}
+
+fn flags(overload: Overload, server: &str) -> Vec<String> {
+    let mut flags = vec![
+        "--max-txn-ops=1000".to_owned(),
+        "--bcrypt-cost=10".to_owned(),
+    ];
+    if overload == Overload::Quota {
+        flags.push("--quota-backend-bytes=50000000".to_owned());
+        flags.extend(
+            (server == OURS).then(|| format!("--prefix-quota-bytes={}=25000000", noise::PREFIX)),
+        );
+    }
+    flags
+}
+
+fn table(rows: &[Row]) -> String {
+    let mut text =
+        "| Overload | Server | p99, ms | Failed | Lease lost | Late expiry, s | New terms \
+                    | Peak memory, MB | Noisy calls |\n|---|---|--:|--:|--:|--:|--:|--:|--:|\n"
+            .to_owned();
+    for row in rows {
+        let latencies = || row.runs.iter().map(|it| it.p99_ms);
+        text += &format!(
+            "| {} | {} | {:.0} ({:.0}–{:.0}) | {:.0} | {} of {} | {:.1} | {:.0} | {:.0} | {:.0} |\n",
+            row.case,
+            row.server,
+            row.median(|it| it.p99_ms),
+            latencies().fold(f64::INFINITY, f64::min),
+            latencies().fold(0.0, f64::max),
+            row.median(|it| it.failed as f64),
+            row.runs.iter().filter(|it| !it.is_lease_kept).count(),
+            row.runs.len(),
+            row.median(|it| it.expiry_delay_s),
+            row.median(|it| it.new_terms as f64),
+            row.median(|it| it.peak_bytes as f64 / 1e6),
+            row.median(|it| it.noisy_calls as f64),
+        );
+    }
+    text + "\nFigures are medians. Parentheses give the lowest and highest run.\n"
+}
+
+fn chart(rows: &[Row], path: &Path) -> ChartResult {
+    let bars = rows.iter().map(|row| {
+        let (p99_ms, failed) = (
+            row.median(|it| it.p99_ms),
+            row.median(|it| it.failed as f64),
+        );
+        Bar {
+            group: &row.case,
+            server: row.server,
+            // This leaves room for the longer labels.
+            share: 0.75 * (p99_ms / LATENCY_MAX_MS).min(1.0),
+            label: match failed > 0.0 {
+                true => format!("{p99_ms:.0} ms, {failed:.0} failed"),
+                false => format!("{p99_ms:.0} ms"),
+            },
+        }
+    });
+    let title = "p99 latency of other clients while one client overloads the leader";
+    draw_bars(title, &bars.collect::<Vec<_>>(), path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_has_medians_and_counts_every_lost_lease() {
+        let run = |(p99_ms, is_lease_kept)| Figures {
+            p99_ms,
+            failed: 0,
+            is_lease_kept,
+            expiry_delay_s: 0.25,
+            new_terms: 0,
+            peak_bytes: 7_000_000,
+            noisy_calls: 9,
+        };
+        let runs = [(900.0, false), (10.0, true), (20.0, true)].map(run).into();
+        let (case, server) = ("Lists".to_owned(), OURS);
+        let table = table(&[Row { case, server, runs }]);
+        let expected = "| Lists | Quorate | 20 (10–900) | 0 | 1 of 3 | 0.2 | 0 | 7 | 9 |";
+        assert_eq!(table.lines().nth(2), Some(expected));
+    }
+}
