@@ -11,6 +11,8 @@ use crate::member::LinkQuality;
 use crate::options::Options;
 
 pub(crate) const ROOT_PASSWORD: &str = "secret";
+/// The prefix of the noisy client's keys.
+pub(crate) const NOISY_PREFIX: &str = "noisy/";
 
 const MILLISECOND: u64 = 1_000_000;
 
@@ -34,6 +36,8 @@ pub(crate) struct Features {
     pub(crate) download_every: Option<Duration>,
     /// Whether clients check availability and the lease, lock and election services.
     pub(crate) probes: bool,
+    /// Whether one client takes more than its share.
+    pub(crate) noise: bool,
     pub(crate) link: LinkQuality,
     pub(crate) sync_stall_ppm: u32,
     /// The probability that a thread is preempted before it processes a batch.
@@ -136,6 +140,11 @@ pub(crate) fn sample(seed: u64) -> (Options, Features) {
     }
     // Rejoins are too rare for chance to combine them with authentication.
     features.auth |= features.auto_rejoin && seed.is_multiple_of(2);
+    features.noise = rng.chance(300_000);
+    if features.noise && rng.chance(500_000) {
+        let quota = format!("--prefix-quota-bytes={NOISY_PREFIX}=20000");
+        features.flags.push(quota);
+    }
     (options, features)
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod acceptance;
 mod actor;
 mod auth;
 mod maintenance;
+mod noise;
 mod probes;
 mod services;
 
@@ -59,6 +60,9 @@ pub(crate) fn start(cluster: &mut Cluster) {
         add(cluster, move |it| {
             maintenance::download_snapshots(it, interval)
         });
+    }
+    if features.noise {
+        add(cluster, noise::run);
     }
 }
 
