@@ -123,6 +123,17 @@ impl Fault {
         )
     }
 
+    /// Returns whether this fault, which works on loopback, ends or freezes the leader's process.
+    pub(super) fn stops_leader(self) -> bool {
+        matches!(
+            self,
+            Self::LeaderStopped
+                | Self::LeaderKilled
+                | Self::LeaderFrozen
+                | Self::DiskHungAndLeaderKilled
+        )
+    }
+
     /// Returns whether the fault treats the member after the leader unlike the other followers.
     pub(super) fn singles_out_follower(self) -> bool {
         matches!(

@@ -100,7 +100,7 @@ fn measure(options: &Options, overload: Overload, fault: Fault) -> Result<Vec<Ro
             let figures = setup
                 .run(async |cluster, config| trial::run(&setup, overload, cluster, config).await);
             let figures = figures.context(format_args!("{case}, {server}"))?;
-            println!("{case}, {server}: {figures:.1?}");
+            println!("{case}, {server}: {figures:?}");
             row.runs.push(figures);
         }
     }

@@ -76,7 +76,9 @@ pub(super) async fn run(
 
     let pids = cluster.iter().filter_map(|it| it.process_id());
     let peaks: Vec<_> = pids.map(PeakSampler::start).collect();
-    let (url, duration) = (cluster[leader].client_url.clone(), options.duration(fault));
+    // The overload must last, so it goes to a healthy follower if the leader stops running.
+    let target = (leader + 2 * usize::from(fault.stops_leader())) % cluster.len();
+    let (url, duration) = (cluster[target].client_url.clone(), options.duration(fault));
     let noise = spawn_blocking(move || overload.run(url, duration));
     let mut injector = Injector::new(fault, cluster, setup.hosts, &admin, leader);
     injector.inject().await?;
