@@ -404,10 +404,18 @@
       const fits = this.shown.length < 60 ? Math.max(24, room * width / free.width) : room;
       this.axis = fits < room || this.zoom !== 1 ? new Axis(this.run, this.shown, fits * this.zoom, width) : free;
       const busy = new Set(this.shown.map((event) => lane(this.run, event)));
+      for (const event of this.shown) {
+        for (const end of message(this.run, event)?.slice(0, 2) ?? []) busy.add(end);
+      }
+      const [first, last2] = [this.shown[0], this.shown.at(-1)];
+      for (const [number, , from, until] of this.run.spans) {
+        const isShown = first !== void 0 && until >= at(this.run, first) && from <= at(this.run, last2);
+        if (isShown && this.run.lanes[number]?.[1] === "member") busy.add(number);
+      }
       this.lanes.clear();
       let y = TOP;
       this.run.lanes.forEach(([, kind2], number) => {
-        if (kind2 !== "member" && !busy.has(number)) return;
+        if (!busy.has(number)) return;
         const height = kind2 === "member" ? MEMBER : OTHER;
         this.lanes.set(number, y + height / 2);
         y += height;
@@ -621,6 +629,111 @@
     x: BOLT
   };
 
+  // src/overview.ts
+  var TOP2 = 20;
+  var ROW = 26;
+  var NAME_WIDTH = 64;
+  var RIGHT_MARGIN = 10;
+  var TICK_SPACING = 110;
+  var CHARACTER_WIDTH = 6;
+  var SPAN_WIDTH_MIN = 3;
+  var Overview = class {
+    constructor(run2, violation, select2) {
+      this.run = run2;
+      this.violation = violation;
+      this.times = run2.events.map((_, event) => at(run2, event));
+      this.end = run2.spans.reduce((end, span) => Math.max(end, span[3]), Math.max(1, this.times.at(-1) ?? 0));
+      const used = new Set(run2.spans.map(([lane2]) => run2.lanes[lane2] ? lane2 : null));
+      this.rows = [...run2.lanes.keys(), null].filter((lane2) => used.has(lane2));
+      this.element = h("div", { class: "overview" }, this.picture);
+      this.picture.addEventListener("click", (event) => {
+        const x = event.clientX - this.picture.getBoundingClientRect().left;
+        const time = (x - NAME_WIDTH) / this.width() * this.end;
+        if (this.times.length) select2(Math.min(search(this.times, time), this.times.length - 1));
+      });
+      new ResizeObserver(() => this.draw()).observe(this.element);
+    }
+    run;
+    violation;
+    element;
+    picture = s("svg", { role: "img", class: "picture", "aria-label": "Overview of the whole run" });
+    /** The time of each event. */
+    times;
+    end;
+    /** The lanes that have a span. The faults of the whole cluster have no lane of their own. */
+    rows;
+    selected;
+    mark(event) {
+      this.selected = event;
+      this.draw();
+    }
+    width() {
+      return Math.max(1, this.element.clientWidth - NAME_WIDTH - RIGHT_MARGIN);
+    }
+    x(time) {
+      return NAME_WIDTH + time / this.end * this.width();
+    }
+    draw() {
+      const height = TOP2 + Math.max(1, this.rows.length) * ROW + 4;
+      const marker = (event, style, title) => {
+        const time = event === void 0 ? void 0 : this.times[event];
+        if (time === void 0) return null;
+        const line = { x1: this.x(time), x2: this.x(time), y1: TOP2 - 4, y2: height, class: style };
+        return s("line", line, s("title", {}, `${title} at ${seconds(time)}`));
+      };
+      this.picture.setAttribute("width", String(this.element.clientWidth));
+      this.picture.setAttribute("height", String(height));
+      this.picture.replaceChildren(
+        s(
+          "g",
+          {},
+          this.drawTicks(height),
+          this.rows.map((lane2, row) => this.drawRow(lane2, TOP2 + row * ROW)),
+          marker(this.selected, "cursor", "Selected event"),
+          marker(this.violation, "violation", "Violation")
+        )
+      );
+    }
+    drawTicks(height) {
+      const wanted = this.end * TICK_SPACING / this.width();
+      const power = 10 ** Math.floor(Math.log10(wanted));
+      const step2 = power * ([1, 2, 5].find((factor) => factor * power >= wanted) ?? 10);
+      return Array.from({ length: Math.floor(this.end / step2) + 1 }, (_, index) => {
+        const x = this.x(index * step2);
+        return [
+          s("line", { x1: x, x2: x, y1: TOP2 - 4, y2: height, class: "time" }),
+          x < NAME_WIDTH + this.width() - 20 && s("text", { x, y: 12 }, `${index * step2 / 1e6} s`)
+        ];
+      });
+    }
+    /** Draws a lane's faults above its leadership and downtime. */
+    drawRow(lane2, top) {
+      const name = lane2 === null ? "cluster" : this.run.lanes[lane2][0];
+      const spans = this.run.spans.filter(([other]) => (this.run.lanes[other] ? other : null) === lane2);
+      const labelsEnd = { fault: 0, state: 0 };
+      const bars = spans.map(([, kind2, from, until, words2]) => {
+        const [x, band] = [this.x(from), kind2 === "fault" ? "fault" : "state"];
+        const width = Math.max(SPAN_WIDTH_MIN, this.x(until) - x);
+        const y = top + (band === "fault" ? 1 : 13);
+        const labelWidth = words2.length * CHARACTER_WIDTH + 6;
+        const hasLabel = width > labelWidth && x >= labelsEnd[band];
+        if (hasLabel) labelsEnd[band] = x + labelWidth;
+        return s(
+          "g",
+          { class: `span ${kind2}` },
+          s("title", {}, `${name}: ${words2}, ${seconds(from)} to ${seconds(until)}`),
+          s("rect", { x, y, width, height: 11, rx: 2 }),
+          hasLabel && s("text", { x: x + 3, y: y + 9 }, words2)
+        );
+      });
+      return [
+        s("line", { x1: 0, x2: this.element.clientWidth, y1: top, y2: top, class: "lane" }),
+        s("text", { x: NAME_WIDTH - 8, y: top + 17, "text-anchor": "end" }, name),
+        bars
+      ];
+    }
+  };
+
   // src/table.ts
   var ROWS = 100;
   var Table = class {
@@ -740,6 +853,7 @@
   var panel = h("section", { class: "card details", "aria-live": "polite", "aria-label": "Selected event" });
   var table = new Table(run, select);
   var diagram = new Diagram(run, "Event timeline", evidence, select);
+  var overview = new Overview(run, verdict ? all.at(-1) : void 0, jump);
   var steps = evidence.map(
     (event, place) => h(
       "li",
@@ -763,11 +877,19 @@
     selected = event;
     diagram.selected = event;
     diagram.reveal();
+    overview.mark(event);
     table.mark(event);
     details(run, event, panel, select);
     steps.forEach((step2, place) => {
       step2.firstElementChild.toggleAttribute("aria-current", evidence[place] === event);
     });
+  }
+  function jump(event) {
+    if (!shown.includes(event) && scope.value === "story") {
+      scope.value = "all";
+      filter();
+    }
+    select(event);
   }
   function step(by) {
     const place = search(shown, selected);
@@ -963,6 +1085,7 @@
     h(
       "main",
       {},
+      h("section", { "aria-label": "Overview" }, h("h2", {}, "Overview"), overview.element),
       h(
         "div",
         { class: steps.length ? "sides" : void 0 },

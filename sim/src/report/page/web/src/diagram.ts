@@ -98,12 +98,20 @@ export class Diagram {
     const free = new Axis(this.run, this.shown, room, width);
     const fits = this.shown.length < 60 ? Math.max(24, (room * width) / free.width) : room;
     this.axis = fits < room || this.zoom !== 1 ? new Axis(this.run, this.shown, fits * this.zoom, width) : free;
-    // Clients without anything to show would only take room.
+    // A lane without anything to show would only take room.
     const busy = new Set(this.shown.map((event) => lane(this.run, event)));
+    for (const event of this.shown) {
+      for (const end of message(this.run, event)?.slice(0, 2) ?? []) busy.add(end as number);
+    }
+    const [first, last] = [this.shown[0], this.shown.at(-1)];
+    for (const [number, , from, until] of this.run.spans) {
+      const isShown = first !== undefined && until >= at(this.run, first) && from <= at(this.run, last!);
+      if (isShown && this.run.lanes[number]?.[1] === "member") busy.add(number);
+    }
     this.lanes.clear();
     let y = TOP;
     this.run.lanes.forEach(([, kind], number) => {
-      if (kind !== "member" && !busy.has(number)) return;
+      if (!busy.has(number)) return;
       const height = kind === "member" ? MEMBER : OTHER;
       this.lanes.set(number, y + height / 2);
       y += height;

@@ -20,6 +20,7 @@ import {
 } from "./data.js";
 import { details } from "./details.js";
 import { Diagram } from "./diagram.js";
+import { Overview } from "./overview.js";
 import { Table } from "./table.js";
 
 const data = JSON.parse(document.getElementById("data")!.textContent!) as Data;
@@ -76,6 +77,7 @@ let selected = evidence.at(-1) ?? all.at(-1) ?? 0;
 const panel = h("section", { class: "card details", "aria-live": "polite", "aria-label": "Selected event" });
 const table = new Table(run, select);
 const diagram = new Diagram(run, "Event timeline", evidence, select);
+const overview = new Overview(run, verdict ? all.at(-1) : undefined, jump);
 const steps = evidence.map((event, place) =>
   h(
     "li",
@@ -100,11 +102,21 @@ function select(event: number): void {
   selected = event;
   diagram.selected = event;
   diagram.reveal();
+  overview.mark(event);
   table.mark(event);
   details(run, event, panel, select);
   steps.forEach((step, place) => {
     step.firstElementChild!.toggleAttribute("aria-current", evidence[place] === event);
   });
+}
+
+/** Selects an event from anywhere in the run. */
+function jump(event: number): void {
+  if (!shown.includes(event) && scope.value === "story") {
+    scope.value = "all";
+    filter();
+  }
+  select(event);
 }
 
 /** To the next event that is shown, or the one before. */
@@ -321,6 +333,7 @@ fill(
   h(
     "main",
     {},
+    h("section", { "aria-label": "Overview" }, h("h2", {}, "Overview"), overview.element),
     h(
       "div",
       { class: steps.length ? "sides" : undefined },

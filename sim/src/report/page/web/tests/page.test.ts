@@ -108,6 +108,20 @@ test("ten thousand events open from less than three megabytes", async (context) 
   await close();
 });
 
+test("the overview shows the whole run, and a click on it selects an event", async () => {
+  const { page, close } = await open(broken);
+  const overview = page.getByRole("img", { name: "Overview of the whole run" });
+  await overview.getByText("0 s", { exact: true }).waitFor();
+  for (const part of [".span.leads", ".span.fault", ".violation"])
+    assert.ok((await overview.locator(part).count()) > 0, part);
+  const cursor = async () => Number(await overview.locator(".cursor").getAttribute("x1"));
+  const before = await cursor();
+  await overview.click({ position: { x: 70, y: 30 } });
+  assert.ok((await cursor()) < before);
+  assert.equal(await page.getByLabel("Scope").inputValue(), "all");
+  await close();
+});
+
 test("where the run went wrong is said on top, and one click away", async () => {
   const { page, close } = await open(broken);
   await page.locator("header").getByText("It went wrong in a sync").waitFor();
