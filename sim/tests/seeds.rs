@@ -103,6 +103,15 @@ fn a_passing_run_prints_a_short_summary_and_tables_only_with_verbose() {
         assert!(verbose.contains(&row), "{property} in\n{verbose}");
     }
     assert!(verbose.contains("rot (bit rot)"), "{verbose}");
+    for row in verbose.lines().filter(|it| it.contains(" %  ")) {
+        let mut columns = row.split_whitespace();
+        let shares: &[_] = match columns.next() {
+            Some("0") => &["0.0"],
+            _ => &["50.0", "100.0"],
+        };
+        assert!(shares.contains(&columns.next().unwrap()), "{row}");
+    }
+    assert!(verbose.contains(" 50.0 %  ") && verbose.contains("100.0 %  "));
 }
 
 #[test]

@@ -11,9 +11,11 @@ mod driver;
 mod minimize;
 pub mod output;
 mod report;
+mod stuck;
 
 pub use arguments::{parse_duration, parse_seeds};
 pub use cpu_timer::CpuTimer;
 pub use driver::{Search, Totals};
 pub use minimize::{Minimized, Trial, chunks, minimize};
 pub use report::{NOT_ANALYZED, Report};
+pub use stuck::{Heartbeat, Stuck, StuckDetector};

@@ -95,6 +95,7 @@ pub(crate) fn summary_line(source: &CaseSource, summary: &Summary) -> String {
         "core_seconds": summary.cpu_time.as_secs_f64(),
         "faults": faults.collect::<BTreeMap<_, _>>(),
         "facts": summary.facts.iter().collect::<BTreeMap<_, _>>(),
+        "seeds_checked": summary.seeds_checked,
         "points": reached_points(&summary.counts),
     });
     add_suite(&mut line, source, &summary.counts);

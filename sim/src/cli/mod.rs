@@ -37,6 +37,7 @@ mod repro;
 mod run;
 mod shrink;
 mod tables;
+mod watchdog;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -159,6 +160,7 @@ pub(crate) fn main() -> ExitCode {
         limit::ignore_clock();
     }
     catch_panics();
+    watchdog::start();
     let result = match arguments.command {
         None => arguments.run.run(),
         Some(Command::Run(run)) => run.run(),

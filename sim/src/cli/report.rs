@@ -42,6 +42,8 @@ pub(crate) struct Summary {
     /// The total CPU time of the runs.
     pub(crate) cpu_time: Duration,
     pub(crate) facts: Facts,
+    /// The number of seeds that checked each property at least once.
+    pub(crate) seeds_checked: BTreeMap<&'static str, u64>,
     pub(crate) counts: BTreeMap<&'static str, u64>,
     /// The seeds that failed.
     pub(crate) failures: BTreeSet<u64>,
@@ -67,6 +69,9 @@ impl Summary {
         self.wall += wall;
         self.cpu_time += cpu_time.unwrap_or_default();
         self.facts.add(&report.facts);
+        for (property, count) in report.facts.iter() {
+            *self.seeds_checked.entry(property).or_default() += u64::from(count > 0);
+        }
         for (kind, count) in report.counts {
             *self.counts.entry(kind).or_default() += count;
         }

@@ -55,10 +55,14 @@ fn print_random(summary: &Summary) {
     for (reason, count) in exemptions(summary) {
         emit(format_args!("  {count:>12}  {reason}"));
     }
-    emit("\nChecks per property:");
+    emit("\nChecks per property, and the share of seeds that checked it:");
     for (id, count) in summary.facts.iter() {
         let description = Property::find(id).map_or("", |it| it.description());
-        emit(format_args!("  {count:>12}  {id}: {description}"));
+        let seeds = summary.seeds_checked.get(id).copied().unwrap_or(0);
+        let percent = 100.0 * seeds as f64 / summary.seeds.max(1) as f64;
+        emit(format_args!(
+            "  {count:>12}  {percent:>5.1} %  {id}: {description}"
+        ));
     }
 }
 

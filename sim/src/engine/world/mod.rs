@@ -59,6 +59,7 @@ use std::collections::BTreeMap;
 
 use quorate_core::policy::Policies;
 use quorate_core::types::MemberId;
+use quorate_sim_search::Heartbeat;
 
 use crate::case::options::Options;
 use crate::check::outcome::{Checked, DiagnosedViolation, violation};
@@ -194,12 +195,18 @@ impl World {
         &mut self,
         mut should_continue: impl FnMut(&mut Self) -> bool,
     ) -> Option<DiagnosedViolation> {
+        let heartbeat = Heartbeat::start(self.cx.setup.seed);
         while should_continue(self) {
+            heartbeat.beat(self.events());
             decisions::on_event(self.events());
             match self.step() {
                 Ok(true) => {}
 
-                Ok(false) => return self.cx.checks.check_client_history().err(),
+                Ok(false) => {
+                    // This check is no event, and can take long.
+                    drop(heartbeat);
+                    return self.cx.checks.check_client_history().err();
+                }
                 Err(violation) => return Some(violation),
             }
         }
