@@ -51,6 +51,7 @@ before(async () => {
       { name: "m1 is cut off", need: "needed" },
       { name: "m2 stands still", need: "not needed" },
     ];
+    (data.run as { spans: unknown[] }).spans.push([0, "fault", 1_000_000, 9_000_000, "network partition"]);
     data.shrunk = "format = 1\n";
     const there = answered - 500;
     data.other = {
