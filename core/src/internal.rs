@@ -1,7 +1,7 @@
 //! Internal: the items that only this workspace uses. They can change in any release.
 
 pub use crate::error::core_error::CoreError;
-pub use crate::interface::{Input, MemoryPressure, Output, StopReason};
+pub use crate::interface::{InFlight, Input, MemoryPressure, Output, StopReason};
 pub use crate::mvcc::prefixes::{PrefixSet, PrefixSizes};
 pub use crate::mvcc::transaction::ListedTxn;
 pub use crate::node::phases::PhaseStart;

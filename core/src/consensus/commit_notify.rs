@@ -111,4 +111,18 @@ impl Consensus {
         let prs = self.raw.raft.prs();
         prs.iter().all(|(member, _)| *member == self.member)
     }
+
+    pub(super) fn check_notifier(&self) {
+        let (notified, committed) = (self.notifier.notified_index, self.committed().0);
+        assert!(notified <= committed, "notified_not_beyond_committed");
+        assert_eq!(
+            self.notifier.pending_since.is_some(),
+            notified < committed,
+            "unsent_commit_index_has_a_deadline"
+        );
+        assert!(
+            self.now < self.notify_deadline(),
+            "commit_index_is_sent_when_due"
+        );
+    }
 }

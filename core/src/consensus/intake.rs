@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::Consensus;
+use crate::interface::InFlight;
 use crate::types::WriteNumber;
 
 /// An upper bound on an entry's framing in the WAL.
@@ -51,6 +52,17 @@ impl Intake {
         while let Some((_, bytes)) = self.unsynced.pop_front_if(|it| it.0 <= number) {
             self.unsynced_bytes -= bytes;
         }
+    }
+
+    pub(super) fn check(&self, in_flight: &InFlight) {
+        let bytes: u64 = self.unsynced.iter().map(|it| it.1).sum();
+        assert_eq!(self.unsynced_bytes, bytes, "intake_bytes_are_counted");
+        assert!(bytes <= self.used_bytes, "unsynced_entries_use_allowance");
+        let writes = in_flight.last_durable_write + 1..=in_flight.last_write;
+        assert!(
+            self.unsynced.iter().all(|it| writes.contains(&it.0.0)),
+            "intake_lists_only_writes_in_flight"
+        );
     }
 }
 

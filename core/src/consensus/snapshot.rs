@@ -16,6 +16,7 @@ use raft::eraftpb;
 use super::{Consensus, convert};
 use crate::boundary::{SnapshotRecord, Write};
 use crate::checkpoint::Install;
+use crate::interface::InFlight;
 use crate::types::{Index, MemberId, WriteNumber};
 
 /// A snapshot that raft-rs has accepted. The node has not yet requested the WAL write that records
@@ -159,5 +160,21 @@ impl Consensus {
     pub(crate) fn matched(&self, member: MemberId) -> Option<Index> {
         let progress = self.raw.raft.prs().get(member.0)?;
         self.is_leader().then_some(Index(progress.matched))
+    }
+
+    pub(super) fn check_restore(&self, in_flight: &InFlight) {
+        assert!(self.accepted.is_none(), "accepted_snapshot_is_written");
+        if let Some(restoring) = &self.restoring {
+            assert!(
+                restoring.write.0 > in_flight.last_durable_write,
+                "restore_waits_for_a_write_in_flight"
+            );
+            assert!(!self.is_leader(), "leader_installs_no_snapshot");
+        } else {
+            assert!(
+                self.raw.raft.raft_log.applied + 1 >= self.raw.store().first(),
+                "unapplied_entries_are_in_the_log"
+            );
+        }
     }
 }

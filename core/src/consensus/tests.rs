@@ -7,6 +7,7 @@ use raft::ProgressState;
 
 use super::*;
 use crate::boundary::RequestIds;
+use crate::interface::InFlight;
 use crate::types::{ClusterId, Time, WriteNumber};
 
 /// Creates member 1 of a three-member cluster. Its log starts with `entries` entries, all durable
@@ -338,4 +339,29 @@ fn unreadable_entries_are_not_requested_again() {
     assert_eq!(member.raw.store().first(), 3, "earlier entries are purged");
     member.on_entries_read(Index(3), Vec::new());
     assert_eq!(member.raw.store().first(), 8, "only cached entries remain");
+}
+
+/// Returns a candidate, and a record in which the write of its vote is in flight.
+fn candidate() -> (Consensus, InFlight) {
+    let (mut candidate, mut in_flight) = (member(1), InFlight::default());
+    candidate.campaign();
+    candidate
+        .drain()
+        .iter()
+        .for_each(|it| in_flight.on_output(it));
+    (candidate, in_flight)
+}
+
+#[test]
+fn check_accepts_a_write_in_flight() {
+    let (candidate, in_flight) = candidate();
+    candidate.check_writes(&in_flight);
+}
+
+#[test]
+#[should_panic(expected = "durable_writes_are_the_completed_ones")]
+fn check_rejects_a_durable_write_that_is_still_in_flight() {
+    let (mut candidate, in_flight) = candidate();
+    candidate.written(1);
+    candidate.check_writes(&in_flight);
 }

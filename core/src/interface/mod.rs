@@ -9,8 +9,10 @@
 //! The enums are exhaustive on purpose, so that a new output fails to compile until both drivers
 //! handle it.
 
+mod in_flight;
 mod input;
 mod output;
 
+pub use in_flight::InFlight;
 pub use input::{Input, MemoryPressure};
 pub use output::{Applied, Output, REMOVED, StopReason};

@@ -116,4 +116,18 @@ impl DamageList {
     fn lock(&self) -> RwLockWriteGuard<'_, Entries> {
         self.entries.write().expect("no holder of the lock panics")
     }
+
+    /// Checks that each value either waits for its first query, or satisfies `is_requested`.
+    pub(crate) fn check_requested(&self, is_requested: impl Fn(&ValueId) -> bool) {
+        let Entries { values, new } = &*self.lock();
+        assert_eq!(self.count(), values.len(), "damaged_values_are_counted");
+        assert!(
+            new.iter().all(|id| values.contains_key(id)),
+            "new_damage_is_listed"
+        );
+        assert!(
+            values.keys().all(|id| new.contains(id) || is_requested(id)),
+            "damaged_value_is_not_forgotten"
+        );
+    }
 }

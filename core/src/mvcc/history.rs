@@ -176,4 +176,34 @@ impl History {
             .sum();
         rows + self.segments.capacity() * size_of::<Segment>()
     }
+
+    pub(super) fn rows(&self) -> impl Iterator<Item = Location> {
+        self.segments.iter().flat_map(|it| &it.rows).copied()
+    }
+
+    pub(super) fn check(&self, arena: &Arena) {
+        self.rows().for_each(|row| arena.check_location(row));
+        assert!(
+            self.rows()
+                .map(|row| arena.revision(row))
+                .is_sorted_by(|a, b| a < b),
+            "history_ascends"
+        );
+        for (number, segment) in self.segments.iter().enumerate() {
+            let rows = &segment.rows;
+            assert!(rows.len() <= SEGMENT_ROWS, "history_segments_are_bounded");
+            for row in rows.first().into_iter().chain(rows.last()) {
+                assert_eq!(
+                    self.segment_of(arena.revision(*row)),
+                    number,
+                    "seek_reaches_the_row"
+                );
+            }
+            if let Some(cached) = segment.checksum {
+                let mut fresh = Hasher::default();
+                rows.iter().for_each(|row| fresh.add(arena, *row));
+                assert_eq!(cached, fresh, "segment_checksum_follows_from_its_rows");
+            }
+        }
+    }
 }

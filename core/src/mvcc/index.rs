@@ -422,6 +422,11 @@ impl Index {
             }
         }
     }
+
+    /// Iterates over the newest row of every key.
+    pub(super) fn rows(&self) -> impl Iterator<Item = Location> {
+        self.leaves.iter().flat_map(|leaf| &leaf.rows).copied()
+    }
 }
 
 impl Leaf {

@@ -23,6 +23,7 @@ mod abbreviated_keys;
 mod arena;
 mod backing_file;
 mod budget;
+mod check;
 mod checksum;
 mod compact;
 mod compare;

@@ -184,6 +184,11 @@ impl Shared {
         let pins = self.pins.read().expect("the pins lock is never poisoned");
         pins.keys().next().is_some_and(|lowest| *lowest < revision)
     }
+
+    pub(super) fn pin_count(&self) -> usize {
+        let pins = self.pins.read().expect("the pins lock is never poisoned");
+        pins.values().sum()
+    }
 }
 
 /// The `HashKV` result that was computed during a compaction.

@@ -101,11 +101,16 @@ impl VersionSamples {
     pub(super) fn check(&self, arena: &Arena) {
         for (key, samples) in &self.by_key {
             assert!(!samples.is_empty(), "a listed key has samples");
+            arena.check_location(samples[0]);
             for (older, newer) in samples.iter().zip(samples.iter().skip(1)) {
                 assert_eq!(arena.key(*newer), &**key, "a sample belongs to its key");
                 let reached = (0..SAMPLE_INTERVAL).fold(*newer, |row, _| arena.previous(row));
                 assert_eq!(reached, *older, "samples are evenly spaced");
             }
         }
+    }
+
+    pub(super) fn contains(&self, key: &[u8], row: Location) -> bool {
+        self.by_key.get(key).is_some_and(|it| it.contains(&row))
     }
 }

@@ -69,6 +69,25 @@ impl Announcer {
             cx.out.push(Output::StoreAdvanced);
         }
     }
+
+    pub(super) fn check(&self, cx: &Context) {
+        let (lists, state) = (&self.lists, &cx.state);
+        assert_eq!(self.revisions, revisions(state), "revisions_are_announced");
+        assert_eq!(
+            *lists.members,
+            state.membership.to_proto(),
+            "members_are_announced"
+        );
+        assert!(
+            state.membership.removed().eq(lists.removed.iter().copied()),
+            "removals_are_announced"
+        );
+        let alarms = lists.alarms.iter().map(|it| (it.member_id, it.alarm));
+        assert!(
+            alarms.eq(state.alarms.iter().copied()),
+            "alarms_are_announced"
+        );
+    }
 }
 
 fn revisions(state: &State) -> (Revision, Revision) {

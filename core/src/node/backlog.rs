@@ -125,6 +125,7 @@ impl Backlog {
     }
 
     pub(super) fn pause(&mut self, rest: Vec<Entry>, began_at: Time) {
+        assert!(self.paused.is_none(), "only one batch is applied at a time");
         self.note_revocations(&rest);
         self.paused = Some((rest, began_at));
     }
@@ -147,6 +148,29 @@ impl Backlog {
             self.last = Index(entry.index);
             if let Some(lease) = entry::revoked_lease(&entry.data) {
                 self.revocations.insert(lease, self.last);
+            }
+        }
+    }
+
+    /// Checks that the backlog holds exactly the entries after `applied`, up to `delivered`.
+    pub(super) fn check(&self, applied: Index, delivered: u64) {
+        assert_eq!(
+            self.paused.is_some(),
+            self.request.is_some(),
+            "paused_batch_has_a_paused_request"
+        );
+        let entries = || self.paused.iter().flat_map(|it| &it.0).chain(&self.waiting);
+        assert!(
+            entries().map(|it| it.index).eq(applied.0 + 1..=delivered),
+            "backlog_holds_the_unapplied_entries"
+        );
+        for entry in entries() {
+            assert!(entry.index <= self.last.0, "backlog_knows_its_last_entry");
+            if let Some(lease) = entry::revoked_lease(&entry.data) {
+                assert!(
+                    self.revocations.get(&lease) >= Some(&Index(entry.index)),
+                    "backlog_knows_its_revocations"
+                );
             }
         }
     }

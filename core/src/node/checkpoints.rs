@@ -9,6 +9,7 @@ use crate::apply::{Reconciliation, State};
 use crate::boundary::{Response, SnapshotRecord};
 use crate::checkpoint::SharedJob;
 use crate::error::RequestError;
+use crate::interface::InFlight;
 use crate::interface::Output;
 use crate::repair::{DamagedData, FileDamage};
 use crate::types::{Index, Ticket, Time};
@@ -265,6 +266,10 @@ impl Checkpoints {
         self.in_flight = Some(snapshot_record(&cx.state));
         self.serving = std::mem::take(&mut self.waiting);
         cx.consensus.offer_checkpoint(None);
+        assert!(
+            !cx.state.store.is_mid_transaction(),
+            "a checkpoint must not see a partly applied request"
+        );
         let job = Box::new(cx.state.checkpoint());
         cx.consensus
             .emit_after_wal(Output::Checkpoint(job), &mut cx.out);
@@ -305,6 +310,10 @@ impl Checkpoints {
     /// requests keep waiting while a snapshot is being installed.
     pub(super) fn serve_backups(&mut self, cx: &mut Context) {
         if !self.backup_requests.is_empty() && !cx.consensus.is_restoring() {
+            assert!(
+                !cx.state.store.is_mid_transaction(),
+                "a backup must not see a partly applied request"
+            );
             let job = SharedJob::new(cx.state.checkpoint());
             for ticket in std::mem::take(&mut self.backup_requests) {
                 cx.reply(ticket, Ok(Response::Image(job.clone())));
@@ -365,6 +374,61 @@ impl Checkpoints {
         if let Some(record) = &self.in_flight {
             assert!(record.index <= applied, "checkpoint_not_beyond_applied");
         }
+    }
+
+    pub(super) fn check_flushed(&self, cx: &Context, in_flight: &InFlight, is_paused: bool) {
+        let job = in_flight
+            .checkpoint
+            .or_else(|| cx.consensus.withheld_checkpoint());
+        assert_eq!(self.in_progress(), job, "awaited_checkpoint_is_in_flight");
+        assert!(
+            job.is_none_or(|it| it >= self.durable_index),
+            "checkpoints_never_go_back"
+        );
+        assert!(
+            job.is_some() || self.serving.is_empty(),
+            "served_requests_have_a_checkpoint"
+        );
+        assert!(
+            self.recorded_index <= self.durable_index,
+            "wal_records_only_durable_checkpoints"
+        );
+        let sendable = self.record.as_ref().map(|it| it.index);
+        assert!(
+            sendable.is_none_or(|it| it == self.durable_index),
+            "record_describes_the_durable_checkpoint"
+        );
+        cx.consensus
+            .check_checkpoint(self.durable_index, sendable.filter(|_| job.is_none()));
+        let is_damaged = self
+            .damage
+            .iter()
+            .any(|it| it.data == DamagedData::Checkpoint);
+        assert!(
+            !is_damaged || sendable.is_none(),
+            "damaged_checkpoint_is_not_offered"
+        );
+        assert!(
+            self.backoff.is_none_or(|it| it.1 <= RETRY_DELAY_MAX),
+            "checkpoint_backoff_is_bounded"
+        );
+        if !is_paused && !cx.consensus.is_restoring() {
+            assert!(self.backup_requests.is_empty(), "backups_are_served");
+            let is_planned = job.is_some() || self.stale_since.is_some() || self.backoff.is_some();
+            assert!(
+                is_planned || self.is_current(cx),
+                "unsaved_change_has_a_deadline"
+            );
+        }
+    }
+
+    /// Returns the requests that wait here for their reply.
+    pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        self.waiting
+            .iter()
+            .chain(&self.serving)
+            .chain(&self.backup_requests)
+            .copied()
     }
 }
 

@@ -28,6 +28,7 @@ use crate::corruption::{
     CompactionAgreement, Finding, InitialHash, MemberHash, PeerHash, PeerHashError,
     compare_compaction, compare_with_leader, find_divergence,
 };
+use crate::interface::InFlight;
 use crate::interface::{Output, StopReason};
 use crate::mvcc::HashKv;
 use crate::types::{MemberId, Revision, Term, Ticket, Time};
@@ -318,6 +319,36 @@ impl CorruptionChecks {
             revision,
             peers,
         });
+    }
+
+    pub(super) fn check(&self, cx: &Context, in_flight: &InFlight) {
+        let awaits_read = matches!(self.stage, Stage::ReadIndex(..));
+        let awaits_hashes = !awaits_read && !matches!(self.stage, Stage::Idle);
+        assert_eq!(
+            awaits_hashes.then_some(self.request_number),
+            in_flight.hash_request,
+            "awaited_hashes_are_in_flight"
+        );
+        let reads = cx.reads.tickets(ReadPurpose::CorruptionCheck).len();
+        assert_eq!(
+            reads,
+            usize::from(awaits_read),
+            "corruption_check_has_its_read"
+        );
+        assert!(
+            awaits_hashes || self.own_hash.is_none(),
+            "own_hash_ends_with_its_check"
+        );
+        let interval = cx.config.corrupt_check_interval;
+        assert!(
+            interval.is_zero() || self.full_check_due <= cx.now.after(interval),
+            "full_check_is_scheduled"
+        );
+        let interval = cx.config.compact_hash_check_interval;
+        assert!(
+            interval.is_none_or(|it| self.compaction_check_due <= cx.now.after(it)),
+            "compaction_check_is_scheduled"
+        );
     }
 }
 

@@ -158,4 +158,21 @@ impl Leadership {
             RequestError::Timeout
         }
     }
+
+    /// Returns the requests that wait here for their reply.
+    pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        self.transfers.iter().map(|it| it.0)
+    }
+
+    pub(super) fn check(&self, cx: &Context) {
+        assert_eq!(self.leader, cx.consensus.leader(), "node_knows_the_leader");
+        for (_, target, deadline) in &self.transfers {
+            assert_ne!(
+                self.leader,
+                Some(*target),
+                "finished_transfer_gets_its_reply"
+            );
+            assert!(cx.now < *deadline, "transfers_expire");
+        }
+    }
 }

@@ -61,6 +61,10 @@ impl Queries {
     /// Replies to the pending query with the request ID `ticket`. Call it once this member has
     /// applied every entry that was committed when the query arrived.
     pub(super) fn serve(&mut self, cx: &mut Context, ticket: Ticket, members: &Reconfiguration) {
+        assert!(
+            !cx.state.store.is_mid_transaction(),
+            "a query must not see a partly applied request"
+        );
         match self.pending.remove(&ticket).expect("the query is pending") {
             Query::TimeToLive { id, keys } => {
                 let ttl = cx.state.lessor.time_to_live(cx.now, id, keys);
@@ -88,6 +92,18 @@ impl Queries {
         for ticket in lists {
             list_leases(cx, ticket);
         }
+    }
+
+    /// Returns the requests that wait here for their reply.
+    pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        self.pending.keys().copied()
+    }
+
+    pub(super) fn check(&self, cx: &Context) {
+        assert!(
+            self.tickets().eq(cx.reads.tickets(ReadPurpose::Query)),
+            "query_has_its_read"
+        );
     }
 }
 

@@ -254,6 +254,80 @@ impl Reads {
             self.rounds.clear();
         }
     }
+
+    fn lists(&self) -> impl Iterator<Item = &VecDeque<PendingRead>> {
+        let rounds = self.rounds.iter().map(|round| &round.reads);
+        rounds
+            .chain([&self.arrived])
+            .chain(self.confirmed.groups.values())
+    }
+
+    /// Returns the sorted tickets of the reads with this purpose.
+    pub(super) fn tickets(&self, purpose: ReadPurpose) -> Vec<Ticket> {
+        let mut tickets = Vec::new();
+        if self.open_count() > 0 {
+            tickets.extend(
+                self.lists()
+                    .flatten()
+                    .filter(|it| it.purpose == purpose)
+                    .map(|it| it.ticket),
+            );
+            tickets.sort_unstable();
+        }
+        tickets
+    }
+
+    /// `servable` is the index up to which confirmed reads must have been released.
+    pub(super) fn check(
+        &self,
+        consensus: &Consensus,
+        servable: Option<Index>,
+        is_overdue: impl Fn(Time) -> bool,
+    ) {
+        let mut count = 0;
+        for reads in self.lists() {
+            count += reads.len();
+            assert!(
+                reads.iter().is_sorted_by_key(|it| it.arrived_at),
+                "reads_are_in_arrival_order"
+            );
+            assert!(
+                reads.front().is_none_or(|it| !is_overdue(it.arrived_at)),
+                "reads_expire"
+            );
+        }
+        assert_eq!(self.open_count(), count, "reads_are_counted");
+        assert!(self.rounds.len() <= ROUNDS_MAX, "read_rounds_are_bounded");
+        for round in &self.rounds {
+            assert!(
+                round
+                    .reads
+                    .back()
+                    .is_none_or(|it| it.arrived_at <= round.started_at),
+                "round_starts_after_its_reads"
+            );
+        }
+        if count > self.confirmed.read_count && consensus.can_confirm_reads() {
+            assert_eq!(
+                self.rounds.back().map(|it| it.term),
+                Some(consensus.term()),
+                "unconfirmed_reads_have_a_round"
+            );
+        }
+        let Confirmed { groups, by_age, .. } = &self.confirmed;
+        assert_eq!(
+            groups.len(),
+            by_age.len(),
+            "read_deadlines_belong_to_groups"
+        );
+        for (id, reads) in groups {
+            assert!(
+                by_age.contains(&(reads[0].arrived_at, *id)),
+                "confirmed_read_has_a_deadline"
+            );
+            assert!(Some(id.index) > servable, "applied_reads_are_released");
+        }
+    }
 }
 
 impl Confirmed {

@@ -153,4 +153,27 @@ impl Upkeep {
             cx.reply(ticket, Ok(response));
         }
     }
+
+    /// Returns the requests that wait here for their reply.
+    pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        self.compactions.iter().map(|it| it.1)
+    }
+
+    pub(super) fn check(&self, cx: &Context) {
+        assert!(
+            self.publications.len() <= PUBLICATIONS_MAX,
+            "publications_are_bounded"
+        );
+        assert!(
+            self.publish_due.max(self.alarm_due) <= cx.now.after(PROPOSAL_RETRY),
+            "internal_proposals_are_retried"
+        );
+        let store = &cx.state.store;
+        for (revision, ..) in &self.compactions {
+            assert!(
+                store.is_compacting() && Some(*revision) > store.finished_compaction(),
+                "awaited_compaction_is_in_progress"
+            );
+        }
+    }
 }

@@ -185,6 +185,10 @@ impl<D: Disk> Wal<D> {
     /// appended to it.
     pub(super) fn roll_over(&mut self) -> Result<(), WalError> {
         self.sync()?;
+        assert!(
+            !self.dirty && self.encoder.frames().is_empty(),
+            "a segment is durable before it gets a successor"
+        );
         let mut header = Encoder::new(self.encoder.checksum());
         header.crc_record();
         header.metadata(&self.metadata);

@@ -138,4 +138,9 @@ impl EventCache {
         self.bytes = 0;
         self.events.clear();
     }
+
+    pub(super) fn check(&self) {
+        let bytes: usize = self.events.iter().map(|it| it.bytes).sum();
+        assert_eq!(self.bytes, bytes, "cached_event_bytes_are_counted");
+    }
 }

@@ -28,6 +28,7 @@
 
 mod backlog;
 mod batch;
+mod check;
 pub(crate) mod deliver;
 mod events;
 #[cfg(test)]
@@ -386,6 +387,7 @@ impl Hub {
         let listed: usize = self.streams.values().map(|it| it.live.len()).sum();
         assert_eq!(listed, live, "streams_list_only_live_watchers");
         self.check_scan();
+        self.check_streams();
     }
 
     /// Returns the last revision of which any row has been dispatched. A watcher must read the

@@ -114,6 +114,50 @@ impl WatcherIndex {
         found.extend(self.keys.get(key).into_iter().flatten());
         self.ranges.find(self.ranges.root, key, found);
     }
+
+    /// Checks that the index holds exactly the `expected` watchers.
+    pub(super) fn check<'a>(&self, expected: impl Iterator<Item = (WatcherKey, &'a KeyRange)>) {
+        let (tree, mut count) = (&self.ranges, 0);
+        for (watcher, keys) in expected {
+            count += 1;
+            let listed = match keys {
+                KeyRange::Key(key) => self.keys.get(key),
+                KeyRange::Range(start, end) => {
+                    tree.locate(start, end).map(|at| &tree.node(at).watchers)
+                }
+            };
+            assert!(
+                listed.is_some_and(|it| it.contains(&watcher)),
+                "watcher_is_indexed_by_its_keys"
+            );
+        }
+        let mut sizes: Vec<_> = self.keys.values().map(BTreeSet::len).collect();
+        let (mut unvisited, mut nodes) = (Vec::from_iter(tree.root), 0);
+        while let Some(at) = unvisited.pop() {
+            let node = tree.node(at);
+            let children = node.left.into_iter().chain(node.right);
+            let ends = children.clone().map(|it| &tree.node(it).max_end);
+            assert_eq!(
+                &node.max_end,
+                ends.fold(&node.end, Ord::max),
+                "subtree_knows_its_last_key"
+            );
+            unvisited.extend(children);
+            sizes.push(node.watchers.len());
+            nodes += 1;
+        }
+        assert_eq!(
+            nodes + tree.free.len(),
+            tree.nodes.len(),
+            "unlinked_range_is_freed"
+        );
+        assert!(!sizes.contains(&0), "unwatched_keys_leave_the_index");
+        assert_eq!(
+            sizes.iter().sum::<usize>(),
+            count,
+            "index_lists_only_its_watchers"
+        );
+    }
 }
 
 type Link = Option<u32>;

@@ -230,6 +230,39 @@ impl Stream {
         let until = u64::try_from((elapsed / interval + 1) * interval).unwrap_or(u64::MAX);
         Time(self.opened.0.saturating_add(until))
     }
+
+    pub(super) fn has_progress_for(&self, key: WatcherKey) -> bool {
+        let mut items = self.queue.iter();
+        items.any(|it| matches!(it, QueueItem::Progress { watcher, .. } if *watcher == Some(key)))
+    }
+
+    pub(super) fn check(&self) {
+        let (mut controls, mut joins_scan, mut barriers) = (0, false, self.barriers.iter());
+        for item in &self.queue {
+            match item {
+                QueueItem::Control(_) => controls += 1,
+                QueueItem::JoinScan => joins_scan = true,
+                QueueItem::Progress { revision, .. } => {
+                    assert_eq!(barriers.next(), Some(revision), "progress_is_a_barrier")
+                }
+                QueueItem::Events(_) => {}
+            }
+        }
+        assert_eq!(barriers.next(), None, "barrier_has_its_progress");
+        assert_eq!(self.controls, controls, "control_responses_are_counted");
+        assert!(
+            self.stale_barriers <= self.barriers.len(),
+            "stale_barriers_are_queued"
+        );
+        assert!(
+            self.deferred.is_empty() || !self.barriers.is_empty(),
+            "deferred_watcher_has_a_barrier"
+        );
+        assert!(
+            self.parked.is_empty() || joins_scan,
+            "parked_watcher_joins_the_scan"
+        );
+    }
 }
 
 /// Splits an oversized response at event boundaries. All parts except the last have the `fragment`

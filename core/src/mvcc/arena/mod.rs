@@ -14,6 +14,7 @@
 
 pub(super) mod batch;
 mod bit_rot;
+mod check;
 mod chunk;
 mod queues;
 pub(super) mod rewrite;
@@ -375,7 +376,9 @@ impl Arena {
     pub(super) fn remove(&mut self, location: Location) {
         let number = location.chunk();
         let chunk = self.chunk_mut(location);
-        chunk.headers[location.slot()].mark_removed();
+        let header = &mut chunk.headers[location.slot()];
+        assert!(!header.is_removed(), "a row is removed only once");
+        header.mark_removed();
         if let Some(file) = chunk.files.get_mut(location.slot()) {
             *file = None;
         }
@@ -443,7 +446,8 @@ impl Arena {
 
     fn free_chunk(&mut self, number: usize) {
         self.unregister(number);
-        allocated(self.chunks[number].take());
+        let chunk = allocated(self.chunks[number].take());
+        assert_eq!(chunk.rows, 0, "only an empty chunk is freed");
         self.thinned.remove(&number);
         self.free_numbers.push(number);
     }

@@ -92,7 +92,7 @@ impl Arena {
     ) -> Option<FrozenChunk> {
         let queue = self.queues.of(tier, class);
         queue.waiting.remove(&key);
-        queue.tried.insert(key);
+        assert!(queue.tried.insert(key), "a chunk is queued only once");
         self.frozen_chunk(key.1)
     }
 
@@ -120,5 +120,26 @@ impl Arena {
                 "a chunk with values is queued"
             );
         }
+    }
+
+    pub(super) fn check_queues(&self) {
+        let (mut usage, mut count) = (ValueUsage::default(), 0);
+        for (number, chunk) in self.chunks.iter().enumerate() {
+            let Some(chunk) = chunk else { continue };
+            for (tier, class, bytes) in chunk.usage.counts() {
+                *usage.get_mut(tier, class) += bytes;
+                count += 1;
+                let queue = &self.queues.queues[tier as usize][class as usize];
+                let key = (chunk.entries.1, number);
+                assert!(
+                    queue.waiting.contains(&key) || queue.tried.contains(&key),
+                    "chunk_with_values_is_queued"
+                );
+            }
+        }
+        assert_eq!(self.queues.usage, usage, "value_bytes_are_counted");
+        let queues = self.queues.queues.as_flattened().iter();
+        let queued: usize = queues.map(|it| it.waiting.len() + it.tried.len()).sum();
+        assert_eq!(queued, count, "queues_list_only_chunks_with_values");
     }
 }

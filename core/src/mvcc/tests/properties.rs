@@ -288,6 +288,7 @@ impl Harness {
 
     fn check(&self) {
         self.store.check();
+        self.store.check_derived();
         self.check_pin();
         assert_eq!(self.store.revision().0, self.model.revision);
         assert_eq!(self.store.compact_revision().0, self.model.compacted);

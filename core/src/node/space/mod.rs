@@ -279,6 +279,31 @@ impl Space {
             false => 0,
         }
     }
+
+    pub(super) fn check(&self) {
+        let status = self.status;
+        assert!(
+            self.stuck_since.is_none() || self.blocked_since.is_some(),
+            "stuck_member_is_blocked"
+        );
+        assert_eq!(
+            status.shortage.is_some(),
+            self.memory.is_full() || self.disk_shortage.is_some(),
+            "status_shows_the_shortage"
+        );
+        assert!(
+            !self.needs_alarm || status.shortage.is_some() && status.rejects_writes,
+            "alarm_needs_a_shortage"
+        );
+        assert!(
+            !status.is_aside || self.stuck_since.is_some(),
+            "only_a_stuck_member_steps_aside"
+        );
+        assert!(
+            !self.memory.holds_entries() || status.allowance_bytes == 0,
+            "memory_pressure_holds_entries"
+        );
+    }
 }
 
 fn demand(cx: &Context, checkpoints: &Checkpoints, space: &DiskSpace, peers: PeerSpace) -> Demand {

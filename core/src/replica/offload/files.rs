@@ -227,6 +227,13 @@ impl<D: Disk> BackingFiles<D> {
         });
         Some(())
     }
+
+    /// Returns whether a file that the checkpoint at `index` makes obsolete is still mapped.
+    pub(super) fn maps_file_obsolete_at(&self, index: Index) -> bool {
+        self.mapped
+            .iter()
+            .any(|it| it.obsolete_at <= index || self.is_outdated(it))
+    }
 }
 
 impl<D: Disk> ValueLocator for BackingFiles<D> {

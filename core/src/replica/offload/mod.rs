@@ -19,6 +19,7 @@ pub use self::budget::CacheBudget;
 use self::files::BackingFiles;
 use crate::disk::Disk;
 use crate::mvcc::{OffloadHandle, Relocator, SizeClass, Tier, ValueUsage, View};
+use crate::types::Index;
 use crate::wal;
 
 /// The growth of a full cache after which to look for new files without waiting for the next poll.
@@ -194,5 +195,20 @@ impl<D: Disk> Offloader<D> {
             true => &[SizeClass::Tiny, SizeClass::Small, SizeClass::Large],
             false => &[SizeClass::Small, SizeClass::Large],
         }
+    }
+
+    /// Lists the resources that an eager offloader with a budget of zero must eventually release
+    /// once the checkpoint at this index is durable, and whether each is held.
+    #[doc(hidden)] // Internal.
+    pub fn resources(&self, checkpoint: Index) -> Vec<(&'static str, bool)> {
+        let mut resources = self.offloads.resources(checkpoint);
+        resources.extend([
+            (
+                "a mapping of a replaced file",
+                self.files.maps_file_obsolete_at(checkpoint),
+            ),
+            ("a scan for replaced files", self.scan_cursor.is_some()),
+        ]);
+        resources
     }
 }

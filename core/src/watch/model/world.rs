@@ -207,6 +207,7 @@ impl World {
             .hub
             .next_reply_within(stream, &self.store.view(), budget);
         self.hub.check();
+        self.hub.check_derived();
         let Some(response) = reply.map(|it| it.response) else {
             return false;
         };
