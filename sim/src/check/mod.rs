@@ -35,6 +35,7 @@ pub mod raft;
 pub mod read_index;
 pub(crate) mod rejected_changes;
 pub(crate) mod restored;
+pub(crate) mod scrubbing;
 pub mod shadow;
 pub(crate) mod show;
 pub mod snapshot;

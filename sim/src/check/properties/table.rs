@@ -237,6 +237,11 @@ pub(super) const ALL: &[Property] = &[
         "After all faults end, all members write byte-identical checkpoints at the same index.",
     ),
     property(
+        "converge.released",
+        "Resource leak",
+        "After the cluster converges, every member releases its requests, pins, tasks and replaced files.",
+    ),
+    property(
         "converge.live",
         "Liveness failure",
         "After all faults end, the cluster serves writes and reads within a bounded time.",
@@ -370,6 +375,11 @@ pub(super) const ALL: &[Property] = &[
         "repair.old-files",
         "Old files leaked",
         "A member keeps the files of at most one rejoin.",
+    ),
+    property(
+        "repair.detects",
+        "Undetected damage",
+        "The scrubber reports any damage to a checkpoint or closed WAL segment that recovery would reject.",
     ),
     property(
         "repair.completes",

@@ -68,6 +68,7 @@ const DEFAULTS: &[(&str, &str, &[Module])] = &[
     ("repair.eviction", "rejoin", &[NODE_REPLACEMENT]),
     ("repair.one-at-a-time", "rejoin", &[NODE_REPLACEMENT]),
     ("repair.stays-out", "rejoin", &[NODE_REPLACEMENT, REJOIN]),
+    ("repair.detects", "scrubbing", &[WAL, CHECKPOINT]),
     ("repair.old-files", "rejoin", &[REJOIN]),
     ("repair.quorum", "value repair", &[NODE, MVCC]),
 
@@ -79,6 +80,7 @@ const DEFAULTS: &[(&str, &str, &[Module])] = &[
     // `apply` collects the metadata for a checkpoint, and the node chooses the moment.
     ("snapshot.rows", "checkpoint write", &[CHECKPOINT, MVCC]),
     ("snapshot.content", "checkpoint write", &[CHECKPOINT, APPLY]),
+    ("converge.released", "background work", &[NODE, REPLICA]),
     ("snapshot.discarded", "snapshot install", &[NODE_SNAPSHOTS, CHECKPOINT, REPLICA]),
     ("auth.stored", "checkpoint write", &[CHECKPOINT, APPLY]),
     ("converge.images", "checkpoint write", &[CHECKPOINT, MVCC, APPLY]),

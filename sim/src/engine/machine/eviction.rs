@@ -5,7 +5,9 @@
 //! number streams. The jobs change only how and where a value is stored.
 
 use quorate_core::mvcc::View;
+use quorate_core::node::Node;
 use quorate_core::replica::{CacheBudget, Offloader};
+use quorate_core::types::Index;
 use quorate_core::wal;
 
 use crate::runtime::disk::SimDisk;
@@ -22,6 +24,10 @@ const POLLS_PER_BUDGET: u64 = 64;
 /// Limits on the compacted values that an open range response copies to memory, in bytes. With the
 /// first, a stalled response is eventually canceled. No simulated store reaches the second.
 const COPY_LIMITS: [usize; 2] = [0, 1 << 30];
+/// The limits of one call to [`Eviction::drain`]. They usually let the offloader finish, and keep
+/// a faulty one from hanging the run.
+const DRAIN_POLLS_MAX: u32 = 24;
+const DRAIN_STEPS_MAX: u32 = 1024;
 
 /// The background jobs of one process, with thresholds that even small values reach.
 pub(crate) struct Eviction {
@@ -58,11 +64,15 @@ impl Eviction {
 
     /// Occasionally does some work. `step_id` decides whether this call does, so it must differ for
     /// each call.
-    pub(super) fn step(&mut self, step_id: u64) {
+    ///
+    /// `rotted` is the node if a fault has damaged one of its values, which must not spread.
+    pub(super) fn step(&mut self, step_id: u64, rotted: Option<&Node>) {
         if !mix(self.seed ^ step_id).is_multiple_of(STEPS_PER_POLL) {
             return;
         }
         if let Some(offloader) = &mut self.offloader {
+            let checksum = || rotted.map(|node| node.view().rows_checksum());
+            let before = checksum();
             self.polls += 1;
             let choice = mix(!self.seed ^ (self.polls / POLLS_PER_BUDGET)) as usize;
             offloader
@@ -75,6 +85,28 @@ impl Eviction {
                     break;
                 }
             }
+            assert_eq!(checksum(), before, "eviction_preserves_the_rows");
         }
+    }
+
+    /// Lets the offloader evict all it can, and returns [`Offloader::resources`].
+    pub(super) fn drain(&mut self, checkpoint: Index) -> Vec<(&'static str, bool)> {
+        let Some(offloader) = &mut self.offloader else {
+            return Vec::new();
+        };
+        offloader.set_budget(CacheBudget::new(0));
+        for _ in 0..DRAIN_POLLS_MAX {
+            if offloader.resources(checkpoint).iter().all(|it| !it.1) {
+                break;
+            }
+            self.polls += 1;
+            offloader.poll();
+            for _ in 0..DRAIN_STEPS_MAX {
+                if !offloader.step() {
+                    break;
+                }
+            }
+        }
+        offloader.resources(checkpoint)
     }
 }

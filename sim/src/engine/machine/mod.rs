@@ -7,6 +7,7 @@
 //! them: the host queues the tasks that [`Machine::next_scheduled`] returns, calls the method that
 //! each task names, and carries out the [`Effect`]s that leave the machine.
 
+mod check;
 mod eviction;
 mod process;
 mod rejoin;

@@ -8,6 +8,7 @@ use quorate_core::boundary::{RequestIds, Response};
 use quorate_core::checkpoint::Job;
 use quorate_core::disk::Disk;
 use quorate_core::error::RequestError;
+use quorate_core::internal::InFlight;
 use quorate_core::internal::{Input, Output, StopReason};
 use quorate_core::lease;
 use quorate_core::node::{Node, ProposalBatcher};
@@ -47,6 +48,8 @@ pub(crate) struct Process<S> {
     pub(crate) wal_copies_requested: usize,
     /// The member's own open requests, each with its response once that has arrived.
     pub(super) responses: BTreeMap<Ticket, Option<Result<Response, RequestError>>>,
+    /// The operations that are open between the node and this driver.
+    pub(super) in_flight: InFlight,
     pub(super) tick: Duration,
     pub(super) lease: lease::Config,
     pub(super) batcher: ProposalBatcher,

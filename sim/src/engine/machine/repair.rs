@@ -3,6 +3,7 @@
 //! The scrubber runs during node steps. It therefore adds no events and consumes no random values,
 //! and a run without damage is the same with or without it.
 
+use quorate_core::internal::InFlight;
 use quorate_core::internal::{CoreError, Input};
 use quorate_core::node::Node;
 use quorate_core::repair::{FileDamage, ValueCopy, ValueId, ValueQuery};
@@ -61,7 +62,7 @@ impl DamageSearch {
     }
 
     /// Scrubs if that is due, and passes all new damage and fetched values to `node`.
-    pub(super) fn step(&mut self, now: Time, node: &mut Node) {
+    pub(super) fn step(&mut self, now: Time, node: &mut Node, in_flight: &mut InFlight) {
         if self.due <= now {
             self.scrub(now);
         }
@@ -72,7 +73,17 @@ impl DamageSearch {
         }
         let (files, values) = (node.damage().len(), node.damaged_values());
         for fetch in self.fetches.extract_if(.., |it| it.arrives_at <= now) {
-            node.handle_input(now, Input::ValueFetched(fetch.id, fetch.copies));
+            let (input, before) = (
+                Input::ValueFetched(fetch.id, fetch.copies),
+                node.view().rows_checksum(),
+            );
+            in_flight.on_input(&input);
+            node.handle_input(now, input);
+            assert_eq!(
+                node.view().rows_checksum(),
+                before,
+                "repair_preserves_the_rows"
+            );
         }
         self.reported.extend_from_slice(&node.damage()[files..]);
         self.repaired_values = values - node.damaged_values();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_core::boundary::{Config, RequestIds, Write};
 use quorate_core::checkpoint::{self, MemberRecord};
+use quorate_core::internal::InFlight;
 use quorate_core::internal::OpenFailure;
 use quorate_core::lease;
 use quorate_core::lifecycle::start_node;
@@ -193,6 +194,7 @@ impl<S, E> Machine<S, E> {
             was_leader: false,
             wal_copies_requested: 0,
             responses: BTreeMap::new(),
+            in_flight: InFlight::default(),
             tick,
             lease,
             batcher: self.variation.batcher(),

@@ -93,7 +93,9 @@ impl<S, E> Machine<S, E> {
         process.next_step_ns.take_if(|at| *at <= now_ns)?;
         process.applied_before = process.node.applied().0;
         process.was_leader = process.node.is_leader();
-        process.damage_search.step(now, &mut process.node);
+        process
+            .damage_search
+            .step(now, &mut process.node, &mut process.in_flight);
         self.report_space(now);
         let process = self.process_mut();
         process.batch_proposals(now);
@@ -102,14 +104,21 @@ impl<S, E> Machine<S, E> {
         }
         for input in process.inbox.drain(..) {
             on_input(&mut process.host, &process.node, &input, now);
+            process.in_flight.on_input(&input);
             process.node.handle_input(now, input);
         }
         let mut outputs = std::mem::take(&mut process.outputs);
         process.node.flush_outputs(&mut outputs);
         process.node.check();
+        outputs
+            .iter()
+            .for_each(|it| process.in_flight.on_output(it));
         // This step may have completed enough proposals to release the held ones.
         process.batch_proposals(now);
-        process.eviction.step(mix(now_ns ^ process.member.0));
+        let rotted = process.damage_search.has_bit_rot.then_some(&process.node);
+        process
+            .eviction
+            .step(mix(now_ns ^ process.member.0), rotted);
         Some(outputs)
     }
 

@@ -35,6 +35,7 @@ use crate::check::metadata::Metadata;
 use crate::check::outcome::Checked;
 use crate::check::purging::CheckpointIndexes;
 use crate::check::raft::Raft;
+use crate::check::scrubbing::Scrubbing;
 use crate::check::snapshot::CheckpointChecker;
 use crate::check::state::Hashes;
 use crate::check::symptoms::Symptom;
@@ -73,6 +74,7 @@ pub(crate) struct Checkers {
     unaudited: BTreeSet<MemberId>,
     snapshots: CheckpointChecker,
     locks: Locks,
+    scrubbing: Scrubbing,
     /// The members that applied a write while over their storage quota, and that must still raise
     /// the NOSPACE alarm.
     owes_alarm: BTreeSet<MemberId>,
@@ -106,6 +108,7 @@ impl Checkers {
             unaudited: BTreeSet::new(),
             snapshots: CheckpointChecker::default(),
             locks: Locks::default(),
+            scrubbing: Scrubbing::default(),
             owes_alarm: BTreeSet::new(),
             audit_stream: Stream::new(setup.seed, Purpose::Audit, 0),
             checkpoint_audit_stream: Stream::new(setup.seed, Purpose::Audit, 2),

@@ -31,6 +31,10 @@ const AUDIT_DURABLE_PPM: u32 = 300;
 /// inputs, the checks run if the number of simulation events so far is a multiple of this value. On
 /// average, they therefore run once per this many batches.
 const INVARIANT_CHECK_INTERVAL: u64 = 16;
+/// The same interval for the node's bookkeeping, and for derived data. A wrong counter or a
+/// forgotten operation usually stays wrong, so a sample of the steps finds it.
+const BOOKKEEPING_CHECK_INTERVAL: u64 = 8;
+const DERIVED_CHECK_INTERVAL: u64 = 256;
 
 impl Checkers {
     /// Checks the WAL writes in `outputs`, which the member's node emitted for one batch of inputs.
@@ -316,6 +320,20 @@ impl Checkers {
         }
         if self.audit_stream.chance(AUDIT_DURABLE_PPM) {
             self.audit_durable_wal(machine)?;
+        }
+        // These come last, because the checkers above describe a failure in a client's terms.
+        let events = recorder.events();
+        if events.is_multiple_of(BOOKKEEPING_CHECK_INTERVAL) {
+            process.check_flushed();
+        }
+        if events.is_multiple_of(DERIVED_CHECK_INTERVAL) || is_owed {
+            process.check_derived();
+        }
+        if events.is_multiple_of(INVARIANT_CHECK_INTERVAL) {
+            self.scrubbing
+                .check(&mut self.facts, machine.id, &machine.disk, || {
+                    machine.wal_options()
+                })?;
         }
         Ok(())
     }

@@ -5,7 +5,8 @@
 //! 1. Some runs first heal only a quorum, which must converge while the others stay faulty.
 //!    If too many disks are corrupted for a quorum to work, this requirement is dropped.
 //! 2. All members are healed and must converge. They must then hold equal state.
-//! 3. All members write a checkpoint (`db` file), and the files must be byte-identical.
+//! 3. All members write a checkpoint (`db` file), and the files must be byte-identical. Each member
+//!    must then release its resources; see `release.rs`.
 //! 4. Some runs then cut power on all machines and repeat phases 2 and 3.
 //! 5. The idle cluster must serve a few requests promptly; see `quiet.rs`.
 //! 6. The remaining leases must expire on time.
@@ -23,6 +24,7 @@
 
 mod corruption;
 mod quiet;
+mod release;
 mod repair;
 pub(super) mod state;
 mod stranded;
@@ -233,6 +235,9 @@ impl Healing {
                 self.poll_corruption_detection(cx, detection.steps, detection.compacted)
             }
             Phase::Checkpointing { is_final } => self.compare_final_checkpoints(cx, *is_final),
+            Phase::Releasing { is_final, held } => {
+                self.await_release(cx, *is_final, Some(held.clone()))
+            }
             Phase::Quiet(quiet) => self.poll_quiet_phase(cx, *quiet),
             Phase::ExpiringLeases => self.await_lease_expiry(cx),
         }
@@ -376,14 +381,19 @@ impl Healing {
             let index = cx.machines[&member].checkpoint_index;
             cx.checks.check_snapshot_contents(member, index, bytes)?;
         }
+        self.reset_deadline(cx);
+        self.await_release(cx, is_final, None)
+    }
+
+    /// Starts the quiet phase after the final round, and otherwise cuts the power of all machines.
+    fn finish_round(&mut self, cx: &mut Context, is_final: bool) {
         if is_final {
-            self.begin_quiet_phase(cx);
-            return Ok(true);
+            return self.begin_quiet_phase(cx);
         }
+        let members = cx.machines.members();
         self.commands
             .extend(members.iter().copied().map(Command::LosePower));
         self.begin_convergence(cx, members.into_iter().collect(), false, true);
-        Ok(true)
     }
 
     fn begin_lease_expiry(&mut self, cx: &mut Context) -> Checked<bool> {

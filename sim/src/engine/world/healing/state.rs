@@ -61,6 +61,11 @@ pub(super) enum Phase {
     /// All members write a checkpoint, so that the simulator can compare the files. If `is_final`
     /// is false, all machines then lose power, and the members must converge again.
     Checkpointing { is_final: bool },
+    /// The members must release the resources in `held`.
+    Releasing {
+        is_final: bool,
+        held: super::release::Held,
+    },
     /// The converged cluster must serve a few requests promptly.
     Quiet(super::quiet::Quiet),
     /// The run waits for the remaining leases to expire. A leader change prolongs this wait,
