@@ -207,7 +207,7 @@ impl Space {
                     false => self.allowance_for_catching_up(demand),
                 };
                 is_aside = allowance == 0;
-            } else if plan.wants_checkpoint && checkpoints.is_current(cx) {
+            } else if plan.wants_checkpoint && checkpoints.is_current(cx) && !awaits_commit(cx) {
                 // A segment is purged only by a checkpoint that reaches into the next one.
                 allowance = allowance.max(1);
             }
@@ -316,6 +316,12 @@ fn demand(cx: &Context, checkpoints: &Checkpoints, space: &DiskSpace, peers: Pee
             .then(|| checkpoints.started_bytes()),
         shrinkage: checkpoints.shrinkage(space.checkpoint, data),
     }
+}
+
+/// Returns whether the log has entries that can be committed and applied without a further entry.
+fn awaits_commit(cx: &Context) -> bool {
+    let raft = &cx.consensus;
+    raft.last_index() > cx.state.index && raft.last_term() == raft.term()
 }
 
 /// Without health reports, a member must assume that the cluster needs it.
