@@ -29,11 +29,12 @@ pub fn run_repairing_checkpoint<D: Disk>(
     job: Job,
     fetch: impl FnMut(&[ValueId]) -> Vec<ValueCopy>,
 ) -> (Result<CheckpointDone, CheckpointError>, Input) {
-    let rows = job.repaired_rows(fetch);
-    let (index, written) = (
-        job.index(),
-        checkpoint::write_checkpoint(disk, job.contents(), rows),
-    );
+    let (index, rows) = (job.index(), job.repaired_rows(fetch));
+    // Trying anyway would fill the volume, and stall the WAL.
+    let written = match job.is_displaced(disk) {
+        true => Err(CheckpointError::Superseded),
+        false => checkpoint::write_checkpoint(disk, job.contents(), rows),
+    };
     let done = written.is_ok();
     (written, Input::Checkpointed { index, done })
 }

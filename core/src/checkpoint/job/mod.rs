@@ -53,6 +53,8 @@ pub struct Job {
     /// A guard that keeps the checkpoint's MVCC rows readable while writes continue: later
     /// compactions wait until the job is dropped.
     pub(super) pin: Pin,
+    /// The estimated size of the file.
+    bytes: u64,
 }
 
 /// A summary of a durably written checkpoint.
@@ -90,6 +92,7 @@ impl Job {
         Self {
             contents,
             pin: view.pin(),
+            bytes: view.size_bytes(),
         }
     }
 
@@ -106,6 +109,16 @@ impl Job {
     /// Writes the checkpoint and durably replaces the previous one.
     pub fn write<D: Disk>(&self, disk: &mut D) -> Result<CheckpointDone, CheckpointError> {
         write_checkpoint(disk, &self.contents, self.rows())
+    }
+
+    /// Returns whether a snapshot, which will replace this checkpoint, has taken its space.
+    pub(crate) fn is_displaced<D: Disk>(&self, disk: &D) -> bool {
+        // The margin covers the error of the estimate.
+        let is_short = |free: u64| free < self.bytes + self.bytes / 4;
+        let has_snapshot =
+            |names: Vec<String>| names.iter().any(|it| temporary::is_received_snapshot(it));
+        disk.free_bytes(DIRECTORY).is_some_and(is_short)
+            && disk.list(DIRECTORY).is_ok_and(has_snapshot)
     }
 
     /// Writes the checkpoint into an empty file, and returns the file without syncing it.
