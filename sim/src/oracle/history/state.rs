@@ -74,13 +74,19 @@ impl State {
     }
 
     /// Applies a write that received no response, on the assumption that it took effect at
-    /// `revision`. The write sets the key at `index` to `value`. Returns `false` if the assumption
-    /// contradicts the known result of a transaction that compared this key at or after `revision`.
+    /// `revision`. Returns `false` if the version that it replaces contradicts a comparison.
+    ///
+    /// Another assumed write may replace the new version before any comparison sees it, so call
+    /// [`Self::is_consistent`] after the last one.
     pub(super) fn set_assumed(&mut self, index: usize, value: u32, revision: i64) -> bool {
+        let was_consistent = self.keys[index].is_consistent_before(revision);
         self.write(index, value, revision);
-        let key = &self.keys[index];
-        let mut later = key.comparisons.iter().filter(|(at, ..)| *at >= revision);
-        later.all(|(_, condition, held)| key.holds(*condition) == *held)
+        was_consistent
+    }
+
+    /// Returns whether each key's latest version gives the comparisons since then their outcomes.
+    pub(super) fn is_consistent(&self) -> bool {
+        self.keys.iter().all(|it| it.is_consistent_before(i64::MAX))
     }
 
     fn write(&mut self, index: usize, value: u32, revision: i64) {
@@ -94,6 +100,13 @@ impl State {
 }
 
 impl KeyState {
+    fn is_consistent_before(&self, end: i64) -> bool {
+        let mut comparisons = self.comparisons.iter();
+        comparisons.all(|(at, condition, held)| {
+            !(self.changed..end).contains(at) || self.holds(*condition) == *held
+        })
+    }
+
     pub(super) fn holds(&self, condition: Condition) -> bool {
         match condition {
             Condition::ModRevision(revision) => self.mod_revision == revision,

@@ -86,6 +86,22 @@ fn assumes_put_when_swap_started_too_late() {
 }
 
 #[test]
+fn comparison_need_not_see_a_version_between_two_lost_writes() {
+    let history = |revision| {
+        [
+            put(0, "k", "a", 2),
+            Operation::delete(0, 10, "k"),
+            swap(11, "k", 0, "b"),
+            failed_swap(20, 0, "c", None, revision),
+            read(30, "k", ("b", 4), 4),
+        ]
+    };
+    assert_eq!(check(&history(4)).unwrap().unknown_seen, 2);
+    // At revision 3, the key must have been absent.
+    assert_eq!(violation(&history(3)).0, 4);
+}
+
+#[test]
 fn detects_stale_read() {
     let after_puts = |last| [put(0, "k", "a", 2), put(10, "k", "b", 3), last];
     let stale = after_puts(read(20, "k", ("a", 2), 2));

@@ -250,6 +250,9 @@ impl<'a> GroupSearch<'a> {
             }
             for mut assumed in self.assume(state, write_id, write_revision, depth_left - 1) {
                 self.steps += 1;
+                if !assumed.is_consistent() {
+                    continue;
+                }
                 if self.check_response(&assumed, completed).is_ok() {
                     self.apply_completed(&mut assumed, completed);
                     into.push(assumed);
