@@ -24,6 +24,8 @@ pub(super) struct ShortageAlarm {
     /// A proposal that raises the alarm may still commit, until this member has applied an entry
     /// after this index, and has stayed in this term until this time.
     raising: (Index, Term, Time),
+    /// The end of the log at that time. The proposal may be any entry up to it.
+    raising_last: Option<Index>,
     /// Whether the driver has durably recorded that the alarm is due to a shortage. If not, the
     /// alarm is raised at `record_due` at the latest, and would wait for an operator after a crash.
     is_recorded: bool,
@@ -40,6 +42,7 @@ impl ShortageAlarm {
     fn on_raising(&mut self, cx: &Context) {
         let until = cx.now.after(cx.config.request_timeout);
         self.raising = (cx.consensus.last_index(), cx.consensus.term(), until);
+        self.raising_last = None;
     }
 
     pub(super) fn on_recorded(&mut self, is_recorded: bool) {
@@ -65,7 +68,8 @@ impl ShortageAlarm {
             if term != cx.consensus.term() {
                 self.on_raising(cx);
             } else if !is_needed && cx.state.index > index && cx.now >= until {
-                self.needed_at = None;
+                let last = *self.raising_last.get_or_insert(cx.consensus.last_index());
+                self.needed_at.take_if(|_| cx.state.index >= last);
             }
         } else if is_needed {
             if self.is_recorded || cx.now >= self.record_due {
