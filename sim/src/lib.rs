@@ -108,5 +108,5 @@ pub mod internal {
     pub use crate::scenario::write::write as write_scenario;
     #[cfg(feature = "museum")]
     pub use crate::search::museum;
-    pub use crate::search::{cause, shrink};
+    pub use crate::search::{cause, guide, shrink};
 }

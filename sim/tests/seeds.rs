@@ -33,18 +33,28 @@ fn run(step: u64) -> Vec<SeedReport> {
 fn random_seeds_pass_cover_every_property_and_are_deterministic() {
     catch_panics();
     let (mut facts, mut counts) = (Facts::new(), BTreeMap::new());
-    let mut hashes = BTreeMap::new();
+    let (mut hashes, mut available) = (BTreeMap::new(), 0);
     for report in run(1) {
         let seed = report.seed;
         if let Some(failure) = report.failure {
             panic!("seed {seed}: {failure}\ncargo run --release -p quorate-sim -- repro {seed}");
         }
         facts.add(&report.facts);
+        available += u64::from(
+            report
+                .facts
+                .iter()
+                .any(|(name, count)| name == "majority.progress" && count > 0),
+        );
         hashes.insert(seed, report.hash);
         for (kind, count) in report.counts {
             *counts.entry(kind).or_insert(0) += count;
         }
     }
+    assert!(
+        available * 100 >= 65 * SEEDS,
+        "{available} seeds check availability"
+    );
     assert_eq!(facts.iter().count(), PROPERTIES.len());
     for (name, count) in facts.iter() {
         assert!(
@@ -143,4 +153,21 @@ fn a_run_that_misses_a_required_case_says_which_without_verbose() {
     assert!(lines[1].contains("disk.full"), "{text}");
     let command = lines.last().unwrap();
     assert!(command.contains(" -- run --seeds 0..20 "), "{text}");
+}
+
+#[test]
+fn a_guided_run_is_reproduced_by_its_seed_and_branch() {
+    let (code, text) = run_command(&["--guided", "--seeds", "0..16", "--json"]);
+    assert_eq!(code, Some(0), "{text}");
+    let mut runs = text
+        .lines()
+        .map(|it| serde_json::from_str::<serde_json::Value>(it).unwrap());
+    let run = runs.rfind(|it| it["branch"].is_string()).expect(&text);
+    let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
+        .args(["repro", "--quiet", &run["seed"].to_string()])
+        .args(["--branch", run["branch"].as_str().unwrap()])
+        .output()
+        .unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(text.contains(run["trace_hash"].as_str().unwrap()), "{text}");
 }

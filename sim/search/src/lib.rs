@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod arguments;
+mod corpus;
 mod cpu_timer;
 mod driver;
 mod minimize;
@@ -14,8 +15,9 @@ mod report;
 mod stuck;
 
 pub use arguments::{parse_duration, parse_seeds};
+pub use corpus::Corpus;
 pub use cpu_timer::CpuTimer;
 pub use driver::{Search, Totals};
 pub use minimize::{Minimized, Trial, chunks, minimize};
 pub use report::{NOT_ANALYZED, Report};
-pub use stuck::{Heartbeat, Stuck, StuckDetector};
+pub use stuck::{Heartbeat, Job, Stuck, StuckDetector};

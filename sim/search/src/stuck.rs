@@ -1,4 +1,4 @@
-//! Detects a simulated event that never ends, or that keeps allocating memory.
+//! Detects a run or a simulated event that never ends, and an event that keeps allocating memory.
 //!
 //! Event budgets cannot stop such an event, because they are checked between events. Each run
 //! therefore has a [`Heartbeat`], which a [`StuckDetector`] on another thread observes. The detector
@@ -27,6 +27,19 @@ struct Thread {
     event: AtomicU64,
     /// The number of events that the thread has started, in all of its runs.
     beats: AtomicU64,
+    /// The current job, and the thread's CPU time at its start.
+    job: Mutex<Option<(Job, Duration)>>,
+}
+
+/// A run that a user can reproduce by itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Job {
+    /// A description, such as "seed 3 of the random suite".
+    pub name: String,
+    /// The command that reproduces the run.
+    pub command: String,
+    /// The CPU time after which the whole run counts as stuck.
+    pub cpu_time_max: Duration,
 }
 
 /// Publishes the progress of the current thread's run until it is dropped.
@@ -47,8 +60,8 @@ struct Mark {
     resident_bytes: u64,
 }
 
-/// An event that has exceeded a limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The current event of a run that has exceeded a limit.
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stuck {
     /// The seed of the run.
@@ -59,10 +72,31 @@ pub struct Stuck {
     pub cpu_time: Duration,
     /// The growth of the process's memory in that time.
     pub bytes: u64,
+    /// The job that the run belongs to, if any, and the CPU time that the job has used.
+    pub job: Option<(Job, Duration)>,
 }
 
 fn new_threads() -> MutexGuard<'static, Option<Vec<Weak<Thread>>>> {
     NEW_THREADS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Thread {
+    fn job(&self) -> MutexGuard<'_, Option<(Job, Duration)>> {
+        self.job.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Job {
+    /// Calls `run` as this job.
+    pub fn run<T>(self, run: impl FnOnce() -> T) -> T {
+        let Some(thread) = Heartbeat::start(0).0.take() else {
+            return run();
+        };
+        *thread.job() = Some((self, thread.timer.elapsed()));
+        let result = run();
+        *thread.job() = None;
+        result
+    }
 }
 
 impl Heartbeat {
@@ -77,6 +111,7 @@ impl Heartbeat {
                     seed: AtomicU64::new(seed),
                     event: AtomicU64::new(IDLE),
                     beats: AtomicU64::new(0),
+                    job: Mutex::default(),
                 }));
                 threads.push(Arc::downgrade(new));
             }
@@ -131,13 +166,22 @@ impl StuckDetector {
                 cpu_time,
                 resident_bytes,
             });
+            let job = thread
+                .job()
+                .clone()
+                .map(|(job, start)| (job, cpu_time.saturating_sub(start)));
+            let is_late = job
+                .as_ref()
+                .is_some_and(|(job, used)| *used > job.cpu_time_max);
             let stuck = Stuck {
+                job,
                 seed: thread.seed.load(Relaxed),
                 event,
                 cpu_time: cpu_time.saturating_sub(since.cpu_time),
                 bytes: resident_bytes.saturating_sub(since.resident_bytes),
             };
-            (stuck.cpu_time > self.cpu_time_max || stuck.bytes > self.bytes_max).then_some(stuck)
+            (is_late || stuck.cpu_time > self.cpu_time_max || stuck.bytes > self.bytes_max)
+                .then_some(stuck)
         });
         // Memory is shared, so the event that has run longest is the likely cause.
         stuck.max_by_key(|it| it.cpu_time)
@@ -157,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_event_that_does_not_end_is_reported() {
+    fn only_an_event_or_a_job_that_does_not_end_is_reported() {
         let limit = Duration::from_millis(20);
         let mut detector = StuckDetector::new(limit, 1_000);
         let spin = || {
@@ -179,7 +223,19 @@ mod tests {
         drop(heartbeat);
         assert_eq!(
             [detector.poll_with(0), detector.poll_with(9_000)],
-            [None; 2]
+            [None, None]
         );
+
+        let job = Job {
+            name: "slow".to_owned(),
+            command: String::new(),
+            cpu_time_max: limit,
+        };
+        let stuck = job.clone().run(|| {
+            spin();
+            detector.poll_with(0)
+        });
+        assert_eq!(stuck.unwrap().job.unwrap().0, job);
+        assert_eq!(detector.poll_with(0), None);
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use quorate_sim::internal::options::Suite;
+use quorate_sim::internal::options::{Branch, Suite};
 use quorate_sim::scenario::{self, Scenario, ScenarioError};
 pub(crate) use quorate_sim_search::{parse_duration, parse_seeds};
 
@@ -40,6 +40,9 @@ pub(crate) struct SourceArguments {
     /// Use the same configuration as `run --standard`.
     #[arg(long, conflicts_with = "scenario")]
     standard: bool,
+    /// Follow these branches away from the seed's run, as printed by `run --guided`.
+    #[arg(long, value_name = "BRANCH,...", value_delimiter = ',')]
+    branch: Vec<Branch>,
 }
 
 impl SeedArguments {
@@ -50,11 +53,12 @@ impl SeedArguments {
 
 impl SourceArguments {
     pub(crate) fn resolve(&self) -> Result<CaseSource, ScenarioError> {
-        match self.suite {
-            Some(suite) => Ok(CaseSource::Suite(suite)),
-            None if self.standard => Ok(CaseSource::Standard),
-            None => find_one(self.scenario.as_deref()),
-        }
+        let source = match self.suite {
+            Some(suite) => CaseSource::Suite(suite),
+            None if self.standard => CaseSource::Standard,
+            None => find_one(self.scenario.as_deref())?,
+        };
+        Ok(source.with_branches(&self.branch))
     }
 }
 

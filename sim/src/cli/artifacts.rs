@@ -39,7 +39,14 @@ pub(super) fn root(out: &Option<PathBuf>) -> PathBuf {
 
 /// Returns the subdirectory of `out` for one failing seed.
 pub(super) fn directory(out: &Path, source: &CaseSource, seed: u64) -> PathBuf {
-    out.join(format!("{}-{seed}", source.name()))
+    let branches = source
+        .branches()
+        .map(|it| format!("-{}", it.replace([':', ','], "-")));
+    out.join(format!(
+        "{}-{seed}{}",
+        source.name(),
+        branches.unwrap_or_default()
+    ))
 }
 
 /// The report of a run that has not been minimized.

@@ -4,8 +4,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use quorate_sim::internal::guide::{Guide, Path};
+use quorate_sim::internal::options::Branch;
 use quorate_sim::internal::run::SeedReport;
-use quorate_sim_search::{CpuTimer, Report, Search};
+use quorate_sim_search::{CpuTimer, Job, Search};
 
 use super::case_source::CaseSource;
 
@@ -32,12 +34,16 @@ pub(crate) struct Batch<'a> {
     pub(crate) time_limit: Option<Duration>,
     /// Whether to stop after the first failure.
     pub(crate) fail_fast: bool,
+    /// Whether branches of earlier runs take the place of most seeds.
+    pub(crate) is_guided: bool,
 }
 
 /// The report and timing of a finished run.
 pub(crate) struct FinishedRun {
     /// The index of the run's scenario or configuration in `Batch::sources`.
     pub(crate) source: usize,
+    /// The branches that a guided search has added to the seed.
+    pub(crate) branches: Vec<Branch>,
     pub(crate) report: SeedReport,
     pub(crate) wall: Duration,
     /// The CPU time of the run, or `None` if `/proc` is unavailable.
@@ -73,38 +79,17 @@ impl Batch<'_> {
         let search = Search::new(self.jobs)
             .time_limit(self.time_limit)
             .fail_fast(self.fail_fast);
+        let guides: Vec<_> = self.sources.iter().map(|_| Guide::default()).collect();
         let run = |number| {
             let (source, seed) = self.locate(number as usize);
-            self.run_one(source, seed)
+            self.run_one(source, seed, self.is_guided.then(|| &guides[source]))
         };
         let on_result = |finished: FinishedRun| {
             let has_failed = finished.report.failure.is_some();
             on_result(finished);
             has_failed
         };
-        search
-            .watchdog(&|number, cpu_time| self.exit_if_hung(number, cpu_time))
-            .run(self.len() as u64, run, on_result);
-    }
-
-    /// If a run has exceeded its time limit, reports it and exits the whole process, because a
-    /// spinning thread cannot be canceled.
-    fn exit_if_hung(&self, number: u64, cpu_time: Duration) {
-        let (source, seed) = self.locate(number as usize);
-        let source = &self.sources[source];
-        let timeout = match source.scenario() {
-            None if !cfg!(debug_assertions) => RANDOM_HANG_TIMEOUT,
-            _ => HANG_TIMEOUT,
-        };
-        if cpu_time <= timeout {
-            return;
-        }
-        let (name, command) = (source.describe(seed), source.repro(seed));
-        let evidence = format!("{name} is still running after {timeout:?} of CPU time");
-        let report = Report::new(source.suite(), "Simulation hang", evidence, &command)
-            .hint("the end of the trace that the command below prints");
-        eprintln!("{report}\n\nTo reproduce:\n{command}");
-        std::process::exit(1);
+        search.run(self.len() as u64, run, on_result);
     }
 
     /// Takes `number`, the position of a run in the batch. Returns the index in `sources` of the
@@ -118,11 +103,28 @@ impl Batch<'_> {
         (source, self.seeds_of(source).start + offset as u64)
     }
 
-    fn run_one(&self, source: usize, seed: u64) -> FinishedRun {
-        let timer = CpuTimer::start();
-        let report = self.sources[source].run(seed, false);
+    fn run_one(&self, index: usize, seed: u64, guide: Option<&Guide>) -> FinishedRun {
+        let (timer, plain) = (CpuTimer::start(), &self.sources[index]);
+        let path = guide.map_or_else(
+            || Path::plain(seed),
+            |it| it.choose(seed, |it| plain.case(it)),
+        );
+        let source = plain.with_branches(&path.branches);
+        let job = Job {
+            name: source.describe(path.seed),
+            command: source.repro(path.seed),
+            cpu_time_max: match source.scenario() {
+                None if !cfg!(debug_assertions) => RANDOM_HANG_TIMEOUT,
+                _ => HANG_TIMEOUT,
+            },
+        };
+        let report = job.run(|| match guide {
+            Some(guide) => guide.run(plain.case(path.seed), &path),
+            None => plain.run(seed, false),
+        });
         FinishedRun {
-            source,
+            source: index,
+            branches: path.branches,
             report,
             wall: timer.wall_time(),
             cpu_time: timer.cpu_time(),

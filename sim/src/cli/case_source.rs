@@ -1,7 +1,7 @@
 //! Turns a seed into a test case, by using a random configuration, the fixed benchmark
 //! configuration or a scenario file. Also formats the commands that reproduce a run.
 
-use quorate_sim::internal::options::{Case, Options, Suite};
+use quorate_sim::internal::options::{Branch, Case, Options, Suite};
 use quorate_sim::internal::run::{SeedReport, run_at_most};
 use quorate_sim::scenario::Scenario;
 use quorate_sim_search::output::shell_quote;
@@ -17,11 +17,36 @@ pub(crate) enum CaseSource {
     /// A scenario file. The seed chooses the values that the file leaves unspecified or gives as
     /// ranges.
     Scenario(Box<Scenario>),
+    /// Another source, with the branches that a guided search has added.
+    Branched(Box<Self>, Vec<Branch>),
 }
 
 impl CaseSource {
-    pub(crate) fn scenario(&self) -> Option<&Scenario> {
+    pub(crate) fn with_branches(&self, branches: &[Branch]) -> Self {
+        match branches {
+            [] => self.clone(),
+            _ => Self::Branched(Box::new(self.clone()), branches.to_vec()),
+        }
+    }
+
+    /// Returns the value of `--branch` that selects this source, if it needs one.
+    pub(crate) fn branches(&self) -> Option<String> {
+        let Self::Branched(_, branches) = self else {
+            return None;
+        };
+        Some(Vec::from_iter(branches.iter().map(Branch::to_string)).join(","))
+    }
+
+    /// Returns this source without its branches.
+    pub(crate) fn plain(&self) -> &Self {
         match self {
+            Self::Branched(plain, _) => plain,
+            _ => self,
+        }
+    }
+
+    pub(crate) fn scenario(&self) -> Option<&Scenario> {
+        match self.plain() {
             Self::Scenario(scenario) => Some(scenario),
             _ => None,
         }
@@ -39,6 +64,7 @@ impl CaseSource {
             Self::Suite(suite) => suite.name(),
             Self::Standard => "standard",
             Self::Scenario(scenario) => &scenario.name,
+            Self::Branched(plain, _) => plain.name(),
         }
     }
 
@@ -50,6 +76,7 @@ impl CaseSource {
             Self::Suite(suite) => format!(" --suite={}", suite.name()),
             Self::Standard => " --standard".to_owned(),
             Self::Scenario(scenario) => format!(" {}", scenario.file),
+            Self::Branched(plain, _) => plain.argument(),
         }
     }
 
@@ -59,6 +86,7 @@ impl CaseSource {
             Self::Scenario(scenario) => scenario.sample(seed),
             Self::Suite(suite) => suite.sample(seed),
             Self::Standard => Case::new(seed, Options::sample_standard(seed)),
+            Self::Branched(plain, branches) => plain.case(seed).with_branches(branches),
         }
     }
 
@@ -69,7 +97,7 @@ impl CaseSource {
 
     /// Returns the text of a report's "Suite" line.
     pub(crate) fn suite(&self) -> String {
-        match self {
+        match self.plain() {
             Self::Scenario(scenario) => format!("scenario {}", scenario.name),
             _ => self.name().to_owned(),
         }
@@ -81,6 +109,7 @@ impl CaseSource {
             Self::Suite(suite) => format!("seed {seed} of the {} suite", suite.name()),
             Self::Standard => format!("seed {seed} of the standard configuration"),
             Self::Scenario(scenario) => format!("seed {seed} of scenario {}", scenario.name),
+            Self::Branched(plain, _) => format!("a branch of {}", plain.describe(seed)),
         }
     }
 
@@ -96,6 +125,11 @@ impl CaseSource {
 
     /// Returns the shell command that runs `subcommand` on this scenario or configuration.
     pub(crate) fn command(&self, subcommand: &str) -> String {
+        if let Some(branches) = self.branches() {
+            return self
+                .plain()
+                .command(&format!("{subcommand} --branch {branches}"));
+        }
         match self {
             Self::Scenario(it) => cargo_run(&format!("{subcommand} {}", shell_quote(&it.file))),
             _ => cargo_run(&format!("{subcommand}{}", self.argument())),

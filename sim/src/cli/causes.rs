@@ -50,7 +50,7 @@ struct Analysis {
 
 /// Groups the failures by cause, and writes a report for the first seed of each group. Failures that
 /// cannot be replayed within `limit` belong to no group.
-fn analyze(failures: &[Failed<'_>], out: &Path, limit: Limit) -> Vec<Group> {
+fn analyze(failures: &[Failed], out: &Path, limit: Limit) -> Vec<Group> {
     let attributions = attribute(failures, limit);
     let groups = group(
         attributions
@@ -72,7 +72,7 @@ fn analyze(failures: &[Failed<'_>], out: &Path, limit: Limit) -> Vec<Group> {
 
 /// Groups the failures by cause, analyzes each group, and returns one printable [`Finding`] per
 /// group.
-pub(super) fn find<'a>(failed: &'a [Failed<'a>], out: &Path, time: Duration) -> Vec<Finding<'a>> {
+pub(super) fn find<'a>(failed: &'a [Failed], out: &Path, time: Duration) -> Vec<Finding<'a>> {
     let mut ungrouped: BTreeMap<_, _> = failed.iter().enumerate().collect();
     let mut findings = Vec::new();
     let limit = Limit::new(time);
@@ -108,7 +108,7 @@ pub(super) fn find<'a>(failed: &'a [Failed<'a>], out: &Path, time: Duration) -> 
 }
 
 /// Analyzes the failures and prints one JSON object per cause.
-pub(super) fn print_json(failures: &[Failed<'_>], out: &Path, time: Duration) {
+pub(super) fn print_json(failures: &[Failed], out: &Path, time: Duration) {
     for group in analyze(failures, out, Limit::new(time).share(ANALYSIS_PERCENT)) {
         emit(to_json(&group, failures));
     }
@@ -117,7 +117,7 @@ pub(super) fn print_json(failures: &[Failed<'_>], out: &Path, time: Duration) {
 
 /// Replays the failures in order until their share of `limit` is spent, to find where each first went wrong.
 /// The keys of the result are indexes into `failures`.
-fn attribute(failures: &[Failed<'_>], limit: Limit) -> BTreeMap<usize, Attribution> {
+fn attribute(failures: &[Failed], limit: Limit) -> BTreeMap<usize, Attribution> {
     if failures.len() > 1 {
         let count = failures.len();
         eprintln!("grouping {count} failures by cause (Ctrl-C to stop early)");
@@ -133,8 +133,8 @@ fn attribute(failures: &[Failed<'_>], limit: Limit) -> BTreeMap<usize, Attributi
 
 /// Minimizes a failing run and analyzes the cause of the failure. Writes a scenario file, a
 /// regression test, a text report and an HTML report to `out`.
-fn analyze_failure(failed: &Failed<'_>, out: &Path, limit: Limit) -> Result<Analysis, String> {
-    let (source, seed) = (failed.source, failed.seed);
+fn analyze_failure(failed: &Failed, out: &Path, limit: Limit) -> Result<Analysis, String> {
+    let (source, seed) = (&failed.source, failed.seed);
     if limit.apply(|budget| budget.is_spent()) {
         return Err(why_stopped().to_owned());
     }
@@ -181,7 +181,7 @@ fn why_stopped() -> &'static str {
     }
 }
 
-fn to_json(group: &Group, failures: &[Failed<'_>]) -> Value {
+fn to_json(group: &Group, failures: &[Failed]) -> Value {
     let seeds = group.failures.iter().map(|number| {
         let Failed { source, seed, .. } = &failures[*number];
         json!({"scenario": source.scenario().map(|it| &it.name), "seed": seed})

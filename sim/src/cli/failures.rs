@@ -20,8 +20,8 @@ const FULL_REPORTS_MAX: usize = 3;
 const SEEDS_LISTED_MAX: usize = 8;
 
 /// A seed that failed.
-pub(super) struct Failed<'a> {
-    pub(super) source: &'a CaseSource,
+pub(super) struct Failed {
+    pub(super) source: CaseSource,
     pub(super) seed: u64,
     pub(super) failure: Failure,
     pub(super) events: u64,
@@ -29,7 +29,7 @@ pub(super) struct Failed<'a> {
     pub(super) report: Option<InitialReport>,
 }
 
-impl Failed<'_> {
+impl Failed {
     /// Replays the run to find the phase and the modules that caused its failure.
     pub(super) fn attribute(&self, budget: Budget<'_>) -> Option<Attribution> {
         Attribution::of_case_within(&self.source.case(self.seed), budget)
@@ -40,7 +40,7 @@ impl Failed<'_> {
         out: &Path,
         attribution: Option<Attribution>,
     ) -> InitialReport {
-        artifacts::write_initial_report(out, (self.source, self.seed), &self.failure, attribution)
+        artifacts::write_initial_report(out, (&self.source, self.seed), &self.failure, attribution)
     }
 
     /// Returns the best report that is possible without running the seed again.
@@ -78,7 +78,7 @@ pub(super) struct Finding<'a> {
     pub(super) minimized: String,
     /// The directory that contains the reports, or the error from writing them.
     pub(super) directory: Result<PathBuf, String>,
-    pub(super) seeds: Vec<&'a Failed<'a>>,
+    pub(super) seeds: Vec<&'a Failed>,
 }
 
 impl<'a> Finding<'a> {
@@ -87,7 +87,7 @@ impl<'a> Finding<'a> {
     /// case. `reason` tells the user why that step was skipped. The run is not replayed once
     /// `budget` is stopped.
     pub(super) fn unanalyzed(
-        seeds: Vec<&'a Failed<'a>>,
+        seeds: Vec<&'a Failed>,
         attribution: Option<Attribution>,
         out: &Path,
         reason: &str,
@@ -116,7 +116,7 @@ impl<'a> Finding<'a> {
     }
 
     fn print(&self, is_verbose: bool) {
-        let (source, attribution) = (self.seeds[0].source, self.attribution.as_ref());
+        let (source, attribution) = (&self.seeds[0].source, self.attribution.as_ref());
         emit(artifacts::summary(
             &self.headline,
             source,
@@ -138,9 +138,13 @@ impl<'a> Finding<'a> {
         let mut previous = None;
         let names = seeds.iter().map(|it| {
             let scenario = it.source.scenario().map(|it| &it.name);
-            match scenario.filter(|name| previous.replace(*name) != Some(*name)) {
-                Some(name) => format!("{name} seed {}", it.seed),
+            let seed = match it.source.branches() {
+                Some(_) => format!("{} (branch)", it.seed),
                 None => it.seed.to_string(),
+            };
+            match scenario.filter(|name| previous.replace(*name) != Some(*name)) {
+                Some(name) => format!("{name} seed {seed}"),
+                None => seed,
             }
         });
         let max = if is_verbose {
@@ -156,14 +160,14 @@ impl<'a> Finding<'a> {
 /// group first. This function does not minimize the failing runs. `reason` is the text that tells
 /// the user why minimization was skipped.
 pub(super) fn by_property<'a>(
-    failures: impl Iterator<Item = &'a Failed<'a>>,
+    failures: impl Iterator<Item = &'a Failed>,
     out: &Path,
     reason: &str,
     budget: Budget<'_>,
 ) -> Vec<Finding<'a>> {
-    let mut groups: Vec<Vec<&Failed<'_>>> = Vec::new();
+    let mut groups: Vec<Vec<&Failed>> = Vec::new();
     for failed in failures {
-        let is_same = |other: &Failed<'_>| other.failure.checker == failed.failure.checker;
+        let is_same = |other: &Failed| other.failure.checker == failed.failure.checker;
         match groups.iter_mut().find(|group| is_same(group[0])) {
             Some(group) => group.push(failed),
             None => groups.push(vec![failed]),

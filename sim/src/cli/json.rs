@@ -44,6 +44,9 @@ pub(crate) fn seed_line(
         "points": reached_points(&report.counts),
         "repro": command,
     });
+    if let Some(branches) = source.branches() {
+        line["branch"] = branches.into();
+    }
     if failure.is_some() {
         line["simulator"] = version::current().into();
     }
@@ -109,7 +112,7 @@ pub(crate) fn skipped_line(name: &str, reason: &str) -> String {
 
 /// Names the suite. Returns whether it has a command of its own, whose lines have more fields.
 fn add_suite(line: &mut Value, source: &CaseSource, counts: &BTreeMap<&str, u64>) -> bool {
-    let CaseSource::Suite(suite) = *source else {
+    let CaseSource::Suite(suite) = *source.plain() else {
         return false;
     };
     line["suite"] = suite.name().into();

@@ -47,6 +47,8 @@ pub(crate) struct Summary {
     pub(crate) counts: BTreeMap<&'static str, u64>,
     /// The seeds that failed.
     pub(crate) failures: BTreeSet<u64>,
+    /// The number of runs that failed. Branches share their seed.
+    failed_runs: usize,
     /// The gaps in coverage. Each string describes a fault, check or situation that at least one
     /// run had to reach, but that no run reached.
     pub(crate) unmet: Vec<String>,
@@ -77,6 +79,7 @@ impl Summary {
         }
         if report.failure.is_some() {
             self.failures.insert(report.seed);
+            self.failed_runs += 1;
         }
     }
 
@@ -154,7 +157,8 @@ impl<'a> Report<'a> {
         let seeds = seeds.end - seeds.start;
         let summary = &mut self.summaries[finished.source];
         summary.add(finished.report, finished.wall, finished.cpu_time);
-        if summary.seeds < seeds {
+        // A guided search favors some runs, so it need not cover what its seeds would.
+        if summary.seeds < seeds || self.batch.is_guided {
             return;
         }
         // A required fault or situation counts as covered if it occurs with at least one seed.
@@ -183,6 +187,10 @@ impl<'a> Report<'a> {
         self.batch.sources.iter().zip(&self.summaries)
     }
 
+    fn unit(&self) -> &str {
+        if self.batch.is_guided { "run" } else { "seed" }
+    }
+
     fn total(&self) -> Summary {
         let mut total = Summary::default();
         for summary in &self.summaries {
@@ -192,7 +200,7 @@ impl<'a> Report<'a> {
     }
 
     fn failed(&self) -> usize {
-        let failed = self.summaries.iter().map(|summary| summary.failures.len());
+        let failed = self.summaries.iter().map(|summary| summary.failed_runs);
         failed.sum()
     }
 
@@ -201,7 +209,7 @@ impl<'a> Report<'a> {
     /// cover.
     pub(crate) fn print_summary(&self, elapsed: Duration, skipped: &[(String, String)]) {
         let total = self.total();
-        let seeds = count(total.seeds, "seed");
+        let seeds = count(total.seeds, self.unit());
         match self.passed() {
             true => emit(format_args!("PASSED: {seeds}, no property violated")),
             false => emit(format_args!(
@@ -279,7 +287,7 @@ impl<'a> Report<'a> {
         emit(format_args!(
             "FAILED: {} of {} (simulated in {:.1} s){}",
             number(self.failed() as u64),
-            count(self.total().seeds, "seed"),
+            count(self.total().seeds, self.unit()),
             elapsed.as_secs_f64(),
             remaining.unwrap_or_default(),
         ));
@@ -311,11 +319,15 @@ impl<'a> Report<'a> {
     }
 
     fn not_started(&self) -> Option<u64> {
-        Some(self.batch.len() as u64 - self.total().seeds).filter(|remaining| *remaining > 0)
+        Some(self.batch.len() as u64 - self.total().seeds)
+            .filter(|remaining| *remaining > 0 && !self.batch.is_guided)
     }
 
     fn describe_sources(&self) -> String {
         let seeds = |index| match self.batch.seeds_of(index) {
+            Range { start, .. } if self.batch.is_guided => {
+                format!("guided search from seed {start}")
+            }
             Range { start, end } if end - start == 1 => format!("seed {start}"),
             Range { start, end } => format!("seeds {start}..{end}"),
         };
@@ -349,6 +361,7 @@ mod tests {
             jobs: 1,
             time_limit: None,
             fail_fast: false,
+            is_guided: false,
         };
         let mut report = Report::new(&batch);
         for seed in 0..seeds {
@@ -363,6 +376,7 @@ mod tests {
             };
             report.add(FinishedRun {
                 source: 0,
+                branches: Vec::new(),
                 report: finished,
                 wall: Duration::ZERO,
                 cpu_time: None,

@@ -21,11 +21,19 @@ use super::{CommandResult, RunArguments, artifacts, causes, emit, exit_code, jso
 /// The first `REPORTS_MAX` failures each get a report file as soon as they occur. A later failure
 /// gets one only if it is the first violation of its property. All other failures are only listed.
 const REPORTS_MAX: usize = 20;
+/// More runs than any time limit allows.
+const OPEN_ENDED_RUNS: u64 = 1_000_000_000;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Run {
     #[command(flatten)]
     runs: RunArguments,
+    /// Search with feedback: pick unusual seeds, and branch from the runs that reach rare states.
+    ///
+    /// --seeds then sets the number of runs and seeds the search. With only --time-limit, the
+    /// search of a suite or of one scenario lasts that long.
+    #[arg(long, conflicts_with_all = ["seed", "real", "hashes"])]
+    guided: bool,
     /// Also print the counts per fault, event, property and scenario, and every failing seed.
     #[arg(short, long)]
     verbose: bool,
@@ -87,10 +95,21 @@ impl Run {
         };
         let skipped: Vec<_> = sources.iter().filter_map(reason).collect();
         sources.retain(|source| source.skipped().is_none());
+        let is_open_ended = self.guided
+            && arguments.time_limit.is_some()
+            && arguments.seeds.is_none()
+            && sources.len() == 1;
         let batch = Batch {
             sources: &sources,
-            seeds: arguments.range(),
-            uses_pinned_seeds: arguments.seed.is_none() && arguments.seeds.is_none(),
+            seeds: if is_open_ended {
+                0..OPEN_ENDED_RUNS
+            } else {
+                arguments.range()
+            },
+            is_guided: self.guided,
+            uses_pinned_seeds: arguments.seed.is_none()
+                && arguments.seeds.is_none()
+                && !self.guided,
             jobs: arguments.jobs as usize,
             time_limit: arguments.time_limit,
             fail_fast: arguments.fail_fast,
@@ -143,17 +162,18 @@ impl Run {
     }
 
     /// Runs the batch. Returns its totals and its failures, ordered by scenario and then by seed.
-    fn simulate<'a>(&self, batch: &'a Batch<'a>, out: &Path) -> (Report<'a>, Vec<Failed<'a>>) {
+    fn simulate<'a>(&self, batch: &'a Batch<'a>, out: &Path) -> (Report<'a>, Vec<Failed>) {
         let mut report = Report::new(batch);
         let mut failed = BTreeMap::new();
         let mut violated = BTreeSet::new();
         batch.run(|finished| {
-            let (source, seed) = (&batch.sources[finished.source], finished.report.seed);
+            let source = &batch.sources[finished.source].with_branches(&finished.branches);
+            let seed = finished.report.seed;
             let mut initial = None;
             if let Some(failure) = finished.report.failure.clone() {
                 let is_new = violated.insert(failure.checker.clone());
                 let mut it = Failed {
-                    source,
+                    source: source.clone(),
                     seed,
                     failure,
                     events: finished.report.events,
@@ -163,7 +183,7 @@ impl Run {
                     initial = Some(report_immediately(out, &it, is_new));
                     it.report = initial.clone();
                 }
-                failed.insert((finished.source, seed), it);
+                failed.insert((finished.source, seed, source.branches()), it);
             }
             if self.runs.json {
                 emit(json::seed_line(source, &finished, initial.as_ref()));
@@ -177,7 +197,7 @@ impl Run {
 /// Writes the report files for one failed seed right away, so that they exist even if the remaining
 /// seeds are interrupted. If `is_announced` is true, also prints a one-line notice. The notice goes
 /// to stderr, because nothing may precede the final report on stdout.
-fn report_immediately(out: &Path, failed: &Failed<'_>, is_announced: bool) -> InitialReport {
+fn report_immediately(out: &Path, failed: &Failed, is_announced: bool) -> InitialReport {
     let attribution = is_announced.then(|| failed.attribute(Budget::UNLIMITED));
     let report = failed.write_report(out, attribution.flatten());
     let (headline, directory) = (&report.headline, &report.directory);

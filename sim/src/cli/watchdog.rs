@@ -1,4 +1,4 @@
-//! Reports an event that never ends as a failure of its seed, whichever command simulates it.
+//! Reports a run or an event that never ends as a failure of its seed.
 
 use std::time::Duration;
 
@@ -26,6 +26,16 @@ pub(super) fn start() {
 }
 
 fn report(stuck: Stuck) -> Report {
+    if let Some((job, cpu_time)) = stuck.job {
+        let evidence = format!(
+            "{} is still running after {cpu_time:.1?} of CPU time; its last event has used {:.1?} and {} MB",
+            job.name,
+            stuck.cpu_time,
+            number(stuck.bytes / 1_000_000),
+        );
+        return Report::new("", "Simulation hang", evidence, job.command)
+            .hint("the end of the trace that the command below prints");
+    }
     let evidence = format!(
         "a run of seed {} is stuck after event {}: the next one has used {:.1?} of CPU time and {} MB",
         stuck.seed,

@@ -13,7 +13,7 @@ use crate::check::outcome::{DiagnosedViolation, Diagnosis};
 use crate::check::source_hints::Hint;
 use crate::check::symptoms::Symptom;
 use crate::check::{Facts, Property};
-use crate::engine::world::World;
+use crate::engine::world::{Feedback, World};
 use crate::runtime::budget;
 use crate::runtime::decisions;
 use crate::runtime::record;
@@ -232,10 +232,21 @@ pub fn run_options(seed: u64, options: Options, verbose: bool) -> SeedReport {
 /// Runs `case` for at most `events_max` events. A run that reaches the limit without a violation
 /// counts as passed.
 pub fn run_at_most(case: Case, verbose: bool, events_max: u64) -> SeedReport {
+    run_observed(case, verbose, events_max, &mut None)
+}
+
+/// Like [`run_at_most`], and adds the features that the run reaches to `feedback`.
+pub(crate) fn run_observed(
+    case: Case,
+    verbose: bool,
+    events_max: u64,
+    feedback: &mut Option<Feedback>,
+) -> SeedReport {
     let seed = case.seed;
     let mut world = None;
     let run = || {
-        let new = World::create(seed, case.options, verbose).with_policies(case.policies);
+        let mut new = World::create(seed, case.options, verbose).with_policies(case.policies);
+        new.feedback = feedback.take();
         world.insert(new).run_until(events_max)
     };
     let failure = decisions::with_random_sources(case.chance, || failure_of(run));
@@ -243,6 +254,7 @@ pub fn run_at_most(case: Case, verbose: bool, events_max: u64) -> SeedReport {
     if let Some(failure) = &failure {
         record::add(|record| record.fail(&failure.checker, &failure.message));
     }
+    *feedback = world.as_mut().and_then(|it| it.feedback.take());
     let outcome = world.map(|world| world.finish(None));
     budget::on_run(outcome.as_ref().map_or(0, |outcome| outcome.events));
     let hash = outcome.as_ref().map(|outcome| outcome.hash);

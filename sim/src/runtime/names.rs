@@ -7,6 +7,12 @@ use std::hash::Hasher;
 #[derive(Default)]
 pub(crate) struct NameHasher(u64);
 
+pub(crate) fn hash_name(name: &str) -> u64 {
+    let mut hasher = NameHasher::default();
+    hasher.write(name.as_bytes());
+    hasher.finish()
+}
+
 impl Hasher for NameHasher {
     fn write(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks();

@@ -53,6 +53,11 @@ impl Stream {
         decisions::on_sample(self.recorder_id, self.counter, value)
     }
 
+    /// Discards the next `values`.
+    pub(crate) fn skip(&mut self, values: u64) {
+        self.counter += values;
+    }
+
     /// Returns a uniform random number in `0..limit`. `limit` must be positive.
     pub fn below(&mut self, limit: u64) -> u64 {
         assert!(limit > 0, "cannot sample from an empty range");

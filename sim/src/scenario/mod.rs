@@ -40,6 +40,7 @@ use table::{Table, Value};
 use when::Names;
 
 use crate::case::options::Case;
+use crate::runtime::action::{Spec, VOTERS_MAX};
 use crate::runtime::decisions::{RandomSources, SOURCES};
 use crate::runtime::units::{Number, Unit};
 
@@ -199,9 +200,12 @@ fn read_faults(settings: &Settings, tables: Vec<Table<'_>>) -> Parsed<Vec<FaultS
     let mut faults: Vec<FaultSpec> = Vec::new();
     let mut ids = Vec::new();
     for table in tables {
+        let adds_members = faults
+            .iter()
+            .any(|it| Spec::named(it.kind_name()).is_some_and(|it| it.changes_members));
         let context = FaultContext {
             names: Names {
-                members: settings.min_members(),
+                members: settings.min_members() + u64::from(adds_members) * VOTERS_MAX,
                 faults: &ids,
             },
             safety_ns: settings.max_safety_ns(),

@@ -52,8 +52,8 @@ const RELATIONS: &[(&str, Relation)] = &[
 
 /// The members and faults that a condition may refer to.
 pub(super) struct Names<'a> {
-    /// The smallest cluster size that the scenario allows. Members up to this number exist in every
-    /// run.
+    /// The highest member number: that of the smallest cluster that the scenario allows, or of the
+    /// members that an earlier fault may add.
     pub(super) members: u64,
     /// IDs of the faults defined so far, in file order.
     pub(super) faults: &'a [String],

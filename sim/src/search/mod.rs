@@ -6,6 +6,7 @@ pub mod cause;
 pub mod crash_points;
 #[doc(hidden)]
 pub mod disaster;
+pub mod guide;
 #[cfg(feature = "museum")]
 #[doc(hidden)]
 pub mod museum;

@@ -1,7 +1,7 @@
-//! The themes that test adaptive availability.
+//! The stable period and the themes, which test availability.
 
 use super::themes::ISOLATE;
-use super::{MILLISECOND, Options};
+use super::{MILLISECOND, Options, SECOND};
 use crate::case::load::{self, Group, Work};
 use crate::case::plan::{Action, Target, Trigger};
 use crate::runtime::random::Stream;
@@ -9,12 +9,20 @@ use crate::runtime::random::Stream;
 /// The election timeouts that the members get to settle before each single fault.
 const CALM_ELECTIONS: u64 = 5;
 
+/// In a stable period, an election timeout is at least this many typical delays.
+const DELAYS_PER_ELECTION: u64 = 500;
+
 impl Options {
-    /// Makes the network and the disks reliable, with typical delays of at most `delay_ns`.
-    pub(super) fn remove_background_faults(&mut self, delay_ns: u64) {
+    /// Makes the network and the disks reliable and fast.
+    pub(crate) fn remove_background_faults(&mut self) {
+        let delay_ns = self.election_ns() / DELAYS_PER_ELECTION;
         let network = &mut self.network;
         (network.loss_ppm, network.bandwidth, network.queue_max) = (0, 0, u32::MAX);
-        (self.disk.stall_ppm, self.pre_vote) = (0, true);
+        (
+            network.repeat_ppm,
+            network.overtake_ppm,
+            self.disk.stall_ppm,
+        ) = (0, 0, 0);
         for it in [
             &mut network.delay_ns,
             &mut self.disk.sync_ns,
@@ -22,6 +30,63 @@ impl Options {
         ] {
             *it = delay_ns.min(*it);
         }
+    }
+
+    /// Extends the workload by a period in which the availability bounds apply, whatever state the
+    /// earlier faults have left. Some of those faults stay in place, or new ones come one at a time.
+    pub(super) fn add_stable_period(&mut self, stream: &mut Stream) {
+        let (start_ns, election_ns) = (self.safety_ns, self.election_ns());
+        let mut end_ns = start_ns + (CALM_ELECTIONS + 2) * election_ns + SECOND;
+        let is_slower = |it| matches!(it, Action::SmallBatches | Action::NotAdaptive { .. });
+        let has_bounds = self.members >= 3 && self.pre_vote && !self.actions().any(is_slower);
+        let has_single_faults = has_bounds && stream.chance(600_000);
+        for fault in &mut self.plan {
+            if let (Trigger::At(from_ns), Trigger::At(length_ns)) = (&fault.from, &mut fault.until)
+                && (*from_ns..*from_ns + *length_ns).contains(&start_ns)
+                && fault.action != Action::RollingRestart
+            {
+                let stays = !has_single_faults
+                    && !fault.action.spec().targets_all
+                    && stream.chance(700_000);
+                *length_ns = if stays { end_ns } else { start_ns } - from_ns;
+            }
+        }
+        self.add_fault(Action::Stabilize, Target::Any, Trigger::At(start_ns), 0);
+        let mut calm_ns = start_ns + election_ns;
+        for _ in 0..u64::from(has_single_faults) * stream.pick(&[1, 2]) {
+            let from_ns = calm_ns + CALM_ELECTIONS * election_ns + stream.below(election_ns);
+            let length_ns = stream.pick(&[1, 3, 6]) * election_ns;
+            let action = self.sample_single_fault(stream);
+            let target = stream
+                .pick(&[Target::Leader, Target::Leader, Target::Follower])
+                .clone();
+            // Otherwise, a fault would seldom meet a request in flight.
+            let storm = Trigger::At(from_ns - (MILLISECOND >> stream.below(4)));
+            self.add_fault(Action::RetryStorm { requests: 2 }, Target::Any, storm, 0);
+            self.add_fault(action, target, Trigger::At(from_ns), length_ns);
+            calm_ns = from_ns + length_ns;
+            end_ns = end_ns.max(calm_ns + 2 * election_ns);
+        }
+        self.safety_ns = end_ns;
+    }
+
+    /// Returns a fault for which `majority.available` has a bound.
+    fn sample_single_fault(&self, stream: &mut Stream) -> Action {
+        let election_ns = self.election_ns();
+        let slow_ns = *stream.pick(&[election_ns / 12, 30 * MILLISECOND, 300 * MILLISECOND]);
+        let factor = |typical_ns: u64| {
+            (slow_ns / typical_ns.min(election_ns / DELAYS_PER_ELECTION).max(1)).clamp(2, 10_000)
+        };
+        let actions = [
+            Action::Crash,
+            Action::Pause,
+            Action::SlowDisk(factor(self.disk.sync_ns)),
+            Action::StalledDisk,
+            Action::SlowLinks(factor(self.network.delay_ns)),
+            ISOLATE,
+            Action::CutLink,
+        ];
+        stream.pick(&actions).clone()
     }
 
     /// Adds a writing client for each member.
@@ -33,38 +98,6 @@ impl Options {
             ..Group::of(Work::Put)
         });
     }
-}
-
-/// One member or link at a time is faulty, and nothing else goes wrong.
-pub(super) fn single_faults(options: &mut Options, stream: &mut Stream) {
-    let election_ns = options.election_ns();
-    options.members = options.members.max(3);
-    options.plan.clear();
-    options.remove_background_faults(election_ns / 500);
-    // A reordered append is retried only at the next heartbeat.
-    (options.network.repeat_ppm, options.network.overtake_ppm) = (0, 0);
-    let mut elections = CALM_ELECTIONS;
-    for _ in 0..stream.between(1, 3) {
-        let slow_ns = *stream.pick(&[election_ns / 12, 30 * MILLISECOND, 300 * MILLISECOND]);
-        let factor = |typical_ns: u64| (slow_ns / typical_ns).clamp(2, 10_000);
-        let actions = [
-            Action::Crash,
-            Action::Pause,
-            Action::SlowDisk(factor(options.disk.sync_ns)),
-            Action::StalledDisk,
-            Action::SlowLinks(factor(options.network.delay_ns)),
-            ISOLATE,
-            Action::CutLink,
-        ];
-        let targets = [Target::Leader, Target::Leader, Target::Follower];
-        let (action, target) = (stream.pick(&actions).clone(), stream.pick(&targets).clone());
-        let from = Trigger::At(elections * election_ns + stream.below(election_ns));
-        let length = *stream.pick(&[1, 3, 6, 6]);
-        options.add_fault(action, target, from, length * election_ns);
-        elections += length + CALM_ELECTIONS;
-    }
-    options.last_at_least(elections - 2);
-    options.add_writers(election_ns);
 }
 
 /// Forwarded proposals arrive late and out of order, while the leader changes several times.
@@ -82,39 +115,6 @@ pub(super) fn late_proposals(options: &mut Options, stream: &mut Stream) {
         let (kind, length_ns) = (stream.pick(&kinds).clone(), stream.with_tail(election_ns));
         options.add_fault(kind, Target::Leader, Trigger::At(from_ns), length_ns);
     }
-}
-
-/// One or several followers at a time wrongly conclude that the leader has exited.
-pub(super) fn false_suspicions(options: &mut Options, stream: &mut Stream) {
-    for _ in 0..stream.between(1, 3) {
-        let from = Trigger::At(stream.between(options.safety_ns / 4, options.safety_ns));
-        for _ in 0..*stream.pick(&[1, 1, options.members]) {
-            options.add_fault(Action::FalseSuspicion, Target::Follower, from.clone(), 0);
-        }
-    }
-}
-
-/// A member applies entries that its disk lacks, and then meets a second fault.
-pub(super) fn bypassed_disk(options: &mut Options, stream: &mut Stream) {
-    options.members = options.members.max(3);
-    let (disk, length_ns) = (options.plan.len(), options.safety_ns / 3);
-    let from_ns = stream.between(length_ns, 2 * length_ns);
-    options.add_fault(
-        Action::StalledDisk,
-        Target::Any,
-        Trigger::At(from_ns),
-        length_ns,
-    );
-    let second = [
-        (Action::PowerLoss, Target::SameAs(disk)),
-        (Action::Reset, Target::SameAs(disk)),
-        (Action::StalledDisk, Target::NotSameAs(disk)),
-        (Action::Crash, Target::Leader),
-        (Action::CutLink, Target::Any),
-    ];
-    let (action, target) = stream.pick(&second).clone();
-    let from = Trigger::At(from_ns + stream.below(length_ns));
-    options.add_fault(action, target, from, length_ns / 3);
 }
 
 /// Some members, or all, behave as etcd and older releases do.

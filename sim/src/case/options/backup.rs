@@ -29,11 +29,7 @@ pub(super) fn backup_case(seed: u64) -> Case {
         return Case::new(seed, options);
     }
     let mut case = Case::sample(seed);
-    if !case
-        .options
-        .actions()
-        .any(|it| matches!(it, Action::Backups { .. }))
-    {
+    if !case.options.has_backups() {
         case.options.add_backups(seed);
     }
     case
@@ -87,6 +83,11 @@ impl Options {
     pub(crate) fn suits_backup_scripts(&self) -> bool {
         let is_idle = self.load.groups.is_empty() && self.plan.len() == 1;
         is_idle && self.members == 3 && self.election() == 10 * HEARTBEAT
+    }
+
+    pub(crate) fn has_backups(&self) -> bool {
+        self.actions()
+            .any(|it| matches!(it, Action::Backups { .. }))
     }
 
     pub(super) fn sample_backups(&mut self, seed: u64) {

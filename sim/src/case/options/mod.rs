@@ -6,6 +6,8 @@
 
 mod availability;
 mod backup;
+mod branch;
+mod normalize;
 mod repair;
 mod space;
 mod suites;
@@ -22,6 +24,9 @@ use crate::runtime::decisions::RandomSources;
 use crate::runtime::network::NetworkOptions;
 use crate::runtime::random::{Purpose, Stream};
 
+pub use branch::Branch;
+pub(crate) use normalize::SAFETY_NS_MIN;
+pub use normalize::{normalize, without_faults};
 pub use suites::Suite;
 
 const MILLISECOND: u64 = 1_000_000;
@@ -51,8 +56,8 @@ const QUOTA_PPM: u32 = 140_000;
 /// The fraction of runs with `--auto-rejoin`, in parts per million.
 const REJOIN_PPM: u32 = 120_000;
 
-/// The fraction of runs with only one faulty member or link at a time, in parts per million.
-const SINGLE_FAULTS_PPM: u32 = 200_000;
+/// The fraction of runs whose workload ends with a stable period, in parts per million.
+const STABLE_PERIOD_PPM: u32 = 970_000;
 
 /// The rate, in operations per second, at which clients send requests in the simulator's benchmark
 /// configuration (`--standard`). Because of faults, only about 20 operations per second complete.
@@ -210,12 +215,6 @@ impl Case {
 
     fn sample_with(seed: u64, has_rejoins: bool) -> Self {
         let mut options = Options::sample(seed);
-        let stream = &mut Stream::new(seed, Purpose::Plan, 33);
-        if !has_rejoins && stream.chance(SINGLE_FAULTS_PPM) {
-            availability::single_faults(&mut options, stream);
-            options.add_finite_disks(seed);
-            return Self::new(seed, options);
-        }
         let policies = options.add_policies(seed);
         options.add_engine_themes(seed);
         if has_rejoins {
@@ -228,6 +227,12 @@ impl Case {
             options.add_setting(Action::SmallBatches);
         }
         options.add_finite_disks(seed);
+        let stream = &mut Stream::new(seed, Purpose::Plan, 33);
+        if stream.chance(STABLE_PERIOD_PPM) {
+            options.add_stable_period(stream);
+        }
+        // Branches and minimized runs are normalized, and must start like this run.
+        normalize(&mut options);
         Self {
             policies,
             ..Self::new(seed, options)
@@ -385,8 +390,12 @@ impl Options {
     /// Returns whether these options inject no faults. Leadership transfers do not count as faults.
     pub(crate) fn is_fault_free(&self) -> bool {
         let network = &self.network;
-        let is_harmless =
-            |fault: &Fault| matches!(fault.action, Action::Transfer | Action::FiniteDisks { .. });
+        let is_harmless = |fault: &Fault| {
+            matches!(
+                fault.action,
+                Action::Transfer | Action::FiniteDisks { .. } | Action::Stabilize
+            )
+        };
         (network.loss_ppm, network.hold, network.bandwidth) == (0, false, 0)
             && network.queue_max == u32::MAX
             && self.disk.stall_ppm == 0

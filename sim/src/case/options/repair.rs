@@ -12,7 +12,7 @@ use crate::runtime::random::{Purpose, Stream};
 const BOOTSTRAP_NS: u64 = 1_300 * MILLISECOND;
 
 /// The damage that any run can have, each kind repeated according to its weight.
-const DAMAGE: [Action; 15] = [
+pub(super) const DAMAGE: [Action; 15] = [
     Action::Rot(RotTarget::Image),
     Action::Rot(RotTarget::Image),
     Action::Rot(RotTarget::Log),

@@ -1,8 +1,8 @@
 //! The sizes of the members' volumes, and the themes in which space or memory runs out.
 
-use super::{Options, themes};
+use super::Options;
 use crate::case::load::Work;
-use crate::case::plan::{Action, FOREVER_NS, Target, Trigger};
+use crate::case::plan::{Action, Target, Trigger};
 use crate::runtime::random::{Purpose, Stream};
 
 /// The fraction of runs with volumes that grow with the data, in parts per million.
@@ -10,18 +10,23 @@ const FINITE_DISKS_PPM: u32 = 750_000;
 /// Their sizes, in percent of the data. A member under pressure is exempt from the deadlines, so
 /// only some volumes are as small as the documented minimum.
 const PERCENTS: [u64; 6] = [220, 300, 600, 1_500, 5_000, 5_000];
+/// The plan for disk space needs entries of at most half its reserve, which is only 32 KiB with the
+/// simulator's WAL segments.
+const VALUE_BYTES_MAX: u64 = 16 << 10;
 /// The fraction of runs in which the workload fills some volumes, in parts per million.
 const SMALL_DISKS_PPM: u32 = 70_000;
 /// The fraction of runs with memory pressure, in parts per million.
 const LOW_MEMORY_PPM: u32 = 50_000;
-/// The fraction of runs in which another program fills a volume after the member has planned a
-/// checkpoint, in parts per million.
-const SUDDEN_FULL_DISK_PPM: u32 = 30_000;
 
 impl Options {
     pub(super) fn add_finite_disks(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Plan, 34);
-        if stream.chance(FINITE_DISKS_PPM) {
+        let fits = self
+            .load
+            .groups
+            .iter()
+            .all(|it| it.value_bytes_max <= VALUE_BYTES_MAX);
+        if stream.chance(FINITE_DISKS_PPM) && fits {
             let percent = *stream.pick(&PERCENTS);
             self.add_setting(Action::FiniteDisks { percent });
         }
@@ -47,12 +52,6 @@ impl Options {
                 Trigger::At(from_ns),
                 length_ns,
             );
-        }
-        if stream.chance(SUDDEN_FULL_DISK_PPM) {
-            themes::checkpoints(self, stream);
-            let after = Trigger::after("checkpoint.started", stream.between(1, 8), FOREVER_NS);
-            let length_ns = stream.with_tail(self.election_ns());
-            self.add_fault(Action::FullDisk(0), Target::Any, after, length_ns);
         }
     }
 

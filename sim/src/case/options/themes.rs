@@ -27,7 +27,6 @@ const THEMES: &[(Theme, u32)] = &[
     (expiring_leases, 50_000),
     (large_values, 30_000),
     (quorum_loss, 30_000),
-    (divergent_log, 25_000),
     (returning_leader, 30_000),
 ];
 
@@ -67,7 +66,7 @@ const EVENTS: &[(&str, u64, Theme)] = &[
 
 /// The kinds of fault that an event can trigger. Restarts come up most often, because they expose
 /// any state that the event left only in memory.
-const REACTIONS: &[&str] = &[
+pub(super) const REACTIONS: &[&str] = &[
     "crash",
     "crash",
     "power-loss",
@@ -85,6 +84,15 @@ const REACTIONS: &[&str] = &[
     "partition",
     "partition",
     "transfer",
+];
+
+/// The kinds of fault that suit every run, but that only the core simulator can inject.
+pub(super) const ENGINE_KINDS: &[&str] = &[
+    "cpu-throttle",
+    "cut-link",
+    "false-suspicion",
+    "other-flags",
+    "retry-storm",
 ];
 
 impl Options {
@@ -118,13 +126,10 @@ impl Options {
     /// Adds the themes that the other test tiers do not use.
     pub(super) fn add_engine_themes(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Plan, 32);
-        let themes: [(Theme, u32); 7] = [
-            (sick_minority, 60_000),
+        let themes: [(Theme, u32); 4] = [
+            (engine_faults, 400_000),
             (super::repair::damaged_values, 20_000),
-            (other_flags, 30_000),
             (availability::late_proposals, 70_000),
-            (availability::false_suspicions, 120_000),
-            (availability::bypassed_disk, 70_000),
             (availability::old_peers, 200_000),
         ];
         for (theme, ppm) in themes {
@@ -315,52 +320,18 @@ fn lagging_follower(options: &mut Options, stream: &mut Stream) {
     }
 }
 
-/// A follower is sick for a long time, while the network and the other disks are fast and reliable.
-fn sick_minority(options: &mut Options, stream: &mut Stream) {
-    options.members = options.members.max(3);
-    options.last_at_least(16);
-    options.remove_background_faults(options.election_ns() / 250);
-    if stream.chance(500_000) {
-        options.plan.clear();
+/// The faults that the other test tiers lack occur at random times.
+fn engine_faults(options: &mut Options, stream: &mut Stream) {
+    for _ in 0..stream.between(1, 3) {
+        let name = *stream.pick(ENGINE_KINDS);
+        let length_ns = options.safety_ns >> stream.pick(&[0, 0, 2, 4]);
+        let action = Action::sample(stream, name, options.members, options.election_ns());
+        let target = stream
+            .pick(&[Target::Any, Target::Any, Target::Leader])
+            .clone();
+        let from = Trigger::At(stream.below(options.safety_ns));
+        options.add_fault(action, target, from, length_ns);
     }
-    let name = *stream.pick(&[
-        "partition",
-        "flap",
-        "pause",
-        "stalled-disk",
-        "slow-links",
-        "lossy-links",
-    ]);
-    let length_ns = options.safety_ns / 2;
-    let kind = Action::sample(stream, name, options.members, length_ns);
-    options.add_early_fault(kind, Target::Follower, length_ns, stream);
-}
-
-fn other_flags(options: &mut Options, stream: &mut Stream) {
-    let from = Trigger::At(stream.below(options.safety_ns / 2));
-    options.add_fault(Action::OtherFlags, Target::Any, from, options.safety_ns / 2);
-}
-
-/// An isolated leader appends many entries that are never committed, and may then need a snapshot.
-fn divergent_log(options: &mut Options, stream: &mut Stream) {
-    options.members = options.members.max(3);
-    options.last_at_least(12);
-    options.load.slow_down(4);
-    checkpoints(options, stream);
-    (
-        options.storage.log_bytes_in_memory_max,
-        options.network.hold,
-    ) = (0, false);
-    // Each client adds one entry to the old leader's log, and then waits for its timeout.
-    options.load.groups.push(Group {
-        clients: 30,
-        think_ns: options.election_ns() * 3 / 2,
-        target: load::Target::Leader,
-        ..Group::of(Work::Put)
-    });
-    let length_ns = stream.between(3, 6) * options.election_ns();
-    options.add_early_fault(ISOLATE, Target::Leader, length_ns, stream);
-    options.react_to("snapshot.installed", 1, stream);
 }
 
 /// Leadership moves several times within one TTL, so it often returns to a former leader.

@@ -404,7 +404,7 @@ pub(super) const ALL: &[Property] = &[
     property(
         "majority.stable",
         "Needless leadership transfer",
-        "With at most one faulty member or link, leadership moves automatically only away from that fault.",
+        "With at most one faulty member or link, leadership moves automatically only away from that fault, and at a limited rate.",
     ),
     property(
         "majority.condition",

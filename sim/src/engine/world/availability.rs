@@ -54,6 +54,7 @@ impl World {
         let process = cx.machines.process_mut(member);
         let now = process.node.availability();
         let before = std::mem::replace(&mut process.availability, now);
+        self.majority.check_move_rate(cx, member, before, now)?;
         if now == before {
             return Ok(());
         }

@@ -28,8 +28,8 @@ pub(crate) enum Event {
     Boot(MemberId, u64),
     /// A message travels between an application and a member, or the application's timer expires.
     Application(Box<super::application::ApplicationEvent>),
-    /// The client with this index starts its next operation.
-    ClientStarts(usize),
+    /// The client with this index starts the operation after this one, unless it already has.
+    ClientStarts(usize, u64),
     /// A request arrives at a member. The fields are the client's index and its operation number.
     RequestArrives(usize, u64),
     /// A client gives up on a request. The fields are the client's index and its operation number.

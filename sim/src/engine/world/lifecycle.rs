@@ -194,6 +194,7 @@ impl World {
         self.reset_channels(member);
         let streams = process.map(|it| it.streams).unwrap_or_default();
         for watcher in streams.into_values() {
+            self.workload.watchers[watcher].on_disconnected();
             self.on_watcher_disconnected(watcher);
         }
     }

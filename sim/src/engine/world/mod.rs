@@ -30,6 +30,7 @@ mod context;
 mod drills;
 mod event;
 mod faults;
+mod feedback;
 mod hash_queries;
 mod healing;
 mod inspection;
@@ -94,6 +95,7 @@ pub use crate::compat::world::*;
 pub use event::StepKind;
 
 pub(crate) use backup::script_name;
+pub(crate) use feedback::{Feedback, Sighting};
 pub(crate) use inspection::Reference;
 
 /// The maximum number of events in a run. A run that exceeds it fails as non-terminating.
@@ -111,6 +113,8 @@ pub struct World {
     rejoins: Rejoins,
     majority: Majority,
     healing: Healing,
+    /// The observer for a guided search.
+    pub(crate) feedback: Option<Feedback>,
 }
 
 /// The result of a simulation run.
@@ -164,6 +168,7 @@ impl World {
             rejoins: Rejoins::new(&cx.setup),
             majority: Majority::new(&cx.setup),
             healing: Healing::new(seed),
+            feedback: None,
             cx,
         };
         world.schedule_initial_events();
@@ -277,7 +282,7 @@ impl World {
         }
         for client in 0..self.workload.clients.len() {
             let pause_ns = self.workload.clients[client].think_time_ns();
-            cx.schedule(pause_ns, Event::ClientStarts(client));
+            cx.schedule(pause_ns, Event::ClientStarts(client, 0));
         }
         for watcher in 0..self.workload.watchers.len() {
             cx.schedule(election_ns, Event::WatcherConnects(watcher));
@@ -323,6 +328,9 @@ impl World {
 
         let continues = self.handle(event)?;
         self.after_step(source)?;
+        if let Some(feedback) = &mut self.feedback {
+            feedback.observe(&mut self.cx, &self.majority, source);
+        }
         Ok(continues && !self.cx.is_over)
     }
 
@@ -335,7 +343,7 @@ impl World {
             }
             Event::Boot(member, incarnation) => self.boot(member, incarnation)?,
             Event::Application(event) => self.on_application_event(*event)?,
-            Event::ClientStarts(client) => self.start_client_operation(client),
+            Event::ClientStarts(client, after) => self.start_client_operation(client, after),
             Event::RequestArrives(client, operation) => {
                 self.on_request_arrival(client, operation)?
             }

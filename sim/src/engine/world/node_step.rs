@@ -106,6 +106,7 @@ impl World {
         let cx = &mut self.cx;
         batching::check_held_proposals(cx, member, now)?;
         self.faults.poll_triggers(cx);
+        self.faults.throttle(cx, member);
         let machine = &cx.machines[&member];
         cx.checks
             .check_watch_streams(now_ns, machine.process(), &self.workload.watchers)?;

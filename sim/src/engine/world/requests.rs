@@ -27,9 +27,9 @@ use crate::check::symptoms::Symptom;
 use crate::check::{contract, show};
 
 impl World {
-    pub(super) fn start_client_operation(&mut self, number: usize) {
+    pub(super) fn start_client_operation(&mut self, number: usize, after: u64) {
         let cx = &mut self.cx;
-        if !cx.is_injecting_faults {
+        if !cx.is_injecting_faults || self.workload.clients[number].operation != after {
             return;
         }
         cx.count("operation");
@@ -37,7 +37,10 @@ impl World {
         let client = &mut self.workload.clients[number];
         let (member, call) = client.start_operation(cx.now_ns, members, leader);
         let operation = client.operation;
-        let timeout_ns = client.stream.with_tail(cx.setup.request_timeout_ns());
+        let timeout_ns = client.stream.with_tail(match client.storm {
+            Some(_) => cx.setup.election_ns() / 20,
+            None => cx.setup.request_timeout_ns(),
+        });
         let latency_ns = client.stream.with_tail(200_000);
         if client.group.work == Work::Register {
             cx.checks.history_invoke(cx.now_ns, client.number, &call);
@@ -107,7 +110,7 @@ impl World {
         cx.recorder.operation_end(client.operation_id(), result);
         let claim = client.on_result(cx.now_ns, call, result);
         let think_time_ns = client.think_time_ns();
-        cx.schedule_after(think_time_ns, Event::ClientStarts(number));
+        cx.schedule_after(think_time_ns, Event::ClientStarts(number, client.operation));
         if let Some(claim) = claim {
             let client = number as u64;
             cx.checks.on_lock_acquired(&cx.machines, client, &claim)?;
@@ -289,7 +292,7 @@ impl World {
         self.majority.check_availability(cx, member, &pending)?;
         cancellation::check_canceled_write(cx, member, ticket, &pending, &result)?;
         let is_fault_free = cx.is_injecting_faults
-            && cx.setup.options.is_fault_free()
+            && cx.setup.is_fault_free
             && cx.checks.were_short.is_empty()
             && self.application.is_none();
         let (checks, machine) = (&mut cx.checks, &cx.machines[&member]);

@@ -34,6 +34,8 @@ pub(crate) struct Setup {
     /// The seed that lowers the batch sizes of the core, or 0.
     sizes_seed: u64,
     pub(super) options: Options,
+    /// Whether the run had no faults before a stable period changed its options.
+    pub(super) is_fault_free: bool,
     pub(super) policies: Policies,
     /// Whether the members run with `--auto-rejoin`.
     pub(super) auto_rejoin: bool,
@@ -70,6 +72,7 @@ impl Setup {
         Self {
             seed,
             auto_rejoin,
+            is_fault_free: options.is_fault_free(),
             volumes: options.actions().filter(is_volume).collect(),
             sizes_seed: if has_small_batches { mix(seed) | 1 } else { 0 },
             options,
@@ -93,6 +96,10 @@ impl Setup {
         let is_off =
             |it| matches!(it, Action::NotAdaptive { members } if machine.number <= members);
         self.options.actions().any(is_off) == machine.has_other_flags
+    }
+
+    pub(super) fn has_pre_vote(&self, machine: &Machine) -> bool {
+        self.options.pre_vote != machine.has_other_flags
     }
 
     pub(super) fn election_ns(&self) -> u64 {
@@ -166,7 +173,7 @@ impl Setup {
             seed: mix(self.seed ^ mix(machine.number ^ machine.incarnation << 8)),
             tick: self.options.tick,
             election_ticks: self.options.election_ticks,
-            pre_vote: self.options.pre_vote != machine.has_other_flags,
+            pre_vote: self.has_pre_vote(machine),
             request_bytes_max: 1 << 20,
             quota_bytes: self.quota_bytes(),
             learners_max: self.learners_max,

@@ -60,7 +60,8 @@ impl World {
             cx.checks.facts.check("space.exit", true, String::new)?;
             cx.checks.were_short.insert(member);
             cx.disturb();
-            self.majority.on_shortage();
+            // Waiting for a checkpoint exceeds only the usual latency.
+            self.majority.end_episode();
         }
         Ok(())
     }

@@ -29,7 +29,7 @@ macro_rules! actions {
         actions!(@pattern $($engine_only)+);
     };
     (@pattern $(
-        $(#[$doc:meta])* $variant:ident $({ $($field:tt)+ })? = $($column:expr),+;
+        $(#[$doc:meta])* $variant:ident $({ $($field:tt)+ })? = $($column:tt $(: $value:expr)?),+;
     )+) => {
         /// Expands to a pattern that matches the actions that only the core simulator implements.
         /// `Action` must be in scope.
@@ -291,5 +291,20 @@ actions! {
             needs_process;
         /// Delays half of the forwarded proposals by up to several election timeouts.
         LateProposals = "late-proposals", "delayed proposals", "for", Interval, targets_all;
+        /// Pauses the process for up to `delay` after each step of its node, as a CPU limit does.
+        CpuThrottle { delay: Duration(1_000) => Fixed(10 * MS) }
+            = "cpu-throttle", "CPU throttling", "on", Interval, needs_process,
+            sample: Some(|it| Action::CpuThrottle {
+                delay: (it.length_ns >> it.stream.below(7)).max(1_000),
+            });
+        /// Makes every client send its next `requests` to the target, with very short timeouts.
+        RetryStorm { requests: Count(1, 1_000) => Fixed(8) }
+            = "retry-storm", "retry storm", "on", Instant, needs_process,
+            sample: Some(|it| Action::RetryStorm { requests: *it.stream.pick(&[2, 6, 16]) });
+        /// Makes the network and the disks reliable and fast. Injected faults stay in place.
+        Stabilize = "stabilize", "stable period", "for", Instant, targets_all;
+        /// Makes the clients, the links and the machines skip this many random values.
+        Reseed { skip: Count(1, 1_000) => Between(1, 1_000) }
+            = "reseed", "new random choices", "for", Instant, targets_all;
     }
 }

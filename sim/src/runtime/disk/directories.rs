@@ -4,6 +4,7 @@
 //! has been synced. Until then, each change may or may not survive a power loss, independently of
 //! the others.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::content::{Content, Survival};
@@ -44,6 +45,8 @@ pub(super) struct Tree {
     next_inode: Inode,
     /// Directory changes that are not durable yet, oldest first.
     pending: Vec<Change>,
+    /// Cached because every node step needs it.
+    bytes_used: OnceCell<usize>,
 }
 
 impl Tree {
@@ -53,6 +56,7 @@ impl Tree {
             items: BTreeMap::from([(ROOT, root)]),
             next_inode: ROOT + 1,
             pending: Vec::new(),
+            bytes_used: OnceCell::new(),
         }
     }
 
@@ -78,6 +82,7 @@ impl Tree {
     }
 
     pub(super) fn file_mut(&mut self, inode: Inode) -> Option<&mut Content> {
+        self.bytes_used.take();
         match self.items.get_mut(&inode)? {
             Item::File(content) => Some(content),
             Item::Directory(_) => None,
@@ -86,10 +91,12 @@ impl Tree {
 
     /// Returns the total size of all files that are reachable by a path.
     pub(super) fn bytes_used(&self) -> usize {
-        let files = self.reachable().into_iter();
-        files
-            .filter_map(|inode| Some(self.file(inode)?.current().len()))
-            .sum()
+        *self.bytes_used.get_or_init(|| {
+            let files = self.reachable().into_iter();
+            files
+                .filter_map(|inode| Some(self.file(inode)?.current().len()))
+                .sum()
+        })
     }
 
     fn directory(&self, inode: Inode) -> Option<&Directory> {
@@ -156,6 +163,7 @@ impl Tree {
     /// Simulates a power loss, which keeps a random subset of the pending directory changes and
     /// unsynced sectors. Returns the number of torn sectors.
     pub(super) fn lose_power(&mut self, stream: &mut Stream, torn_ppm: u32) -> u64 {
+        self.bytes_used.take();
         let pending = std::mem::take(&mut self.pending);
         let survival = Survival::sample(stream, pending.len() as u64);
         let mut survivors = Vec::new();
@@ -208,6 +216,7 @@ impl Tree {
     }
 
     pub(super) fn contents_mut(&mut self) -> impl Iterator<Item = &mut Content> {
+        self.bytes_used.take();
         self.items.values_mut().filter_map(|item| match item {
             Item::File(content) => Some(content),
             Item::Directory(_) => None,
@@ -236,6 +245,7 @@ impl Tree {
         }
         Self {
             items,
+            bytes_used: OnceCell::new(),
             next_inode: self.next_inode,
             pending: Vec::new(),
         }
@@ -272,6 +282,7 @@ impl Tree {
     }
 
     fn change(&mut self, entries: Vec<(Inode, String, Option<Inode>)>) {
+        self.bytes_used.take();
         for (parent, name, inode) in &entries {
             if let Some(Item::Directory(directory)) = self.items.get_mut(parent) {
                 set(&mut directory.current, name, *inode);

@@ -237,6 +237,10 @@ impl Network {
         }
     }
 
+    pub(crate) fn streams(&mut self) -> impl Iterator<Item = &mut Stream> {
+        self.links.values_mut().map(|link| &mut link.stream)
+    }
+
     /// Sets the typical one-way latency of all later messages.
     pub(crate) fn set_delay(&mut self, delay_ns: u64) {
         self.options.delay_ns = delay_ns;

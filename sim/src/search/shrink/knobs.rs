@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::passes::SAFETY_NS_MIN;
 use crate::case::load::Work;
-use crate::case::options::Options;
+use crate::case::options::{Options, SAFETY_NS_MIN};
 use crate::case::plan::{Action, Trigger};
 
 const MILLISECOND: u64 = 1_000_000;
@@ -136,7 +135,7 @@ impl Knob {
             candidates.extend([number * 10, number * 4, number * 2]);
         }
         if number <= 20 {
-            candidates.push(number - 1); // For a small count, one less is a significant step.
+            candidates.push(number.saturating_sub(1)); // For a small count, one less is a significant step.
         }
         let candidates = candidates.into_iter().map(|it| match it {
             // Round each candidate to two significant digits, so that the generated scenario file

@@ -2,11 +2,12 @@
 //! way.
 //!
 //! The shrinker changes a run's inputs (its options and seed), never its recorded events, so every
-//! candidate is a complete run and valid by construction. Each pass in `passes.rs` proposes simpler
-//! candidates, the most aggressive first. The shrinker accepts the first candidate that violates
-//! the same property with a similar message (see [`Failure::is_equivalent`]). Any change can shift
-//! the timing that the failure needs, so each candidate is tried with the current seed and a few
-//! other seeds.
+//! candidate is a complete run and valid by construction. A candidate must violate the same
+//! property with a similar message (see [`Failure::is_equivalent`]). Two stages alternate:
+//!
+//! - A random walk over the variants in `leaps.rs` shortens the run.
+//! - The passes in `passes.rs` simplify its scenario, one change at a time. Any change can shift
+//!   the timing that the failure needs, so each is tried with the current seed and a few others.
 //!
 //! A candidate is simpler if it has fewer events, or if its scenario file is shorter and it has
 //! only slightly more events.
@@ -15,8 +16,8 @@
 //! order wins, and the limit on the work counts simulated events instead of time.
 
 mod knobs;
+mod leaps;
 mod passes;
-mod speedups;
 #[cfg(test)]
 mod tests;
 
@@ -28,23 +29,15 @@ use crate::runtime::budget::Budget;
 use crate::runtime::decisions::RandomSources;
 use crate::scenario::write::write;
 
+pub use crate::case::options::{normalize, without_faults};
 pub use crate::search::parallel::parallel_map;
-pub use passes::{normalize, without_faults};
 
-/// The approximate budget of simulated events for one candidate (a simplified test case). A
-/// candidate is run with several seeds, and those runs share the budget.
-const EVENTS_PER_CASE: u64 = 200_000;
-/// The minimum number of seeds with which each candidate is run. `SEEDS_MAX` is the maximum.
-const SEEDS_MIN: u64 = 4;
-const SEEDS_MAX: u64 = 64;
-/// The shrinker runs each simplified test case with several seeds. If a full round of
-/// simplifications makes no progress, the shrinker multiplies the number of seeds by this factor.
-const SEEDS_GROWTH: u64 = 4;
-/// The maximum number of seeds that are run to estimate a test case's failure rate.
-const SAMPLE_SEEDS: u64 = 30;
-/// The shrinker reruns a failing test case with other seeds, to find a seed that fails sooner. This
-/// is the budget for one such search, in simulated events.
-const EVENTS_PER_SEARCH: u64 = 3_000_000;
+/// The random walk ends after this many variants without a clearly shorter run.
+const VARIANTS_MIN: u64 = 300;
+/// A round without progress doubles that number and the seeds per candidate, up to this factor.
+const EFFORT_MAX: u64 = 16;
+/// The number of seeds that are run to estimate a test case's failure rate.
+const SAMPLE_SEEDS: u64 = 8;
 /// The number of other seeds to try if a failure no longer reproduces with its original seed. That
 /// can happen because the shrinker, which minimizes a failing run, first adjusts the run's options
 /// to values that a scenario file can express.
@@ -54,7 +47,7 @@ const REPRODUCTION_SEEDS: u64 = 300;
 const FAULT_FREE_EVENTS_FACTOR: u64 = 3;
 /// The maximum number of rounds of shrinking. Each round applies every pass in `passes::PASSES`
 /// once.
-const ROUNDS_MAX: usize = 12;
+const ROUNDS_MAX: usize = 16;
 
 /// The result of one run of a test case during shrinking.
 #[derive(Clone, Debug)]
@@ -173,6 +166,7 @@ impl Shrinker<'_> {
         let search = Search {
             events_min: found.events,
             budget: Budget::new(self.events_max, self.is_stopped),
+            variants: 0,
             shrinker: self,
         };
         search.run(found)
@@ -184,35 +178,56 @@ struct Search<'s, 'a> {
     shrinker: &'s mut Shrinker<'a>,
     /// The event count of the shortest failing run that the search has accepted so far.
     events_min: u64,
+    /// The number of the next variant of the random walk.
+    variants: u64,
     budget: Budget<'a>,
 }
 
 impl Search<'_, '_> {
     fn run(mut self, found: Failing) -> Failing {
         let mut best = self.try_without_faults(found);
-        // The shrinker tests each simplified version of the failing case with up to `seeds_max`
-        // seeds. If the failure is easy to reproduce, start with a low `seeds_max`, which is enough
-        // to find most simplifications. The loop below raises `seeds_max` when it makes no
-        // progress. The case is smaller by then, so the extra runs are cheap.
-        let mut seeds_max = match self.seeds_per_candidate(&best) <= 2 * SEEDS_MIN {
-            true => SEEDS_MIN,
-            false => SEEDS_MAX,
-        };
+        let mut effort = 1;
         for _ in 0..ROUNDS_MAX {
-            let (events, bytes) = (best.events, text_bytes(&best.case));
-            best = self.try_other_seeds(best, seeds_max);
+            let events = self.events_min;
+            best = self.walk(best, VARIANTS_MIN * effort);
             for pass in passes::PASSES {
-                best = self.apply_pass(best, *pass, seeds_max);
+                best = self.apply_pass(best, *pass, effort - 1);
             }
-            let is_stuck = best.events == events && text_bytes(&best.case) == bytes;
-            if self.budget.is_spent() || is_stuck && seeds_max >= SEEDS_MAX {
+            if self.events_min > events * 3 / 4 {
+                effort *= 2;
+            }
+            if self.budget.is_spent() || effort > EFFORT_MAX {
                 break;
             }
-            if is_stuck {
-                seeds_max *= SEEDS_GROWTH;
+        }
+        best
+    }
+
+    /// Moves from variant to variant while they fail, until `tries` in a row bring no clear gain.
+    /// The walk may pass through slightly longer runs, and so drifts to cases that fail more often.
+    fn walk(&mut self, mut best: Failing, tries: u64) -> Failing {
+        let (budget, run) = (self.budget.share(70), self.shrinker.run);
+        let (mut current, mut end) = (best.clone(), self.variants + tries);
+        loop {
+            let (first, events_max) = (self.variants, self.events_min * 5 / 4);
+            let found = budget.find_first(self.shrinker.jobs, end - first, |number| {
+                let (case, events_max) = leaps::variant(&current, first + number, events_max);
+                let trial = run(&case, events_max);
+                Failing::matching(case, trial, &best.failure)
+            });
+            let Some((number, failing)) = found else {
+                self.variants = end;
+                return best;
+            };
+            (current, self.variants) = (failing, first + number + 1);
+            if current.events < self.events_min * 9 / 10 {
+                end = self.variants + tries;
+            }
+            // A small gain is not worth a scenario that the passes have not simplified.
+            if current.events < self.events_min * 19 / 20 {
+                best = self.accept(current.clone());
             }
         }
-        self.try_other_seeds(best, SEEDS_MAX)
     }
 
     /// Tries to reproduce the failure without any faults, even if that takes a longer run.
@@ -225,13 +240,12 @@ impl Search<'_, '_> {
             return found;
         };
         let events_max = found.events * FAULT_FREE_EVENTS_FACTOR + 1_000;
-        let seeds = (EVENTS_PER_SEARCH / events_max).clamp(SEEDS_MIN, SAMPLE_SEEDS);
         // Leave most of a small budget for the other passes.
         let failing_runs = |case: &Case| {
             let failing_runs = self
                 .budget
-                .share(10)
-                .map(self.shrinker.jobs, seeds, |seed| {
+                .share(2)
+                .map(self.shrinker.jobs, SAMPLE_SEEDS, |seed| {
                     let case = case.with_seed(seed);
                     let trial = (self.shrinker.run)(&case, events_max);
                     Failing::matching(case, trial, &found.failure)
@@ -254,14 +268,10 @@ impl Search<'_, '_> {
     /// Shrinks the failing test case `best`, and returns the result. The `pass` function generates
     /// simpler variants of `best`. The first variant that reproduces the failure becomes the new
     /// `best`. This repeats until no variant reproduces the failure.
-    fn apply_pass(&mut self, mut best: Failing, pass: passes::Pass, seeds_max: u64) -> Failing {
+    fn apply_pass(&mut self, mut best: Failing, pass: passes::Pass, seeds: u64) -> Failing {
         if self.budget.is_spent() {
             return best;
         }
-        let seeds = match seeds_max {
-            SEEDS_MIN => SEEDS_MIN,
-            more => self.seeds_per_candidate(&best).min(more),
-        };
         let mut next = 0;
         loop {
             let mut candidates = pass(&best);
@@ -285,41 +295,6 @@ impl Search<'_, '_> {
         self.events_min = smaller.events.min(self.events_min);
         (self.shrinker.tell)(&smaller);
         smaller
-    }
-
-    /// Returns how many seeds to run when checking whether a simplified test case still fails.
-    /// `best` is the smallest failing case so far. The lower its failure rate is, the more seeds
-    /// are needed.
-    fn seeds_per_candidate(&self, best: &Failing) -> u64 {
-        let seeds = (EVENTS_PER_CASE / best.events.max(1)).clamp(SEEDS_MIN, SAMPLE_SEEDS);
-        let failed = self
-            .budget
-            .share(10)
-            .map(self.shrinker.jobs, seeds, |seed| {
-                let trial = (self.shrinker.run)(&best.case.with_seed(seed), best.events * 2);
-                trial.fails_like(&best.failure)
-            });
-        let seeds = failed.len() as u64;
-        let failed = failed.into_iter().filter(|failed| *failed).count() as u64;
-        let seeds_max = EVENTS_PER_CASE / self.events_min.max(1);
-        (3 * seeds / (failed + 1)).clamp(SEEDS_MIN, seeds_max.clamp(SEEDS_MIN, SEEDS_MAX))
-    }
-
-    /// Searches for a shorter failing run by trying many other seeds. `best` is the smallest
-    /// failing run so far. The seeds are tried with its settings, and with variants that have fewer
-    /// faults. A new run replaces `best` only if it fails after far fewer events.
-    fn try_other_seeds(&mut self, mut best: Failing, seeds_max: u64) -> Failing {
-        let events_max = EVENTS_PER_SEARCH * seeds_max / SEEDS_MAX;
-        let seeds = |events: u64| (events_max / events.max(1)).clamp(20, 400);
-        while let Some((_, smaller)) = self.try_candidates(
-            &best,
-            self.events_min * 3 / 4,
-            &passes::aggressive_candidates(&best),
-            seeds(self.events_min),
-        ) {
-            best = self.accept(smaller);
-        }
-        best
     }
 
     /// Finds the first test case in `candidates` that is simpler than `best` and fails in the same

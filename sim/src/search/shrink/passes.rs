@@ -6,17 +6,13 @@ use std::time::Duration;
 use quorate_core::policy::Policies;
 use quorate_sim_search::chunks;
 
+use super::Failing;
 use super::knobs::Knob;
-use super::{Failing, speedups};
-use crate::case::load::{Group, SessionWork, Target as ClientTarget, Work};
-use crate::case::options::{Case, Options};
-use crate::case::plan::{Action, Direction, Fault, Shape, Subject, Target, Trigger};
+use crate::case::load::{Group, Target as ClientTarget, Work};
+use crate::case::options::{Case, Options, normalize, without_faults};
+use crate::case::plan::{Action, Direction, Shape, Target, Trigger};
 use crate::runtime::decisions::{RandomSources, SOURCES};
 use crate::scenario::plain;
-
-/// The lower bound for `Options::safety_ns`. That option sets how long a run's workload and fault
-/// injection last.
-pub(super) const SAFETY_NS_MIN: u64 = 100_000_000;
 
 /// A shrinking pass: a function that returns simpler variants (candidates) of the current failing
 /// case.
@@ -29,111 +25,12 @@ pub(super) const PASSES: &[Pass] = &[
     default_settings,
     fewer_policies,
     fewer_groups,
-    speedups::fill_storage_sooner,
-    speedups::extend_workload,
-    speedups::scale_times_down,
-    speedups::shift_faults_earlier,
     fewer_members,
     fewer_random_sources,
     simpler_work,
     simpler_faults,
-    speedups::merge_clients_and_ticks,
     smaller_numbers,
 ];
-
-/// Normalizes `options` so that a scenario file can express them: drops faults that cannot occur,
-/// and resets unused settings.
-pub fn normalize(options: &mut Options) {
-    options.crash_point = None;
-    options.safety_ns = options.safety_ns.max(SAFETY_NS_MIN);
-    for group in &mut options.load.groups {
-        if let Work::Lease(session) = &mut group.work {
-            session.hold_ns = SessionWork::DEFAULT.hold_ns; // The lease workload ignores this.
-        }
-    }
-    let (members, safety_ns) = (options.members, options.safety_ns);
-    let is_valid = |fault: &Fault| {
-        let shape = match fault.action {
-            Action::Partition(shape, _) | Action::Flap(shape, ..) => shape,
-            _ => Shape::Isolate,
-        };
-        let fits = match shape {
-            Shape::Split(size) => 0 < size && size < members,
-            Shape::Bridge => members >= 3,
-            _ => true,
-        };
-        let is_late = matches!(fault.from, Trigger::At(at_ns) if at_ns >= safety_ns);
-        fits && !is_late
-    };
-    let keeps: Vec<_> = options.plan.iter().map(is_valid).collect();
-    options.plan = without_faults(&options.plan, |index| !keeps[index]);
-    for fault in &mut options.plan {
-        if fault.action.spec().targets_all {
-            fault.target = Target::Any;
-        }
-        if fault.action.is_setting() {
-            fault.from = Trigger::At(0);
-        }
-        if !fault.action.spec().duration.is_configurable() {
-            fault.until = Trigger::At(0);
-        } else if fault.until == Trigger::At(0) {
-            fault.until = Trigger::At(1);
-        }
-        if matches!(fault.target, Target::Member(number) if number > members) {
-            fault.target = Target::Any;
-        }
-    }
-}
-
-/// Returns the fault schedule `plan` without the faults whose index satisfies `is_removed`.
-///
-/// A remaining fault B can refer to a removed fault A in two ways:
-///
-/// - If B's target is "the same member as A", B gets A's own `target` instead.
-/// - If B's start or end condition refers to A, B is removed too.
-pub fn without_faults(plan: &[Fault], is_removed: impl Fn(usize) -> bool) -> Vec<Fault> {
-    let mut kept: Vec<Fault> = Vec::new();
-    // Maps each fault's old index to its new index, or to `None` if it was removed.
-    let mut indexes: Vec<Option<usize>> = Vec::new();
-    for (index, fault) in plan.iter().enumerate() {
-        indexes.push((!is_removed(index)).then_some(kept.len()));
-        if is_removed(index) {
-            continue;
-        }
-        let mut fault = fault.clone();
-        while let Target::SameAs(other) = fault.target {
-            if let Some(Some(new_index)) = indexes.get(other) {
-                fault.target = Target::SameAs(*new_index);
-                break;
-            }
-            fault.target = plan[other].target.clone();
-        }
-        if let Target::NotSameAs(other) = fault.target {
-            fault.target = indexes[other].map_or(Target::Any, Target::NotSameAs);
-        }
-        if remap_trigger(&mut fault.from, &indexes) && remap_trigger(&mut fault.until, &indexes) {
-            kept.push(fault);
-        } else {
-            indexes[index] = None;
-        }
-    }
-    kept
-}
-
-/// Updates the fault indexes in the condition of `trigger` after faults were removed from the list.
-/// `indexes` maps each old index to the new one. Returns `false` if the condition refers to a
-/// removed fault.
-fn remap_trigger(trigger: &mut Trigger, indexes: &[Option<usize>]) -> bool {
-    let Trigger::When { predicate, .. } = trigger else {
-        return true;
-    };
-    let terms = predicate.comparisons.iter_mut();
-    let mut terms = terms.flat_map(|it| [&mut it.left, &mut it.right]);
-    terms.all(|term| match &mut term.shown {
-        Some((Subject::TargetOf(fault), _)) => indexes[*fault].map(|new| *fault = new).is_some(),
-        _ => true,
-    })
-}
 
 /// Returns a copy of the failing test case with `change` applied to its options. The options are
 /// then normalized, which drops faults that cannot occur and resets unused settings. Returns `None`
@@ -164,33 +61,6 @@ fn fewer_faults(failing: &Failing) -> Vec<Case> {
         .collect()
 }
 
-/// Returns test cases that the caller runs with many seeds, to find a shorter run that reproduces a
-/// rare failure. The cases are:
-///
-/// - The failing case, unchanged.
-/// - The failing case without any faults.
-/// - For each kind of fault in the failing case, a variant that keeps only the faults of that kind.
-///
-/// All of them keep the settings, such as `--auto-rejoin`, without which many faults do nothing.
-pub(super) fn aggressive_candidates(failing: &Failing) -> Vec<Case> {
-    let plan = &failing.case.options.plan;
-    let faults = plan.iter().filter(|it| !it.action.is_setting());
-    let mut kinds: Vec<_> = faults.map(|it| it.action.name()).collect();
-    kinds.sort_unstable();
-    kinds.dedup();
-    let only = kinds.into_iter().filter_map(|kind| {
-        candidate(failing, |options| {
-            let is_other = |it: &Fault| !it.action.is_setting() && it.action.name() != kind;
-            options.plan = without_faults(plan, |index| is_other(&plan[index]));
-        })
-    });
-    let none = candidate(failing, |options| {
-        options.plan.retain(|it| it.action.is_setting())
-    });
-    let all = [failing.case.clone()].into_iter();
-    all.chain(none).chain(only).collect()
-}
-
 /// Returns a copy of the failing case that keeps the workload but has no faults. The copy also uses
 /// the default clock, network and disk settings.
 pub(super) fn fault_free(failing: &Failing) -> Option<Case> {
@@ -209,7 +79,7 @@ pub(super) fn fault_free(failing: &Failing) -> Option<Case> {
 /// `defaults`.
 type ResetSetting = fn(&mut Options, &Options);
 
-const RESETS: &[ResetSetting] = &[
+pub(super) const RESETS: &[ResetSetting] = &[
     |options, defaults| options.quota_room_bytes = defaults.quota_room_bytes,
     |options, defaults| options.comparisons.at_start = defaults.comparisons.at_start,
     |options, defaults| options.comparisons.everything = defaults.comparisons.everything,

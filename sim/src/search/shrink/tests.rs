@@ -184,3 +184,20 @@ fn storage_thresholds_shrink_to_trigger_sooner() {
         minimized.events
     );
 }
+
+#[test]
+fn every_random_variant_can_be_written_as_a_scenario() {
+    for seed in 0..100 {
+        let mut current = Failing {
+            case: Case::sample(seed),
+            ..failing(0)
+        };
+        for step in 0..5 {
+            current.case = leaps::variant(&current, seed * 5 + step, 10_000).0;
+            let text = write("x", "", &current.case);
+            let read = scenario::Scenario::parse("x.toml", &text)
+                .unwrap_or_else(|it| panic!("{it}\n{text}"));
+            assert_eq!(write("x", "", &read.sample(current.case.seed)), text);
+        }
+    }
+}

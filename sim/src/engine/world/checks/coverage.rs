@@ -22,6 +22,8 @@ pub(crate) struct Coverage {
     /// The counters by name. Using a `HashMap` does not break determinism, because no behavior
     /// depends on its iteration order.
     counts: HashMap<&'static str, u64, BuildHasherDefault<NameHasher>>,
+    /// The events since a guided search last looked, or `None` without such a search.
+    pub(crate) recent: Option<Vec<&'static str>>,
     /// The number of membership changes observed so far.
     membership_changes: usize,
     /// The most recently elected leader.
@@ -36,6 +38,9 @@ pub(crate) struct Coverage {
 impl Coverage {
     pub(crate) fn count(&mut self, kind: &'static str) {
         *self.counts.entry(kind).or_default() += 1;
+        if let Some(recent) = &mut self.recent {
+            recent.push(kind);
+        }
     }
 
     /// Returns `is_exempt`, and counts the skipped check as `kind` if it is true. Every such name

@@ -41,7 +41,7 @@ pub(crate) struct Timeliness {
     pub(crate) health: Health,
     /// The end of the last message or WAL operation that took longer than `outlier_ns`.
     pub(crate) delayed_until_ns: u64,
-    outlier_ns: u64,
+    pub(crate) outlier_ns: u64,
     leases: LeaseTimers,
     /// The timers of each member's latest process.
     pub(super) processes: MemberMap<ProcessTimers>,

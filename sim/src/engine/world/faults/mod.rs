@@ -9,6 +9,7 @@ mod data_loss;
 mod events;
 mod links;
 pub(super) mod state;
+mod timing;
 mod triggers;
 mod unplanned;
 
@@ -89,6 +90,12 @@ impl World {
         let (fault, machine) = (&mut faults.states[number], &mut cx.machines[&member]);
         match *action {
             Action::Crash | Action::PowerLoss => {
+                // A message that has not left the machine yet is lost with the process.
+                for peer in cx.machines.peers_of(member) {
+                    if fault.stream.chance(400_000) {
+                        cx.network.reset(member, peer);
+                    }
+                }
                 match action {
                     Action::Crash => self.crash(member),
                     _ => self.power_off(member),
@@ -191,6 +198,10 @@ impl World {
                     it.set_memory_pressure(now_ns, pressure)
                 });
             }
+            Action::CpuThrottle { .. } => faults.throttles.push(number),
+            Action::RetryStorm { requests } => self.start_retry_storm(member, requests)?,
+            Action::Stabilize => self.stabilize(),
+            Action::Reseed { skip } => self.reseed(skip),
             Action::CutLink => return Ok(faults.cut_link(cx, number, member)),
             Action::FalseSuspicion => {
                 return Ok(availability::report_false_exit(cx, member));
@@ -264,8 +275,8 @@ impl World {
         Ok(replaced.is_ok())
     }
 
-    /// Advances a multi-step fault: restarts the next member of a rolling restart, or toggles a
-    /// flapping partition.
+    /// Advances a multi-step fault: restarts the next member of a rolling restart, toggles a
+    /// flapping partition, or resumes a throttled process.
     pub(super) fn step_fault(&mut self, number: usize) {
         let fault = &mut self.faults.states[number];
         if fault.stage != FaultStage::Active {
@@ -297,7 +308,11 @@ impl World {
                     self.cx.schedule_after(period_ns, Event::FaultSteps(number));
                 }
             }
-            _ => unreachable!("only flapping partitions and rolling restarts have steps"),
+            Action::CpuThrottle { .. } => {
+                let member = fault.member();
+                self.end_throttled_pause(member);
+            }
+            _ => unreachable!("no other fault has steps"),
         }
     }
 
@@ -339,6 +354,10 @@ impl World {
                 cx.drive(member, |it, now_ns| {
                     it.set_memory_pressure(now_ns, MemoryPressure::None)
                 });
+            }
+            Action::CpuThrottle { .. } => {
+                self.faults.throttles.retain(|it| *it != number);
+                self.end_throttled_pause(member);
             }
             Action::SlowDisk(_) => machine.disk_delay_factor = 1,
             Action::StalledDisk => machine.stalled_until_ns = now_ns,

@@ -5,7 +5,8 @@ use quorate_core::types::MemberId;
 
 use crate::case::plan::{Action, Fault, Target, Trigger};
 use crate::engine::world::machine::Machines;
-use crate::runtime::random::{Purpose, Stream};
+use crate::runtime::names::hash_name;
+use crate::runtime::random::{Purpose, Stream, mix};
 
 /// The runtime state of all faults that were planned for the run, in the planned order.
 pub(crate) struct Faults {
@@ -15,6 +16,8 @@ pub(crate) struct Faults {
     pub(super) conditional: Vec<usize>,
     /// The indexes in `states` of the faults that will start after an event.
     pub(super) awaiting_events: Vec<usize>,
+    /// The indexes in `states` of the active `cpu-throttle` faults.
+    pub(super) throttles: Vec<usize>,
 }
 
 /// The runtime state of one planned fault.
@@ -52,7 +55,7 @@ impl Faults {
     pub(crate) fn new(seed: u64, plan: &[Fault]) -> Self {
         let state = |(number, fault): (usize, &Fault)| FaultState {
             plan: fault.clone(),
-            stream: Stream::new(seed, Purpose::Faults, number as u64 + 1),
+            stream: Stream::new(seed, Purpose::Faults, stream_number(fault, &plan[..number])),
             target: None,
             incarnation: 0,
             stage: match fault.action.is_setting() {
@@ -69,6 +72,7 @@ impl Faults {
         };
         Self {
             states: plan.iter().enumerate().map(state).collect(),
+            throttles: Vec::new(),
             conditional: waiting(|it| matches!(it, Trigger::When { .. })),
             awaiting_events: waiting(|it| matches!(it, Trigger::Event { .. })),
         }
@@ -162,4 +166,13 @@ impl Faults {
             Target::NotSameAs(_) => others_than(earlier_target),
         }
     }
+}
+
+/// Numbers a fault's random stream without using its position, so that adding or removing other
+/// faults does not change its choices.
+fn stream_number(fault: &Fault, earlier: &[Fault]) -> u64 {
+    let key = |it: &Fault| (it.action.name(), it.from.latest_ns());
+    let (name, from_ns) = key(fault);
+    let twins = earlier.iter().filter(|it| key(it) == (name, from_ns));
+    (mix(hash_name(name) ^ from_ns) >> 40) + twins.count() as u64
 }

@@ -5,6 +5,7 @@
 //! leader, and must respond to requests, including lease renewals. `single_fault` has the tighter
 //! bounds for one fault, which may also hit the leader.
 
+mod move_rate;
 mod single_fault;
 
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use quorate_proto::raftpb::{Message, MessageType};
 
 use super::Context;
 use super::event::Event;
-use super::setup::Setup;
+use super::setup::{OUTLIER_DELAYS, Setup};
 use crate::case::plan::Action;
 use crate::check::outcome::Checked;
 use crate::check::show;
@@ -54,13 +55,16 @@ pub(crate) struct Majority {
     /// The number of attempts to depose a running leader automatically, and when the rate limit
     /// must have let go of them.
     moves: (u32, u64),
+    last_move: Option<move_rate::Move>,
+    had_slow_disk: bool,
+    /// The time by which the delays from before the stable period have passed.
+    stable_ns: u64,
     episode: Option<Episode>,
 }
 
 struct Sickness {
-    machine: u64,
-    /// Whether the fault only delays operations, so that the machine recovers when those are done.
-    only_delays: bool,
+    /// The number of the sick machine, or `None` if the fault affects all of them.
+    machine: Option<u64>,
     is_active: bool,
 }
 
@@ -69,8 +73,7 @@ impl Majority {
     pub(super) fn new(setup: &Setup) -> Self {
         let (options, delay_ns) = (&setup.options, setup.typical_delay_ns());
         let network = options.network;
-        let is_checked = options.pre_vote
-            && options.election_ticks >= 5
+        let is_checked = options.election_ticks >= 5
             && (network.loss_ppm, options.disk.stall_ppm) == (0, 0)
             && (network.bandwidth, network.queue_max) == (0, u32::MAX)
             && delay_ns * DELAYS_PER_ELECTION_MIN <= setup.election_ns();
@@ -79,6 +82,33 @@ impl Majority {
             delay_ns,
             ..Self::default()
         }
+    }
+
+    /// Enables the checks for a stable period, whose delays `cx` already has.
+    pub(super) fn on_stabilized(&mut self, cx: &mut Context) {
+        let timeliness = &mut cx.checks.timeliness;
+        if !self.is_checked {
+            self.stable_ns = timeliness
+                .delayed_until_ns
+                .max(cx.now_ns + timeliness.outlier_ns);
+        }
+        Self {
+            is_checked: self.is_checked,
+            delay_ns: self.delay_ns,
+            ..
+        } = Self::new(&cx.setup);
+        timeliness.outlier_ns = OUTLIER_DELAYS * self.delay_ns;
+        // The bounds for a single fault do not allow for the earlier, longer delays.
+        self.voters.clear();
+    }
+
+    /// Returns whether `member` currently counts as a healthy voter.
+    pub(super) fn includes(&self, cx: &Context, member: MemberId) -> bool {
+        self.voters.get(&member).is_some_and(|it| it.1 <= cx.now_ns)
+    }
+
+    pub(super) fn has_single_fault(&self) -> bool {
+        self.episode.is_some()
     }
 
     /// Records a request that a running member is about to receive.
@@ -139,7 +169,13 @@ impl Majority {
                 self.yielded_term = self.yielded_term.max(message.term);
                 self.voters.clear();
             }
-            Ok(MessageType::MsgVote) => self.on_candidate(cx, from, message.term),
+            Ok(MessageType::MsgVote) => {
+                // Without pre-vote, a member that has lost contact may depose the leader.
+                if !cx.setup.has_pre_vote(&cx.machines[&from]) && !self.includes(cx, from) {
+                    self.voters.clear();
+                }
+                self.on_candidate(cx, from, message.term)
+            }
             _ => {}
         }
     }
@@ -150,8 +186,10 @@ impl Majority {
         self.drop_unhealthy_voters(cx);
         let (members, options) = (cx.machines.members(), &cx.setup.options);
         let is_steady = |id: &MemberId| {
-            let voter = self.voters.get(id);
-            voter.is_some_and(|it| it.1 <= cx.now_ns) && cx.setup.is_adaptive(&cx.machines[id])
+            let machine = &cx.machines[id];
+            self.includes(cx, *id)
+                && cx.setup.is_adaptive(machine)
+                && cx.setup.has_pre_vote(machine)
         };
         // Reordered messages wait for a heartbeat, and small batches limit the throughput.
         let is_prompt = (options.network.repeat_ppm, options.network.overtake_ppm) == (0, 0)
@@ -170,9 +208,11 @@ impl Majority {
         steady_leader: Option<MemberId>,
     ) {
         match action {
-            // A member without pre-vote may depose the leader, and late proposals hit every member.
-            Action::OtherFlags | Action::LateProposals => self.is_checked = false,
+            Action::Reseed { .. } => return,
             Action::CutLink
+            | Action::OtherFlags
+            | Action::RetryStorm { .. }
+            | Action::Stabilize
             | Action::FalseSuspicion
             | Action::Crash
             | Action::PowerLoss
@@ -185,13 +225,11 @@ impl Majority {
             | Action::WallJump(_) => {}
             _ => {
                 let sickness = Sickness {
-                    machine: cx.machines[&target].number,
-                    only_delays: matches!(
-                        action,
-                        Action::SlowDisk(_) | Action::StalledDisk | Action::SlowLinks(_)
-                    ),
-                    is_active: true,
+                    machine: (*action != Action::LateProposals)
+                        .then(|| cx.machines[&target].number),
+                    is_active: !action.is_momentary(),
                 };
+                self.had_slow_disk |= matches!(action, Action::SlowDisk(_));
                 self.sick.insert(number, sickness);
             }
         }
@@ -241,7 +279,11 @@ impl Majority {
         let machine = &cx.machines[&member];
         machine.is_up()
             && !machine.is_paused
-            && self.sick.values().all(|it| it.machine != machine.number)
+            && self
+                .sick
+                .values()
+                .all(|it| it.machine.is_some_and(|it| it != machine.number))
+            && !machine.process().has_damaged_value()
             && !cx.checks.corruption.is_altered(member)
             && cx.network.is_linked(member, leader)
     }
@@ -261,10 +303,13 @@ impl Majority {
     }
 
     pub(super) fn check(&mut self, cx: &mut Context) -> Checked {
-        if !self.is_checked || !cx.is_injecting_faults {
+        if !cx.is_injecting_faults {
             return Ok(());
         }
         cx.schedule_after(cx.setup.election_ns() / 2, Event::CheckMajority);
+        if !self.is_checked || cx.now_ns < self.stable_ns {
+            return Ok(());
+        }
         self.drop_unhealthy_voters(cx);
         if let Some((leader, term, _)) = self.tenure
             && self.had_majority_at(cx, cx.now_ns)
@@ -287,7 +332,7 @@ impl Majority {
         }
         self.check_episode(cx)?;
         if cx.now_ns > cx.checks.timeliness.delayed_until_ns {
-            self.sick.retain(|_, it| it.is_active || !it.only_delays);
+            self.sick.retain(|_, it| it.is_active);
         }
         self.add_healthy_voters(cx);
         Ok(())
@@ -304,6 +349,10 @@ impl Majority {
             return Ok(());
         }
         let due_ns = cx.now_ns.saturating_sub(cx.setup.election_ns() + RETRY_NS);
+        // Until then, no request can be late, so the check must not count as evaluated.
+        if !self.had_majority_at(cx, due_ns) {
+            return Ok(());
+        }
         for (&member, &(_, since_ns)) in &self.voters {
             let mut pending = cx.machines.process(member).pending.values();
             let late = pending.find(|it| {

@@ -38,6 +38,8 @@ pub(crate) struct Client {
     pub(crate) operation: u64,
     /// The operation in progress and the member that it was sent to.
     pub(crate) current: Option<(MemberId, Call)>,
+    /// The target of the latest retry storm, and the last operation that belongs to it.
+    pub(crate) storm: Option<(MemberId, u64)>,
     /// The highest revision that the client has seen.
     pub(crate) revision_seen: i64,
     /// The last mod revision that the client saw for each key.
@@ -95,6 +97,7 @@ impl Client {
             group: group.clone(),
             operation: 0,
             current: None,
+            storm: None,
             revision_seen: 1,
             mod_revisions: BTreeMap::new(),
             last_read: KeyValue::default(),
@@ -108,7 +111,11 @@ impl Client {
     }
 
     pub(crate) fn think_time_ns(&mut self) -> u64 {
-        self.stream.with_tail(self.group.think_ns)
+        self.storm.take_if(|(_, last)| *last <= self.operation);
+        match self.storm {
+            Some(_) => 0,
+            None => self.stream.with_tail(self.group.think_ns),
+        }
     }
 
     /// Starts the next operation. Returns the member that it is sent to, and the call.
@@ -120,6 +127,7 @@ impl Client {
     ) -> (MemberId, Call) {
         let (target, number) = (self.group.target, self.number as usize);
         let member = super::choose_member(target, number, members, leader, &mut self.stream);
+        let member = self.storm.map_or(member, |(target, _)| target);
         self.operation += 1;
         let call = self.next_call(now_ns);
         self.current = Some((member, call.clone()));

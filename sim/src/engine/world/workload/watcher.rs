@@ -124,6 +124,13 @@ impl Watcher {
         (self.events, self.awaits_progress) = (0, self.progress_notify);
     }
 
+    /// A resumed watch gets no progress notification before the next write, so a probe needs one.
+    pub(crate) fn on_disconnected(&mut self) {
+        if self.awaits_progress {
+            self.reset_probe();
+        }
+    }
+
     /// Stops probing `member`, if this watcher does. The watcher may then connect to any member.
     pub(super) fn unpin(&mut self, member: MemberId) {
         if self.probed_member.take_if(|it| *it == member).is_some() {

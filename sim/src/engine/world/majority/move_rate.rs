@@ -1,0 +1,72 @@
+//! Checks that leadership does not flap: automatic moves pause after a successful one.
+
+use quorate_core::availability::Availability;
+use quorate_core::types::MemberId;
+
+use super::Majority;
+use crate::check::outcome::Checked;
+use crate::check::show;
+use crate::engine::world::Context;
+
+/// The shortest pause after a move, in election timeouts, with a margin for fast clocks.
+const PAUSE_ELECTIONS: u64 = 26;
+
+/// The latest transfer that a leader has started by itself.
+#[derive(Clone, Copy)]
+pub(super) struct Move {
+    leader: MemberId,
+    incarnation: u64,
+    term: u64,
+    at_ns: u64,
+    /// When the leader saw that the transfer had succeeded.
+    done_ns: Option<u64>,
+    /// Whether the leader has since run for long enough to count the move.
+    is_counted: bool,
+}
+
+impl Majority {
+    /// Checks a member's step, given its adaptive actions before and after it.
+    pub(crate) fn check_move_rate(
+        &mut self,
+        cx: &mut Context,
+        member: MemberId,
+        before: Availability,
+        after: Availability,
+    ) -> Checked {
+        let (machine, election_ns) = (&cx.machines[&member], cx.setup.election_ns());
+        let (incarnation, term) = (machine.incarnation, machine.process().node.term().0);
+        let transfers = after.leader_moves > before.leader_moves;
+        // A leader whose disk hangs or is full may always leave.
+        let has_disk_fault =
+            machine.stalls > 0 || cx.checks.were_short.contains(&member) || self.had_slow_disk;
+        let is_limited =
+            after.early_elections > before.early_elections || transfers && !has_disk_fault;
+        if let Some(last) = &mut self.last_move
+            && (last.leader, last.incarnation) == (member, incarnation)
+        {
+            let age_ns = cx.now_ns - last.at_ns;
+            if term > last.term && age_ns < election_ns / 2 {
+                last.done_ns.get_or_insert(cx.now_ns);
+            }
+            if last.is_counted && is_limited {
+                cx.checks.expect("majority.stable", age_ns > PAUSE_ELECTIONS * election_ns, || {
+                    let (member, time) = (show::member(member), show::time(last.at_ns));
+                    format!("{member} ignored the rate limit on leadership moves, after its transfer at {time}")
+                })?;
+            }
+            last.is_counted |= last.done_ns.is_some_and(|it| cx.now_ns > it + election_ns)
+                && age_ns < 2 * election_ns;
+        }
+        if transfers {
+            self.last_move = Some(Move {
+                leader: member,
+                incarnation,
+                term,
+                at_ns: cx.now_ns,
+                done_ns: None,
+                is_counted: false,
+            });
+        }
+        Ok(())
+    }
+}
