@@ -7,7 +7,7 @@ use crate::config::MemberConfig;
 pub use crate::config::tuning::Tuning;
 use crate::host;
 pub use crate::host::backup::BackupTarget;
-pub use crate::host::director::{Director, EXITED, ThreadBody, direct};
+pub use crate::host::director::{Director, EXITED, ThreadBody, UsageProbe, direct};
 use crate::lifecycle::{self, Control, Stage};
 use crate::log::lines;
 use crate::shutdown::SHUTDOWN_TIMEOUT;
@@ -35,7 +35,12 @@ where
     };
     let hang = async {
         let mut stage = control.stage.subscribe();
+        let started = stage.wait_for(|it| !matches!(it, Stage::Starting));
+        if started.await.is_ok_and(|it| matches!(*it, Stage::Ready(_))) {
+            host::director::with(|it| it.on_readiness(true));
+        }
         let _ = stage.wait_for(|it| matches!(it, Stage::Stopping)).await;
+        host::director::with(|it| it.on_readiness(false));
         sleep(SHUTDOWN_TIMEOUT).await;
     };
     let result = tokio::select! {

@@ -74,6 +74,7 @@ pub(crate) trait SharedDisk: Disk<File: MaybeSend> + Clone + MaybeSend + 'static
 impl<D: Disk<File: MaybeSend> + Clone + MaybeSend + 'static> SharedDisk for D {}
 
 /// Spawns a task on the current runtime. A panic in the task fails the member.
+#[track_caller]
 pub(crate) fn spawn<F>(task: F) -> tokio::task::JoinHandle<F::Output>
 where
     F: Future<Output: Send> + Send + 'static,

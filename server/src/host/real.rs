@@ -31,6 +31,11 @@ const GLOBAL_QUEUE_INTERVAL: u32 = 2;
 /// Whether measurements of the process, such as its memory, describe this member.
 pub(crate) const MEASURES_PROCESS: bool = true;
 
+/// Returns `None`, because only the kernel limits the memory of a real member.
+pub(crate) fn simulated_memory_limit(_pinned_bytes: u64) -> Option<u64> {
+    None
+}
+
 /// A trait bound that is equivalent to `Send` in normal builds. Builds for the madsim simulator
 /// use a different definition, which every type satisfies.
 pub(crate) trait MaybeSend: Send {}

@@ -77,7 +77,8 @@ pub(crate) async fn run<D: SharedDisk>(
     }
     let listeners = Listeners::bind(config).await?;
     let vitals = Arc::default();
-    let _watchdog = Watchdog::start(&vitals, certificates::files(config))?;
+    let watchdog = || Watchdog::start(&vitals, certificates::files(config));
+    let _watchdog = host::MEASURES_PROCESS.then(watchdog).transpose()?;
     vitals.start.enter(Phase::Directory);
     let disk = open_disk(config, vitals.start.activity.clone())?;
     let launch = LaunchContext {
@@ -127,8 +128,9 @@ async fn run_on<D: SharedDisk>(
     };
     let (stop_sender, mut stop_receiver) = mpsc::unbounded_channel();
     let member = Member::start(&launch, disk.clone(), recovery.state, peers, &stop_sender)?;
-    let monitor = || memory::monitor::start(member.event_loop.state(), member.inbox());
-    let _monitor = host::MEASURES_PROCESS.then(monitor).transpose()?;
+    let _monitor = memory::monitor::start(member.event_loop.state(), member.inbox())?;
+    #[cfg(madsim)]
+    host::director::with(|it| it.on_start(member.event_loop.state().usage_probe()));
     let exit = tokio::select! {
         served = frontend.serve(&launch, &member, control) => match served? {},
         () = control.stop_requested() => Exit::Requested,

@@ -31,7 +31,7 @@ pub(crate) fn start(
     inbox: Arc<Queue<Input>>,
 ) -> io::Result<host::Periodic> {
     let mut sampler = Sampler {
-        limits: Limits::new(),
+        limits: host::MEASURES_PROCESS.then(Limits::new),
         policy: Policy::default(),
         last_release: Instant::now(),
         inbox,
@@ -42,7 +42,8 @@ pub(crate) fn start(
 }
 
 struct Sampler {
-    limits: Limits,
+    /// `None` for a simulated member.
+    limits: Option<Limits>,
     policy: Policy,
     last_release: Instant,
     inbox: Arc<Queue<Input>>,
@@ -65,7 +66,10 @@ impl Sampler {
             key_count(state).unwrap_or(0),
             data_bytes.saturating_sub(value_bytes) / rows,
         );
-        let sample = self.limits.sample(data_bytes, keys, key_bytes);
+        let sample = match &self.limits {
+            Some(limits) => limits.sample(data_bytes, keys, key_bytes),
+            None => simulated_sample(data_bytes.saturating_sub(value_bytes), cached_bytes),
+        };
         let sample = sample.map(|it| Sample { cached_bytes, ..it });
         let sample = Sample::tightest(sample.into_iter().chain(Sample::of_store(data_bytes)));
         let interval = self.policy.observe(sample, data_bytes);
@@ -91,4 +95,15 @@ impl Sampler {
         }
         interval
     }
+}
+
+/// Simulated members share one heap, so only the data of each counts toward its limit.
+fn simulated_sample(pinned_bytes: u64, cached_bytes: u64) -> Option<Sample> {
+    Some(Sample {
+        source: "simulation",
+        limit_bytes: host::simulated_memory_limit(pinned_bytes)?,
+        overhead_bytes: 0,
+        used_bytes: pinned_bytes + cached_bytes,
+        cached_bytes,
+    })
 }

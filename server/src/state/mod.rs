@@ -9,6 +9,8 @@ mod headers;
 mod limits;
 pub(crate) mod prefix_quotas;
 pub(crate) mod transfers;
+#[cfg(madsim)]
+mod usage;
 mod watch_counts;
 
 use std::path::PathBuf;

@@ -84,6 +84,12 @@ impl<T> Transfers<T> {
         }
     }
 
+    #[cfg(madsim)]
+    pub(super) fn used(&self) -> u64 {
+        let slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        slots.iter().filter(|it| it.strong_count() > 0).count() as u64
+    }
+
     fn try_admit(&self) -> Option<Arc<Slot<T>>> {
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         slots.retain(|slot| slot.strong_count() > 0);

@@ -16,6 +16,10 @@ pub const EXITED: &str = "the simulated process exits with code ";
 /// The code of a simulated thread.
 pub type ThreadBody = Pin<Box<dyn Future<Output = ()>>>;
 
+/// Returns how much of each limited resource a member is using on behalf of its clients.
+#[doc(hidden)] // Internal.
+pub type UsageProbe = Box<dyn Fn() -> Vec<(&'static str, u64)>>;
+
 /// The simulator's hooks, shared by all simulated members.
 pub trait Director {
     /// Returns the simulated time that the named worker thread takes to process one batch from its
@@ -28,6 +32,20 @@ pub trait Director {
     /// Returns the task that runs a thread which uses the disk, so that its operations can block.
     fn thread(&mut self, body: ThreadBody) -> ThreadBody {
         body
+    }
+
+    /// Called when a member has started its threads.
+    #[doc(hidden)] // Internal.
+    fn on_start(&mut self, _usage: UsageProbe) {}
+
+    /// Called when a member reports that it is ready for clients, and when it starts to shut down.
+    #[doc(hidden)] // Internal.
+    fn on_readiness(&mut self, _is_ready: bool) {}
+
+    /// Returns the memory limit of a member that cannot evict `pinned_bytes` of its data.
+    #[doc(hidden)] // Internal.
+    fn memory_limit(&mut self, _pinned_bytes: u64) -> Option<u64> {
+        None
     }
 
     /// Called when a starting member has read its WAL.

@@ -22,6 +22,11 @@ use crate::queue::Queue;
 
 pub(crate) const MEASURES_PROCESS: bool = false;
 
+/// Returns the memory limit that the simulator sets for a member that cannot evict `pinned_bytes`.
+pub(crate) fn simulated_memory_limit(pinned_bytes: u64) -> Option<u64> {
+    director::with(|it| it.memory_limit(pinned_bytes))?
+}
+
 /// Replaces `Send` in simulation builds. Every type implements this trait, because a
 /// simulation runs on a single thread.
 pub(crate) trait MaybeSend {}
@@ -46,16 +51,28 @@ pub(crate) fn start_thread(_name: &str, _body: impl FnOnce()) -> io::Result<Thre
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// The handle of a periodic thread. These threads measure the real process, so none runs here.
-pub(crate) struct Periodic;
+/// The handle of a task that repeats a step. Dropping it stops the task.
+pub(crate) struct Periodic(JoinHandle<()>);
 
+impl Drop for Periodic {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Starts a task that calls `step` after `delay`, and again after each delay that `step` returns.
 pub(crate) fn start_periodic(
     _name: &str,
     _priority: ThreadPriority,
-    _delay: Duration,
-    _step: impl FnMut() -> Duration,
+    mut delay: Duration,
+    mut step: impl FnMut() -> Duration + 'static,
 ) -> io::Result<Periodic> {
-    Ok(Periodic)
+    Ok(Periodic(tokio::task::spawn_local(async move {
+        loop {
+            tokio::time::sleep(delay).await;
+            delay = step();
+        }
+    })))
 }
 
 /// Starts a task that feeds `worker` from `queue` until the queue is closed.
