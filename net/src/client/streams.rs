@@ -56,6 +56,14 @@ impl Watches<'_> {
         self.raw.request_progress();
     }
 
+    /// Like [`Self::next`], but also returns the response that confirms a watcher's creation.
+    #[doc(hidden)] // Internal.
+    pub async fn next_or_created(
+        &mut self,
+    ) -> Result<(Vec<usize>, pb::WatchResponse), ClientError> {
+        Ok(self.raw.next().await?)
+    }
+
     /// Returns the next response and the indexes of the watchers that it applies to. Cancel safe.
     pub async fn next(&mut self) -> Result<(Vec<usize>, pb::WatchResponse), ClientError> {
         loop {
