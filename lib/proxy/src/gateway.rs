@@ -15,8 +15,7 @@ use quorate_daemon::log::{self, LogLevel};
 use quorate_daemon::notify;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_etcd_cli::go::duration;
-use quorate_net::rt::{ConnectionLimit, Stream, dial, enable_tcp_keepalive};
-use tokio::net::TcpStream;
+use quorate_net::rt::{ConnectionLimit, Stream, TcpStream, dial};
 use tracing::{info, warn};
 
 use super::{discovery, listener};
@@ -138,7 +137,7 @@ fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 async fn serve(listen: &str, pool: Arc<BackendPool>) -> io::Result<()> {
-    let listener = listener::bind(listen)?;
+    let listener = listener::bind(listen).await?;
     // Halve the limit, because each client also needs a file descriptor for the connection to a
     // member. Running out of descriptors would make those connections fail, which would mark every
     // endpoint inactive.
@@ -189,8 +188,9 @@ impl BackendPool {
         while let Some(backend) = self.pick() {
             match self.dial(backend).await {
                 Ok(stream) => {
-                    let keepalive = enable_tcp_keepalive(&(&stream).into());
-                    return keepalive.is_ok().then_some(stream);
+                    #[cfg(not(madsim))]
+                    quorate_net::rt::enable_tcp_keepalive(&(&stream).into()).ok()?;
+                    return Some(stream);
                 }
                 Err(error) => {
                     backend.is_inactive.store(true, Ordering::Relaxed);

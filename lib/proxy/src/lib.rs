@@ -93,3 +93,15 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
         },
     })
 }
+
+/// Runs `quorate grpc-proxy start` with `flags` on the current simulated machine.
+#[cfg(madsim)]
+#[doc(hidden)] // Internal.
+pub async fn simulate_grpc_proxy(flags: &[String]) -> Result<(), String> {
+    let arguments = [&["grpc-proxy".to_owned(), "start".to_owned()], flags].concat();
+    match CLI.parse(&arguments) {
+        Parsed::Run(_, values) => grpc::serve(&values, &arguments).await,
+        Parsed::Misused { message, .. } => Err(message),
+        Parsed::Help { .. } => Ok(()),
+    }
+}

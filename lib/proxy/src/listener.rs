@@ -3,15 +3,16 @@
 use std::io;
 
 use quorate_daemon::open_files;
-use quorate_net::rt::{self, Bound, ListenOptions, Listener};
+use quorate_net::internal::bind_tcp;
+use quorate_net::rt::{ListenOptions, Listener};
 
 /// The number of file descriptors that the proxy reserves for its own use: connections to members,
 /// DNS lookups and reading certificate files.
 const RESERVED_DESCRIPTORS: usize = 64;
 
 /// Listens on `host:port`.
-pub(crate) fn bind(address: &str) -> io::Result<Listener> {
-    Listener::adopt(Bound::Tcp(rt::listen(address, ListenOptions::default())?))
+pub(crate) async fn bind(address: &str) -> io::Result<Listener> {
+    Listener::adopt(bind_tcp(address, ListenOptions::default()).await?)
 }
 
 /// Raises the open file limit, and returns the number of descriptors available for client

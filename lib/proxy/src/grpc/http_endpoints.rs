@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
+#[cfg(not(madsim))]
 use quorate_daemon::http_endpoints::profiles;
 use quorate_net::http_get;
 use quorate_net::rt::dial;
@@ -44,6 +45,7 @@ pub(super) struct HttpEndpoints {
     pub(super) metrics: Arc<Metrics>,
     /// The command line to show at `/debug/pprof/cmdline`. `None` if `--enable-pprof` is not set,
     /// in which case all pprof endpoints are disabled.
+    #[cfg_attr(madsim, expect(dead_code, reason = "a simulation has no profiler"))]
     pub(super) pprof_arguments: Option<Vec<String>>,
     /// The TLS configuration for fetching metrics from members, if they use TLS.
     pub(super) tls: Option<ClientTls>,
@@ -72,6 +74,7 @@ impl HttpEndpoints {
 
     /// Handles a `/debug/pprof/` request. Returns `None` for other paths, or if profiling is
     /// disabled.
+    #[cfg(not(madsim))]
     pub(super) async fn profile<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
         let arguments = self.pprof_arguments.as_ref()?;
         if !profiles::handles_path(request.uri().path()) {

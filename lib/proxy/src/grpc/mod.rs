@@ -91,11 +91,13 @@ pub(super) fn run(values: &Arguments, arguments: &[String]) -> Result<(), String
     runtime.block_on(serve(values, arguments))
 }
 
-async fn serve(values: &Arguments, arguments: &[String]) -> Result<(), String> {
+pub(super) async fn serve(values: &Arguments, arguments: &[String]) -> Result<(), String> {
     let listen = values.text("listen-addr");
     let failed = |address: &str, error: std::io::Error| format!("listen tcp {address}: {error}");
     let tls = server_tls(values)?;
-    let listener = listener::bind(listen).map_err(|error| failed(listen, error))?;
+    let listener = listener::bind(listen)
+        .await
+        .map_err(|error| failed(listen, error))?;
     info!(address = listen, "listening for gRPC proxy client requests");
     let endpoints = discovery::endpoints(values).await?;
     let services = Arc::new(build_services(values, &endpoints, arguments)?);
@@ -112,7 +114,9 @@ async fn serve(values: &Arguments, arguments: &[String]) -> Result<(), String> {
     let metrics = values.text("metrics-addr");
     if !metrics.is_empty() {
         let address = metrics.split_once("://").map_or(metrics, |(_, rest)| rest);
-        let listener = listener::bind(address).map_err(|error| failed(address, error))?;
+        let listener = listener::bind(address)
+            .await
+            .map_err(|error| failed(address, error))?;
         let is_plain = metrics.starts_with("http://");
         if metrics.starts_with("https://") && tls.is_none() {
             return Err(format!(

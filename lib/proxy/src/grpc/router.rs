@@ -9,7 +9,7 @@ use std::time::Duration;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto;
 use quorate_net::grpc::compression;
 use quorate_net::grpc::deadline::{self, Deadline};
@@ -21,7 +21,7 @@ use quorate_net::grpc::v3electionpb::election_server::ElectionServer;
 use quorate_net::grpc::v3lockpb::lock_server::LockServer;
 use quorate_net::half_close::HalfClose;
 use quorate_net::http2::{self, HeaderBudget};
-use quorate_net::rt::{ConnectionLimit, Listener, Stream};
+use quorate_net::rt::{ConnectionLimit, Executor, Listener, Stream, Timer};
 use quorate_net::tls::ServerTls;
 use quorate_proto::etcdserverpb as pb;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -118,11 +118,11 @@ async fn serve_connection<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new());
+    let mut builder = auto::Builder::new(Executor::new());
+    builder.http1().timer(Timer::new());
     builder
         .http2()
-        .timer(TokioTimer::new())
+        .timer(Timer::new())
         .max_concurrent_streams(services.streams_max)
         .max_pending_accept_reset_streams(http2::CANCELLED_CALLS_MAX)
         .max_local_error_reset_streams(http2::STREAM_ERRORS_MAX)
@@ -159,6 +159,7 @@ impl ProxyServices {
         with_grpc: bool,
     ) -> Response<Body> {
         if !is_grpc(&request) || !with_grpc {
+            #[cfg(not(madsim))]
             if with_grpc && let Some(profile) = self.http.profile(&request).await {
                 return profile;
             }
