@@ -258,6 +258,8 @@ impl Watcher {
             let sent = match update {
                 WatchUpdate::Events(response) => self.send_events(&response).await,
                 WatchUpdate::Progress(header) => self.progress(header).await,
+                // The subscription ends next, and the watcher resumes at its own revision.
+                WatchUpdate::Canceled(it) if outlives(&it, self.next_revision) => continue,
                 WatchUpdate::Canceled(response) => {
                     let error = SubscribeError::Rejected(Box::new((*response).clone()));
                     return self.send_error(error).await;
@@ -351,5 +353,27 @@ impl Watcher {
             SubscribeError::Failed(status) => Err(status),
         };
         let _ = self.responses.send(last).await;
+    }
+}
+
+/// Returns whether a watcher that needs `next_revision` can go on after this cancellation. A shared
+/// watch can lag behind its watchers, and so be compacted when they are not.
+fn outlives(canceled: &pb::WatchResponse, next_revision: i64) -> bool {
+    (1..=next_revision).contains(&canceled.compact_revision)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compaction_of_a_shared_watch_ends_only_the_watchers_that_need_its_revisions() {
+        for (compact_revision, goes_on) in [(0, false), (59, true), (60, true), (61, false)] {
+            let canceled = pb::WatchResponse {
+                compact_revision,
+                ..Default::default()
+            };
+            assert_eq!(outlives(&canceled, 60), goes_on);
+        }
     }
 }
