@@ -345,6 +345,10 @@ impl Watcher {
     /// this watcher ends. Any other failure terminates the client's whole stream.
     async fn send_error(self, error: SubscribeError) {
         let last = match error {
+            // Only the client can log in again, which it does when it reconnects.
+            _ if is_token_outdated(&error) => Err(Status::unavailable(
+                "the watch cannot resume with its auth token; reconnect with a new one",
+            )),
             SubscribeError::Rejected(mut response) => {
                 response.watch_id = self.id;
                 response.created = false;
@@ -362,9 +366,30 @@ fn outlives(canceled: &pb::WatchResponse, next_revision: i64) -> bool {
     (1..=next_revision).contains(&canceled.compact_revision)
 }
 
+/// A member sends the reason for a cancellation only as text.
+fn is_token_outdated(error: &SubscribeError) -> bool {
+    let reason = match error {
+        SubscribeError::Rejected(response) => &response.cancel_reason,
+        SubscribeError::Failed(status) => status.message(),
+    };
+    reason.ends_with("etcdserver: invalid auth token")
+        || reason.ends_with("etcdserver: revision of auth store is old")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_expired_token_makes_the_client_reconnect_but_a_lost_permission_does_not() {
+        for (reason, reconnects) in [("invalid auth token", true), ("permission denied", false)] {
+            let error = SubscribeError::Rejected(Box::new(pb::WatchResponse {
+                cancel_reason: format!("rpc error: desc = etcdserver: {reason}"),
+                ..Default::default()
+            }));
+            assert_eq!(is_token_outdated(&error), reconnects);
+        }
+    }
 
     #[test]
     fn compaction_of_a_shared_watch_ends_only_the_watchers_that_need_its_revisions() {
