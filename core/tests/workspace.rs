@@ -53,11 +53,11 @@ fn dependencies_point_down() {
         ("mutants", ""),
         ("sim-threads", "sim-search core proto"),
         ("sim-chaos", "sim testkit net core proto"),
-        ("sim-clients", "sim net core proto"),
+        ("sim-clients", "sim net client core proto"),
         ("sim-real", "sim-clients sim testkit net core proto"),
         (
             "sim-shell",
-            "sim-search sim-clients sim server backup net core proto",
+            "sim-search sim-clients sim server proxy backup net client core proto",
         ),
         ("bench", "sim-real sim-clients sim testkit net core proto"),
     ]);

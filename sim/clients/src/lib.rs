@@ -39,6 +39,8 @@ pub mod black_box;
 pub mod checker;
 mod compat;
 pub mod convergence;
+#[doc(hidden)] // Internal.
+pub mod go;
 pub mod history;
 pub mod kv_clients;
 pub mod lease_clients;

@@ -12,6 +12,7 @@ use quorate_net::client::{Client, ClientError, Config, Endpoint, User};
 use quorate_sim::random::{Purpose, Stream};
 
 pub use crate::compat::recorder::*;
+use crate::go;
 use crate::history::{Call, CallResponse, History, Outcome, Request};
 
 /// Records every client call with its invocation time, completion time and outcome.
@@ -70,6 +71,12 @@ impl HistoryRecorder {
     pub fn client(&self, urls: &[String], call_timeout: Duration) -> Client {
         let endpoints = urls.iter().map(|url| endpoint(url));
         client(endpoints.collect(), call_timeout, self.user.clone())
+    }
+
+    /// Returns a model of etcd's Go client for `urls` that has the recorder's credentials.
+    #[doc(hidden)] // Internal.
+    pub fn go_client(&self, urls: &[String], window_bytes: u32) -> go::Client {
+        go::Client::new(urls, self.user.clone(), window_bytes)
     }
 
     /// Returns the nanoseconds elapsed since the recorder was created.

@@ -99,16 +99,7 @@ async fn run_watch(
     mut request: pb::WatchCreateRequest,
     slow_ppm: u32,
 ) {
-    let index = {
-        let mut history = recorder.history();
-        history.watches.push(WatchHistory {
-            client: number,
-            request: request.clone(),
-            responses: Vec::new(),
-            reached: 0,
-        });
-        history.watches.len() - 1
-    };
+    let index = record_watch(recorder, number, request.clone());
     loop {
         let mut watches = client.watches();
         watches.add(request.clone()).await;
@@ -138,9 +129,27 @@ async fn run_watch(
     }
 }
 
+/// Adds a watch to the history, and returns its position there.
+#[doc(hidden)] // Internal.
+pub fn record_watch(
+    recorder: &HistoryRecorder,
+    client: u64,
+    request: pb::WatchCreateRequest,
+) -> usize {
+    let watches = &mut recorder.history().watches;
+    watches.push(WatchHistory {
+        client,
+        request,
+        responses: Vec::new(),
+        reached: 0,
+    });
+    watches.len() - 1
+}
+
 /// Records a watch response, and returns the revision from which to resume if the watch has to be
 /// recreated.
-fn record_response(
+#[doc(hidden)] // Internal.
+pub fn record_response(
     recorder: &HistoryRecorder,
     index: usize,
     response: pb::WatchResponse,

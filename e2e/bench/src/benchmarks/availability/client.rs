@@ -9,21 +9,17 @@ use clap::ValueEnum;
 use quorate_net::client::Client;
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb as pb;
-use quorate_testkit::requests::{self, GO_CLIENT_RETRY};
+use quorate_sim_clients::go::retry::{self, ATTEMPTS_MAX, RECONNECT_DELAY, RETRY_DELAY};
+use quorate_testkit::requests;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 
 use crate::error::Context as _;
 
 const KEY: &str = "k";
 const VALUE: [u8; 256] = [b'v'; 256];
 const DEADLINE: Duration = Duration::from_secs(5);
-
-// The defaults of etcd's Go client and of grpc-go.
-const ATTEMPTS_MAX: usize = 100;
-const RETRY_DELAY: Duration = Duration::from_millis(25);
-const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Balancer {
@@ -84,18 +80,20 @@ impl Sender {
     }
 
     async fn round_robin(&self, is_put: bool, deadline: Instant) -> Option<pb::ResponseHeader> {
-        let quorum = self.channels.len() / 2 + 1;
+        let members = self.channels.len();
         for attempt in 1..=ATTEMPTS_MAX {
-            let status = match self.attempt(is_put, deadline).await {
+            let mut status = match self.attempt(is_put, deadline).await {
                 Ok(header) => return header,
                 Err(status) => status,
             };
             // grpc-go reports every transport error as `Unavailable`.
-            let is_unavailable = status.code() == Code::Unavailable || status.source().is_some();
-            if !is_unavailable || (is_put && status.message() != GO_CLIENT_RETRY) {
+            if status.source().is_some() {
+                status = Status::unavailable(status.message());
+            }
+            if !retry::is_retried(&status, !is_put, members) {
                 break;
             }
-            if attempt % quorum == 0 {
+            if retry::pauses_after(attempt, members) {
                 sleep(RETRY_DELAY).await;
             }
         }

@@ -1,0 +1,183 @@
+//! A model of etcd's Go client 3.7 on grpc-go, which Kubernetes and most other programs use.
+//!
+//! The model keeps that client's weaknesses, because a server must work with them. It leaves out
+//! TLS, jitter and the growth of flow-control windows, and gives each watch and lease its own stream.
+
+mod balancer;
+mod call;
+pub mod retry;
+mod streams;
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use quorate_client::proto::Rpc;
+use quorate_core::error::RequestError;
+use quorate_net::client::{ClientError, User};
+use quorate_proto::etcdserverpb as pb;
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Status};
+
+use self::balancer::Balancer;
+pub use self::call::{Call, is_disconnect};
+pub use self::streams::{KEEP_ALIVE_PATH, WATCH_PATH, Watch, WatchEvent};
+
+/// grpc-go's initial flow-control window for a stream.
+pub const WINDOW_BYTES: u32 = 65_535;
+
+/// A client. Calls can run concurrently, and dropping a call's future cancels it.
+#[derive(Debug)]
+pub struct Client {
+    urls: Vec<String>,
+    balancer: Balancer,
+    user: Option<User>,
+    token: Mutex<Option<String>>,
+}
+
+/// The parts of a Go `context.Context` that a server sees.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Context {
+    /// The time at which the call gives up.
+    pub deadline: Option<Instant>,
+    /// Whether the call has the `hasleader` header.
+    pub requires_leader: bool,
+}
+
+impl Context {
+    /// Returns a context that expires after `timeout`.
+    pub fn with_timeout(timeout: Duration) -> Self {
+        Self {
+            deadline: Some(Instant::now() + timeout),
+            requires_leader: false,
+        }
+    }
+
+    async fn run<T>(self, call: impl Future<Output = Result<T, Status>>) -> Result<T, ClientError> {
+        let result = quorate_client::raw::with_deadline(self.deadline, call).await;
+        Ok(result.ok_or(ClientError::Deadline)??)
+    }
+
+    /// Returns the time until the deadline, if there is one.
+    pub fn remaining(self) -> Option<Duration> {
+        Some(self.deadline?.saturating_duration_since(Instant::now()))
+    }
+}
+
+impl Client {
+    pub(crate) fn new(urls: &[String], user: Option<User>, window_bytes: u32) -> Self {
+        Self {
+            urls: urls.to_vec(),
+            balancer: Balancer::new(urls, window_bytes),
+            user,
+            token: Mutex::default(),
+        }
+    }
+
+    /// Returns the URLs that calls currently rotate over.
+    pub fn connected(&self) -> impl Iterator<Item = &str> {
+        self.balancer
+            .connected()
+            .into_iter()
+            .map(|it| &*self.urls[it])
+    }
+
+    /// Makes a unary call.
+    pub async fn call<R: Rpc>(
+        &self,
+        context: Context,
+        request: R,
+    ) -> Result<R::Response, ClientError> {
+        context.run(self.call_with_retries(context, &request)).await
+    }
+
+    /// Opens a stream. Every new stream starts with a login.
+    pub async fn open_stream(&self, context: Context, path: &str) -> Result<Call, Status> {
+        self.log_in(context).await?;
+        Ok(self.open(context, path).await)
+    }
+
+    async fn call_with_retries<R: Rpc>(
+        &self,
+        context: Context,
+        request: &R,
+    ) -> Result<R::Response, Status> {
+        let (endpoints, mut attempts) = (self.urls.len(), 0);
+        loop {
+            let mut result = self.attempt(context, request).await;
+            // grpc-go makes this one retry itself.
+            if result.as_ref().is_err_and(call::is_unprocessed) {
+                result = self.attempt(context, request).await;
+            }
+            let Err(status) = &result else { return result };
+            if self.user.is_some() && retry::needs_login(status) {
+                Box::pin(self.log_in(context)).await?;
+            } else if !retry::is_retried(status, retry::is_repeatable(R::PATH), endpoints) {
+                return result;
+            }
+            attempts += 1;
+            if attempts == retry::ATTEMPTS_MAX || context.remaining() == Some(Duration::ZERO) {
+                return result;
+            }
+            if retry::pauses_after(attempts, endpoints) {
+                sleep(retry::RETRY_DELAY).await;
+            }
+        }
+    }
+
+    async fn attempt<R: Rpc>(&self, context: Context, request: &R) -> Result<R::Response, Status> {
+        let mut call = self.open(context, R::PATH).await;
+        call.send(request, true);
+        let response = call.receive().await?;
+        match call.receive::<R::Response>().await {
+            Ok(_) => Err(Status::internal("a unary call has two responses")),
+            Err(status) if status.code() == Code::Ok => Ok(response),
+            Err(status) => Err(status),
+        }
+    }
+
+    async fn log_in(&self, context: Context) -> Result<(), Status> {
+        let Some(User { name, password }) = self.user.clone() else {
+            return Ok(());
+        };
+        let request = pb::AuthenticateRequest { name, password };
+        let token = match self.call_with_retries(context, &request).await {
+            Err(status) if retry::is(&status, &RequestError::AuthNotEnabled) => None,
+            // The client converts etcd's errors to a type that has no gRPC status, so that no
+            // stream is retried after them.
+            Err(status) if status.message().starts_with("etcdserver: ") => {
+                return Err(Status::unknown(status.message()));
+            }
+            result => Some(result?.token),
+        };
+        *self.token.lock().expect("no task panics") = token;
+        Ok(())
+    }
+
+    async fn open(&self, context: Context, path: &str) -> Call {
+        loop {
+            let (endpoint, mut sender) = self.balancer.pick().await;
+            match sender.send_request(self.head(context, endpoint, path), false) {
+                Ok((head, requests)) => return Call::new(endpoint, head, requests),
+                Err(_) => self.balancer.retire(endpoint),
+            }
+        }
+    }
+
+    fn head(&self, context: Context, endpoint: usize, path: &str) -> http::Request<()> {
+        let mut head = http::Request::post(format!("{}{path}", self.urls[endpoint]))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            .header("user-agent", "grpc-go/1.83.2")
+            .header("client-api-version", "3.7");
+        if let Some(remaining) = context.remaining() {
+            head = head.header("grpc-timeout", format!("{}m", remaining.as_millis() + 1));
+        }
+        if context.requires_leader {
+            head = head.header("hasleader", "true");
+        }
+        if let Some(token) = &*self.token.lock().expect("no task panics") {
+            head = head.header("token", token);
+        }
+        head.body(()).expect("the headers are valid")
+    }
+}
