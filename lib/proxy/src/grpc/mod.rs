@@ -25,6 +25,7 @@ mod monotonic_reads;
 mod multiplexer;
 mod namespace;
 mod pool;
+mod preface;
 mod router;
 mod upstream;
 mod watch;

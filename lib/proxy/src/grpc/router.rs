@@ -37,6 +37,7 @@ use super::kv::KvProxy;
 use super::lease::LeaseProxy;
 use super::logging::MessageLogger;
 use super::monotonic_reads::MonotonicReads;
+use super::preface;
 use super::upstream::Upstream;
 use super::watch::WatchProxy;
 
@@ -118,6 +119,7 @@ async fn serve_connection<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
+    let stream = tokio::time::timeout(preface::TIMEOUT, preface::reassemble(stream)).await??;
     let mut builder = auto::Builder::new(Executor::new());
     builder.http1().timer(Timer::new());
     builder
