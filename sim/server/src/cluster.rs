@@ -107,6 +107,10 @@ impl Cluster {
         self.clients.push(node);
     }
 
+    pub(crate) fn client_nodes(&self) -> Vec<NodeId> {
+        self.clients.iter().map(NodeHandle::id).collect()
+    }
+
     /// Returns the number of machines for members, including spare ones.
     pub fn members(&self) -> usize {
         self.members.len()
@@ -220,6 +224,7 @@ impl Cluster {
             };
             let member = &mut world.members[machine];
             (member.has_node, member.may_exit, member.was_slowed) = (false, false, false);
+            member.ready_since = None;
             member.promises.on_restart();
         });
         Handle::current().kill(self.id(machine));

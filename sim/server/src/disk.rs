@@ -120,6 +120,10 @@ impl Disk for Timed<SimDisk> {
         self.inner.list(directory)
     }
 
+    fn file_bytes(&self, path: &str) -> Option<u64> {
+        self.inner.file_bytes(path)
+    }
+
     fn make_directory(&mut self, directory: &str) -> Result<()> {
         self.execute(Operation::Write, |disk| disk.make_directory(directory))
     }

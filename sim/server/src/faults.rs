@@ -28,6 +28,8 @@ pub struct Faults {
     event_triggers: Vec<(usize, &'static str, usize)>,
     /// The faults that are due, but wait until the cluster can afford them.
     postponed: Vec<usize>,
+    /// The fault that the clients know to be imminent.
+    announced: Option<usize>,
 }
 
 impl Faults {
@@ -45,6 +47,7 @@ impl Faults {
                 partitions: Partitions::default(),
             },
             postponed: Vec::new(),
+            announced: None,
         }
     }
 
@@ -56,11 +59,16 @@ impl Faults {
             self.supervise(cluster);
             self.follow_plan(cluster, start.elapsed());
             scheduled::interrupt_transfers(&mut self.active, cluster);
+            scheduled::repeat_resets(&mut self.active);
             self.active.partitions.apply(cluster);
             if self.active.repairs.iter().any(|it| it.1.is_gray_failure()) {
-                world::with(|world| world.degrade(Duration::ZERO));
+                world::with(|world| {
+                    world.degrade(Duration::ZERO);
+                    world.slow_down(monitor::CATCH_UP);
+                });
             }
             monitor::observe(cluster, self.active.partitions.blocked());
+            monitor::check_alarms();
             sleep(TICK).await;
         }
         if self.options.final_blackout {
@@ -86,6 +94,12 @@ impl Faults {
         }
         while let Some(number) = world::with(|world| self.plan.next_to_start(now, world)) {
             self.begin(number, None, cluster, now);
+        }
+        // Requests that start now will be at every stage of their way when the fault starts.
+        let soon = now + TICK + self.options.write_latency();
+        let next = world::with(|world| self.plan.next_to_start(soon, world));
+        if std::mem::replace(&mut self.announced, next) != next && next.is_some() {
+            world::with(|world| world.disturbances.notify_waiters());
         }
     }
 
@@ -139,6 +153,9 @@ impl Faults {
             world.degrade(Duration::ZERO);
             world.disks.iter().for_each(|disk| disk.heal());
             world.doomed_transfers.clear();
+            for member in &mut world.members {
+                member.isolated_since = None;
+            }
             let features = &mut world.features;
             (features.transfer_failure_ppm, features.sync_stall_ppm) = (0, 0);
             features.checkpoint_failure_ppm = 0;
@@ -172,7 +189,10 @@ impl Faults {
             match repair {
                 Repair::Stop(machine) if !all && cluster.is_up(machine) => cluster.stop(machine),
                 Repair::Restart(machine) if cluster.is_down(machine) => cluster.restart(machine),
-                Repair::Stop(_) | Repair::Restart(_) => {}
+                Repair::Stop(_) | Repair::Restart(_) | Repair::Resets(_) => {}
+                Repair::Memory(machine) => {
+                    world::with(|it| it.members[machine].memory_pressure = 0)
+                }
                 Repair::Resume(machine) => cluster.resume(machine),
                 Repair::Partition(number) => self.active.partitions.end(number),
                 Repair::Delay => set_delay(self.options.delay.0, self.options.delay.1),

@@ -38,6 +38,15 @@ pub(crate) struct Features {
     pub(crate) probes: bool,
     /// Whether one client takes more than its share.
     pub(crate) noise: bool,
+    /// Whether one client stops in the middle of its calls.
+    pub(crate) stalled_client: bool,
+    pub(crate) applications: Vec<(Library, Route)>,
+    /// The probability that a member starts without Quorate's extensions to Raft.
+    pub(crate) legacy_ppm: u32,
+    /// After a `reset` fault, the probability per tick that a connection is reset again.
+    pub(crate) repeated_reset_ppm: u32,
+    /// A member that its peers' messages reach later than its clients' requests do.
+    pub(crate) distant_member: Option<usize>,
     pub(crate) link: LinkQuality,
     pub(crate) sync_stall_ppm: u32,
     /// The probability that a thread is preempted before it processes a batch.
@@ -49,6 +58,21 @@ pub(crate) struct Features {
     pub(crate) closes_old_urls: bool,
     /// The positions of the planned faults that are left out.
     pub(crate) omitted_faults: Vec<usize>,
+}
+
+/// The client library of an application.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Library {
+    Go,
+    Rust,
+}
+
+/// The endpoints of an application.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    All,
+    Member(usize),
+    Proxy,
 }
 
 impl Features {
@@ -76,17 +100,19 @@ impl Features {
     /// Returns the number of machines that members can run on.
     pub(crate) fn machines(&self, options: &Options) -> usize {
         let largest = self.plan.iter().filter_map(Fault::resizes_to).max();
-        let replaces = |it: &Fault| {
-            matches!(
-                it.action,
-                Action::LostDisk | Action::ReplaceMember | Action::Resize { .. }
-            )
-        };
         let needs_spare = !self.auto_rejoin && self.plan.iter().any(replaces);
         options.members.max(largest.unwrap_or(0) as usize)
             + usize::from(needs_spare)
             + usize::from(self.standby_learner)
     }
+}
+
+/// Returns whether `fault` can remove a member from the cluster.
+fn replaces(fault: &Fault) -> bool {
+    matches!(
+        fault.action,
+        Action::LostDisk | Action::ReplaceMember | Action::Resize { .. }
+    )
 }
 
 /// Generates a random run. Some seeds keep the fault plan of `quorate-sim`.
@@ -124,6 +150,11 @@ pub(crate) fn sample(seed: u64) -> (Options, Features) {
     };
     options.crowd.holders = vec![session; *rng.pick(&[0, 0, 2, 3])];
     options.crowd.watchers.fill(None);
+    // A run's cost grows with its requests, and the bursts around faults provide the concurrency.
+    let think_min = Duration::from_millis(20) * options.crowd.callers.len() as u32;
+    for caller in &mut options.crowd.callers {
+        caller.think = caller.think.max(think_min);
+    }
     if rng.chance(600_000) {
         shorten_wal(rng, &mut options);
     }
@@ -145,7 +176,50 @@ pub(crate) fn sample(seed: u64) -> (Options, Features) {
         let quota = format!("--prefix-quota-bytes={NOISY_PREFIX}=20000");
         features.flags.push(quota);
     }
+    add_production_conditions(rng, &options, &mut features);
     (options, features)
+}
+
+fn add_production_conditions(rng: &mut Stream, options: &Options, features: &mut Features) {
+    features.stalled_client = rng.chance(300_000);
+    features.legacy_ppm = *rng.pick(&[0, 0, 0, 500_000]);
+    features.repeated_reset_ppm = *rng.pick(&[0, 100_000, 300_000]);
+    // A client of a removed member would never receive its last events.
+    let member = match features.plan.iter().any(replaces) {
+        true => Route::All,
+        false => Route::Member(rng.below(options.members as u64) as usize),
+    };
+    features.applications = vec![
+        (Library::Go, Route::All),
+        (Library::Rust, Route::All),
+        (
+            *rng.pick(&[Library::Go, Library::Rust]),
+            *rng.pick(&[member, Route::Proxy]),
+        ),
+    ];
+    if rng.chance(300_000) {
+        plan_low_memory(rng, features);
+    }
+    if rng.chance(400_000) {
+        features.distant_member = Some(rng.below(options.members as u64) as usize);
+    }
+}
+
+/// Makes a member short of memory around the start of another fault.
+fn plan_low_memory(rng: &mut Stream, features: &mut Features) {
+    let other = rng.below(features.plan.len().max(1) as u64) as usize;
+    if let Some(Fault {
+        from: Trigger::At(at_ns),
+        target,
+        ..
+    }) = features.plan.get(other).cloned()
+    {
+        let action = Action::LowMemory {
+            level: rng.between(1, 3),
+        };
+        let at_ms = (at_ns / MILLISECOND).saturating_sub(rng.below(2_500));
+        add_fault(features, action, target, at_ms, rng.between(1_500, 4_000));
+    }
 }
 
 /// Makes lagging followers need snapshots.
@@ -154,6 +228,12 @@ fn shorten_wal(rng: &mut Stream, options: &mut Options) {
     options.tuning.checkpoint_bytes_min = 2 << 10;
     options.tuning.log_bytes_in_memory_max = *rng.pick(&[1, 1 << 10]);
     options.crowd.value_bytes_max = options.crowd.value_bytes_max.min(4096);
+}
+
+/// Cuts a member off from its peers. Unlike a dead member, it still receives its clients' calls.
+fn isolation(rng: &mut Stream) -> Action {
+    let direction = *rng.pick(&[Direction::Both, Direction::In, Direction::Out]);
+    Action::Partition(Shape::Isolate, direction)
 }
 
 fn add_fault(features: &mut Features, action: Action, target: Target, at_ms: u64, length_ms: u64) {
@@ -187,10 +267,11 @@ fn plan_churn(rng: &mut Stream, options: &mut Options, features: &mut Features) 
     add_fault(features, Action::Crash, Target::Any, 1_500, 3_000);
     let mut at_ms = 4_500;
     while at_ms < 9_000 {
-        let (kind, target) = match rng.below(8) {
+        let (kind, target) = match rng.below(9) {
             0 => (Action::Reset, Target::Any),
             1 => (Action::Pause, Target::Leader),
             2 => (Action::StalledDisk, Target::Any),
+            5 => (isolation(rng), Target::Any),
             3 | 4 => (Action::UpdateUrls, Target::Any),
             _ => (Action::Transfer, Target::Any),
         };
@@ -201,7 +282,7 @@ fn plan_churn(rng: &mut Stream, options: &mut Options, features: &mut Features) 
 }
 
 /// Plans long faults on one member at a time. The majority must serve throughout, and the faults
-/// outlast the timeouts of the client and the transport, which short random faults rarely do.
+/// outlast the timeouts of clients, requests and the transport, which short faults rarely do.
 fn plan_outages(rng: &mut Stream, options: &mut Options, features: &mut Features) {
     options.members = *rng.pick(&[3, 3, 3, 5]);
     options.heartbeat = Duration::from_millis(100);
@@ -215,10 +296,9 @@ fn plan_outages(rng: &mut Stream, options: &mut Options, features: &mut Features
         Action::Pause,
         Action::Pause,
         Action::Partition(Shape::Isolate, Direction::Both),
-        Action::Partition(
-            Shape::Isolate,
-            *rng.pick(&[Direction::Both, Direction::In, Direction::Out]),
-        ),
+        isolation(rng),
+        isolation(rng),
+        isolation(rng),
         Action::Crash,
         Action::PowerLoss,
         Action::StalledDisk,
@@ -238,7 +318,7 @@ fn plan_outages(rng: &mut Stream, options: &mut Options, features: &mut Features
     };
     for _ in 0..2 {
         at_ms += rng.between(2_500, 4_000);
-        let (kind, length_ms) = (rng.pick(&kinds).clone(), rng.between(4_000, 9_000));
+        let (kind, length_ms) = (rng.pick(&kinds).clone(), rng.between(4_000, 10_000));
         let number = features.plan.len();
         let recovers_ms = if kind.is_momentary() {
             rng.below(2_000)

@@ -1,6 +1,7 @@
 //! The callbacks of the simulated network and the servers. They record events in the [`World`], and
 //! choose latencies, batch sizes and failures.
 
+use std::collections::btree_map::Entry;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -10,11 +11,13 @@ use quorate_core::node::{LogContents, Status};
 use quorate_core::types::MemberId;
 use quorate_net::rt::simulated::{End, Events, Observed};
 use quorate_proto::etcdserverpb::AlarmType;
-use quorate_server::simulated::{Director, ThreadBody};
+use quorate_server::simulated::{Director, ThreadBody, UsageProbe};
 
 use crate::machines::{current_machine, member_at};
+use crate::monitor::CATCH_UP;
+use crate::requests::Submission;
 use crate::world::{self, Hooks, World};
-use crate::{durability, threads};
+use crate::{durability, leaks, threads};
 
 /// The kinds of event in the trace.
 const OPENED: u64 = 1;
@@ -52,6 +55,13 @@ impl Events for Hooks {
                 return CLOSED_PORT_DELAY;
             }
             let mut delay = Duration::ZERO;
+            if world.features.distant_member == Some(receiver) {
+                // Later data waits too, so a fixed delay would add up and throttle the link.
+                // Instead, the link holds its data during the first half of each period.
+                let period_ns = world.options.heartbeat.as_nanos() as u64 / 3;
+                let left_ns = (period_ns / 2).saturating_sub(world.now_ns() % period_ns);
+                delay += Duration::from_nanos(left_ns);
+            }
             if let Some(left) = world.doomed_transfers.get_mut(&(from, to)) {
                 *left = left.saturating_sub(bytes);
                 delay += INTERRUPTION_DELAY * u32::from(*left == 0);
@@ -98,6 +108,32 @@ impl Director for Hooks {
         });
     }
 
+    fn on_start(&mut self, usage: UsageProbe) {
+        world::with(|world| world.usage.insert(machine(), usage));
+    }
+
+    fn on_readiness(&mut self, is_ready: bool) {
+        let machine = machine();
+        world::with(|world| world.members[machine].ready_since = is_ready.then(|| world.now()));
+        if is_ready {
+            world::with(|world| {
+                let caught_up = world.now() + CATCH_UP;
+                let member = &mut world.members[machine];
+                // Requests and their cancellations have been waiting in the listener's backlog.
+                member.responsive_since = member.responsive_since.max(caught_up);
+                member.initial_tasks = leaks::count_tasks(machine);
+            });
+            let has_quorum = world::with(|it| has_seen_quorum(it, machine));
+            world::expect("member.ready", has_quorum, || {
+                format!("m{machine} became ready, but has committed no new entry since it started")
+            });
+        }
+    }
+
+    fn memory_limit(&mut self, pinned_bytes: u64) -> Option<u64> {
+        world::with(|world| Some(world.members[machine()].memory_limit(pinned_bytes)))
+    }
+
     fn on_recovery(&mut self, member: MemberId, log: &LogContents) {
         let machine = machine();
         let result = world::with(|world| {
@@ -119,6 +155,10 @@ impl Director for Hooks {
         let occasion = world::with(|world| {
             let member = &mut world.members[machine];
             match *input {
+                Input::Request { ref request, .. } => {
+                    world.requests.on_request(machine, world.now(), request);
+                    None
+                }
                 Input::Written(number) => member.promises.on_written(number),
                 Input::Checkpointed { index, done: true } => {
                     member.promises.checkpoint = index.0;
@@ -154,6 +194,9 @@ impl Director for Hooks {
             for output in outputs {
                 match output {
                     Output::Write(write) => on_write_request(world, machine, id, write),
+                    Output::Send { message, .. } if !message.entries.is_empty() => {
+                        world.requests.on_send(submission(world, machine), message);
+                    }
                     Output::Checkpoint(_) => world.on_event("checkpoint.started", machine),
                     _ => {}
                 }
@@ -181,8 +224,30 @@ fn machine() -> usize {
     current_machine().expect("only members call this hook")
 }
 
+fn submission(world: &World, machine: usize) -> Submission {
+    Submission {
+        machine,
+        at: world.now(),
+        responsive_since: world.members[machine].responsive_since,
+    }
+}
+
+/// Returns whether the member has committed an entry that is newer than its process.
+fn has_seen_quorum(world: &World, machine: usize) -> bool {
+    let member = &world.members[machine];
+    let committed = member.running().map_or(0, |it| it.committed.0);
+    world.first_written.iter().any(|((_, index), at_ns)| {
+        *index <= committed && Duration::from_nanos(*at_ns) >= member.started_at
+    })
+}
+
 fn on_status(world: &mut World, machine: usize, id: MemberId, status: Status) {
     let member = &world.members[machine];
+    if member.leads() && status.leader != Some(id) {
+        world.disturbances.notify_waiters();
+    } else if member.is_legacy && !member.leads() && status.leader == Some(id) {
+        *world.faults.entry("legacy-leader").or_default() += 1;
+    }
     let is_resized = member
         .running()
         .is_some_and(|it| it.members.len() != status.members.len());
@@ -204,10 +269,12 @@ fn on_write_request(world: &mut World, machine: usize, id: MemberId, write: &Wri
     world.members[machine].promises.on_write(write);
     world.logs.entry(id).or_default().record_write(write);
     for entry in &write.entries {
-        world
-            .first_written
-            .entry((entry.term, entry.index))
-            .or_insert(now);
+        if let Entry::Vacant(slot) = world.first_written.entry((entry.term, entry.index)) {
+            slot.insert(now);
+            world
+                .requests
+                .on_submission(submission(world, machine), entry);
+        }
     }
     if write.install.is_some() {
         world.members[machine].snapshots += 1;

@@ -1,9 +1,12 @@
 //! Maps madsim nodes to machine indexes, and machine indexes to network addresses.
 
 use std::cell::RefCell;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use madsim::task::NodeId;
+
+/// The address of the gRPC proxy, which runs on the first client machine.
+pub(crate) const PROXY_ADDRESS: &str = "10.0.1.1:23790";
 
 thread_local! {
     /// The madsim node of each member, by machine index.
@@ -30,6 +33,12 @@ pub(crate) fn member_ip(machine: usize) -> IpAddr {
 /// Returns the client URL of a member.
 pub fn client_url(machine: usize) -> String {
     format!("http://{}:2379", member_ip(machine))
+}
+
+/// Returns the machine index of the member with this client URL, or `None` for the proxy.
+pub(crate) fn member_with_url(url: &str) -> Option<usize> {
+    let address: SocketAddr = url.strip_prefix("http://")?.parse().ok()?;
+    member_at(address.ip())
 }
 
 /// Returns the peer URL of a member. It listens on two ports, so that its URL can change.

@@ -1,5 +1,6 @@
 //! The simulator's record of one machine that can run a member.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::node::Status;
@@ -43,6 +44,20 @@ pub(crate) struct Member {
     /// Whether a fault has slowed the disk during the current process.
     pub(crate) was_slowed: bool,
     pub(crate) link: LinkQuality,
+    pub(crate) started_at: Duration,
+    /// Since when the current process has been ready for clients, unless it is shutting down.
+    pub(crate) ready_since: Option<Duration>,
+    /// The tasks that the process had when it became ready, by source location.
+    pub(crate) initial_tasks: BTreeMap<String, usize>,
+    /// Since when no fault has delayed the process or its traffic with clients. The time can lie in
+    /// the future. A partition between members does not count.
+    pub(crate) responsive_since: Duration,
+    /// Since when no path, in either direction, has connected the member to a majority.
+    pub(crate) isolated_since: Option<Duration>,
+    /// Whether the current process speaks only plain Raft, as etcd and the first releases do.
+    pub(crate) is_legacy: bool,
+    /// The level of the active `low-memory` fault, or zero.
+    pub(crate) memory_pressure: u64,
 }
 
 /// The quality of a machine's links to its peers.
@@ -71,6 +86,18 @@ impl Member {
             .as_ref()
             .filter(|_| self.has_node)
             .map(|it| &it.1)
+    }
+
+    /// Returns the memory limit while `pinned_bytes` cannot be evicted. Other programs take more of
+    /// the machine at each level of pressure. Only at the last does the data no longer fit.
+    pub(crate) fn memory_limit(&self, pinned_bytes: u64) -> u64 {
+        // A member with little memory keeps half of it as headroom.
+        2 * match self.memory_pressure {
+            0 => 256 << 20,
+            1 => 2 * pinned_bytes + (16 << 10),
+            2 => pinned_bytes * 5 / 4 + (4 << 10),
+            _ => pinned_bytes / 2,
+        }
     }
 
     pub(crate) fn leads(&self) -> bool {

@@ -62,6 +62,11 @@ impl Options {
         self.heartbeat * self.election_ticks
     }
 
+    /// Returns the approximate latency of a write through a follower.
+    pub(crate) fn write_latency(&self) -> Duration {
+        3 * (self.delay.0 + self.delay.1) + self.sync + Duration::from_millis(6)
+    }
+
     /// Generates the options and the fault plan for `seed`. The plan is that of the same seed in
     /// `quorate-sim`, and so are the cluster size and the timeouts that the plan was made for.
     pub(crate) fn sample_with_plan(seed: u64) -> (Self, Vec<plan::Fault>) {

@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 use crate::world;
 
 /// madsim retransmits with an exponential backoff of at most this length.
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
+pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// Directed links, as (from, to) machine indexes.
 pub(crate) type Links = BTreeSet<(usize, usize)>;

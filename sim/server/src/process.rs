@@ -1,4 +1,4 @@
-//! The process of a simulated member: its command line and its main thread.
+//! The processes of a simulated member and of the gRPC proxy: their flags and main threads.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use quorate_server::simulated;
 
 use crate::disk::Timed;
 use crate::features::ROOT_PASSWORD;
-use crate::machines::{client_url, peer_url};
+use crate::machines::{PROXY_ADDRESS, client_url, peer_url};
 use crate::threads;
 use crate::world::{self, World};
 
@@ -25,6 +25,9 @@ pub(crate) async fn run(machine: usize) {
     world::note(|| format!("m{machine} starts"));
     let (config, inner) = world::with(|world| {
         world.starts[machine] += 1;
+        // Each start can be an upgrade or a rollback.
+        world.members[machine].is_legacy = world.work.chance(world.features.legacy_ppm);
+        world.members[machine].started_at = world.now();
         (configuration(machine, world), world.disks[machine].clone())
     });
     threads::run(async move {
@@ -32,6 +35,16 @@ pub(crate) async fn run(machine: usize) {
         world::with(|world| world.members[machine].error = result.err().map(|it| it.to_string()));
     })
     .await;
+}
+
+/// Runs the gRPC proxy in front of the members at `urls`.
+pub(crate) async fn run_proxy(urls: Vec<String>) {
+    let flags = [
+        format!("--listen-addr={PROXY_ADDRESS}"),
+        format!("--endpoints={}", urls.join(",")),
+    ];
+    let result = quorate_proxy::simulate_grpc_proxy(&flags).await;
+    world::check("member.exit", Err(format!("the proxy exited: {result:?}")));
 }
 
 /// Builds a member's configuration by parsing the flags that a user would pass.
@@ -84,6 +97,9 @@ fn configuration(machine: usize, world: &World) -> MemberConfig {
             .backup_failure_ppm
             .map(|_| "--backup-dir=/backups".to_owned()),
     );
+    if member.is_legacy {
+        flags.push("--adaptive-availability=false".to_owned());
+    }
     flags.extend_from_slice(&features.flags);
     let password = ("QUORATE_INITIAL_ROOT_PASSWORD".into(), ROOT_PASSWORD.into());
     let config = load_config(&flags, features.auth.then_some(password).as_slice());

@@ -25,6 +25,9 @@ pub(crate) enum Repair {
     DiskLatency(usize),
     DiskStall(usize),
     DiskSpace(usize),
+    Memory(usize),
+    /// Stops resetting a member's connections at random.
+    Resets(usize),
 }
 
 impl Repair {

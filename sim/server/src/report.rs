@@ -10,14 +10,18 @@ use crate::child::Case;
 
 /// The anomalies of the properties that only socket-based tiers check.
 const ANOMALIES: &[(&str, &str)] = &[
+    ("converge.released", "Resource leak"),
     ("election.fenced", "Write by a former election leader"),
     ("majority.election", "No leader despite a healthy majority"),
     ("majority.lease", "Renewed lease expired"),
     ("lease.not-early", "Early lease expiry"),
     ("member.exit", "Unexpected exit"),
+    ("member.ready", "Ready without a quorum"),
+    ("memory.released", "Needless NOSPACE alarm"),
     ("members.listed", "Wrong member list"),
     ("panic", "Panic"),
     ("process", "Hang or abort"),
+    ("watch.survives", "Watch ended without cause"),
     ("write.not-sent", "Failed write took effect"),
     ("write.once", "Duplicate write"),
 ];

@@ -4,11 +4,13 @@
 //! 2. Undo all faults.
 //! 3. Wait until all members serve requests and have converged.
 //! 4. Check the clients' history of requests and responses against the committed Raft log.
+//! 5. Stop the clients, and check that the members release their resources.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use madsim::runtime::Handle;
 use quorate_core::lease;
 use quorate_net::rt::simulated as network;
 use quorate_sim::check::ledger::Committed;
@@ -27,7 +29,7 @@ use crate::features::Features;
 use crate::member::Role;
 use crate::options::Options;
 use crate::world::{self, Hooks, World};
-use crate::{backups, operator, workload};
+use crate::{backups, leaks, operator, workload};
 
 /// The simulated time within which a healed cluster must converge.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -113,6 +115,15 @@ async fn run_phases(seed: u64, options: &Options, checks: &mut RunChecks) -> Che
         timeouts.check(|| "a member did not finish shutting down".to_owned())?;
         sleep(POLL_INTERVAL).await;
     }
+    let clients = cluster.client_nodes();
+    let settle = async {
+        if converge(options, &timeouts, checks).await? {
+            check_requests(options);
+            clients.iter().for_each(|it| Handle::current().kill(*it));
+            leaks::check().await;
+        }
+        Ok(())
+    };
     // Members can still exit, for example to rejoin.
     let supervise = async {
         while world::with(|world| world.violation().is_none()) {
@@ -123,20 +134,35 @@ async fn run_phases(seed: u64, options: &Options, checks: &mut RunChecks) -> Che
     tokio::select! {
         biased;
         () = supervise => Ok(()),
-        result = converge(options, &timeouts, checks) => result,
+        result = settle => result,
     }
 }
 
+fn check_requests(options: &Options) {
+    let grace = Duration::from_millis(150) + 2 * options.write_latency();
+    let verdicts: Vec<_> = world::with(|world| {
+        let calls = &world.witness.history().calls;
+        calls
+            .iter()
+            .filter_map(|it| world.requests.check(it, grace))
+            .collect()
+    });
+    for (property, verdict) in verdicts {
+        world::check(property, verdict);
+    }
+}
+
+/// Waits for the members to converge, and checks them. Returns `false` if they have no quorum left.
 async fn converge(
     options: &Options,
     timeouts: &ConvergenceTimeouts,
     checks: &mut RunChecks,
-) -> Checked {
+) -> Checked<bool> {
     while !world::with(|world| operator::is_done(world)) {
         if Instant::now() >= timeouts.deadline && world::with(|world| operator::is_stranded(world))
         {
             world::with(|world| world.count("exempt: a removal left no quorum"));
-            return Ok(());
+            return Ok(false);
         }
         timeouts.check(|| {
             let members = world::with(|world| operator::describe_members(world));
@@ -172,7 +198,7 @@ async fn converge(
         // A request that a partition has delayed can commit during the checks.
         let is_final = convergence::max_commit_index(&members).await == applied;
         if result.is_ok() || is_final || Instant::now() >= timeouts.deadline {
-            return result;
+            return result.map(|()| true);
         }
     }
 }

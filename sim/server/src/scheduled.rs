@@ -19,8 +19,9 @@ use quorate_sim_clients::plan::ClusterView as _;
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, client_url};
-use crate::machines::{member_at, peer_port};
+use crate::machines::{member_at, member_ip, peer_port};
 use crate::member::Role;
+use crate::monitor::CATCH_UP;
 use crate::operator;
 use crate::partitions::{Links, Partition};
 use crate::repairs::{ActiveFaults, Due, Repair};
@@ -37,6 +38,13 @@ pub(crate) fn inject(
     cluster: &mut Cluster,
 ) -> Option<Repair> {
     let disk = world::with(|world| world.disks[machine].clone());
+    if let Action::LowMemory { level } = fault.action {
+        world::with(|world| {
+            world.members[machine].memory_pressure = level;
+            world.was_memory_exhausted |= level >= 3;
+        });
+        return Some(Repair::Memory(machine));
+    }
     Some(match fault.action {
         Action::Crash => {
             cluster.kill(machine);
@@ -134,11 +142,15 @@ fn inject_momentary(
             }
         }
         Action::Reset => {
+            world::with(|world| world.slow_down(CATCH_UP));
             let all = 0..cluster.machines();
             let chosen = active.rng.below(all.end as u64) as usize;
             let resets_all = active.rng.chance(500_000);
             for other in all.filter(|other| resets_all || *other == chosen) {
                 cluster.break_links(machine, other, false);
+            }
+            if world::with(|world| world.features.repeated_reset_ppm > 0) {
+                active.repair_within(2_000, Repair::Resets(machine));
             }
         }
         Action::FailedSync => disk.fail_next_sync(),
@@ -219,6 +231,25 @@ pub(crate) fn close_old_urls() {
             world.degrade(Duration::ZERO);
         }
     });
+}
+
+/// Resets some connections of each member whose `reset` fault continues, as a failing middlebox
+/// does. This also interrupts the reconnections and fallbacks that follow the first reset.
+pub(crate) fn repeat_resets(active: &mut ActiveFaults) {
+    for (_, repair) in &active.repairs {
+        let Repair::Resets(machine) = *repair else {
+            continue;
+        };
+        let ppm = world::with(|world| world.features.repeated_reset_ppm);
+        let mut links = network::links();
+        links.retain(|(from, to)| {
+            [from.ip(), to.ip()].contains(&member_ip(machine)) && active.rng.chance(ppm)
+        });
+        network::reset(|from, to| links.contains(&(from, to)));
+        if active.rng.chance(50_000) {
+            world::with(|world| world.disturbances.notify_waiters());
+        }
+    }
 }
 
 /// Fails the snapshot transfers that have reached the point chosen for their failure.

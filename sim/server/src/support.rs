@@ -20,7 +20,9 @@ const EVENTS: [&str; 5] = [
 /// Returns the reason why `fault` cannot be applied, or `None` if it can.
 pub(crate) fn obstacle(fault: &Fault) -> Option<&'static str> {
     match fault.action {
-        engine_only!() => Some("only the core simulator implements it"),
+        engine_only!() if !matches!(fault.action, Action::LowMemory { .. }) => {
+            Some("only the core simulator implements it")
+        }
         Action::Alter(_) | Action::LostWrite | Action::MisdirectedWrite | Action::LoseQuorum => {
             Some("the checkers do not model silent data loss")
         }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_core::types::MemberId;
+use quorate_server::simulated::UsageProbe;
 use quorate_sim::check::Violation;
 use quorate_sim::disk::{DiskFaults, SimDisk};
 use quorate_sim::internal::DiagnosedViolation;
@@ -26,6 +27,7 @@ use crate::health::Health;
 use crate::machines;
 use crate::member::{Member, Role};
 use crate::options::Options;
+use crate::requests::RequestTracker;
 
 /// The kind of a [`note`] in the trace.
 const NOTED: u64 = 6;
@@ -61,6 +63,11 @@ pub struct World {
     pub(crate) features: Features,
     pub(crate) members: Vec<Member>,
     pub(crate) health: Health,
+    pub(crate) requests: RequestTracker,
+    /// The probe of each machine's latest process.
+    pub(crate) usage: BTreeMap<usize, UsageProbe>,
+    /// Whether a fault has left some member too little memory for its data.
+    pub(crate) was_memory_exhausted: bool,
     /// The number and description of each planned fault that was injected.
     pub(crate) injected: Vec<(usize, String)>,
     /// For each kind of event, the machines on which it occurred, in order.
@@ -73,7 +80,7 @@ pub struct World {
     pub(crate) doomed_transfers: BTreeMap<(SocketAddr, SocketAddr), usize>,
     /// The number of clients that have not finished their workload.
     pub(crate) busy_clients: usize,
-    /// Notified when a fault starts or ends.
+    /// Notified when a fault is about to start, starts or ends, and when a leader steps down.
     pub(crate) disturbances: Arc<Notify>,
     pub(crate) network: Stream,
     pub(crate) work: Stream,
@@ -125,6 +132,9 @@ impl World {
             members: members.collect(),
             features,
             health: Health::default(),
+            requests: RequestTracker::default(),
+            usage: BTreeMap::new(),
+            was_memory_exhausted: false,
             injected: Vec::new(),
             events: BTreeMap::new(),
             checks: BTreeMap::new(),
@@ -166,6 +176,14 @@ impl World {
             .map(|it| it.committed.0);
         self.health
             .degrade(self.now() + length, committed.max().unwrap_or(0));
+    }
+
+    /// Records that a fault can delay any member, or its traffic with clients, for `length`.
+    pub(crate) fn slow_down(&mut self, length: Duration) {
+        let end = self.now() + length;
+        for member in &mut self.members {
+            member.responsive_since = member.responsive_since.max(end);
+        }
     }
 
     pub(crate) fn is_closed(&self, address: SocketAddr) -> bool {

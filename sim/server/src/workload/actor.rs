@@ -18,13 +18,16 @@ use crate::world;
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The longest that a stable cluster may keep a request waiting, including the client's failover.
-const LATENCY_MAX: Duration = Duration::from_secs(2);
+pub(super) const LATENCY_MAX: Duration = Duration::from_secs(2);
 
 /// The time in which the health monitor notices a fault.
-const MONITOR_DELAY: Duration = Duration::from_millis(100);
+pub(super) const MONITOR_DELAY: Duration = Duration::from_millis(100);
 
 /// The error of a request that two changes to users or roles have overtaken.
-const AUTH_CHANGED: &str = "revision of auth store is old";
+pub(super) const AUTH_CHANGED: &str = "revision of auth store is old";
+
+/// After this many bursts, further ones get rarer, so that a run with many faults stays cheap.
+const CERTAIN_BURSTS: u64 = 5;
 
 /// One simulated user.
 pub(super) struct Actor {
@@ -34,6 +37,8 @@ pub(super) struct Actor {
     serial: u64,
     /// The number of requests left in the current burst.
     burst: u64,
+    /// The number of bursts so far.
+    bursts: u64,
 }
 
 impl Actor {
@@ -44,7 +49,13 @@ impl Actor {
             rng: Stream::new(world.seed, Purpose::Client, number),
             serial: 0,
             burst: 0,
+            bursts: 0,
         })
+    }
+
+    /// Returns an actor for one of this actor's concurrent activities.
+    pub(super) fn fork(&self, activity: u64) -> Self {
+        Self::new(self.number * 100_000 + activity)
     }
 
     /// Returns the URL of `member`, or those of all machines, starting with a random one.
@@ -75,13 +86,24 @@ impl Actor {
             self.burst -= 1;
             return self.pause(Duration::from_millis(2)).await;
         }
-        let disturbances = world::with(|world| Arc::clone(&world.disturbances));
-        tokio::select! {
-            biased;
-            () = disturbances.notified() => self.burst = self.rng.below(6),
-            _ = self.pause(mean) => {}
+        if self.is_disturbed_within(mean).await {
+            self.burst = self.rng.below(4);
         }
         self.recorder.is_running()
+    }
+
+    /// Waits for about `mean`, and returns whether a disturbance has cut the wait short.
+    pub(super) async fn is_disturbed_within(&mut self, mean: Duration) -> bool {
+        let disturbances = world::with(|world| Arc::clone(&world.disturbances));
+        let reacts = self.rng.below(self.bursts + 1) < CERTAIN_BURSTS;
+        tokio::select! {
+            biased;
+            () = disturbances.notified(), if reacts => {
+                self.bursts += 1;
+                true
+            }
+            _ = self.pause(mean) => false,
+        }
     }
 
     /// Returns a text that no other call in the run returns.

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_net::client::{Client, ClientError, Config, User};
 use quorate_proto::{authpb, etcdserverpb as pb};
 use tokio::time::timeout;
@@ -60,6 +61,12 @@ async fn round(actor: &mut Actor, root: &Client) -> Result<(), ClientError> {
         "a read",
         "a user with a wrong password",
     );
+    // Each member must enforce the change, even if it has not applied it yet.
+    let mut sessions = Vec::new();
+    for endpoint in user.endpoints() {
+        sessions.push(user.with_endpoint(endpoint.clone())?);
+    }
+    is_read_by_any(&sessions, &name).await;
     let (subject, role) = (name.clone(), name.clone());
     let who = match actor.rng.below(3) {
         0 => {
@@ -86,9 +93,16 @@ async fn round(actor: &mut Actor, root: &Client) -> Result<(), ClientError> {
             "a user whose password was changed"
         }
     };
+    forbid(is_read_by_any(&sessions, &name).await, "a read", who);
     forbid(user.range(get(name.clone())).await.is_ok(), "a read", who);
     forbid(user.put(actor.put(name)).await.is_ok(), "a write", who);
     Ok(())
+}
+
+async fn is_read_by_any(clients: &[Client], key: &str) -> bool {
+    let reads = clients.iter().map(|it| it.range(get(key.to_owned())));
+    let results = join_all(reads.map(|it| timeout(Duration::from_secs(1), it))).await;
+    results.iter().any(|it| matches!(it, Ok(Ok(_))))
 }
 
 /// Creates a user, and a role that may access a key. All three are called `name`.

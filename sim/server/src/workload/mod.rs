@@ -1,8 +1,9 @@
-//! Starts the clients of a run. All of them leave endpoint choice, retries and login to the shipped
-//! client library.
+//! Starts the clients of a run. All of them leave endpoint choice, retries and login to a client
+//! library: the shipped one, or the model of etcd's Go client.
 
 pub(crate) mod acceptance;
 mod actor;
+mod application;
 mod auth;
 mod maintenance;
 mod noise;
@@ -15,11 +16,18 @@ use quorate_sim_clients::{kv_clients, lease_clients, watchers};
 
 use self::actor::Actor;
 use crate::cluster::Cluster;
-use crate::{operator, world};
+use crate::features::Route;
+use crate::{operator, process, world};
 
 pub(crate) fn start(cluster: &mut Cluster) {
     let (workload, features) = world::with(|it| (it.options.crowd.clone(), it.features.clone()));
     let shared = || world::with(|world| Arc::new(world.options.crowd.clone()));
+    if features.applications.iter().any(|it| it.1 == Route::Proxy) {
+        add_endless(cluster, |mut it| process::run_proxy(it.urls(None)));
+    }
+    for (library, route) in features.applications {
+        add(cluster, move |it| application::run(it, library, route));
+    }
     for mix in workload.callers {
         add(cluster, move |it| {
             kv_clients::run_kv_client(it.recorder, shared(), it.number, mix)
@@ -47,6 +55,7 @@ pub(crate) fn start(cluster: &mut Cluster) {
             add(cluster, move |it| probes::keep_lease(it, member));
         }
         add(cluster, services::run);
+        add(cluster, probes::poll_readiness);
     }
     if features.auth {
         add(cluster, auth::run);
@@ -60,6 +69,9 @@ pub(crate) fn start(cluster: &mut Cluster) {
         add(cluster, move |it| {
             maintenance::download_snapshots(it, interval)
         });
+    }
+    if features.stalled_client {
+        add(cluster, noise::stall);
     }
     if features.noise {
         add(cluster, noise::run);
@@ -75,6 +87,8 @@ fn add<F: Future<Output = ()> + 'static>(
     add_endless(cluster, move |actor| async move {
         run(actor).await;
         world::with(|world| world.busy_clients -= 1);
+        // Returning would end the machine's other tasks, such as watches.
+        std::future::pending().await
     });
 }
 

@@ -1,16 +1,18 @@
-//! A noisy client. The other clients' checks show whether it delays anyone but itself.
+//! A greedy client and a stalled one. The other clients' checks show whether they delay anyone.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_client::proto::{Rpc, StreamingRpc};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_sim_clients::history::{Outcome, Request};
-use quorate_sim_clients::kv_clients;
+use quorate_sim_clients::{go, kv_clients};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::actor::{Actor, CALL_TIMEOUT, get};
+use crate::backups::all_keys;
 use crate::features::NOISY_PREFIX;
 use crate::world;
 
@@ -42,11 +44,49 @@ pub(super) async fn run(mut actor: Actor) {
         if unread.len() < UNREAD_WATCHES_MAX {
             let (sender, receiver) = mpsc::channel(1);
             sender
-                .try_send(watch_history())
+                .try_send(watch(NOISY_PREFIX, RANGE_END, 1))
                 .expect("the channel is empty");
             unread.push((sender, timeout(CALL_TIMEOUT, client.watch(receiver)).await));
         }
     }
+}
+
+/// Starts calls that it neither finishes nor reads, and cancels some of them later.
+pub(super) async fn stall(mut actor: Actor) {
+    // Simulated members hold little data, so only a small window causes backpressure.
+    let (urls, window_bytes) = (actor.urls(None), *actor.rng.pick(&[300, 4096]));
+    let (client, mut stalled) = (actor.recorder.go_client(&urls, window_bytes), Vec::new());
+    while actor.pause(INTERVAL / 2).await {
+        let call = timeout(INTERVAL, start_call(&client, actor.rng.below(6))).await;
+        stalled.extend(call.ok().flatten());
+        stalled.retain(|_| actor.rng.chance(950_000));
+    }
+}
+
+async fn start_call(client: &go::Client, kind: u64) -> Option<go::Call> {
+    let (path, send): (_, fn(&mut go::Call)) = match kind {
+        0 => (<pb::RangeRequest as Rpc>::PATH, |it| {
+            it.send(&all_keys(), true)
+        }),
+        1 => (<pb::RangeRequest as StreamingRpc>::PATH, |it| {
+            it.send(&all_keys(), true)
+        }),
+        2 => (pb::SnapshotRequest::PATH, |it| {
+            it.send(&pb::SnapshotRequest {}, true)
+        }),
+        3 => (go::WATCH_PATH, |it| it.send(&watch("\0", "\0", 0), false)),
+        4 => (go::KEEP_ALIVE_PATH, |it| {
+            (1..20).for_each(|id| it.send(&pb::LeaseKeepAliveRequest { id }, false))
+        }),
+        _ => (pb::PutRequest::PATH, |_| ()),
+    };
+    let mut call = client
+        .open_stream(go::Context::default(), path)
+        .await
+        .ok()?;
+    send(&mut call);
+    world::with(|world| world.count_fault("stalled call"));
+    Some(call)
 }
 
 fn sample_request(actor: &mut Actor) -> Request {
@@ -64,11 +104,11 @@ fn sample_request(actor: &mut Actor) -> Request {
     })
 }
 
-fn watch_history() -> pb::WatchRequest {
+fn watch(key: &'static str, range_end: &'static str, start_revision: i64) -> pb::WatchRequest {
     let create = pb::WatchCreateRequest {
-        key: NOISY_PREFIX.into(),
-        range_end: RANGE_END.into(),
-        start_revision: 1,
+        key: key.into(),
+        range_end: range_end.into(),
+        start_revision,
         prev_kv: true,
         ..Default::default()
     };

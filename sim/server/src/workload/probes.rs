@@ -7,9 +7,10 @@ use quorate_net::client::{Client, ClientError, Watches};
 use quorate_proto::etcdserverpb as pb;
 use quorate_sim_clients::history::{CallResponse, Outcome, Request};
 use quorate_sim_clients::kv_clients;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now, route, transaction};
+use super::actor::{Actor, CALL_TIMEOUT, Deadline, MONITOR_DELAY, get, now, route, transaction};
+use crate::member::Role;
 use crate::world;
 
 const INTERVAL: Duration = Duration::from_millis(700);
@@ -45,6 +46,32 @@ pub(super) async fn read_and_write(mut actor: Actor, member: Option<usize>) {
                     timeout(CALL_TIMEOUT, watch_until(&mut watches, revision)),
                 )
                 .await;
+        }
+    }
+}
+
+/// Polls `/readyz`, which must pass in a stable majority and fail without a quorum.
+pub(super) async fn poll_readiness(mut actor: Actor) {
+    while actor.pause(INTERVAL).await {
+        let voters = world::with(|it| it.machines_with(Role::Voter));
+        let machine = *actor.rng.pick(&voters);
+        let (client, invoked) = (actor.connect(Some(machine)), now());
+        let probe = async {
+            match client.http_get("/readyz").await {
+                Ok(report) if report == "ok\n" => Ok(()),
+                failure => Err(failure.unwrap_or_else(|it| it.to_string())),
+            }
+        };
+        let passed = Deadline::through(Some(machine))
+            .expect("readiness probe", probe)
+            .await;
+        sleep(MONITOR_DELAY).await;
+        if let Some(since) =
+            world::with(|it| it.members[machine].isolated_since).filter(|it| *it <= invoked)
+        {
+            world::expect("member.ready", passed.is_none(), || {
+                format!("m{machine} passed /readyz, but has had no quorum since {since:.2?}")
+            });
         }
     }
 }

@@ -1,0 +1,181 @@
+//! An application's calls. They form an open loop: a call that hangs does not hold back the next.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use quorate_client::proto::Rpc;
+use quorate_net::client::ClientError;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
+use quorate_sim_clients::go::Context;
+use quorate_sim_clients::history::{CallResponse, Outcome, Request};
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+use super::{Application, Connection, sample_key};
+use crate::machines::member_with_url;
+use crate::member::Role;
+use crate::workload::actor::{
+    AUTH_CHANGED, Actor, LATENCY_MAX, MONITOR_DELAY, get, now, transaction,
+};
+use crate::world::{self, World};
+
+const INTERVAL: Duration = Duration::from_millis(400);
+const BURST: u32 = 8;
+/// Longer than the server's request timeout, so that the client has time to react to that error.
+const LONG_TIMEOUT: Duration = Duration::from_secs(12);
+/// The election timeouts within which an isolated member must start to divert Go clients.
+const DIVERSION_TIMEOUTS: u32 = 3;
+
+pub(super) async fn run(mut actor: Actor, application: &Rc<Application>) {
+    let (latency, mut calls) = (world::with(|it| it.options.write_latency()), Vec::new());
+    while actor.recorder.is_running() {
+        let is_burst = actor.is_disturbed_within(INTERVAL).await;
+        for _ in 0..if is_burst { BURST } else { 1 } {
+            let request = sample_request(&mut actor, application);
+            // The history has one sequential client for each concurrent call.
+            let caller = actor.fork(calls.len() as u64);
+            calls.push(spawn_local(call(caller, Rc::clone(application), request)));
+            actor.pause(2 * latency / BURST).await;
+        }
+    }
+    for call in calls {
+        call.await.expect("no call is aborted");
+    }
+}
+
+fn sample_request(actor: &mut Actor, application: &Application) -> Request {
+    let key = sample_key(actor);
+    match (actor.rng.below(40), application.lease.get()) {
+        (0, _) => Request::Compact(pb::CompactionRequest {
+            revision: application.revision.get(),
+            physical: false,
+        }),
+        (1..11, Some(lease)) => Request::KeepAlive(lease),
+        (1..17, _) => Request::Range(get(key)),
+        (17..23, _) => Request::Txn(transaction(RequestPut(actor.put(key)), true)),
+        _ => Request::Put(actor.put(key)),
+    }
+}
+
+/// Makes one call, which must succeed in time unless a fault or a short timeout excuses it.
+async fn call(mut actor: Actor, application: Rc<Application>, request: Request) {
+    let short = Duration::from_millis(1 << actor.rng.between(2, 9));
+    // A caller either has a deadline, which the server knows, or cancels without one.
+    let (mut context, limit) = match actor.rng.below(6) {
+        0 => (Context::with_timeout(short), short),
+        1 => (Context::default(), short),
+        2 => (Context::default(), LONG_TIMEOUT),
+        _ => (Context::with_timeout(LONG_TIMEOUT), LONG_TIMEOUT),
+    };
+    context.requires_leader = actor.rng.chance(200_000);
+    let can_move = !(context.requires_leader && matches!(request, Request::KeepAlive(_)));
+    let invoked = now();
+    let is_owed = || {
+        let since = world::with(|it| application.served_since(it, can_move));
+        since.is_some_and(|it| it <= invoked)
+    };
+    let was_owed = limit == LONG_TIMEOUT && is_owed();
+    let faults = world::with(|world| world.injected.len());
+    let mut outcome = Box::pin(application.record(&actor, context, limit, request.clone()));
+    let early = timeout(LATENCY_MAX, &mut outcome).await;
+    let check = async {
+        sleep(MONITOR_DELAY).await;
+        let problem = match &early {
+            Ok(Outcome::Answered(_) | Outcome::Refused(_)) => None,
+            Ok(Outcome::Unknown(error)) if error.ends_with(AUTH_CHANGED) => return,
+            Ok(failure) => Some(format!("failed with {failure:?}")),
+            Err(_) => Some(format!("took more than {LATENCY_MAX:?}")),
+        };
+        if was_owed && is_owed() && faults == world::with(|world| world.injected.len()) {
+            world::expect("majority.progress", problem.is_none(), || {
+                format!(
+                    "a call of {application} at {invoked:.2?} {}, although a majority was healthy \
+                     and had a leader: {request:?}",
+                    problem.unwrap_or_default()
+                )
+            });
+        }
+    };
+    match early {
+        Ok(_) => check.await,
+        Err(_) => drop(tokio::join!(check, outcome)),
+    }
+}
+
+impl Application {
+    /// Makes a call, cancels it after `limit`, and adds it to the history.
+    pub(super) async fn record(
+        &self,
+        actor: &Actor,
+        context: Context,
+        limit: Duration,
+        request: Request,
+    ) -> Outcome {
+        let sent = timeout(limit, Box::pin(self.send(context, request.clone())));
+        let sent = async { sent.await.unwrap_or(Err(ClientError::Deadline)) };
+        let outcome = actor.recorder.record(actor.number, request, sent).await;
+        if let Outcome::Answered(response) = &outcome {
+            self.revision.update(|it| it.max(response.revision()));
+        }
+        outcome
+    }
+
+    async fn send(&self, context: Context, request: Request) -> Result<CallResponse, ClientError> {
+        Ok(match request {
+            Request::Put(it) => CallResponse::Put(self.unary(context, it).await?),
+            Request::Delete(it) => CallResponse::Delete(self.unary(context, it).await?),
+            Request::Txn(it) => CallResponse::Txn(self.unary(context, it).await?),
+            Request::Range(it) => CallResponse::Range(self.unary(context, it).await?),
+            Request::Compact(it) => CallResponse::Compact(self.unary(context, it).await?),
+            Request::Grant(it) => CallResponse::Grant(self.unary(context, it).await?),
+            Request::Revoke(it) => CallResponse::Revoke(self.unary(context, it).await?),
+            Request::Lock(it) => CallResponse::Lock(self.unary(context, it).await?),
+            Request::Unlock(it) => CallResponse::Unlock(self.unary(context, it).await?),
+            Request::KeepAlive(id) => CallResponse::KeepAlive(match &self.connection {
+                Connection::Go(client) => client.keep_alive_once(context, id).await?,
+                Connection::Rust(client) => client.lease_renew(id).await?.ttl,
+            }),
+        })
+    }
+
+    async fn unary<R: Rpc>(
+        &self,
+        context: Context,
+        request: R,
+    ) -> Result<R::Response, ClientError> {
+        match &self.connection {
+            Connection::Go(client) => client.call(context, request).await,
+            Connection::Rust(client) => Ok(client
+                .inner()
+                .with_timeout(context.remaining())
+                .call(request)
+                .await?),
+        }
+    }
+
+    /// Returns since when a call has been owed a timely response. The Go client rotates over its
+    /// connections, so each must lead to a member that serves the call, or that can move it.
+    fn served_since(&self, world: &World, can_move: bool) -> Option<Duration> {
+        let mut since = self.stable_since(world)?;
+        let Connection::Go(client) = &self.connection else {
+            return Some(since);
+        };
+        let mut has_server = false;
+        for machine in client.connected().map(member_with_url) {
+            let Some(machine) = machine.filter(|it| world.health.stable_since(Some(*it)).is_none())
+            else {
+                has_server = true;
+                continue;
+            };
+            let member = &world.members[machine];
+            let diverts = can_move && !member.is_legacy && member.role == Role::Voter;
+            let isolated = member
+                .isolated_since
+                .filter(|_| diverts)?
+                .max(member.responsive_since);
+            since = since.max(isolated + DIVERSION_TIMEOUTS * world.options.election());
+        }
+        has_server.then_some(since)
+    }
+}

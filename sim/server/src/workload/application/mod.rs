@@ -1,0 +1,91 @@
+//! A typical application: one client that makes concurrent calls, cancels some of them, and holds
+//! watches, leases and a lock. It uses either library, directly or through the proxy.
+
+mod calls;
+mod sessions;
+mod watches;
+
+use std::cell::Cell;
+use std::fmt;
+use std::rc::Rc;
+use std::time::Duration;
+
+use quorate_net::client::Client;
+use quorate_sim_clients::go;
+use tokio::task::spawn_local;
+
+use super::actor::{Actor, CALL_TIMEOUT};
+use crate::features::{Library, Route};
+use crate::machines::PROXY_ADDRESS;
+use crate::world::World;
+
+/// The applications share this many keys, and never delete one. Each is written every few seconds.
+const KEYS: u64 = 16;
+
+struct Application {
+    connection: Connection,
+    route: Route,
+    /// The lease of the latest session.
+    lease: Cell<Option<i64>>,
+    /// The highest revision in any response.
+    revision: Cell<i64>,
+}
+
+enum Connection {
+    Go(go::Client),
+    Rust(Client),
+}
+
+pub(super) async fn run(mut actor: Actor, library: Library, route: Route) {
+    let urls = match route {
+        Route::All => actor.urls(None),
+        Route::Member(machine) => actor.urls(Some(machine)),
+        Route::Proxy => vec![format!("http://{PROXY_ADDRESS}")],
+    };
+    let connection = match library {
+        Library::Go => Connection::Go(actor.recorder.go_client(&urls, go::WINDOW_BYTES)),
+        Library::Rust => Connection::Rust(actor.recorder.client(&urls, CALL_TIMEOUT)),
+    };
+    let application = Rc::new(Application {
+        connection,
+        route,
+        lease: Cell::new(None),
+        revision: Cell::new(1),
+    });
+    // The watches outlive the workload, because they must deliver its last events.
+    watches::start(actor.fork(1), &application);
+    let sessions =
+        [2, 3].map(|it| spawn_local(sessions::run(actor.fork(it), Rc::clone(&application))));
+    calls::run(actor.fork(4), &application).await;
+    for session in sessions {
+        session.await.expect("no session is aborted");
+    }
+}
+
+impl Application {
+    /// Returns since when the cluster has been stable for this application's endpoints.
+    fn stable_since(&self, world: &World) -> Option<Duration> {
+        world.health.stable_since(match self.route {
+            Route::All | Route::Proxy => None,
+            Route::Member(machine) => Some(machine),
+        })
+    }
+}
+
+impl fmt::Display for Application {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let library = match self.connection {
+            Connection::Go(_) => "Go",
+            Connection::Rust(_) => "Rust",
+        };
+        match self.route {
+            Route::All => write!(f, "a {library} client with all endpoints"),
+            Route::Member(machine) => write!(f, "a {library} client of m{machine}"),
+            Route::Proxy => write!(f, "a {library} client of the proxy"),
+        }
+    }
+}
+
+fn sample_key(actor: &mut Actor) -> String {
+    format!("app/{}", actor.rng.below(KEYS))
+}

@@ -1,0 +1,169 @@
+//! An application's sessions: leases that its library keeps alive, and that compete for one lock.
+
+use std::cell::{Cell, RefCell};
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use quorate_client::{Client, Error, Ownership, Session};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::v3lockpb::LockRequest;
+use quorate_sim_clients::go::{self, Context};
+use quorate_sim_clients::history::{CallResponse, Outcome, Request};
+use tokio::time::{sleep, timeout};
+
+use super::{Application, Connection};
+use crate::features::Route;
+use crate::member::Role;
+use crate::workload::actor::{Actor, CALL_TIMEOUT, MONITOR_DELAY, now};
+use crate::world::{self, World};
+
+const LOCK: &str = "owner";
+const INTERVAL: Duration = Duration::from_millis(300);
+const HOLD: Duration = Duration::from_millis(1_500);
+const GO_TTL: i64 = 6;
+
+thread_local! {
+    /// The latest owner of the lock among the Rust clients.
+    static OWNER: RefCell<Weak<Ownership>> = const { RefCell::new(Weak::new()) };
+}
+
+pub(super) async fn run(mut actor: Actor, application: Rc<Application>) {
+    let mut id = actor.number as i64 * 10_000;
+    while actor.pause(INTERVAL).await {
+        id += 1;
+        match &application.connection {
+            Connection::Go(client) => go_session(&mut actor, &application, client, id).await,
+            Connection::Rust(client) => {
+                rust_session(&mut actor, &application, &client.inner()).await
+            }
+        }
+    }
+}
+
+async fn go_session(actor: &mut Actor, application: &Application, client: &go::Client, id: i64) {
+    let call = async |actor: &Actor, limit, request| {
+        application
+            .record(actor, Context::with_timeout(limit), limit, request)
+            .await
+    };
+    let state = || (now(), client.connected().count());
+    let renewed = Cell::new(state());
+    let grant = Request::Grant(pb::LeaseGrantRequest { ttl: GO_TTL, id });
+    if let Outcome::Answered(_) = call(actor, CALL_TIMEOUT, grant).await {
+        application.lease.set(Some(id));
+        let work = async {
+            let lock = Request::Lock(LockRequest {
+                name: LOCK.into(),
+                lease: id,
+            });
+            let limit = sample_wait(actor);
+            if let Outcome::Answered(CallResponse::Lock(lock)) = call(actor, limit, lock).await {
+                check_no_owner(application, lock.header.map_or(0, |it| it.revision));
+                actor.pause(HOLD).await;
+            } else {
+                // The session goes on without the lock, often for longer than its TTL.
+                while actor.rng.chance(900_000) && actor.pause(HOLD / 2).await {}
+            }
+        };
+        tokio::select! {
+            biased;
+            () = client.keep_alive(id, || renewed.set(state())) => {
+                let (since, connections) = renewed.get();
+                let owed = |world: &World| renewable_since(world, application, connections);
+                check_loss(application, since, owed, "its renewals ended").await;
+            }
+            () = work => {}
+        }
+    }
+    call(
+        actor,
+        CALL_TIMEOUT,
+        Request::Revoke(pb::LeaseRevokeRequest { id }),
+    )
+    .await;
+}
+
+/// Returns since when a Go client that had this many `connections` has been able to keep a lease.
+/// Its stream leaves an isolated member only if that member diverts it.
+fn renewable_since(
+    world: &World,
+    application: &Application,
+    connections: usize,
+) -> Option<Duration> {
+    let stable = application
+        .stable_since(world)
+        .filter(|_| connections > 0)?;
+    if application.route != Route::All {
+        return Some(stable);
+    }
+    let members = || world.members.iter();
+    // A new stream needs a login, which is a write and can be lost with the leader.
+    let can_move = !world.features.auth && members().all(|it| !it.is_legacy);
+    let reaches_all = connections == members().len() && members().all(|it| it.role == Role::Voter);
+    let responsive = members().map(|it| it.responsive_since).max()?;
+    let available = world.health.available_since(None)?;
+    // A failover must leave a part of the TTL for the renewal.
+    let failover = stable.saturating_sub(Duration::from_secs(GO_TTL as u64) / 2);
+    (can_move && reaches_all).then_some(responsive.max(available).max(failover))
+}
+
+async fn rust_session(actor: &mut Actor, application: &Application, client: &Client) {
+    let (ttl, started) = (actor.rng.between(3, 5), now());
+    let Ok(session) = Session::new(client, ttl as i64).await else {
+        return;
+    };
+    application.lease.set(Some(session.lease_id()));
+    let loss = match timeout(sample_wait(actor), session.lock(LOCK)).await {
+        Ok(Ok(ownership)) => {
+            let ownership = Rc::new(ownership);
+            check_no_owner(application, i64::MAX);
+            OWNER.set(Rc::downgrade(&ownership));
+            let work = async { while actor.pause(HOLD).await && actor.rng.chance(500_000) {} };
+            tokio::select! {
+                biased;
+                loss = ownership.lost() => loss,
+                () = work => return,
+            }
+        }
+        Ok(Err(Error::SessionLost(loss))) => loss,
+        Ok(Err(_)) | Err(_) => return,
+    };
+    let since = now().saturating_sub(Duration::from_secs(ttl)).max(started);
+    let owed = |world: &World| application.stable_since(world);
+    check_loss(application, since, owed, &loss.to_string()).await;
+}
+
+/// Returns how long a waiter stays in the lock's queue.
+fn sample_wait(actor: &mut Actor) -> Duration {
+    Duration::from_millis(actor.rng.between(100, 5_000))
+}
+
+/// Checks that no client that acquired the lock by `revision` still believes that it owns it. The
+/// response to a `Lock` RPC can arrive after a later acquisition.
+fn check_no_owner(application: &Application, revision: i64) {
+    let rival = OWNER.with_borrow(Weak::upgrade).filter(|it| {
+        let acquired = it.acquired().header().map_or(0, |it| it.revision());
+        acquired <= revision && !it.session().is_lost()
+    });
+    world::expect("lock.exclusive", rival.is_none(), || {
+        format!("{application} acquired a lock that another client still believes to own")
+    });
+}
+
+/// Checks that a fault after `since` explains the loss of a session.
+async fn check_loss(
+    application: &Application,
+    since: Duration,
+    owed_since: impl Fn(&World) -> Option<Duration>,
+    reason: &str,
+) {
+    sleep(MONITOR_DELAY).await;
+    let is_explained = world::with(|it| owed_since(it)).is_none_or(|it| it > since);
+    world::expect("majority.lease", is_explained, || {
+        format!(
+            "{application} lost its session, although a majority was healthy from {since:.2?} \
+             to {:.2?}: {reason}",
+            now()
+        )
+    });
+}
