@@ -103,7 +103,7 @@ impl Shared {
             .initial_connection_window_size(i32::MAX as u32)
             .handshake(socket);
         let (sender, mut connection) = handshake.await.ok()?;
-        // grpc-go waits for the server's settings. h2 does not report them, but a pong follows them.
+        // grpc-go waits for the server's settings. h2 hides them, but a pong follows them.
         let mut pings = connection.ping_pong()?;
         tokio::select! {
             biased;

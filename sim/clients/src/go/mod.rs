@@ -1,7 +1,7 @@
 //! A model of etcd's Go client 3.7 on grpc-go, which Kubernetes and most other programs use.
 //!
 //! The model keeps that client's weaknesses, because a server must work with them. It leaves out
-//! TLS, jitter and the growth of flow-control windows, and gives each watch and lease its own stream.
+//! TLS, jitter and the growth of flow-control windows, and gives each watch and lease a stream.
 
 mod balancer;
 mod call;
