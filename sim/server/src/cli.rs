@@ -72,7 +72,7 @@ struct Limits {
 }
 
 impl Limits {
-    fn search(&self) -> Search<'static> {
+    fn search(&self) -> Search {
         Search::new(self.jobs)
             .time_limit(self.time_limit)
             .fail_fast(self.fail_fast)
