@@ -91,6 +91,11 @@ impl<S> Process<S> {
         self.watches_due_ns.is_none() && self.hub.deadline() > now
     }
 
+    /// Returns whether the disk has yet to carry out the deletion of a WAL segment.
+    pub(crate) fn is_purging(&self) -> bool {
+        !self.purges.is_empty()
+    }
+
     /// Returns the member's storage, unless the WAL writer has work in progress.
     pub(crate) fn idle_replica(&mut self) -> Option<&mut Replica<SimDisk>> {
         (!self.wal_is_busy).then_some(&mut self.replica)

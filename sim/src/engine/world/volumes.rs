@@ -78,7 +78,11 @@ impl World {
         let is_new = status.shortage.is_some() && before.shortage.is_none();
         let is_justified = status.shortage != Some(Shortage::Disk)
             || small_volume(&cx.setup, &cx.machines[&member]).is_some()
-            || cx.machines[&member].disk.is_filled();
+            || cx.machines[&member].disk.is_filled()
+            || cx.checks.coverage.exempts(
+                is_new && cx.machines.process(member).is_purging(),
+                "exempt: a full volume, while the disk delays a deletion",
+            );
         cx.checks
             .expect("space.shortage", !is_new || is_justified, || {
                 let space = cx.machines.process(member).space.measured;
