@@ -55,8 +55,25 @@ impl Checkers {
                 .on_write(facts, member, write)
                 .shows(Symptom::InvalidWalWrite)?;
             self.checkpoints.check_wal_write(facts, member, write)?;
+            if let Some(state) = write.hard_state {
+                self.check_written_commit(member, state.commit)?;
+            }
         }
         Ok(())
+    }
+
+    /// Checks that a restart right after a WAL write would commit only the right entries.
+    fn check_written_commit(&mut self, member: MemberId, commit: u64) -> Checked {
+        let log = &self.raft.shadow(member).memory;
+        let index = commit.min(log.last()).min(self.ledger.last());
+        let is_right = self
+            .ledger
+            .get(index)
+            .is_none_or(|it| log.term(index) == Some(it.entry.term));
+        self.expect("raft.committed-immutable", is_right, || {
+            let member = show::member(member);
+            format!("{member} wrote a commit index that covers its stale entry {index}")
+        })
     }
 
     /// Checks the membership changes that a leader proposed, and the learner promotions that it
