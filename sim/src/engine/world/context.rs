@@ -188,6 +188,12 @@ impl Context {
             | Event::Process(_, _, ProcessEvent::Task(Task::AppendWal | Task::FinishWal)) => {
                 self.checks.timeliness.on_delay(at_ns, at_ns - self.now_ns);
             }
+            Event::Process(_, _, ProcessEvent::Task(Task::Checkpoint | Task::PurgeSegment))
+                if at_ns - self.now_ns > self.setup.election_ns() / 4 =>
+            {
+                let until_ns = &mut self.checks.timeliness.slow_cleanup_until_ns;
+                *until_ns = at_ns.max(*until_ns);
+            }
             Event::Process(_, _, ProcessEvent::ReadWatchStream(watcher)) => {
                 self.checks.on_watch_read_scheduled(*watcher, at_ns);
             }

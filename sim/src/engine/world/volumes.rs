@@ -60,8 +60,11 @@ impl World {
             cx.checks.facts.check("space.exit", true, String::new)?;
             cx.checks.were_short.insert(member);
             cx.disturb();
-            // Waiting for a checkpoint exceeds only the usual latency.
-            self.majority.end_episode();
+            // Waiting for a checkpoint on a healthy disk exceeds only the usual latency.
+            match cx.now_ns < cx.checks.timeliness.slow_cleanup_until_ns {
+                true => self.majority.on_shortage(),
+                false => self.majority.end_episode(),
+            }
         }
         Ok(())
     }

@@ -42,6 +42,8 @@ pub(crate) struct Timeliness {
     /// The end of the last message or WAL operation that took longer than `outlier_ns`.
     pub(crate) delayed_until_ns: u64,
     pub(crate) outlier_ns: u64,
+    /// The end of the last slow checkpoint or deletion, for which a short volume must wait.
+    pub(crate) slow_cleanup_until_ns: u64,
     leases: LeaseTimers,
     /// The timers of each member's latest process.
     pub(super) processes: MemberMap<ProcessTimers>,
@@ -84,6 +86,7 @@ impl Timeliness {
         Self {
             health: Health::new(setup.options.tick, setup.options.election()),
             delayed_until_ns: 0,
+            slow_cleanup_until_ns: 0,
             outlier_ns: OUTLIER_DELAYS * setup.typical_delay_ns(),
             leases: LeaseTimers::new(setup.lease_checkpoints),
             processes: MemberMap::default(),
