@@ -165,6 +165,10 @@ impl TestDisk {
 impl Disk for TestDisk {
     type File = TestFile;
 
+    fn free_bytes(&self, _: &str) -> Option<u64> {
+        self.0.borrow().is_full.then_some(0)
+    }
+
     fn list(&self, directory: &str) -> Result<Vec<String>, DiskError> {
         let mut state = self.0.borrow_mut();
         let directory = state.directory("list", directory);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_core::LeaseId;
 use quorate_core::boundary::{Request, Response};
 use quorate_core::checkpoint::DATABASE;
+use quorate_core::internal::{Input, MemoryPressure};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
 
@@ -185,4 +186,36 @@ fn checkpoint_does_not_depend_on_the_progress_of_a_compaction() {
     assert!(cluster.nodes[&follower].counts().is_compacting);
     let file = |id| cluster.disks[&id].files.bytes(DATABASE);
     assert!(file(follower) == file(leader));
+}
+
+#[test]
+fn request_times_out_between_two_steps_of_its_apply() {
+    let (mut cluster, leader) = slow_cluster();
+    let ticket = cluster.propose(leader, |it| it.delete_range = Some(delete_all()));
+    cluster.run_until("a backlog", |it| it.nodes[&leader].has_apply_backlog());
+    cluster.node(leader).set_rows_per_flush(NonZeroUsize::MAX);
+    cluster.now = cluster.now.after(cluster.config(leader).request_timeout);
+    cluster.handle(leader, Input::Wake);
+    let error = cluster.response(ticket).unwrap_err();
+    assert!(error.to_string().contains("timed out"), "{error}");
+}
+
+#[test]
+fn alarm_that_is_applied_after_the_request_timeout_still_ends_by_itself() {
+    let (mut cluster, leader) = slow_cluster();
+    cluster.node(leader).set_rows_per_flush(NonZeroUsize::MIN);
+    cluster.start_put(leader, "a", "b");
+    cluster.propose(leader, |it| it.delete_range = Some(delete_all()));
+    cluster.handle(leader, Input::AlarmRecorded(true));
+    cluster.handle(leader, Input::MemoryMeasured(MemoryPressure::Exhausted));
+    cluster.flush(leader);
+    cluster.handle(leader, Input::MemoryMeasured(MemoryPressure::None));
+    cluster.run_for(2 * cluster.config(leader).request_timeout);
+    assert!(cluster.node(leader).has_apply_backlog());
+    let follower = cluster.follower();
+    assert!(!cluster.status(follower).alarms.is_empty());
+    cluster.node(leader).set_rows_per_flush(NonZeroUsize::MAX);
+    cluster.run_until("the alarm's end", |it| {
+        it.status(follower).alarms.is_empty()
+    });
 }

@@ -160,3 +160,19 @@ fn data_hash_equals_the_hash_of_the_encoded_file() {
     let job = Job::new(contents, &store.view());
     assert_eq!(job.data_hash(), job.stream_header().map(|it| it.hash));
 }
+
+#[test]
+fn checkpoint_gives_way_to_a_snapshot_only_if_both_do_not_fit() {
+    let mut disk = TestDisk::with_directory(DIRECTORY);
+    let job = Job::new(contents(10), &Store::new().view());
+    let run = |disk: &mut TestDisk| {
+        crate::internal::run_repairing_checkpoint(disk, job.clone(), |_| Vec::new()).0
+    };
+    let snapshot = format!("{DIRECTORY}/0000000000000020.snap.db");
+    disk.put(&snapshot, b"received");
+    run(&mut disk).unwrap();
+    disk.fill();
+    assert_eq!(run(&mut disk), Err(CheckpointError::Superseded));
+    disk.remove(&snapshot).unwrap();
+    assert!(matches!(run(&mut disk), Err(CheckpointError::Disk(_))));
+}
