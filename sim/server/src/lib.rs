@@ -22,7 +22,7 @@
 //!
 //! ```sh
 //! cargo sim-shell run --seeds 0..100                  # random clusters, workloads and faults
-//! cargo sim-shell run leader-power-loss --seeds 0..2  # one scenario
+//! cargo sim-shell run leader-isolated --seeds 0..2    # one scenario
 //! cargo sim-shell repro 7                             # print the trace of one seed
 //! ```
 #![cfg(madsim)]

@@ -105,7 +105,7 @@ fn result_under_a_budget_is_independent_of_machine_speed() {
     let unlimited = shrink_within(u64::MAX, 0, 1);
     let all = budget::spent() - before;
     for part in 1..4 {
-        let events_max = all * part / 4;
+        let events_max = all >> (14 - 4 * part);
         let fast = shrink_within(events_max, 0, 1);
         assert_eq!(shrink_within(events_max, 50, 1), fast, "slower machine");
         assert_eq!(shrink_within(events_max, 50, 4), fast, "on four threads");
