@@ -18,7 +18,7 @@ fi
 "$sim" run --seeds "0..$seeds" --jobs "$jobs"
 "$sim" check-determinism --seeds "0..$((seeds / 4))" --jobs "$jobs"
 if [ -n "${FRESH:-}" ]; then
-    "$sim" run --jobs "$jobs" --seeds "$FRESH..$((FRESH + seeds))"
+    "$sim" run --guided --jobs "$jobs" --seeds "$FRESH..$((FRESH + seeds))"
     "$sim" repair --jobs "$jobs" --seeds "$FRESH..$((FRESH + seeds))"
 fi
 "$sim" backup --seeds "0..$((seeds / 4))" --jobs "$jobs"
