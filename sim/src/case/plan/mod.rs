@@ -54,7 +54,10 @@ pub fn fault_names() -> impl Iterator<Item = &'static str> {
     let faults = SPECS
         .iter()
         .filter(|it| it.duration != FaultDuration::Setting);
-    faults.map(|it| it.name)
+    let harmless = [Action::Stabilize, Action::Reseed { skip: 1 }].map(|it| it.name());
+    faults
+        .map(|it| it.name)
+        .filter(move |it| !harmless.contains(it))
 }
 
 /// One planned fault.

@@ -194,7 +194,9 @@ impl Majority {
         // Reordered messages wait for a heartbeat, and small batches limit the throughput.
         let is_prompt = (options.network.repeat_ppm, options.network.overtake_ppm) == (0, 0)
             && options.actions().all(|it| it != Action::SmallBatches);
-        let is_checked = self.is_checked && is_prompt && members.len() >= 3;
+        // CORRUPT is a fault too, and keeps leadership from moving to a member with wrong data.
+        let is_checked =
+            self.is_checked && !cx.checks.has_corrupt_alarm() && is_prompt && members.len() >= 3;
         (is_checked && members.iter().all(is_steady)).then_some(self.tenure?.0)
     }
 
