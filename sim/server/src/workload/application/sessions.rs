@@ -61,7 +61,7 @@ async fn go_session(actor: &mut Actor, application: &Application, client: &go::C
                 check_no_owner(application, lock.header.map_or(0, |it| it.revision));
                 actor.pause(HOLD).await;
             } else {
-                // The session goes on without the lock, often for longer than its TTL.
+                // The session continues without the lock, often for longer than its TTL.
                 while actor.rng.chance(900_000) && actor.pause(HOLD / 2).await {}
             }
         };
