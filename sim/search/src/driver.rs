@@ -1,20 +1,24 @@
-//! Runs seeds on a thread pool, with progress lines and a time limit.
+//! Runs seeds on a thread pool, with progress lines, a time limit and a watchdog.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
+use crate::cpu_timer::CpuTimer;
 use crate::output::{ProgressTimer, count, number, verdict};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The limits of a search for failing seeds.
 #[must_use]
-pub struct Search {
+pub struct Search<'a> {
     jobs: usize,
     time_limit: Option<Duration>,
     failures_max: u64,
+    watchdog: &'a dyn Fn(u64, Duration),
 }
 
 /// The result of a search. `Display` prints the verdict, such as "FAILED: 1 of 20 seeds".
@@ -27,13 +31,14 @@ pub struct Totals {
     pub failed: u64,
 }
 
-impl Search {
+impl<'a> Search<'a> {
     /// Creates an unlimited search on `jobs` threads.
     pub fn new(jobs: usize) -> Self {
         Self {
             jobs: jobs.max(1),
             time_limit: None,
             failures_max: u64::MAX,
+            watchdog: &|_, _| {},
         }
     }
 
@@ -59,6 +64,11 @@ impl Search {
         }
     }
 
+    /// Regularly calls `watchdog` with the number and the CPU time of each unfinished run.
+    pub fn watchdog(self, watchdog: &'a dyn Fn(u64, Duration)) -> Self {
+        Self { watchdog, ..self }
+    }
+
     /// Calls `run` for each number in `0..runs`. Passes the results to `on_result` in order of
     /// completion, on the calling thread. `on_result` returns whether the run failed.
     pub fn run<T: Send>(
@@ -72,6 +82,8 @@ impl Search {
             let is_late = time_limit.is_some_and(|limit| start.elapsed() >= limit);
             Some(next.fetch_add(1, Ordering::Relaxed)).filter(|it| *it < runs && !is_late)
         };
+        let timers = Mutex::new(BTreeMap::new());
+        let timers = || timers.lock().expect("the watchdog does not panic");
         let (mut totals, mut progress) = (Totals::default(), ProgressTimer::start());
         std::thread::scope(|scope| {
             // The bound keeps the workers from running far ahead while a failure is analyzed.
@@ -80,20 +92,26 @@ impl Search {
                 let run = &run;
                 scope.spawn(move || {
                     while let Some(number) = claim() {
-                        if sender.send(run(number)).is_err() {
+                        timers().insert(number, CpuTimer::start());
+                        let result = run(number);
+                        timers().remove(&number);
+                        if sender.send(result).is_err() {
                             break;
                         }
                     }
                 });
             }
             while totals.failed < self.failures_max {
-                match receiver.recv_timeout(POLL_INTERVAL) {
+                match receiver.recv_timeout(WATCHDOG_INTERVAL) {
                     Ok(result) => {
                         totals.runs += 1;
                         totals.failed += u64::from(on_result(result));
                     }
                     Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => break,
+                }
+                for (number, timer) in timers().iter() {
+                    (self.watchdog)(*number, timer.elapsed());
                 }
                 if progress.is_due() {
                     let [done, all, failed] = [totals.runs, runs, totals.failed].map(number);
@@ -122,7 +140,8 @@ mod tests {
 
     #[test]
     fn search_runs_every_seed_unless_a_limit_stops_it() {
-        let run = |search: Search, runs| search.run(runs, |it| it, |it| it % 10 == 3).to_string();
+        let run =
+            |search: Search<'_>, runs| search.run(runs, |it| it, |it| it % 10 == 3).to_string();
         assert_eq!(run(Search::new(4), 50), "FAILED: 5 of 50 seeds");
         assert_eq!(
             run(Search::new(1).fail_fast(true), u64::MAX),

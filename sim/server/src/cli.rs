@@ -72,7 +72,7 @@ struct Limits {
 }
 
 impl Limits {
-    fn search(&self) -> Search {
+    fn search(&self) -> Search<'static> {
         Search::new(self.jobs)
             .time_limit(self.time_limit)
             .fail_fast(self.fail_fast)
