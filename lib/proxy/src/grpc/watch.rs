@@ -360,7 +360,7 @@ impl Watcher {
     }
 }
 
-/// Returns whether a watcher that needs `next_revision` can go on after this cancellation. A shared
+/// Returns whether a watcher that needs `next_revision` survives this cancellation. A shared
 /// watch can lag behind its watchers, and so be compacted when they are not.
 fn outlives(canceled: &pb::WatchResponse, next_revision: i64) -> bool {
     (1..=next_revision).contains(&canceled.compact_revision)
