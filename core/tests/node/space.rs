@@ -100,6 +100,23 @@ fn one_small_volume_stops_only_its_member_until_the_data_shrinks() {
 }
 
 #[test]
+fn wal_that_a_crash_left_unpurged_does_not_make_a_member_full() {
+    let mut cluster = Cluster::new(1);
+    cluster.put(1, "key", &value()).unwrap();
+    cluster.checkpoint(1);
+    cluster.restart(1);
+    let space = DiskSpace {
+        free: 1000,
+        checkpoint: cluster.disks[&1].files.file_bytes(DATABASE).unwrap(),
+        closed_segments: SMALL,
+        segment_max: 4096,
+        ..DiskSpace::default()
+    };
+    cluster.handle(1, Input::SpaceMeasured(space));
+    assert_eq!(cluster.node(1).space().shortage, None);
+}
+
+#[test]
 fn failing_checkpoints_bound_the_wal_with_an_alarm() {
     let mut cluster = Cluster::new(1);
     (cluster.checkpoint_bytes_min, cluster.quota_bytes) = (100_000, -1);

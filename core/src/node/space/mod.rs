@@ -106,9 +106,17 @@ impl Node {
             space.planner.on_replacing(cx.now, cx.state.size_bytes());
         }
         space.planner.on_measured(cx.now, measured);
+        // Purge first, so that WAL that is no longer needed does not make the member seem full.
+        let plan = space
+            .planner
+            .plan(demand(cx, checkpoints, &measured, peers));
+        let purges =
+            plan.is_short && measured.closed_segments > 0 && checkpoints.purge_covered_wal(cx);
+        if purges {
+            space.planner.on_replacing(cx.now, cx.state.size_bytes());
+        }
         space.replan(cx, checkpoints, peers);
-        let is_purgeable = space.status.is_short && measured.closed_segments > 0;
-        if is_purgeable && checkpoints.purge_covered_wal(cx) {
+        if purges {
             space.on_files_replaced(cx);
         }
     }
