@@ -9,6 +9,7 @@ use quorate_core::mvcc::Store;
 use quorate_core::types::MemberId;
 
 use super::World;
+use super::checks::Checkers;
 use super::machine::{Machine, Machines};
 use super::setup::Setup;
 use crate::case::plan::Action;
@@ -45,12 +46,15 @@ impl World {
         let data = data_bytes(&cx.machines);
         cx.checks.data_bytes_max = cx.checks.data_bytes_max.max(data);
         let machine = &mut cx.machines[&member];
-        if machine.disk.capacity().is_none() && volume_bytes(&cx.setup, machine, 0).is_some() {
+        if machine.disk.capacity().is_none()
+            && volume_bytes(&cx.setup, machine, &cx.checks).is_some()
+        {
             // Only a disk with a size can be measured.
             machine.disk.grow_volume(0);
         }
         machine.measure_disk();
-        if let Some(bytes) = volume_bytes(&cx.setup, machine, cx.checks.data_bytes_max) {
+        cx.checks.segment_bytes_max = cx.checks.segment_bytes_max.max(segment_bytes(machine));
+        if let Some(bytes) = volume_bytes(&cx.setup, machine, &cx.checks) {
             machine.disk.grow_volume(bytes);
         }
         let pressure = pressure(machine, cx.checks.data_bytes_max);
@@ -147,7 +151,7 @@ fn small_volume(setup: &Setup, machine: &Machine) -> Option<u64> {
     })
 }
 
-fn volume_bytes(setup: &Setup, machine: &Machine, data: u64) -> Option<u64> {
+fn volume_bytes(setup: &Setup, machine: &Machine, checks: &Checkers) -> Option<u64> {
     let (segment, rest) = (
         setup.options.storage.segment_bytes,
         RESERVE_BYTES + other_bytes(machine),
@@ -157,7 +161,7 @@ fn volume_bytes(setup: &Setup, machine: &Machine, data: u64) -> Option<u64> {
     }
     setup.volumes.iter().find_map(|action| match action {
         Action::FiniteDisks { percent } => {
-            Some(data * percent / 100 + 3 * segment_bytes(machine) + rest)
+            Some(checks.data_bytes_max * percent / 100 + 3 * checks.segment_bytes_max + rest)
         }
         _ => None,
     })
