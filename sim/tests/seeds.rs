@@ -125,6 +125,14 @@ fn a_passing_run_prints_a_short_summary_and_tables_only_with_verbose() {
 }
 
 #[test]
+fn the_summary_counts_only_the_writes_of_the_workload() {
+    let (_, summary) = run_command(&[&scenario_with_a_coverage_gap("puts"), "--seeds", "0..3"]);
+    let row = summary.lines().find(|it| it.contains("Workload:")).unwrap();
+    let counts: Vec<u64> = row.split(' ').filter_map(|it| it.parse().ok()).collect();
+    assert!((1..=counts[0]).contains(&counts[1]), "{row}");
+}
+
+#[test]
 fn the_summary_does_not_grow_with_the_number_of_scenarios() {
     let paths = (0..15).map(|it| scenario_with_a_coverage_gap(&format!("quiet-{it}")));
     let paths: Vec<_> = paths.collect();

@@ -26,10 +26,15 @@ pub fn find(path: &str) -> Result<Vec<Scenario>, ScenarioError> {
         return files.iter().map(|file| read(file)).collect();
     }
     let by_name = PathBuf::from(DIRECTORY).join(format!("{path}.toml"));
-    if !as_path.exists() && by_name.exists() {
-        return Ok(vec![read(&by_name)?]);
+    let is_present = |file: &&Path| file.try_exists().unwrap_or(true);
+    match [as_path, &by_name].into_iter().find(is_present) {
+        Some(file) => Ok(vec![read(file)?]),
+        None => Err(ScenarioError::for_file(
+            path,
+            "cannot read the scenario: no such file or directory. Names are looked up in \
+             ./scenarios, which a checkout and the release archive include",
+        )),
     }
-    Ok(vec![read(as_path)?])
 }
 
 /// Loads one scenario file, and checks that its `name` matches the file name.
@@ -59,4 +64,16 @@ fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files: Vec<_> = paths.filter(is_scenario).collect();
     files.sort();
     Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn missing_scenario_has_no_line_or_column() {
+        let error = super::find("absent").unwrap_err().to_string();
+        assert!(
+            error.starts_with("absent: cannot read the scenario"),
+            "{error}"
+        );
+    }
 }

@@ -78,10 +78,10 @@ impl fmt::Display for ScenarioError {
             message,
             excerpt,
         } = self;
-        write!(f, "{file}:{line}:{column}: {message}")?;
         let Some((text, width)) = excerpt else {
-            return Ok(());
+            return write!(f, "{file}: {message}");
         };
+        write!(f, "{file}:{line}:{column}: {message}")?;
         let number = line.to_string();
         let gutter = " ".repeat(number.len());
         let before = " ".repeat(column - 1);

@@ -19,6 +19,7 @@ use crate::check::symptoms::Symptom;
 use crate::check::{convergence, durability, linearizability, read_index, show, strict};
 use crate::engine::world::machine::{Machine, PendingRequest, Process};
 use crate::engine::world::workload::call::{Call, Reply};
+use crate::engine::world::workload::client::{OPERATOR, PROBE};
 
 impl Checkers {
     /// Informs the lease checker that a client has requested a renewal or revocation.
@@ -327,7 +328,9 @@ impl Checkers {
         }
         if result.is_ok() {
             self.check_write_within_quota(process, pending, request)?;
-            self.count("write acknowledged");
+            if ![PROBE, OPERATOR].contains(&pending.client) {
+                self.count("write acknowledged");
+            }
             durability::on_ack(&mut self.facts, &self.raft, &self.ledger, ticket.0)?;
         }
         Ok(())
