@@ -20,9 +20,9 @@ const FILL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Options of the `load` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Client address of the server.
-    #[arg(long, default_value = "127.0.0.1:2379")]
-    address: String,
+    /// Client address of the server, or a comma-separated list of members.
+    #[arg(long, default_value = "127.0.0.1:2379", value_delimiter = ',')]
+    address: Vec<String>,
     /// Workload to run.
     #[arg(long, value_enum)]
     work: Kind,
@@ -71,7 +71,7 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
     let work = options.work.work();
     let load = Load::new(work, options.keys, options.connections, options.in_flight);
     let cpu = options.process.map_or(0.0, usage::cpu_seconds);
-    let latencies = load.run(&options.address, Duration::from_secs(options.seconds))?;
+    let latencies = load.run_on(&options.address, Duration::from_secs(options.seconds))?;
     let cpu = options.process.map_or(0.0, usage::cpu_seconds) - cpu;
     let duration = match work {
         Workload::Fill => started.elapsed(),
@@ -106,7 +106,7 @@ pub(super) struct Load {
     work: Workload,
     keys: u64,
     connections: u64,
-    in_flight_per_connection: usize,
+    in_flight: u64,
 }
 
 impl Load {
@@ -117,7 +117,7 @@ impl Load {
             work,
             keys,
             connections,
-            in_flight_per_connection: (in_flight / connections) as usize,
+            in_flight,
         }
     }
 
@@ -130,9 +130,20 @@ impl Load {
     /// Runs the load for `duration`, and returns the latencies. [`Workload::Fill`] ignores
     /// `duration` and runs until every key is written. Fails if any request is rejected.
     pub(super) fn run(&self, address: &str, duration: Duration) -> Result<Latencies, String> {
+        self.run_on(&[address.to_owned()], duration)
+    }
+
+    /// Like [`Self::run`], and assigns the connections to `addresses` in turn.
+    pub(super) fn run_on(
+        &self,
+        addresses: &[String],
+        duration: Duration,
+    ) -> Result<Latencies, String> {
         let is_fill = self.work == Workload::Fill;
         let until = Instant::now() + if is_fill { FILL_TIMEOUT } else { duration };
-        let run = |number| self.run_connection(address, number, until);
+        let run = |number: u64| {
+            self.run_connection(&addresses[number as usize % addresses.len()], number, until)
+        };
         let (latencies, rejected): (Vec<_>, Vec<_>) =
             in_parallel(0..self.connections, run)?.into_iter().unzip();
         let latencies: Latencies = latencies.into_iter().sum();
@@ -161,7 +172,9 @@ impl Load {
         };
         let (mut latencies, mut rejected) = (Latencies::new(), 0);
         connection.drive(
-            Pace::InFlight(self.in_flight_per_connection),
+            Pace::InFlight(
+                ((self.in_flight + number % self.connections) / self.connections) as usize,
+            ),
             |connection, sent, now| {
                 (sent < count && now < until).then(|| next_request().send(connection, &method))
             },

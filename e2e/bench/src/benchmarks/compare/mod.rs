@@ -52,6 +52,8 @@ pub(crate) struct Options {
     /// puts.
     #[arg(long)]
     sustained: bool,
+    #[command(flatten)]
+    selection: sustained::Selection,
     /// Duration of one round.
     #[arg(long, default_value_t = 4, default_value_if("sustained", "true", "30"))]
     seconds: u64,
@@ -203,7 +205,7 @@ impl<'a> Comparison<'a> {
     /// Measures one workload with the tonic client, with and without TLS.
     async fn measure_tonic(&mut self, work: Workload) -> Result<(), String> {
         let (keys, duration) = (self.options.keys, self.options.duration());
-        let run = async |url: String| tonic_client::run(&url, work, keys, 256, duration).await;
+        let run = async |url: String| tonic_client::run(&[url], work, keys, 256, duration).await;
         let label = format!("{}, 256 in flight, tonic client", work.name());
         let plaintext = async |address: &str, _| run(format!("http://{address}")).await;
         self.measure_async(&label, plaintext).await?;
@@ -255,17 +257,20 @@ impl<'a> Comparison<'a> {
 
     /// Measures the resident memory of each server's first member.
     fn measure_memory(&mut self, label: &str) {
-        let megabytes = self.servers.each_ref().map(|server| {
-            let resident = usage::resident_bytes(server.pid());
-            eprintln!(
-                "{label}: {} uses {} MB ({} MB without mapped files)",
-                server.name,
-                resident / 1_000_000,
-                usage::anonymous_bytes(server.pid()) / 1_000_000
-            );
-            resident as f64 / 1e6
-        });
-        self.rows.push(Row::cost(label, "MB", megabytes));
+        let mut push = |label: &str, bytes: fn(u32) -> u64| {
+            let megabytes = self
+                .servers
+                .each_ref()
+                .map(|it| bytes(it.pid()) as f64 / 1e6);
+            let row = Row::cost(label, "MB", megabytes);
+            eprintln!("{row}");
+            self.rows.push(row);
+        };
+        push(label, usage::resident_bytes);
+        push(
+            &format!("{label}, without mapped files"),
+            usage::anonymous_bytes,
+        );
     }
 
     /// Measures the restart time of each cluster. Kills and restarts all members, and then measures

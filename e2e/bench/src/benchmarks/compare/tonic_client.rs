@@ -14,27 +14,34 @@ use crate::error::Context as _;
 use crate::stats::Latencies;
 use crate::tls::handshake;
 
-/// Keeps `in_flight` requests outstanding for `duration`. Returns their latencies.
+/// Keeps `in_flight` requests outstanding for `duration`. Returns their latencies. Like etcd's Go
+/// client, each task sends its requests to the `urls` in turn.
 pub(super) async fn run(
-    url: &str,
+    urls: &[String],
     work: Workload,
     keys: u64,
     in_flight: u64,
     duration: Duration,
 ) -> Result<Latencies, String> {
     let mut clients = Vec::new();
-    for _ in 0..4 {
+    for url in urls
+        .iter()
+        .cycle()
+        .take(4_usize.next_multiple_of(urls.len()))
+    {
         clients.push(KvClient::new(connect(url).await.context(url)?));
     }
     let until = Instant::now() + duration;
     let mut tasks = Vec::new();
-    for (number, client) in (0..in_flight).zip(clients.iter().cycle()) {
+    for (number, members) in (0..in_flight).zip(clients.chunks(urls.len()).cycle()) {
+        let mut members = members.to_vec();
+        members.rotate_left(number as usize % urls.len());
         let requests = work.requests(number, in_flight, keys);
-        tasks.push(tokio::spawn(run_task(client.clone(), requests, until)));
+        tasks.push(tokio::spawn(run_task(members, requests, until)));
     }
     let mut latencies = Vec::new();
     for task in tasks {
-        latencies.push(task.await.context(url)?.context(url)?);
+        latencies.push(task.await.context("load task")?.context(urls.join(","))?);
     }
     Ok(latencies.into_iter().sum())
 }
@@ -60,7 +67,7 @@ async fn connect(url: &str) -> Result<Channel, Error> {
 }
 
 async fn run_task(
-    mut client: KvClient<Channel>,
+    mut members: Vec<KvClient<Channel>>,
     mut next_request: impl FnMut() -> Request,
     until: Instant,
 ) -> Result<Latencies, tonic::Status> {
@@ -68,6 +75,8 @@ async fn run_task(
     while let started = Instant::now()
         && started < until
     {
+        let next = latencies.count() as usize % members.len();
+        let client = &mut members[next];
         match next_request() {
             Request::Put(put) => drop(client.put(put).await?),
             Request::Range(range) => drop(client.range(range).await?),
