@@ -55,6 +55,8 @@ check full release     survival            ci/survival.sh
 check full release     in-place-migration  with_test_build ci/migration.sh
 check full release     data-exchange       with_test_build OPERATIONS=3000 ci/hand-over.sh
 check full release     kubernetes-objects  with_test_build ci/kubernetes.sh objects
+check full release     kubernetes-compare  ci/kubernetes.sh compare -period 5s
+check full release     kubernetes-life     ci/kubernetes.sh life-cycle
 check full release     coverage            ci/coverage.sh
 check full release     macos               ci/macos.sh
 check full release     portable            ci/portable.sh

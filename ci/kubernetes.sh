@@ -1,21 +1,25 @@
 #!/usr/bin/env bash
-# Kubernetes on Quorate, from its published Go modules. `storage` runs the tests of its storage layer, which start a server
-# each, on Quorate and on the etcd that they bring along; a test that only etcd passes is a failure. `objects` builds
-# kube-apiserver and keeps objects in a member and in three, over restarts and losses of each. ETCD names a binary of etcd that
-# then goes through the latter too. LOGS names a folder that keeps all logs. QUORATE_BIN names a directory of built binaries.
+# Tests Kubernetes on Quorate.
+#
+#   storage      runs the tests of Kubernetes' storage layer; one that passes only on etcd is a failure
+#   objects      checks that kube-apiserver's objects survive restarts and failures; also on ETCD, if set
+#   compare      measures the store under a real control plane, on Quorate and on etcd
+#   life-cycle   takes that control plane through a migration, an upgrade, faults, a restore and a rollback
+#
+# The last two accept -nodes, -pods and -period. LOGS names a directory that keeps all logs, QUORATE_BIN
+# a directory of built binaries, and RELEASED the server to upgrade from.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source ci/tools.sh
 
 require_go
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate
+[ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quorateutl
 quorate=$(realpath "${QUORATE_BIN:-target/release}")/quorate
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 export LOGS=${LOGS:-$work/logs}
 mkdir -p "$LOGS"
 LOGS=$(realpath "$LOGS")
-cd ci/kubernetes
 
 lint() {
     test -z "$(gofmt -l .)"
@@ -30,7 +34,7 @@ results() {
 
 # The server is nearly idle in most tests, so both run at once.
 storage() {
-    cd storage
+    cd ci/kubernetes/storage
     local module server failed
     go mod download k8s.io/apiserver
     module=$(go list -m -f '{{.Dir}}' k8s.io/apiserver)
@@ -66,20 +70,57 @@ storage() {
 }
 
 objects() {
+    cd ci/kubernetes
     lint
     local server
     go_compile build -ldflags "-s -w" -o "$work/kube-apiserver" k8s.io/kubernetes/cmd/kube-apiserver
     for server in "$quorate" ${ETCD:+"$ETCD"}; do
         echo "on $server"
         mkdir -p "$LOGS/$(basename "$server")"
-        LOGS=$LOGS/$(basename "$server") API_SERVER=$work/kube-apiserver STORAGE_SERVER=$server go test -count=1 -v .
+        LOGS=$LOGS/$(basename "$server") API_SERVER=$work/kube-apiserver STORAGE_SERVER=$server go test -count=1 -v -run TestObjects .
     done
+}
+
+# control_plane TEST [FLAG...]
+control_plane() {
+    require_network_namespaces
+    require_etcd
+    debian_tool ip iproute2
+    debian_tool strace strace
+    local kubernetes tools stages isolate=(unshare --net --mount)
+    kubernetes=$(conda_package kubernetes-server=1.34.3) || skip "cannot install Kubernetes; install micromamba"
+    ETCD=$(realpath "$ETCD")
+    tools=$(realpath "${CARGO_TARGET_DIR:-target}/tools")
+    cd ci/kubernetes
+    test -z "$(gofmt -l .)"
+    go_compile build -o "$tools/kwok" sigs.k8s.io/kwok/cmd/kwok
+    stages=$(go list -m -f '{{.Dir}}' sigs.k8s.io/kwok)/kustomize/stage
+    # `objects` runs `go vet` on this package.
+    go_compile test -vet=off -c -o "$tools/kubernetes.test" .
+    [ "$EUID" = 0 ] || isolate+=(--map-root-user)
+    API_SERVER=$kubernetes/kube-apiserver CONTROLLER_MANAGER=$kubernetes/kube-controller-manager \
+        SCHEDULER=$kubernetes/kube-scheduler KUBEADM=$kubernetes/kubeadm KWOK=$tools/kwok KWOK_STAGES=$stages \
+        QUORATE=$quorate QUORATEUTL=${quorate}utl NSENTER=nsenter STRACE=strace \
+        "${isolate[@]}" bash -ec 'mount -t tmpfs tmpfs /run
+            ip link set lo up
+            echo 1 >/proc/sys/net/ipv4/ip_forward
+            exec "$@"' bash "$tools/kubernetes.test" -test.v -test.run "$@"
+}
+
+life_cycle() {
+    [ -n "${RELEASED:-}" ] || require_releases
+    RELEASED=$(realpath "${RELEASED:-$(ci/released.sh "${RELEASES[-1]}")}")
+    OLD_ETCD=$(ci/etcd.sh 3.6.17)
+    export RELEASED OLD_ETCD
+    control_plane TestLifeCycle "$@"
 }
 
 case ${1:-} in
     storage | objects) "$1" ;;
+    compare) control_plane TestComparison "${@:2}" ;;
+    life-cycle) life_cycle "${@:2}" ;;
     *)
-        echo "usage: ci/kubernetes.sh storage|objects" >&2
+        echo "usage: ci/kubernetes.sh storage|objects|compare|life-cycle" >&2
         exit 2
         ;;
 esac

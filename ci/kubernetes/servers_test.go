@@ -38,16 +38,21 @@ type process struct {
 	running       *exec.Cmd
 }
 
-func newProcess(t *testing.T, name, variable string, arguments ...string) *process {
-	program := os.Getenv(variable)
-	if program == "" {
-		t.Fatalf("%s names no program", variable)
+func fromEnvironment(t *testing.T, variable string) string {
+	value := os.Getenv(variable)
+	if value == "" {
+		t.Fatalf("%s is not set; run this test through ci/kubernetes.sh", variable)
 	}
+	return value
+}
+
+func newProcess(t *testing.T, name, variable string, arguments ...string) *process {
+	program := fromEnvironment(t, variable)
 	folder := os.Getenv("LOGS")
 	if folder == "" {
 		folder = t.TempDir()
 	}
-	p := &process{name: name, program: program, arguments: arguments, log: filepath.Join(folder, t.Name()+"-"+name+".log")}
+	p := &process{name: name, program: program, arguments: arguments, log: filepath.Join(folder, filepath.Base(t.Name())+"-"+name+".log")}
 	t.Cleanup(func() {
 		if p.running != nil {
 			p.stop(t)
@@ -152,8 +157,8 @@ func (p *process) client() string {
 
 type apiServer struct {
 	*process
-	address string
-	client  http.Client
+	address, certificateFile string
+	client                   http.Client
 }
 
 func startAPI(t *testing.T, members []*process) *apiServer {
@@ -162,6 +167,12 @@ func startAPI(t *testing.T, members []*process) *apiServer {
 	for _, member := range members {
 		storage = append(storage, member.client())
 	}
+	// Pods would need an account that only the controller manager makes.
+	return startAPIWith(t, storage, "--disable-admission-plugins=ServiceAccount")
+}
+
+func startAPIWith(t *testing.T, storage []string, flags ...string) *apiServer {
+	t.Helper()
 	folder := t.TempDir()
 	key, tokens := filepath.Join(folder, "accounts.key"), filepath.Join(folder, "tokens")
 	writeKey(t, key)
@@ -176,11 +187,11 @@ func startAPI(t *testing.T, members []*process) *apiServer {
 		// Loopback addresses cannot be those of a service.
 		"--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24",
 		"--service-account-issuer=https://tests.example", "--service-account-key-file="+key, "--service-account-signing-key-file="+key,
-		"--authorization-mode=RBAC", "--token-auth-file="+tokens,
-		// Pods would need an account that only the controller manager makes.
-		"--disable-admission-plugins=ServiceAccount")}
+		"--authorization-mode=RBAC", "--token-auth-file="+tokens)}
+	api.arguments = append(api.arguments, flags...)
+	api.certificateFile = filepath.Join(folder, "apiserver.crt")
 	api.start(t)
-	certificate := api.certificate(t, filepath.Join(folder, "apiserver.crt"))
+	certificate := api.certificate(t, api.certificateFile)
 	api.client.Transport = &http.Transport{TLSClientConfig: &tls.Config{RootCAs: certificate}, MaxIdleConnsPerHost: 8}
 	api.client.Timeout = patience
 	api.await(t, "/readyz")
