@@ -156,7 +156,8 @@ readinessProbe:
   timeoutSeconds: 5
   successThreshold: 1
   failureThreshold: 3
-# Allows time for a member to load its data before it serves requests.
+# Like the liveness probe, requests /livez on containerPorts.metrics, which succeeds while a member
+# loads its data, rejoins or waits for a quorum. Requests /readyz if there is no readiness probe.
 startupProbe:
   enabled: true
   initialDelaySeconds: 0
@@ -225,7 +226,7 @@ networkPolicy:
 
 metrics:
   enabled: false
-  # Serves /metrics and the probes on containerPorts.metrics instead of the client port.
+  # Exposes containerPorts.metrics, and uses it instead of the client port for scraping and readiness.
   # Implied by auth.client.enableAuthentication.
   useSeparateEndpoint: false
   podMonitor:

@@ -5,7 +5,7 @@
   {{- fail (printf "%q is not a valid host name: set nameOverride or fullnameOverride to lowercase letters, digits and hyphens" $name) -}}
 {{- end -}}
 
-{{- $listeners := ternary (list "client" "peer" "metrics") (list "client" "peer") (eq (include "quorate.pages" .) "metrics") -}}
+{{- $listeners := ternary (list "client" "peer" "metrics") (list "client" "peer") (eq (include "quorate.livenessPort" .) "metrics") -}}
 {{- $used := dict -}}
 {{- range $listener := $listeners -}}
   {{- $port := index $.Values.containerPorts $listener | int | toString -}}

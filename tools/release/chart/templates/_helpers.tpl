@@ -77,9 +77,18 @@ imagePullSecrets:
 {{- kindIs "string" . | ternary . (int64 .) -}}
 {{- end -}}
 
-{{/* The port of /metrics and the probes, which have no certificate. */}}
+{{/* The port of /metrics and /readyz, whose clients have no certificate. */}}
 {{- define "quorate.pages" -}}
 {{- ternary "metrics" "client" (or .Values.metrics.useSeparateEndpoint .Values.auth.client.enableAuthentication) -}}
+{{- end -}}
+
+{{/*
+The port of /livez. Only the metrics port responds before the member has reached a quorum.
+The chart cannot add that listener if the user's own flags or configuration file replace it.
+*/}}
+{{- define "quorate.livenessPort" -}}
+{{- $overrides := list .Values.command .Values.args .Values.extraEnvVars | toJson -}}
+{{- ternary (include "quorate.pages" .) "metrics" (regexMatch "(?i)(-|ETCD_)(listen.metrics.urls|config.file)" $overrides) -}}
 {{- end -}}
 
 {{- define "quorate.secret" -}}
@@ -161,7 +170,7 @@ Left out if the values already configure a CA, or if the secret has none because
 
 {{/* A probe: dict "of" (its values) "path" (page) "context" $ */}}
 {{- define "quorate.probe" -}}
-{{- $pages := include "quorate.pages" .context -}}
+{{- $pages := include (ternary "quorate.livenessPort" "quorate.pages" (eq .path "/livez")) .context -}}
 httpGet:
   path: {{ .path }}
   port: {{ $pages }}

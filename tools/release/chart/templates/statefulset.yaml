@@ -102,7 +102,7 @@ spec:
             {{- if ne (toString .Values.autoRejoin) "false" }}
             - { name: QUORATE_AUTO_REJOIN, value: "true" }
             {{- end }}
-            {{- if eq (include "quorate.pages" .) "metrics" }}
+            {{- if eq (include "quorate.livenessPort" .) "metrics" }}
             - { name: ETCD_LISTEN_METRICS_URLS, value: "http://0.0.0.0:{{ $ports.metrics }}" }
             {{- end }}
             {{- with .Values.autoCompactionMode }}
@@ -134,10 +134,12 @@ spec:
           ports:
             - { name: client, containerPort: {{ $ports.client }} }
             - { name: peer, containerPort: {{ $ports.peer }} }
-            {{- if eq (include "quorate.pages" .) "metrics" }}
+            {{- if eq (include "quorate.livenessPort" .) "metrics" }}
             - { name: metrics, containerPort: {{ $ports.metrics }} }
             {{- end }}
-          {{- range $probe, $page := dict "livenessProbe" "/livez" "readinessProbe" "/readyz" "startupProbe" "/readyz" }}
+          {{- /* Without a readiness probe, only the startup probe makes a rolling update wait for the member. */}}
+          {{- $startup := ternary "/readyz" "/livez" (empty (or .Values.readinessProbe.enabled .Values.customReadinessProbe)) }}
+          {{- range $probe, $page := dict "livenessProbe" "/livez" "readinessProbe" "/readyz" "startupProbe" $startup }}
           {{- with index $.Values (printf "custom%s" (title $probe)) }}
           {{ $probe }}: {{- toYaml . | nindent 12 }}
           {{- else }}

@@ -6,6 +6,7 @@
 mod kubernetes;
 mod lifecycle;
 mod pods;
+mod probes;
 mod release;
 mod schema;
 mod security;

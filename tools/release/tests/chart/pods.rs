@@ -54,14 +54,7 @@ impl Pods {
         let pod = release.pod("StatefulSet");
         let container = &pod["containers"][0];
         for ordinal in ordinals.clone() {
-            for port in items(&container["ports"]) {
-                let port = port["containerPort"].as_u64().unwrap();
-                assert!(
-                    (1..=65535).contains(&port),
-                    "Kubernetes rejects port {port}"
-                );
-                self.ports.entry((ordinal, port)).or_insert_with(free_port);
-            }
+            self.assign_ports(container, ordinal);
         }
         for ordinal in ordinals.clone() {
             let mut command = self.command(release, pod, ordinal, &arguments(container));
@@ -74,14 +67,31 @@ impl Pods {
 
     /// Replaces one pod with that of `release`, and waits until it is ready.
     pub(crate) fn restart(&mut self, release: &Release, ordinal: u64) {
+        self.replace(release, ordinal);
+        self.wait_until_ready(&release.pod("StatefulSet")["containers"][0], ordinal);
+    }
+
+    /// Like [`Self::restart`], but does not wait.
+    pub(crate) fn replace(&mut self, release: &Release, ordinal: u64) {
         if let Some(member) = self.members.remove(&ordinal) {
             member.terminate();
         }
         let pod = release.pod("StatefulSet");
         let container = &pod["containers"][0];
+        self.assign_ports(container, ordinal);
         let mut command = self.command(release, pod, ordinal, &arguments(container));
         self.members.insert(ordinal, Process::spawn(&mut command));
-        self.wait_until_ready(container, ordinal);
+    }
+
+    fn assign_ports(&mut self, container: &Value, ordinal: u64) {
+        for port in items(&container["ports"]) {
+            let port = port["containerPort"].as_u64().unwrap();
+            assert!(
+                (1..=65535).contains(&port),
+                "Kubernetes rejects port {port}"
+            );
+            self.ports.entry((ordinal, port)).or_insert_with(free_port);
+        }
     }
 
     /// Kills a pod and deletes its data.
@@ -272,12 +282,17 @@ impl Pods {
     fn wait_until_ready(&mut self, container: &Value, ordinal: u64) {
         let probes = ["readinessProbe", "startupProbe"].map(|it| &container[it]["httpGet"]);
         let probe = probes.into_iter().find(|probe| probe["path"] == "/readyz");
-        let probe = probe.unwrap();
+        self.wait_for_probe(container, probe.unwrap(), ordinal);
+    }
+
+    /// Waits until the `httpGet` action `probe` succeeds.
+    pub(crate) fn wait_for_probe(&mut self, container: &Value, probe: &Value, ordinal: u64) {
         let mut ports = items(&container["ports"]).iter();
         let port = ports.find(|port| port["name"] == probe["port"]);
         let port = port.and_then(|port| port["containerPort"].as_u64());
         let port = self.ports[&(ordinal, port.unwrap())];
-        let url = format!("{}://127.0.0.1:{port}/readyz", text(&probe["scheme"]));
+        let (scheme, path) = (text(&probe["scheme"]), text(&probe["path"]));
+        let url = format!("{scheme}://127.0.0.1:{port}{path}");
         let flags = ["--fail", "--insecure", "--noproxy", "*", "--max-time", "5"];
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -288,7 +303,7 @@ impl Pods {
             let member = self.members.get_mut(&ordinal).unwrap();
             let is_running = member.exit_status().is_none();
             let is_starting = is_running && Instant::now() < deadline;
-            assert!(is_starting, "not ready:\n{}", member.log().text());
+            assert!(is_starting, "{url} fails:\n{}", member.log().text());
             std::thread::sleep(Duration::from_millis(20));
         }
     }
