@@ -105,8 +105,8 @@ else
     for program in "${programs[@]}"; do
         case $program in
             quorate) folder=server ;;
-            quoratectl) folder=ctl ;;
-            quorateutl) folder=utl ;;
+            quoratectl) folder=cli/ctl ;;
+            quorateutl) folder=cli/utl ;;
             quorate-sim) folder=sim ;;
             quorate-sim-chaos) folder=e2e/chaos ;;
         esac
