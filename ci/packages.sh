@@ -202,6 +202,7 @@ grep -q ^etcd "/proc/$member/cmdline" || fail "pgrep -f ^etcd does not find it"
 same from archive
 end
 /tmp/archive/quorate-sim chaos --seed 0 --faults none -- /tmp/archive/quoratectl put from chaos
+(cd /tmp/archive && ./quorate-sim list >/tmp/log 2>&1) || fail "quorate-sim cannot list the archive's scenarios"
 
 echo "== image"
 mkdir /tmp/image
