@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Tests the Helm chart: renders it for every value of its schema, runs its pods as local processes, and installs and
-# upgrades it on a Kubernetes control plane on loopback. Installs missing tools, and fails if it cannot.
+# upgrades it on a Kubernetes control plane on loopback. Also tests the image's tags with kubeadm, which needs root or
+# user namespaces. Installs missing tools, and fails if it cannot.
 # Uses the binaries that `cargo test` has built, if any. Usage: ci/chart.sh [TEST FILTER | --skip TEST FILTER]...
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -16,6 +17,7 @@ require() {
 require helm kubernetes-helm
 require kube-apiserver kubernetes-server
 require kube-controller-manager kubernetes-server
+require kubeadm kubernetes-server
 require kubectl kubernetes-client
 require curl curl
 helm version --short

@@ -207,6 +207,8 @@ end
 echo "== image"
 mkdir /tmp/image
 image=$(echo ./*-image-*.tar)
+etcd_version=$(/tmp/archive/etcd --version | sed -n 's/^etcd Version: //p')
+tar -xOf "$image" manifest.json | grep -F "quorate:$etcd_version-quorate." >/dev/null || fail "the image has no tag for kubeadm"
 layer=$(tar -xOf "$image" manifest.json | sed 's/.*"Layers":\["\([^"]*\).*/\1/')
 tar -xOf "$image" "$layer" | tar -C /tmp/image -xz
 # What a container engine adds.

@@ -134,8 +134,9 @@ echo "== chart"
 pack --dereference -C tools/release -c chart --transform 's/^chart/quorate/' >"$output/quorate-chart-$version.tgz"
 
 echo "== image"
+etcd_version=$("$static/quorate" --version | sed -n 's/^etcd Version: //p')
 release image --binaries "$static" --output "$output/quorate-v$version-image-$architecture.tar" \
-    --version "$version" --revision "$revision" --created "$SOURCE_DATE_EPOCH"
+    --version "$version" --etcd-version "$etcd_version" --revision "$revision" --created "$SOURCE_DATE_EPOCH"
 
 echo "== Debian packages"
 cargo_tool cargo-deb

@@ -16,6 +16,14 @@ pub(crate) enum Error {
     MissingLibrary { path: PathBuf, library: String },
     #[error("the binaries were built for different CPU architectures")]
     MixedArchitectures,
+    #[error(
+        "cannot derive an image tag from --etcd-version {etcd_version:?} and --version \
+         {version:?}: use MAJOR.MINOR.PATCH for both, or omit --etcd-version"
+    )]
+    InvalidVersions {
+        etcd_version: String,
+        version: String,
+    },
     #[error("cannot read the cargo-auditable dependency list in {}: {error}", path.display())]
     NoAuditData { path: PathBuf, error: String },
     #[error("{} is not a CycloneDX SBOM in JSON format", .0.display())]

@@ -3,7 +3,7 @@
 //! - `oci-layout`, which states the layout version.
 //! - `blobs/sha256/`, which holds the filesystem layer, the image configuration and the OCI
 //!   manifest. The manifest refers to the other two. Each file is named after its digest.
-//! - `index.json`, which refers to the OCI manifest.
+//! - `index.json`, which refers to the OCI manifest once for each tag.
 //! - `manifest.json`, which refers to the configuration and the layer in Docker's own format. In
 //!   Docker versions older than 25, `docker load` reads this file.
 
@@ -28,6 +28,7 @@ const WORKING_DIR: &str = "/var/lib/etcd/";
 pub(crate) struct ImageMetadata<'a> {
     pub(crate) architecture: &'a str,
     pub(crate) version: &'a str,
+    pub(crate) tags: &'a [String],
     pub(crate) revision: &'a str,
     pub(crate) created: u32,
 }
@@ -99,19 +100,24 @@ pub(crate) fn write(
             "annotations": labels(metadata),
         }),
     );
-    let tag = format!("{NAME}:{}", metadata.version);
-    let mut descriptor = manifest.descriptor();
-    descriptor["annotations"] = json!({
-        "org.opencontainers.image.ref.name": metadata.version,
-        "io.containerd.image.name": format!("docker.io/library/{tag}"),
-    });
+    let (mut names, mut descriptors) = (Vec::new(), Vec::new());
+    for tag in metadata.tags {
+        let name = format!("{NAME}:{tag}");
+        let mut descriptor = manifest.descriptor();
+        descriptor["annotations"] = json!({
+            "org.opencontainers.image.ref.name": tag,
+            "io.containerd.image.name": format!("docker.io/library/{name}"),
+        });
+        names.push(name);
+        descriptors.push(descriptor);
+    }
     let index = json!({
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.index.v1+json",
-        "manifests": [descriptor],
+        "manifests": descriptors,
     });
     let docker =
-        json!([{ "Config": config.path(), "RepoTags": [tag], "Layers": [compressed.path()] }]);
+        json!([{ "Config": config.path(), "RepoTags": names, "Layers": [compressed.path()] }]);
 
     let mut parts = vec![
         (

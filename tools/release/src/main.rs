@@ -11,6 +11,7 @@ mod error;
 mod image;
 mod layer;
 mod sbom;
+mod tag;
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
@@ -54,6 +55,9 @@ struct Image {
     /// Release version, also used as the image tag
     #[arg(long)]
     version: String,
+    /// etcd version that the server reports; adds a tag for kubeadm and etcd-operator
+    #[arg(long, value_name = "VERSION")]
+    etcd_version: Option<String>,
     /// Git commit that the binaries were built from
     #[arg(long)]
     revision: String,
@@ -86,6 +90,15 @@ fn main() -> ExitCode {
 }
 
 fn build_image(options: &Image) -> Result<(), Error> {
+    let mut tags = vec![options.version.clone()];
+    if let Some(etcd_version) = &options.etcd_version {
+        let tag = tag::etcd_tag(etcd_version, &options.version);
+        tags.push(tag.ok_or_else(|| Error::InvalidVersions {
+            etcd_version: etcd_version.clone(),
+            version: options.version.clone(),
+        })?);
+    }
+
     let binaries = BINARIES
         .iter()
         .map(|(name, _)| Binary::read(&options.binaries.join(name)))
@@ -111,6 +124,7 @@ fn build_image(options: &Image) -> Result<(), Error> {
     let metadata = image::ImageMetadata {
         architecture,
         version: &options.version,
+        tags: &tags,
         revision: &options.revision,
         created: options.created,
     };

@@ -17,10 +17,15 @@ const TOOL: &str = env!("CARGO_BIN_EXE_quorate-release");
 const SAMPLE_BINARY: &str = "/bin/sh";
 
 fn build_image(directory: &Path, output: &str) -> Output {
+    build_with_versions(directory, output, &["--version", "1.2.3"])
+}
+
+fn build_with_versions(directory: &Path, output: &str, versions: &[&str]) -> Output {
     Command::new(TOOL)
         .current_dir(directory)
         .args(["image", "--binaries", ".", "--output", output])
-        .args(["--version", "1.2.3", "--revision", "c0ffee"])
+        .args(versions)
+        .args(["--revision", "c0ffee"])
         .args(["--created", "1700000000"])
         .output()
         .unwrap()
@@ -133,6 +138,41 @@ fn container_has_the_paths_ports_and_command_of_etcd() {
     assert_eq!(docker[0]["RepoTags"], json!(["quorate:1.2.3"]));
     let reference = docker[0]["Layers"][0].as_str().unwrap();
     assert!(image[reference] == compressed);
+}
+
+#[test]
+fn etcd_version_adds_a_tag_to_the_same_image() {
+    let directory = binaries_directory();
+    let versions = ["--version", "1.2.3", "--etcd-version", "4.5.6"];
+    let built = build_with_versions(directory.path(), "image.tar", &versions);
+    assert!(built.status.success(), "{built:?}");
+    let image = files(&fs::read(directory.path().join("image.tar")).unwrap());
+
+    let manifests = &parse_json(&image["index.json"])["manifests"];
+    let docker = parse_json(&image["manifest.json"]);
+    assert_eq!(manifests[0]["digest"], manifests[1]["digest"]);
+    for (index, tag) in ["1.2.3", "4.5.6-quorate.1.2.3"].into_iter().enumerate() {
+        let annotations = json!({
+            "org.opencontainers.image.ref.name": tag,
+            "io.containerd.image.name": format!("docker.io/library/quorate:{tag}"),
+        });
+        assert_eq!(manifests[index]["annotations"], annotations);
+        assert_eq!(docker[0]["RepoTags"][index], format!("quorate:{tag}"));
+    }
+}
+
+#[test]
+fn versions_whose_tag_would_not_sort_correctly_are_rejected() {
+    let directory = binaries_directory();
+    for invalid in ["", "1.2", "v1.2.3", "1.02.3", "1.2.3-rc1"] {
+        for (version, etcd_version) in [(invalid, "4.5.6"), ("1.2.3", invalid)] {
+            let versions = ["--version", version, "--etcd-version", etcd_version];
+            let rejected = build_with_versions(directory.path(), "image.tar", &versions);
+            let error = String::from_utf8_lossy(&rejected.stderr);
+            assert!(!rejected.status.success(), "{versions:?}");
+            assert!(error.contains("use MAJOR.MINOR.PATCH"), "{error}");
+        }
+    }
 }
 
 #[test]

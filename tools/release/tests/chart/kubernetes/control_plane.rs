@@ -15,7 +15,7 @@ use crate::wait_until;
 
 struct ControlPlane {
     _processes: [Process; 2],
-    _store: Member,
+    store: Member,
     /// The CA's directory also holds the kubeconfig and the clients' caches.
     ca: CertificateAuthority,
 }
@@ -74,7 +74,7 @@ impl ControlPlane {
         ]));
         Self {
             _processes: [controllers, api_server],
-            _store: store,
+            store,
             ca,
         }
     }
@@ -107,6 +107,18 @@ impl Namespace {
             name: format!("test-{}", NEXT.fetch_add(1, Ordering::Relaxed)),
         };
         namespace.kubectl(&format!("create namespace {}", namespace.name));
+        namespace
+    }
+
+    /// Returns `kube-system`, which only one test may use.
+    pub(crate) fn system() -> Self {
+        let namespace = Self {
+            control_plane: ControlPlane::shared(),
+            name: "kube-system".to_owned(),
+        };
+        wait_until("kube-system exists", || {
+            !namespace.get("namespace/kube-system").is_null()
+        });
         namespace
     }
 
@@ -203,8 +215,21 @@ impl Namespace {
         ));
     }
 
-    fn command(&self, binary: &str) -> Command {
-        let mut command = command(&self.control_plane.ca, binary);
+    pub(crate) fn store_url(&self) -> &str {
+        &self.control_plane.store.client_url
+    }
+
+    pub(crate) fn kubeconfig(&self) -> String {
+        self.control_plane.ca.path("kubeconfig")
+    }
+
+    /// Like [`Self::command`], for a binary that has no `--namespace` flag.
+    pub(crate) fn cluster_command(&self, binary: &str) -> Command {
+        command(&self.control_plane.ca, binary)
+    }
+
+    pub(crate) fn command(&self, binary: &str) -> Command {
+        let mut command = self.cluster_command(binary);
         command.args(["--namespace", &self.name]);
         command
     }

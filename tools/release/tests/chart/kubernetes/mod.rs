@@ -1,6 +1,7 @@
 //! Tests against a real Kubernetes control plane.
 
 mod control_plane;
+mod kubeadm;
 mod membership;
 mod upgrades;
 
