@@ -9,6 +9,8 @@ pub(crate) const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for lear
 /// The status code of this rejection also varies.
 pub(crate) const OVERLOADED: &str = "etcdserver: too many requests";
 pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+/// The text of the [`Error::LeaseKeepAliveError`] for a missing lease, as in `etcd-client`.
+pub(crate) const NO_LEASE_TO_RENEW: &str = "lease not found";
 
 /// The result of a client call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -92,6 +94,61 @@ impl Error {
         matches!(self, Self::GRpcStatus(status) if status.message() == COMPACTED)
     }
 
+    /// Returns whether the requested revision does not exist yet.
+    pub fn is_future_revision(&self) -> bool {
+        self.has_message("etcdserver: mvcc: required revision is a future revision")
+    }
+
+    /// Returns whether a lease has expired, was revoked or never existed.
+    pub fn is_lease_not_found(&self) -> bool {
+        match self {
+            Self::SessionLost(Loss::LeaseGone) => true,
+            Self::LeaseKeepAliveError(reason) => reason == NO_LEASE_TO_RENEW,
+            _ => self.has_message("etcdserver: requested lease not found"),
+        }
+    }
+
+    /// Returns whether the member reported that it has no Raft leader.
+    ///
+    /// Most calls wait for a leader, and fail with [`Error::Timeout`] if none is elected. Use
+    /// [`Self::is_transient`] to decide whether to retry.
+    pub fn is_no_leader(&self) -> bool {
+        self.has_message("etcdserver: no leader")
+    }
+
+    /// Returns whether [`Client::leader`](crate::Client::leader) found no candidate.
+    pub fn is_no_election_leader(&self) -> bool {
+        self.has_message("election: no leader")
+    }
+
+    /// Returns whether the caller of [`Client::proclaim`](crate::Client::proclaim) does not lead
+    /// the election.
+    pub fn is_not_election_leader(&self) -> bool {
+        self.has_message("election: not leader")
+    }
+
+    /// Returns whether a quota or the member's memory is exhausted, or a NOSPACE alarm is active.
+    ///
+    /// etcd can apply a write and then report this error, so the outcome is unknown.
+    pub fn is_no_space(&self) -> bool {
+        self.has_message("etcdserver: mvcc: database space exceeded")
+    }
+
+    /// Returns whether the member rejected the request to shed load. Retry after a delay.
+    pub fn is_overloaded(&self) -> bool {
+        self.has_message(OVERLOADED)
+    }
+
+    /// Returns whether the user's roles do not allow the request.
+    pub fn is_permission_denied(&self) -> bool {
+        self.has_message("etcdserver: permission denied")
+    }
+
+    /// Returns whether a login failed because the user name or the password is wrong.
+    pub fn is_auth_failed(&self) -> bool {
+        self.has_message("etcdserver: authentication failed, invalid user ID or password")
+    }
+
     /// Returns the gRPC status code that describes the cause.
     pub fn code(&self) -> Code {
         match self {
@@ -104,6 +161,18 @@ impl Error {
             | Self::Restored
             | Self::LeaseKeepAliveError(_)
             | Self::SessionLost(_) => Code::Aborted,
+        }
+    }
+
+    /// etcd's protocol identifies an error only by its message. Many errors share a code, and the
+    /// Lock and Election services replace every code with `Unknown`.
+    fn has_message(&self, message: &str) -> bool {
+        match self {
+            Self::OutcomeUnknown(cause) => cause.has_message(message),
+            Self::GRpcStatus(status) => status.message() == message,
+            // The reason for canceling a watch starts with the status code.
+            Self::WatchError(reason) => reason.ends_with(message),
+            _ => false,
         }
     }
 

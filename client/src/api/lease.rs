@@ -4,7 +4,7 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 use super::Client;
-use crate::error::{Error, Result};
+use crate::error::{Error, NO_LEASE_TO_RENEW, Result};
 
 /// Unread responses beyond this number are dropped, so that they never delay a renewal.
 const QUEUED_RENEWALS_MAX: usize = 100;
@@ -30,7 +30,7 @@ impl Client {
     pub async fn lease_keep_alive(&self, id: i64) -> Result<(LeaseKeeper, LeaseKeepAliveStream)> {
         let client = self.raw.clone();
         if client.lease_renew(id).await?.ttl <= 0 {
-            return Err(Error::LeaseKeepAliveError("lease not found".to_owned()));
+            return Err(Error::LeaseKeepAliveError(NO_LEASE_TO_RENEW.to_owned()));
         }
         let (requests, mut pending) = mpsc::channel(QUEUED_RENEWALS_MAX);
         let (responses, stream) = mpsc::channel(QUEUED_RENEWALS_MAX);

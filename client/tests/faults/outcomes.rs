@@ -97,3 +97,18 @@ async fn failed_release_is_in_doubt_because_it_still_revokes_the_lease() {
     assert!(error.is_outcome_unknown(), "{error:?}");
     member.accept("LeaseRevoke").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn cause_is_recognized_whether_or_not_the_outcome_is_known() {
+    let (client, mut member) = connect(None);
+    let mut put = async |status| {
+        let fail = async { member.accept("Put").await.fail(status) };
+        join!(client.put("k", "v", None), fail).0.unwrap_err()
+    };
+    let error = put(Status::unavailable("etcdserver: no leader")).await;
+    assert!(error.is_no_leader() && error.is_outcome_unknown());
+    assert!(!error.is_no_election_leader() && !error.is_overloaded());
+    let error = put(Status::resource_exhausted("etcdserver: too many requests")).await;
+    assert!(error.is_overloaded() && !error.is_outcome_unknown());
+    assert!(!error.is_no_space() && !error.is_no_leader());
+}

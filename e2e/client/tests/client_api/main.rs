@@ -2,6 +2,7 @@
 //! `--ignored` against the etcd binary that `ETCD` names.
 
 mod connections;
+mod errors;
 mod recipes;
 mod rpcs;
 
@@ -65,6 +66,8 @@ against_both! {
     rpcs::leases_locks_and_elections,
     rpcs::maintenance_and_membership,
     rpcs::users_and_roles,
+    errors::missing_lease_is_recognized,
+    errors::rejections_are_as_documented,
     recipes::list_and_watch_survives_compaction,
     recipes::watchers_notice_a_lower_revision,
     recipes::replaced_leader_is_fenced,

@@ -122,6 +122,7 @@ pub(crate) async fn leases_locks_and_elections(server: &Server) -> Result {
     client.resign(Some(resign)).await?;
     let rejected = client.proclaim("3", Some(proclaim)).await;
     assert!(matches!(rejected, Err(Error::GRpcStatus(_))));
+    assert!(rejected.unwrap_err().is_not_election_leader());
 
     client.lease_revoke(id).await?;
     keeper.keep_alive().await?;
@@ -158,6 +159,8 @@ pub(crate) async fn maintenance_and_membership(server: &Server) -> Result {
     let raise = client.alarm(AlarmAction::Activate, AlarmType::Nospace, Some(member));
     let alarm = raise.await?.alarms()[0].clone();
     assert_eq!((alarm.member_id(), alarm.alarm()), (id, AlarmType::Nospace));
+    let error = client.put("k", "", None).await.unwrap_err();
+    assert!(error.is_no_space() && error.is_outcome_unknown());
     Ok(())
 }
 
@@ -182,12 +185,19 @@ pub(crate) async fn users_and_roles(server: &Server) -> Result {
             Some(options().with_user(name, password)),
         )
     };
-    assert!(log_in("app", "old").await.is_err());
+    assert!(log_in("app", "old").await.unwrap_err().is_auth_failed());
     let app = log_in("app", "new").await?;
     app.put("app/k", "", None).await?;
     let error = app.put("k", "", None).await.unwrap_err();
     assert!(error.code() == Code::PermissionDenied && !error.is_outcome_unknown());
-    assert!(app.list_and_watch("k").message().await.is_err());
+    for error in [
+        error,
+        app.watch("k", None).await.unwrap_err(),
+        app.list_and_watch("k").message().await.unwrap_err(),
+        app.leader("k").await.unwrap_err(),
+    ] {
+        assert!(error.is_permission_denied(), "{error:?}");
+    }
 
     let root = log_in("root", "old").await?;
     assert!(root.auth_status().await?.enabled());
