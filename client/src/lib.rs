@@ -53,3 +53,16 @@ pub mod proto {
     #[doc(inline)]
     pub use crate::raw::{Rpc, Streaming, StreamingRpc};
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn handles_and_streams_are_send_and_sync() {
+        fn check<T: Send + Sync + Unpin>() {}
+        check::<(Client, Error, Session, Ownership, LeaseKeeper)>();
+        check::<(ListWatch, ObserveStream, WatchStream)>();
+        check::<(GetStreamResponse, LeaseKeepAliveStream, SnapshotStreaming)>();
+    }
+}

@@ -5,11 +5,12 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
+use futures_util::stream::{self, Stream, StreamExt as _};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::sleep;
 use tracing::warn;
 
+use super::sync_stream::SyncStream;
 use super::{RETRY_DELAY, Retry};
 use crate::api::{Client, Event, GetOptions, KeyValue, ResponseHeader};
 use crate::error::{Error, Result};
@@ -23,13 +24,13 @@ impl Client {
     pub fn list_and_watch(&self, prefix: impl Into<Vec<u8>>) -> ListWatch {
         let follower = Follower::new(self, prefix.into());
         let next = |mut follower: Follower| async { Some((follower.next().await, follower)) };
-        ListWatch(stream::unfold(follower, next).boxed())
+        ListWatch(SyncStream::new(stream::unfold(follower, next)))
     }
 }
 
 /// An endless stream of the updates that keep a copy of a prefix current. It waits out any outage.
 #[must_use]
-pub struct ListWatch(BoxStream<'static, Result<Update>>);
+pub struct ListWatch(SyncStream<Result<Update>>);
 
 /// An update to a copy of a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +66,7 @@ impl Stream for ListWatch {
     type Item = Result<Update>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next_unpin(context)
+        self.0.poll_next(context)
     }
 }
 

@@ -5,6 +5,7 @@ mod observe;
 mod ownership;
 mod queue;
 mod session;
+mod sync_stream;
 
 use std::time::Duration;
 

@@ -5,10 +5,11 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
+use futures_util::stream::{self, Stream, StreamExt as _};
 
 use super::list_watch::{Follower, Update};
 use super::queue;
+use super::sync_stream::SyncStream;
 use crate::api::{Client, Event, EventType, KeyValue, LeaderResponse};
 use crate::error::{Error, Result};
 use crate::raw::with_deadline;
@@ -26,12 +27,14 @@ impl Client {
         let listed = with_deadline(self.raw.deadline(), Box::pin(observer.update())).await;
         listed.ok_or(Error::Timeout)??;
         let next = |mut observer: Observer| async { Some((observer.next().await, observer)) };
-        Ok(ObserveStream(stream::unfold(observer, next).boxed()))
+        Ok(ObserveStream(SyncStream::new(stream::unfold(
+            observer, next,
+        ))))
     }
 }
 
 /// An endless stream of an election's leaders. It waits out any outage.
-pub struct ObserveStream(BoxStream<'static, Result<LeaderResponse>>);
+pub struct ObserveStream(SyncStream<Result<LeaderResponse>>);
 
 impl ObserveStream {
     /// Returns the next leader or value. Cancel safe.
@@ -44,7 +47,7 @@ impl Stream for ObserveStream {
     type Item = Result<LeaderResponse>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next_unpin(context)
+        self.0.poll_next(context)
     }
 }
 
