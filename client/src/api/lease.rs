@@ -62,6 +62,37 @@ impl Client {
     }
 }
 
+/// The method names of `etcd-client`'s `LeaseClient`.
+impl Client {
+    /// An alias of [`Self::lease_grant`].
+    pub async fn grant(
+        &self,
+        ttl: i64,
+        options: Option<LeaseGrantOptions>,
+    ) -> Result<LeaseGrantResponse> {
+        self.lease_grant(ttl, options).await
+    }
+
+    /// An alias of [`Self::lease_revoke`].
+    pub async fn revoke(&self, id: i64) -> Result<LeaseRevokeResponse> {
+        self.lease_revoke(id).await
+    }
+
+    /// An alias of [`Self::lease_keep_alive`].
+    pub async fn keep_alive(&self, id: i64) -> Result<(LeaseKeeper, LeaseKeepAliveStream)> {
+        self.lease_keep_alive(id).await
+    }
+
+    /// An alias of [`Self::lease_time_to_live`].
+    pub async fn time_to_live(
+        &self,
+        id: i64,
+        options: Option<LeaseTimeToLiveOptions>,
+    ) -> Result<LeaseTimeToLiveResponse> {
+        self.lease_time_to_live(id, options).await
+    }
+}
+
 /// Requests renewals of one lease.
 #[derive(Debug)]
 pub struct LeaseKeeper {

@@ -128,6 +128,12 @@ pub(crate) async fn leases_locks_and_elections(server: &Server) -> Result {
     keeper.keep_alive().await?;
     assert_eq!(renewals.message().await?.unwrap().ttl(), 0);
     assert!(client.lease_keep_alive(id).await.is_err());
+
+    let leases = client.lease_client();
+    let id = leases.grant(600, None).await?.id();
+    assert_eq!(leases.keep_alive(id).await?.0.id(), id);
+    leases.revoke(id).await?;
+    assert_eq!(leases.time_to_live(id, None).await?.ttl(), -1);
     Ok(())
 }
 
