@@ -42,7 +42,7 @@ pub use tonic::{Code, Status};
 
 pub use self::api::*;
 pub use self::error::{Error, Loss, Result};
-#[cfg(all(feature = "tls", not(madsim)))]
+#[cfg(all(feature = "tls-no-provider", not(madsim)))]
 pub use self::network::{Certificate, Identity, TlsOptions};
 pub use self::recipes::{ListWatch, ObserveStream, Ownership, Session, Update};
 

@@ -260,6 +260,19 @@ fn madsim_is_absent_from_normal_builds() {
     assert!(simulated.contains("madsim-tokio v"), "{simulated}");
 }
 
+/// A second crypto provider makes rustls panic in an application that relies on its default one.
+#[test]
+fn the_client_offers_tls_without_a_crypto_provider() {
+    let arguments = [
+        "--package=quorate-client",
+        "--no-default-features",
+        "--features=tls-no-provider",
+    ];
+    let tree = cargo_tree("normal", &arguments);
+    let has = |name| tree.lines().any(|it| it.split(' ').next() == Some(name));
+    assert!(has("rustls") && !has("aws-lc-rs") && !has("ring"), "{tree}");
+}
+
 /// A packaged crate contains only its own directory, so `include_str!` and `include_bytes!` must
 /// not refer to files outside it.
 #[test]

@@ -159,7 +159,7 @@ impl ConnectOptions {
     }
 
     /// Uses TLS for all endpoints. An `http://` endpoint is then an error.
-    #[cfg(all(feature = "tls", not(madsim)))]
+    #[cfg(all(feature = "tls-no-provider", not(madsim)))]
     pub fn with_tls(mut self, tls: crate::network::TlsOptions) -> Self {
         self.network.tls = Some(tls);
         self

@@ -1,7 +1,7 @@
 //! The default transport: HTTP/2 over TCP, a Unix socket or a custom byte stream.
 
 mod http2;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 mod tls;
 
 use std::io;
@@ -12,7 +12,7 @@ use http::uri::{Authority, Scheme};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use self::http2::Http2;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 pub use self::tls::{Certificate, Identity, TlsOptions};
 use crate::error::{Error, Result};
 use crate::socket::{self, Target, TlsPolicy};
@@ -30,7 +30,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 pub(crate) struct NetworkOptions {
     /// The interval and timeout of HTTP/2 pings.
     pub(crate) keep_alive: Option<(Duration, Duration)>,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(crate) tls: Option<TlsOptions>,
 }
 
@@ -38,7 +38,7 @@ impl Default for NetworkOptions {
     fn default() -> Self {
         Self {
             keep_alive: Some((PING_INTERVAL_MIN, Duration::from_secs(20))),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             tls: None,
         }
     }
@@ -74,14 +74,14 @@ struct Dialer {
     target: Target,
     authority: Authority,
     keep_alive: Option<(Duration, Duration)>,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     tls: Option<tls::Connector>,
 }
 
 impl Dialer {
     fn new(address: &str, options: &NetworkOptions) -> Result<Self, String> {
         let (target, tls_policy) = socket::parse(address)?;
-        if cfg!(not(feature = "tls")) && tls_policy == TlsPolicy::Required {
+        if cfg!(not(feature = "tls-no-provider")) && tls_policy == TlsPolicy::Required {
             return Err("enable the `tls` feature of quorate-client".to_owned());
         }
         Ok(Self {
@@ -90,7 +90,7 @@ impl Dialer {
                 .parse()
                 .map_err(|_| "invalid host name")?,
             keep_alive: options.keep_alive,
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             tls: tls::Connector::new(options.tls.as_ref(), tls_policy, target.host())?,
             target,
         })
@@ -106,7 +106,7 @@ impl Dialer {
             Target::Unix(path) => Box::new(socket::dial_unix(path).await?),
         };
         let authority = self.authority.clone();
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if let Some(tls) = &self.tls {
             let (stream, rejection) = tls.connect(stream).await?;
             let mut connection =

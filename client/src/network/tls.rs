@@ -56,7 +56,10 @@ impl TlsOptions {
         if self.ca_certificates.is_empty() {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
+        #[cfg(feature = "tls")]
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        #[cfg(not(feature = "tls"))]
+        let provider = installed_provider()?;
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);
@@ -161,5 +164,29 @@ fn classify(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|it| it.downcast_ref()) {
         None | Some(rustls::Error::AlertReceived(AlertDescription::InternalError)) => error,
         Some(cause) => io::Error::other(TlsFailure(cause.to_string())),
+    }
+}
+
+/// Returns the application's crypto provider. `ClientConfig::builder` would panic without one.
+#[cfg(any(test, not(feature = "tls")))]
+fn installed_provider() -> Result<Arc<rustls::crypto::CryptoProvider>, &'static str> {
+    let provider = rustls::crypto::CryptoProvider::get_default().cloned();
+    provider.ok_or(
+        "rustls has no crypto provider; call `CryptoProvider::install_default` before connecting, \
+         or enable the `tls` feature of quorate-client",
+    )
+}
+
+#[cfg(all(test, feature = "tls"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_application_installs_a_crypto_provider() {
+        TlsOptions::new().config().unwrap();
+        assert!(installed_provider().is_err());
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        provider.install_default().unwrap();
+        installed_provider().unwrap();
     }
 }
