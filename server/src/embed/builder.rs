@@ -47,13 +47,15 @@ impl Builder {
         self.flag("name", name)
     }
 
-    /// Listens for clients in other processes on `url`, and advertises it.
+    /// Listens for clients in other processes on `url`, and advertises it. With port 0, the member
+    /// uses a free port, which [`Member::client_urls`] returns.
     pub fn client_url(self, url: impl Display) -> Self {
         self.flag(CLIENT_FLAGS[0], &url).flag(CLIENT_FLAGS[1], url)
     }
 
     /// Listens for other members on `url`, and advertises it. The cluster stores this URL at the
-    /// first start, so set it then if the cluster may grow.
+    /// first start, so set it then if the cluster may grow. Such a cluster needs a fixed port,
+    /// because port 0 is stored unchanged.
     pub fn peer_url(self, url: impl Display) -> Self {
         self.flag(PEER_FLAGS[0], &url).flag(PEER_FLAGS[1], url)
     }

@@ -30,6 +30,9 @@
 //!   writes when the host has nearly exhausted their memory.
 //! - Each member derives its connection limits from the descriptors that are free when it starts.
 //! - Data files are memory-mapped, so a device that fails reads raises `SIGBUS` in the host.
+//! - This crate enables the `aws_lc_rs` feature of rustls. A host that also enables `ring` must
+//!   call `CryptoProvider::install_default` first, or its own `ClientConfig::builder()` panics. A
+//!   member neither reads nor sets that default.
 
 mod builder;
 mod error;
@@ -42,6 +45,7 @@ use std::{fmt, io};
 
 use quorate_client::transport::Endpoint;
 use quorate_client::{Client, ConnectOptions};
+use quorate_core::member::url::texts;
 use tokio::sync::watch;
 use tracing::error_span;
 
@@ -95,6 +99,38 @@ impl Member {
     /// Returns the reason if the member cannot start or has stopped.
     pub async fn ready(&self) -> Result<(), Error> {
         self.supervisor.ready().await.map(drop)
+    }
+
+    /// Waits until the member is ready, and returns the URLs on which it listens for clients. The
+    /// list is empty for a member without a [client URL](Builder::client_url).
+    ///
+    /// Port 0 is replaced by the port that the kernel assigned. That port changes on each start,
+    /// including a restart to [rejoin](Builder::auto_rejoin).
+    ///
+    /// # Errors
+    /// Fails like [`ready`](Self::ready).
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use quorate_server::embed::Member;
+    ///
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// let member = Member::builder("data").client_url("http://127.0.0.1:0").start()?;
+    /// println!("listening on {}", member.client_urls().await?[0]);
+    /// # Ok(()) }
+    /// ```
+    pub async fn client_urls(&self) -> Result<Vec<String>, Error> {
+        self.ready().await?;
+        Ok(texts(&self.supervisor.control.urls.borrow().clients))
+    }
+
+    /// Like [`client_urls`](Self::client_urls), for the URLs on which the member listens for peers.
+    ///
+    /// # Errors
+    /// Fails like [`ready`](Self::ready).
+    pub async fn peer_urls(&self) -> Result<Vec<String>, Error> {
+        self.ready().await?;
+        Ok(texts(&self.supervisor.control.urls.borrow().peers))
     }
 
     /// Returns a client of this member, which needs a Tokio runtime.

@@ -2,6 +2,7 @@
 
 use tokio::sync::watch;
 
+use super::listeners::BoundUrls;
 use crate::io::IoThreadSender;
 
 /// Carries the owner's stop request to a member, and the member's stage to the owner.
@@ -9,6 +10,8 @@ use crate::io::IoThreadSender;
 pub(crate) struct Control {
     stop: watch::Sender<bool>,
     pub(crate) stage: watch::Sender<Stage>,
+    /// Set on each start, before the member is ready.
+    pub(crate) urls: watch::Sender<BoundUrls>,
 }
 
 #[derive(Clone, Debug, Default)]

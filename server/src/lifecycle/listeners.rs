@@ -1,5 +1,9 @@
 //! Binds a member's listening sockets. This happens before the data directory is opened.
 
+use std::borrow::Cow;
+use std::io;
+use std::net::SocketAddr;
+
 use quorate_net::internal::bind_tcp;
 use quorate_net::rt::{Bound, ConnectionLimit, ListenOptions};
 
@@ -15,6 +19,14 @@ pub(super) struct Listeners {
     pub(super) peers: Vec<(Bound, bool)>,
     /// The connection limit of each peer listener.
     pub(super) peer_connections_max: usize,
+    pub(super) urls: BoundUrls,
+}
+
+/// The configured listen URLs in their order, with each port 0 replaced by the assigned port.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BoundUrls {
+    pub(crate) clients: Vec<Url>,
+    pub(crate) peers: Vec<Url>,
 }
 
 /// The client and metrics sockets, and their connection limits.
@@ -54,9 +66,17 @@ impl Listeners {
                 add_client(config, &mut clients, url, traffic).await?;
             }
         }
+        let mut urls = BoundUrls::default();
+        for url in &config.listen_client_urls {
+            let listener = clients.iter().find(|it| it.serves(url, grpc));
+            let listener = listener.expect("every client URL has been bound");
+            urls.clients.push(bound_url(url, &listener.bound)?);
+        }
         let mut peers = Vec::new();
         for url in &config.listen_peer_urls {
-            peers.push((bind(config, url).await?, url.scheme.is_tls()));
+            let bound = bind(config, url).await?;
+            urls.peers.push(bound_url(url, &bound)?);
+            peers.push((bound, url.scheme.is_tls()));
         }
         let budget = Budget::of_process();
         // Each accept loop holds one connection permit while it waits for a connection. The limit
@@ -71,8 +91,38 @@ impl Listeners {
                 sockets: clients,
             },
             peers,
+            urls,
         })
     }
+
+    /// Puts the assigned port into each advertised client URL that is also a listen URL with port
+    /// 0. Peer URLs stay as configured, because the cluster keeps them across restarts.
+    pub(super) fn advertise<'a>(&self, config: &'a MemberConfig) -> Cow<'a, MemberConfig> {
+        let mut updated = Cow::Borrowed(config);
+        let urls = config.listen_client_urls.iter().zip(&self.urls.clients);
+        for (configured, bound) in urls.filter(|(configured, bound)| configured != bound) {
+            for advertised in &mut updated.to_mut().advertise_client_urls {
+                if advertised == configured {
+                    advertised.clone_from(bound);
+                }
+            }
+        }
+        updated
+    }
+}
+
+impl ClientListener {
+    fn serves(&self, url: &Url, traffic: Traffic) -> bool {
+        self.traffic == traffic && self.url.address() == url.address()
+    }
+}
+
+fn bound_url(url: &Url, bound: &Bound) -> io::Result<Url> {
+    if url.port != 0 || url.scheme.is_unix() {
+        return Ok(url.clone());
+    }
+    let address: SocketAddr = bound.local_address()?.parse().map_err(io::Error::other)?;
+    Ok(Url::at(url.scheme, &url.host, address.port()))
 }
 
 /// Binds a listener for `url` and adds it to `clients`. If `clients` already has a listener with
@@ -85,9 +135,7 @@ async fn add_client(
     traffic: Traffic,
 ) -> Result<(), StartError> {
     let is_secure = url.scheme.is_tls();
-    let existing = clients
-        .iter_mut()
-        .find(|existing| existing.traffic == traffic && existing.url.address() == url.address());
+    let existing = clients.iter_mut().find(|it| it.serves(url, traffic));
     if let Some(existing) = existing {
         existing.is_secure |= is_secure;
         existing.is_plain |= !is_secure;

@@ -76,6 +76,8 @@ pub(crate) async fn run<D: SharedDisk>(
         memory::lock().map_err(StartError::Memory)?;
     }
     let listeners = Listeners::bind(config).await?;
+    control.urls.send_replace(listeners.urls.clone());
+    let config = &*listeners.advertise(config);
     let vitals = Arc::default();
     let watchdog = || Watchdog::start(&vitals, certificates::files(config));
     let _watchdog = host::MEASURES_PROCESS.then(watchdog).transpose()?;

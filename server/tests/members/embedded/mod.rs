@@ -7,7 +7,7 @@ mod host;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
-use quorate_client::ConnectOptions;
+use quorate_client::{Client, ConnectOptions};
 use quorate_proto::etcdserverpb as pb;
 use quorate_server::embed::{self, Builder, ErrorKind};
 use quorate_testkit::{Cluster, Member, assert_contains, http, retry, wait_until};
@@ -101,6 +101,7 @@ async fn in_process_client_needs_no_port_but_a_password() {
     let directory = tempfile::tempdir().unwrap();
     let builder = embed::Member::builder(directory.path()).flag("bcrypt-cost", 4);
     let member = started(builder.root_password("secret")).await;
+    assert!(member.client_urls().await.unwrap().is_empty());
     let error = member.client().put("key", "", None).await.unwrap_err();
     assert_contains(&error.to_string(), "user name is empty");
     let options = ConnectOptions::new().with_user("root", "secret");
@@ -109,6 +110,30 @@ async fn in_process_client_needs_no_port_but_a_password() {
     // Another task can own the handle.
     let shutdown = tokio::spawn(async move { member.ready().await.and(member.shutdown().await) });
     shutdown.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn member_on_port_0_reports_and_advertises_its_port() {
+    let directory = tempfile::tempdir().unwrap();
+    let any_port = "http://127.0.0.1:0";
+    let builder = embed::Member::builder(directory.path());
+    let builder = builder.client_url(any_port).peer_url(any_port);
+    // The second start must replace the URL that the first one published.
+    for _ in 0..2 {
+        let member = builder.clone().start().unwrap();
+        let urls = member.client_urls().await.unwrap();
+        let client = Client::connect(&urls, None).await.unwrap();
+        let list = client.member_list().await.unwrap();
+        assert_eq!(list.members()[0].client_urls(), urls);
+
+        let peer_urls = member.peer_urls().await.unwrap();
+        let address = peer_urls[0].strip_prefix("http://").unwrap();
+        assert_contains(&http::get(address, "/members").text, "embedded");
+
+        member.shutdown().await.unwrap();
+        let error = member.client_urls().await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Stopped);
+    }
 }
 
 #[tokio::test]
