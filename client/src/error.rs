@@ -17,6 +17,26 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Error from a client call. **Every variant except [`Error::OutcomeUnknown`] means that the
 /// request was not applied and never will be.**
+///
+/// The `is_*` methods identify common causes, so there is no need to compare messages. A cause does
+/// not imply that a write was rejected: check [`Error::is_outcome_unknown`] for that.
+///
+/// # Examples
+/// ```no_run
+/// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+/// use quorate_client::PutOptions;
+///
+/// # let lease = 1;
+/// let options = PutOptions::new().with_lease(lease);
+/// match client.put("/workers/a", "up", Some(options)).await {
+///     Ok(_) => println!("registered"),
+///     Err(error) if error.is_lease_not_found() => println!("grant a new lease"),
+///     Err(error) if error.is_outcome_unknown() => println!("the put may still be applied"),
+///     Err(error) if error.is_transient() => println!("not applied; retry after a delay"),
+///     Err(error) => return Err(error),
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {

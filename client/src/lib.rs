@@ -20,7 +20,30 @@
 //! # }
 //! ```
 //!
-//! The `network` feature provides sockets, and the default `tls` feature adds TLS to it.
+//! # Where to start
+//!
+//! | Task | API |
+//! |---|---|
+//! | Connect | [`Client`], [`ConnectOptions`] |
+//! | Read and write keys | [`Client::get`], [`Client::put`], [`Client::delete`] |
+//! | Compare and swap | [`Txn`] |
+//! | Follow changes | [`WatchStream`], or [`ListWatch`] to maintain a cache |
+//! | Tie keys to the life of a process | [`Session`] |
+//! | Take a lock or elect a leader | [`Session::lock`], [`Session::campaign`], [`Ownership`] |
+//! | Decide whether to retry | [`Error`] |
+//!
+//! # Features
+//!
+//! | Feature | Provides |
+//! |---|---|
+//! | `tls` (default) | `network`, and TLS with rustls and aws-lc-rs |
+//! | `tls-no-provider` | `network`, and TLS with the application's rustls crypto provider |
+//! | `network` | TCP and Unix sockets. A simulated cluster needs no feature. |
+//!
+//! If your application uses rustls with ring, disable the default features and enable
+//! `tls-no-provider`. Then call `rustls::crypto::ring::default_provider().install_default()` before
+//! you connect. With `tls`, the client always uses aws-lc-rs. rustls then has two providers, and
+//! your own `ClientConfig::builder()` panics unless you have installed one.
 
 // Simulations replay this crate from a seed. It must use only tokio's clock, and no randomness,
 // hash order, unbiased `select!` or `tokio::sync::watch`, which wakes its waiters in random order.
@@ -53,6 +76,10 @@ pub mod proto {
     #[doc(inline)]
     pub use crate::raw::{Rpc, Streaming, StreamingRpc};
 }
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;
 
 #[cfg(test)]
 mod tests {

@@ -33,6 +33,7 @@ fn manual() -> Vec<PathBuf> {
 fn all_pages() -> Vec<PathBuf> {
     let others = [
         "CHANGELOG.md",
+        "client/README.md",
         "e2e/bench/README.md",
         "core/tests/etcd-bugs.md",
         "lib/backup/README.md",

@@ -6,24 +6,43 @@ use quorate_proto::{authpb, etcdserverpb as pb};
 use super::Client;
 use super::key_range::{KeyRange, UNBOUNDED, prefix_end};
 use crate::error::Result;
+#[cfg(doc)]
+use crate::{Code, Error};
 
+/// While authentication is enabled, managing users and roles requires the `root` role. Any user can
+/// read their own user and roles.
 impl Client {
     /// Enables authentication. Requires a user `root` with the role `root`.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::FailedPrecondition`] if that user does not exist or lacks that role.
     pub async fn auth_enable(&self) -> Result<AuthEnableResponse> {
         self.send(pb::AuthEnableRequest {}).await
     }
 
     /// Disables authentication.
+    ///
+    /// # Errors
+    /// Returns only the [common errors](crate::Client#errors).
     pub async fn auth_disable(&self) -> Result<AuthDisableResponse> {
         self.send(pb::AuthDisableRequest {}).await
     }
 
     /// Returns whether authentication is enabled.
+    ///
+    /// # Errors
+    /// Returns only the [common errors](crate::Client#errors).
     pub async fn auth_status(&self) -> Result<AuthStatusResponse> {
         self.send(pb::AuthStatusRequest {}).await
     }
 
     /// Returns a token for a user. The client's own token is not changed.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Error::is_auth_failed`] if the name or the password is wrong.
+    /// - [`Code::FailedPrecondition`] if authentication is disabled.
     pub async fn authenticate(
         &self,
         name: impl Into<String>,
@@ -34,6 +53,11 @@ impl Client {
     }
 
     /// Creates a user.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::FailedPrecondition`] if the user exists.
+    /// - [`Code::InvalidArgument`] if the name is empty.
     pub async fn user_add(
         &self,
         name: impl Into<String>,
@@ -46,23 +70,39 @@ impl Client {
     }
 
     /// Returns the roles of a user.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::FailedPrecondition`] if the user does not exist.
     pub async fn user_get(&self, name: impl Into<String>) -> Result<UserGetResponse> {
         let name = name.into();
         self.send(pb::AuthUserGetRequest { name }).await
     }
 
     /// Lists all users.
+    ///
+    /// # Errors
+    /// Returns only the [common errors](crate::Client#errors).
     pub async fn user_list(&self) -> Result<UserListResponse> {
         self.send(pb::AuthUserListRequest {}).await
     }
 
     /// Deletes a user.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::FailedPrecondition`] if the user does not exist.
+    /// - [`Code::InvalidArgument`] if the user is `root` and authentication is enabled.
     pub async fn user_delete(&self, name: impl Into<String>) -> Result<UserDeleteResponse> {
         let name = name.into();
         self.send(pb::AuthUserDeleteRequest { name }).await
     }
 
     /// Changes a user's password.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::FailedPrecondition`] if the user does not exist.
     pub async fn user_change_password(
         &self,
         name: impl Into<String>,
@@ -77,6 +117,10 @@ impl Client {
     }
 
     /// Grants a role to a user.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::FailedPrecondition`] if the user or the role does not exist.
     pub async fn user_grant_role(
         &self,
         user: impl Into<String>,
@@ -87,6 +131,11 @@ impl Client {
     }
 
     /// Revokes a role from a user.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::FailedPrecondition`] if the user does not exist or lacks the role.
+    /// - [`Code::InvalidArgument`] if both are `root` and authentication is enabled.
     pub async fn user_revoke_role(
         &self,
         user: impl Into<String>,
@@ -98,29 +147,62 @@ impl Client {
     }
 
     /// Creates a role.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::FailedPrecondition`] if the role exists.
+    /// - [`Code::InvalidArgument`] if the name is empty.
     pub async fn role_add(&self, name: impl Into<String>) -> Result<RoleAddResponse> {
         let name = name.into();
         self.send(pb::AuthRoleAddRequest { name }).await
     }
 
     /// Returns the permissions of a role.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::FailedPrecondition`] if the role does not exist.
     pub async fn role_get(&self, name: impl Into<String>) -> Result<RoleGetResponse> {
         let role = name.into();
         self.send(pb::AuthRoleGetRequest { role }).await
     }
 
     /// Lists all roles.
+    ///
+    /// # Errors
+    /// Returns only the [common errors](crate::Client#errors).
     pub async fn role_list(&self) -> Result<RoleListResponse> {
         self.send(pb::AuthRoleListRequest {}).await
     }
 
     /// Deletes a role.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::FailedPrecondition`] if the role does not exist.
+    /// - [`Code::InvalidArgument`] if the role is `root` and authentication is enabled.
     pub async fn role_delete(&self, name: impl Into<String>) -> Result<RoleDeleteResponse> {
         let role = name.into();
         self.send(pb::AuthRoleDeleteRequest { role }).await
     }
 
     /// Grants a permission to a role.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::FailedPrecondition`] if the role does not exist.
+    /// - [`Code::InvalidArgument`] if the key or the range is empty.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::Permission;
+    ///
+    /// client.role_add("app").await?;
+    /// client.role_grant_permission("app", Permission::read_write("/app/").with_prefix()).await?;
+    /// client.user_grant_role("alice", "app").await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn role_grant_permission(
         &self,
         name: impl Into<String>,
@@ -137,6 +219,10 @@ impl Client {
     }
 
     /// Revokes the permission that was granted for exactly this key or range.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::FailedPrecondition`] if the role does not exist or lacks the permission.
     pub async fn role_revoke_permission(
         &self,
         name: impl Into<String>,
@@ -222,11 +308,17 @@ impl Permission {
     }
 
     /// The key as UTF-8.
+    ///
+    /// # Errors
+    /// Returns [`Error::Utf8Error`] if the bytes are not valid UTF-8.
     pub fn key_str(&self) -> Result<&str> {
         Ok(str::from_utf8(&self.key)?)
     }
 
     /// The end of the range as UTF-8.
+    ///
+    /// # Errors
+    /// Returns [`Error::Utf8Error`] if the bytes are not valid UTF-8.
     pub fn range_end_str(&self) -> Result<&str> {
         Ok(str::from_utf8(&self.range_end)?)
     }

@@ -3,10 +3,19 @@
 use quorate_proto::etcdserverpb as pb;
 
 use super::Client;
+#[cfg(doc)]
+use crate::Code;
 use crate::error::Result;
 
 impl Client {
     /// Adds a member with the given peer URLs.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::InvalidArgument`] if a URL is invalid.
+    /// - [`Code::FailedPrecondition`] if a URL is in use, or the cluster has too many learners.
+    ///
+    /// The cluster also rejects a change that would put its quorum at risk.
     pub async fn member_add<E: AsRef<str>, S: AsRef<[E]>>(
         &self,
         urls: S,
@@ -18,11 +27,23 @@ impl Client {
     }
 
     /// Permanently removes a member.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::NotFound`] if the member does not exist.
+    ///
+    /// The cluster also rejects a change that would put its quorum at risk.
     pub async fn member_remove(&self, id: u64) -> Result<MemberRemoveResponse> {
         self.send(pb::MemberRemoveRequest { id }).await
     }
 
     /// Replaces a member's peer URLs.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::NotFound`] if the member does not exist.
+    /// - [`Code::InvalidArgument`] if a URL is invalid. etcd does not check this.
+    /// - [`Code::FailedPrecondition`] if another member uses a URL.
     pub async fn member_update(
         &self,
         id: u64,
@@ -33,11 +54,21 @@ impl Client {
     }
 
     /// Promotes a learner to a voter.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::NotFound`] if the member does not exist.
+    /// - [`Code::FailedPrecondition`] if the member is not a learner, or has not caught up.
+    ///
+    /// The cluster also rejects a change that would put its quorum at risk.
     pub async fn member_promote(&self, id: u64) -> Result<MemberPromoteResponse> {
         self.send(pb::MemberPromoteRequest { id }).await
     }
 
     /// Lists the members, with a linearizable read.
+    ///
+    /// # Errors
+    /// Returns only the [common errors](crate::Client#errors).
     pub async fn member_list(&self) -> Result<MemberListResponse> {
         self.send(pb::MemberListRequest { linearizable: true })
             .await

@@ -4,11 +4,17 @@ use quorate_proto::{v3electionpb as election, v3lockpb as lock};
 
 use super::{Client, KeyValue};
 use crate::error::Result;
+#[cfg(doc)]
+use crate::{Code, Error};
 
 /// The server-side locks and elections. Prefer those of a [`Session`](crate::Session), which use
 /// the same keys, but also survive a member's failure and report their loss.
 impl Client {
     /// Waits for the lock `name`, without a timeout.
+    ///
+    /// # Errors
+    /// Fails like [`Self::put`], or if the lease expires during the wait. The member reports these
+    /// errors as [`Code::Unknown`], so use predicates such as [`Error::is_lease_not_found`].
     ///
     /// The member creates a key before it waits, so any error from it is an
     /// [unknown outcome](crate::Error::OutcomeUnknown): the key may hold the lock, now or later.
@@ -24,12 +30,19 @@ impl Client {
     }
 
     /// Releases the lock that `key` owns.
+    ///
+    /// # Errors
+    /// Returns the [common errors](crate::Client#errors), or [`Code::Unknown`] if `key` is empty.
+    /// Releasing a lock that is no longer held succeeds.
     pub async fn unlock(&self, key: impl Into<Vec<u8>>) -> Result<UnlockResponse> {
         let key = key.into().into();
         self.send(lock::UnlockRequest { key }).await
     }
 
-    /// Waits to win the election `name`, without a timeout. Errors are as for [`Client::lock`].
+    /// Waits to win the election `name`, without a timeout.
+    ///
+    /// # Errors
+    /// Fails like [`Self::lock`].
     pub async fn campaign(
         &self,
         name: impl Into<Vec<u8>>,
@@ -42,6 +55,12 @@ impl Client {
     }
 
     /// Replaces the leader's value.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Error::is_not_election_leader`] if leadership was lost.
+    /// - [`Error::is_no_space`] if the store is full.
+    /// - [`Code::Unknown`] if the options name no leader.
     pub async fn proclaim(
         &self,
         value: impl Into<Vec<u8>>,
@@ -52,13 +71,21 @@ impl Client {
         self.send(request).await
     }
 
-    /// Returns the leader of the election `name`. Fails if it has none.
+    /// Returns the leader of the election `name`.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Error::is_no_election_leader`] if the election has no candidate.
     pub async fn leader(&self, name: impl Into<Vec<u8>>) -> Result<LeaderResponse> {
         let name = name.into().into();
         self.send(election::LeaderRequest { name }).await
     }
 
     /// Gives up leadership.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::Unknown`] if the options name no leader.
     pub async fn resign(&self, options: Option<ResignOptions>) -> Result<ResignResponse> {
         self.send(options.unwrap_or_default().request).await
     }
@@ -149,11 +176,17 @@ impl LeaderKey {
     }
 
     /// The name of the election as UTF-8.
+    ///
+    /// # Errors
+    /// Returns [`Error::Utf8Error`] if the bytes are not valid UTF-8.
     pub fn name_str(&self) -> Result<&str> {
         Ok(str::from_utf8(&self.name)?)
     }
 
     /// The leader's key as UTF-8.
+    ///
+    /// # Errors
+    /// Returns [`Error::Utf8Error`] if the bytes are not valid UTF-8.
     pub fn key_str(&self) -> Result<&str> {
         Ok(str::from_utf8(&self.key)?)
     }

@@ -8,9 +8,33 @@ use super::key_range::KeyRange;
 use super::{Client, KeyValue};
 use crate::error::Result;
 use crate::raw::Streaming;
+#[cfg(doc)]
+use crate::{Code, Error};
 
 impl Client {
     /// Writes a key.
+    ///
+    /// The put detaches the key from its lease, unless the options set or keep one.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Error::is_lease_not_found`] if the lease does not exist.
+    /// - [`Error::is_no_space`] if the store is full.
+    /// - [`Code::InvalidArgument`] if the key is empty, or if the options keep the value or the
+    ///   lease of a key that does not exist.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::PutOptions;
+    ///
+    /// let options = PutOptions::new().with_prev_key();
+    /// let response = client.put("color", "green", Some(options)).await?;
+    /// if let Some(previous) = response.prev_key() {
+    ///     println!("replaced {}", previous.value_str()?);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn put(
         &self,
         key: impl Into<Vec<u8>>,
@@ -22,6 +46,25 @@ impl Client {
     }
 
     /// Reads a key or a range of keys. The read is linearizable by default.
+    ///
+    /// A missing key is not an error: the response then has no keys.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Error::is_compacted`] or [`Error::is_future_revision`] if the revision is not available.
+    /// - [`Code::InvalidArgument`] if the key is empty and the options select no range.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::GetOptions;
+    ///
+    /// let response = client.get("/config/", Some(GetOptions::new().with_prefix())).await?;
+    /// for kv in response.kvs() {
+    ///     println!("{} = {}", kv.key_str()?, kv.value_str()?);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn get(
         &self,
         key: impl Into<Vec<u8>>,
@@ -32,6 +75,23 @@ impl Client {
     }
 
     /// Reads a range in chunks. Needs Quorate, or etcd 3.7 or newer.
+    ///
+    /// # Errors
+    /// Fails like [`Self::get`], and with [`Code::Unimplemented`] for a custom sort order, a
+    /// revision filter or an older etcd. The timeout and failover apply only until the stream is
+    /// open. The stream returns any later error.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::GetOptions;
+    ///
+    /// let mut chunks = client.get_stream("/jobs/", Some(GetOptions::new().with_prefix())).await?;
+    /// while let Some(chunk) = chunks.message().await? {
+    ///     println!("received {} keys", chunk.kvs().len());
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn get_stream(
         &self,
         key: impl Into<Vec<u8>>,
@@ -42,6 +102,22 @@ impl Client {
     }
 
     /// Deletes a key or a range of keys.
+    ///
+    /// Deleting a missing key succeeds.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::InvalidArgument`] if the key is empty and the options select no range.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::DeleteOptions;
+    ///
+    /// let response = client.delete("/jobs/", Some(DeleteOptions::new().with_prefix())).await?;
+    /// println!("deleted {} keys", response.deleted());
+    /// # Ok(()) }
+    /// ```
     pub async fn delete(
         &self,
         key: impl Into<Vec<u8>>,
@@ -52,6 +128,11 @@ impl Client {
     }
 
     /// Discards the history before `revision`.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Error::is_compacted`] if an earlier compaction has reached `revision`.
+    /// - [`Error::is_future_revision`] if `revision` does not exist yet.
     pub async fn compact(
         &self,
         revision: i64,

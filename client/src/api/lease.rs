@@ -4,6 +4,8 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 use super::Client;
+#[cfg(doc)]
+use crate::Code;
 use crate::error::{Error, NO_LEASE_TO_RENEW, Result};
 
 /// Unread responses beyond this number are dropped, so that they never delay a renewal.
@@ -11,6 +13,23 @@ const QUEUED_RENEWALS_MAX: usize = 100;
 
 impl Client {
     /// Creates a lease that expires after `ttl` seconds without a renewal.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::FailedPrecondition`] if the requested ID is in use.
+    /// - [`Code::OutOfRange`] if `ttl` is too large.
+    /// - [`Error::is_no_space`] if the store is full.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::PutOptions;
+    ///
+    /// // The cluster deletes the key after a minute.
+    /// let lease = client.lease_grant(60, None).await?;
+    /// client.put("/cache/a", "1", Some(PutOptions::new().with_lease(lease.id()))).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn lease_grant(
         &self,
         ttl: i64,
@@ -21,12 +40,33 @@ impl Client {
     }
 
     /// Revokes a lease, which deletes its keys.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Error::is_lease_not_found`] if the lease does not exist.
     pub async fn lease_revoke(&self, id: i64) -> Result<LeaseRevokeResponse> {
         self.send(pb::LeaseRevokeRequest { id }).await
     }
 
     /// Renews a lease, and returns handles for renewing it again. A [`Session`](crate::Session)
     /// schedules the renewals by itself.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Error::is_lease_not_found`] if the lease does not exist. A later renewal reports a
+    ///   missing lease as a TTL of zero.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// let lease = client.lease_grant(60, None).await?;
+    /// let (mut keeper, mut renewals) = client.lease_keep_alive(lease.id()).await?;
+    /// keeper.keep_alive().await?;
+    /// if renewals.message().await?.is_some_and(|renewal| renewal.ttl() == 0) {
+    ///     println!("the lease has expired");
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn lease_keep_alive(&self, id: i64) -> Result<(LeaseKeeper, LeaseKeepAliveStream)> {
         let client = self.raw.clone();
         if client.lease_renew(id).await?.ttl <= 0 {
@@ -46,6 +86,9 @@ impl Client {
     }
 
     /// Returns the remaining TTL of a lease.
+    ///
+    /// # Errors
+    /// Returns only the [common errors](crate::Client#errors). A missing lease has a TTL of -1.
     pub async fn lease_time_to_live(
         &self,
         id: i64,
@@ -57,6 +100,9 @@ impl Client {
     }
 
     /// Lists all leases.
+    ///
+    /// # Errors
+    /// Returns only the [common errors](crate::Client#errors).
     pub async fn leases(&self) -> Result<LeaseLeasesResponse> {
         self.send(pb::LeaseLeasesRequest {}).await
     }
@@ -107,6 +153,10 @@ impl LeaseKeeper {
     }
 
     /// Requests one renewal. Its result arrives on the [`LeaseKeepAliveStream`].
+    ///
+    /// # Errors
+    /// Returns [`Error::LeaseKeepAliveError`] once an earlier renewal has found that the stream was
+    /// dropped.
     pub async fn keep_alive(&mut self) -> Result<()> {
         let closed = |_| Error::LeaseKeepAliveError("the keep-alive stream was dropped".to_owned());
         self.requests.send(()).await.map_err(closed)

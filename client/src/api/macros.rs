@@ -146,6 +146,10 @@ macro_rules! response_stream {
 
         impl $name {
             /// Returns the next response, or `None` at the end of the stream. Cancel safe.
+            ///
+            /// # Errors
+            /// Returns the member's rejection, or one of the [common errors](crate::Client#errors).
+            /// The stream's type describes how it handles an outage.
             pub async fn message(&mut self) -> Result<Option<$response>> {
                 futures_util::StreamExt::next(self).await.transpose()
             }

@@ -9,11 +9,16 @@ use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use super::Client;
 use crate::error::Result;
 use crate::raw::Streaming;
+#[cfg(doc)]
+use crate::{Code, Error};
 
 /// Most maintenance calls act on the member that receives them. To choose that member, use a client
 /// with one endpoint.
 impl Client {
     /// Lists, raises or clears alarms.
+    ///
+    /// # Errors
+    /// Returns only the [common errors](crate::Client#errors).
     pub async fn alarm(
         &self,
         action: AlarmAction,
@@ -26,37 +31,64 @@ impl Client {
     }
 
     /// Returns the member's status.
+    ///
+    /// # Errors
+    /// Returns only the [common errors](crate::Client#errors).
     pub async fn status(&self) -> Result<StatusResponse> {
         self.send(pb::StatusRequest {}).await
     }
 
     /// Releases the member's unused space. A large store may need [`Client::with_timeout`].
+    ///
+    /// # Errors
+    /// Returns the [common errors](crate::Client#errors), or the member's disk error.
     pub async fn defragment(&self) -> Result<DefragmentResponse> {
         self.send(pb::DefragmentRequest {}).await
     }
 
     /// Returns a hash of the member's whole database.
+    ///
+    /// # Errors
+    /// Returns only the [common errors](crate::Client#errors).
     pub async fn hash(&self) -> Result<HashResponse> {
         self.send(pb::HashRequest {}).await
     }
 
     /// Returns a hash of the key history up to `revision`. Zero means the current revision.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Error::is_compacted`] or [`Error::is_future_revision`] if the revision is not available.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse> {
         self.send(pb::HashKvRequest { revision }).await
     }
 
     /// Streams the member's database in chunks, followed by its digest.
+    ///
+    /// # Errors
+    /// Returns the [common errors](crate::Client#errors). The timeout and failover apply only until
+    /// the stream is open. The stream returns any later error.
     pub async fn snapshot(&self) -> Result<SnapshotStreaming> {
         let chunks = self.call_streaming(pb::SnapshotRequest {}).await?;
         Ok(SnapshotStreaming(chunks))
     }
 
     /// Transfers leadership to `target_id`. The receiving member must be the leader.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::FailedPrecondition`] if the receiving member is not the leader, or the target is
+    ///   not a voter.
     pub async fn move_leader(&self, target_id: u64) -> Result<MoveLeaderResponse> {
         self.send(pb::MoveLeaderRequest { target_id }).await
     }
 
     /// Validates, enables or cancels a downgrade of the cluster version.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::InvalidArgument`] if the version is malformed or is not a valid target.
+    /// - [`Code::FailedPrecondition`] if another downgrade is in progress.
     pub async fn downgrade(&self, options: DowngradeOptions) -> Result<DowngradeResponse> {
         let (action, version) = match options {
             DowngradeOptions::Validate(version) => (DowngradeAction::Validate, version),

@@ -3,6 +3,8 @@
 pub use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::{etcdserverpb as pb, mvccpb};
 
+#[cfg(doc)]
+use crate::Error;
 use crate::error::Result;
 
 messages! {
@@ -50,11 +52,17 @@ impl From<ResponseHeader> for pb::ResponseHeader {
 
 impl KeyValue {
     /// The key as UTF-8.
+    ///
+    /// # Errors
+    /// Returns [`Error::Utf8Error`] if the bytes are not valid UTF-8.
     pub fn key_str(&self) -> Result<&str> {
         Ok(str::from_utf8(&self.key)?)
     }
 
     /// The value as UTF-8.
+    ///
+    /// # Errors
+    /// Returns [`Error::Utf8Error`] if the bytes are not valid UTF-8.
     pub fn value_str(&self) -> Result<&str> {
         Ok(str::from_utf8(&self.value)?)
     }

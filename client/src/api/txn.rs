@@ -11,16 +11,50 @@ use super::{
     Client, DeleteOptions, DeleteResponse, GetOptions, GetResponse, PutOptions, PutResponse,
     ResponseHeader,
 };
+#[cfg(doc)]
+use crate::Code;
 use crate::error::Result;
 
 impl Client {
     /// Executes a transaction. One that contains only gets is retried like a read.
+    ///
+    /// A failed condition is not an error, so check [`TxnResponse::succeeded`]. See [`Txn`] for an
+    /// example.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Code::InvalidArgument`] if a branch puts a key that it also puts or deletes elsewhere,
+    ///   or has more operations than `--max-txn-ops` allows (128 by default).
+    /// - Any error of [`Self::put`], [`Self::get`] or [`Self::delete`], which fails the whole
+    ///   transaction.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse> {
         self.send(txn.0).await
     }
 }
 
 /// An atomic if-then-else. The builder methods append, so they may be called in any order.
+///
+/// # Examples
+/// ```no_run
+/// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+/// use quorate_client::{Compare, CompareOp, Txn, TxnOp};
+///
+/// // Append to a value with compare-and-swap. Start over if another writer came first.
+/// loop {
+///     let response = client.get("list", None).await?;
+///     let (value, revision) = match response.kvs().first() {
+///         Some(kv) => (kv.value_str()?, kv.mod_revision()),
+///         None => ("", 0),
+///     };
+///     let swap = Txn::new()
+///         .when([Compare::mod_revision("list", CompareOp::Equal, revision)])
+///         .and_then([TxnOp::put("list", format!("{value}item;"), None)]);
+///     if client.txn(swap).await?.succeeded() {
+///         break;
+///     }
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct Txn(pb::TxnRequest);

@@ -24,6 +24,16 @@ const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream
 impl Client {
     /// Watches a key or a range. Returns once the member has created the watch, so the stream
     /// reports every later write. Its first response is that confirmation.
+    ///
+    /// See [`WatchStream`] for an example.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Error::WatchError`] if the member rejects the watch, for example because the range is
+    ///   empty or [permission is denied](Error::is_permission_denied).
+    ///
+    /// A compacted start revision is not an error. The stream reports it in a
+    /// [canceled](WatchResponse::canceled) response.
     pub async fn watch(
         &self,
         key: impl Into<Vec<u8>>,
@@ -61,6 +71,24 @@ impl Client {
 /// next revision has been compacted, the watch ends with a [canceled](WatchResponse::canceled)
 /// response. If the cluster was restored from a snapshot, the stream ends with [`Error::Restored`].
 /// [`Client::list_and_watch`] handles both cases.
+///
+/// # Examples
+/// ```no_run
+/// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+/// use quorate_client::WatchOptions;
+///
+/// let mut stream = client.watch("/jobs/", Some(WatchOptions::new().with_prefix())).await?;
+/// while let Some(response) = stream.message().await? {
+///     // The stream stays open after its last watch is canceled.
+///     if response.canceled() {
+///         break;
+///     }
+///     for event in response.events() {
+///         println!("{:?} {:?}", event.event_type(), event.kv());
+///     }
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Debug)]
 pub struct WatchStream {
     requests: WatchRequestSender,
@@ -69,6 +97,10 @@ pub struct WatchStream {
 
 impl WatchStream {
     /// Returns the next response. The stream ends only after an error. Cancel safe.
+    ///
+    /// # Errors
+    /// Returns [`Error::Restored`] if the cluster was restored or replaced. Reconnecting can also
+    /// fail with a permanent error, such as [`Error::Tls`] or [`Error::is_auth_failed`].
     pub async fn message(&mut self) -> Result<Option<WatchResponse>> {
         self.responses.message().await
     }
@@ -112,6 +144,10 @@ pub struct WatchRequestSender(mpsc::Sender<RequestUnion>);
 
 impl WatchRequestSender {
     /// Adds a watch to the stream. A [created](WatchResponse::created) response reports its ID.
+    ///
+    /// # Errors
+    /// Returns [`Error::WatchError`] if the stream has ended. If the member rejects the watch, the
+    /// stream returns a [canceled](WatchResponse::canceled) response.
     pub async fn watch(
         &mut self,
         key: impl Into<Vec<u8>>,
@@ -122,6 +158,9 @@ impl WatchRequestSender {
     }
 
     /// Cancels a watch. Its last response is [canceled](WatchResponse::canceled).
+    ///
+    /// # Errors
+    /// Returns [`Error::WatchError`] if the stream has ended.
     pub async fn cancel(&mut self, watch_id: i64) -> Result<()> {
         let request = pb::WatchCancelRequest { watch_id };
         self.send(RequestUnion::CancelRequest(request)).await
@@ -129,6 +168,9 @@ impl WatchRequestSender {
 
     /// Requests a response with the revision that all watches have reached. The request is ignored
     /// while the stream is reconnecting or catching up.
+    ///
+    /// # Errors
+    /// Returns [`Error::WatchError`] if the stream has ended.
     pub async fn request_progress(&mut self) -> Result<()> {
         let request = pb::WatchProgressRequest {};
         self.send(RequestUnion::ProgressRequest(request)).await

@@ -14,6 +14,22 @@ use crate::socket::{AlertRecorder, Intercepted, TlsPolicy, TlsRejection};
 use crate::transport::TlsFailure;
 
 /// TLS settings. Without a CA certificate, the client trusts the system's CAs.
+///
+/// The [crate's features](crate#features) select the crypto provider.
+///
+/// # Examples
+/// ```no_run
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// use std::fs::read;
+/// use quorate_client::{Certificate, Client, ConnectOptions, Identity, TlsOptions};
+///
+/// let tls = TlsOptions::new()
+///     .ca_certificate(Certificate::from_pem(read("ca.pem")?))
+///     .identity(Identity::from_pem(read("app.pem")?, read("app-key.pem")?));
+/// let options = ConnectOptions::new().with_tls(tls);
+/// let client = Client::connect(["https://localhost:2379"], Some(options)).await?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct TlsOptions {

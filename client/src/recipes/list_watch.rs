@@ -21,6 +21,8 @@ const PAGE_KEYS: i64 = 1000;
 
 impl Client {
     /// Returns the keys that start with `prefix`, and then every change to them.
+    ///
+    /// No request is sent until the stream is polled. See [`ListWatch`] for an example.
     pub fn list_and_watch(&self, prefix: impl Into<Vec<u8>>) -> ListWatch {
         let follower = Follower::new(self, prefix.into());
         let next = |mut follower: Follower| async { Some((follower.next().await, follower)) };
@@ -29,6 +31,37 @@ impl Client {
 }
 
 /// An endless stream of the updates that keep a copy of a prefix current. It waits out any outage.
+///
+/// [`Client::list_and_watch`] creates the stream. Unlike a plain watch, it recovers from a
+/// compaction or a restore by listing the keys again.
+///
+/// # Examples
+/// ```no_run
+/// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+/// use std::collections::BTreeMap;
+/// use quorate_client::{EventType, Update};
+///
+/// let mut cache = BTreeMap::new();
+/// let mut updates = client.list_and_watch("/config/");
+/// loop {
+///     match updates.message().await? {
+///         Update::Snapshot { kvs, .. } => {
+///             cache = kvs.into_iter().map(|kv| kv.into_key_value()).collect();
+///         }
+///         Update::Events { events, .. } => {
+///             for event in events {
+///                 let Some(kv) = event.kv() else { continue };
+///                 let (key, value) = kv.clone().into_key_value();
+///                 match event.event_type() {
+///                     EventType::Put => cache.insert(key, value),
+///                     EventType::Delete => cache.remove(&key),
+///                 };
+///             }
+///         }
+///     }
+/// }
+/// # Ok(()) }
+/// ```
 #[must_use]
 pub struct ListWatch(SyncStream<Result<Update>>);
 
@@ -55,8 +88,11 @@ pub enum Update {
 }
 
 impl ListWatch {
-    /// Returns the next update. After an error, such as a missing permission, the stream starts
-    /// over with a snapshot. Cancel safe.
+    /// Returns the next update. Cancel safe.
+    ///
+    /// # Errors
+    /// Returns only permanent errors, such as [`Error::is_permission_denied`] or [`Error::Tls`].
+    /// The next call starts over with a snapshot.
     pub async fn message(&mut self) -> Result<Update> {
         self.next().await.expect("the stream is endless")
     }

@@ -17,6 +17,23 @@ use crate::raw::with_deadline;
 impl Client {
     /// Streams the current leader of the election `name`, each later leader, and each value that a
     /// leader proclaims. After a compaction, the stream may skip to the current leader.
+    ///
+    /// # Errors
+    /// Returns [`Error::Timeout`] if the candidates cannot be read within the call timeout, or one
+    /// of the permanent [common errors](crate::Client#errors). An election without a leader is not
+    /// an error.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// let mut leaders = client.observe("/elections/scheduler").await?;
+    /// while let Some(leader) = leaders.message().await? {
+    ///     if let Some(kv) = leader.kv() {
+    ///         println!("the leader is {}", kv.value_str()?);
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn observe(&self, name: impl Into<Vec<u8>>) -> Result<ObserveStream> {
         let mut observer = Observer {
             follower: Follower::new(self, queue::prefix(name.into())),
@@ -38,6 +55,10 @@ pub struct ObserveStream(SyncStream<Result<LeaderResponse>>);
 
 impl ObserveStream {
     /// Returns the next leader or value. Cancel safe.
+    ///
+    /// # Errors
+    /// Returns only permanent errors, such as [`Error::is_permission_denied`] or [`Error::Tls`].
+    /// The next call reads the candidates again.
     pub async fn message(&mut self) -> Result<Option<LeaderResponse>> {
         self.next().await.transpose()
     }

@@ -12,14 +12,42 @@ impl Session {
     /// and exclude those of `etcdctl lock` and other etcd clients.
     ///
     /// The lock consumes the session. With one lease per acquisition, a delayed request can never
-    /// affect a later acquisition, and dropping this future leaves the queue. After an error, the
-    /// waiter's key may remain until the lease has been revoked in the background or has expired.
+    /// affect a later acquisition. See [`Ownership`] for an example.
+    ///
+    /// # Errors
+    /// Returns [`Error::SessionLost`] if the session is lost or the waiter's key is deleted, or a
+    /// permanent error such as [`Error::is_permission_denied`]. The key may remain until the lease
+    /// has been revoked in the background or has expired.
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops the session, so the waiter loses its position in the queue. Use
+    /// `tokio::time::timeout` to limit the wait.
     pub async fn lock(self, name: impl Into<Vec<u8>>) -> Result<Ownership> {
         self.campaign(name, "").await
     }
 
     /// Waits to lead the election `name`. An election is a [lock](Self::lock) whose owner publishes
     /// `value` to [observers](crate::Client::observe).
+    ///
+    /// # Errors
+    /// Fails like [`Self::lock`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::{Ownership, Session};
+    ///
+    /// # async fn lead(_: &Ownership) {}
+    /// let session = Session::new(&client, 10).await?;
+    /// let leadership = session.campaign("/elections/scheduler", "node-a").await?;
+    /// tokio::select! {
+    ///     biased;
+    ///     loss = leadership.lost() => return Err(loss.into()),
+    ///     () = lead(&leadership) => {}
+    /// }
+    /// leadership.release().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn campaign(
         self,
         name: impl Into<Vec<u8>>,
@@ -56,6 +84,21 @@ impl Session {
 ///
 /// An owner can be replaced at any moment, for example while its process is paused or its request
 /// is in flight. Protect each write with [`Self::fence`] or [`Self::fencing_token`].
+///
+/// # Examples
+/// ```no_run
+/// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+/// use quorate_client::{Session, Txn, TxnOp};
+///
+/// let lock = Session::new(&client, 10).await?.lock("/locks/report").await?;
+/// let write = Txn::new().when([lock.fence()]).and_then([TxnOp::put("/report", "done", None)]);
+/// if client.txn(write).await?.succeeded() {
+///     lock.release().await?;
+/// } else {
+///     println!("the lock was lost, and nothing was written");
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Debug)]
 #[must_use = "dropping ownership releases it"]
 pub struct Ownership {
@@ -101,7 +144,12 @@ impl Ownership {
         }
     }
 
-    /// Replaces the value that observers see. Fails if ownership was lost.
+    /// Replaces the value that observers see.
+    ///
+    /// # Errors
+    /// In addition to the [common errors](crate::Client#errors):
+    /// - [`Error::SessionLost`] if the owner's key no longer exists.
+    /// - [`Error::is_no_space`] if the store is full.
     pub async fn proclaim(&self, value: impl Into<Vec<u8>>) -> Result<()> {
         let options = PutOptions::new().with_lease(self.session.lease_id());
         let put = TxnOp::put(self.key(), value, Some(options));
@@ -112,8 +160,11 @@ impl Ownership {
         }
     }
 
-    /// Gives up ownership and closes the session. Fails with [`Error::SessionLost`] if ownership
-    /// had already been lost. After any error, the lease is no longer renewed.
+    /// Gives up ownership and closes the session.
+    ///
+    /// # Errors
+    /// Returns [`Error::SessionLost`] if the owner's key was already gone, and otherwise fails like
+    /// [`Session::close`]. After any error, the lease is no longer renewed.
     pub async fn release(self) -> Result<()> {
         let read = timeout(self.session.lease.ttl, self.key.read()).await;
         // Returning early drops the session, which still releases the lock.

@@ -17,6 +17,25 @@ use crate::raw::{LeaseKeeper, RetryLog, with_deadline};
 ///
 /// A lost session stays lost, so create a new one. Dropping a session revokes its lease in the
 /// background. Use [`Session::close`] before the program exits.
+///
+/// # Examples
+/// ```no_run
+/// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+/// use quorate_client::{PutOptions, Session};
+///
+/// # async fn serve() {}
+/// // If this process dies, the key is deleted after about 10 seconds.
+/// let session = Session::new(&client, 10).await?;
+/// let options = PutOptions::new().with_lease(session.lease_id());
+/// client.put("/workers/a", "10.0.0.7:8080", Some(options)).await?;
+/// tokio::select! {
+///     biased;
+///     loss = session.lost() => return Err(loss.into()),
+///     () = serve() => {}
+/// }
+/// session.close().await?;
+/// # Ok(()) }
+/// ```
 #[derive(Debug)]
 #[must_use = "dropping a session revokes its lease"]
 pub struct Session {
@@ -38,6 +57,10 @@ pub(super) struct Lease {
 impl Session {
     /// Grants a lease of `ttl` seconds, within the client's call timeout. A failed call may leave a
     /// lease without keys, which expires.
+    ///
+    /// # Errors
+    /// Fails like [`Client::lease_grant`], but retries transient errors until the timeout. Returns
+    /// [`Error::SessionLost`] if the lease is gone before its first renewal.
     pub async fn new(client: &Client, ttl: i64) -> Result<Self> {
         let (mut last_error, mut log) = (Error::Timeout, RetryLog::default());
         let grant = Box::pin(async {
@@ -85,6 +108,11 @@ impl Session {
     }
 
     /// Revokes the lease, which deletes its keys. Tries for up to one TTL.
+    ///
+    /// # Errors
+    /// Returns [`Error::OutcomeUnknown`] if the cluster does not respond in that time, or one of
+    /// the permanent [common errors](crate::Client#errors). The lease is then left to expire.
+    /// Closing a session whose lease is already gone succeeds.
     pub async fn close(self) -> Result<()> {
         let _ = self.stop.send(());
         self.lease.revoke().await
