@@ -16,6 +16,7 @@ use quorate_core::replica::CacheBudget;
 use quorate_core::types::LeaseId;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_etcd_cli::table::size;
+use quorate_etcd_cli::units::parse_size;
 use quorate_server::disk::Mapped;
 
 use crate::failure::Failure;
@@ -65,9 +66,9 @@ pub(crate) const FLAGS: &[Flag] = &[
     ),
     Flag::new(
         "pod-bytes",
-        Kind::Uint,
+        Kind::Text,
         "10000",
-        "Size of one Pod object in bytes (with --nodes)",
+        "Size of one Pod object, such as 10000 or 10kB (with --nodes)",
     ),
     Flag::new(
         "pods-per-node",
@@ -77,9 +78,9 @@ pub(crate) const FLAGS: &[Flag] = &[
     ),
     Flag::new(
         "volume-bytes",
-        Kind::Uint,
+        Kind::Text,
         "0",
-        "Fail if a data volume of this size is too small",
+        "Fail if a data volume of this size, such as 20GiB, is too small",
     ),
 ];
 
@@ -105,14 +106,25 @@ struct Requirements {
     quota: u64,
 }
 
+fn size_flag(arguments: &Arguments, name: &str) -> Result<u64, Failure> {
+    let text = arguments.text(name);
+    parse_size(text).map_err(|expected| {
+        Failure::general(format!(
+            "invalid argument {text:?} for \"--{name}\" flag: {expected}"
+        ))
+    })
+}
+
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let format = Format::parse(arguments.text("write-out"))?;
+    let pod_bytes = size_flag(arguments, "pod-bytes")?;
+    let volume_bytes = size_flag(arguments, "volume-bytes")?;
     let data_size = match (arguments.text("from"), arguments.uint("nodes")) {
         ("", 0) => {
             return Err(Failure::arguments("either --nodes or --from is required"));
         }
         ("", nodes) => {
-            let (pods, pod_bytes) = (arguments.uint("pods-per-node"), arguments.uint("pod-bytes"));
+            let pods = arguments.uint("pods-per-node");
             if nodes > 100_000 || pods > 1_000 || pod_bytes > 1 << 20 {
                 return Err(Failure::arguments(
                     "value out of range: the maximum is 100000 for --nodes, 1000 for \
@@ -129,7 +141,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
     };
     let requirements = Requirements::estimate(data_size);
-    let verdict = requirements.check_volume(arguments.uint("volume-bytes"));
+    let verdict = requirements.check_volume(volume_bytes);
     if format == Format::Simple {
         output::write(&requirements.text(data_size));
         output::write(&verdict?);

@@ -18,3 +18,23 @@ fn a_missing_snapshot_is_reported_on_stderr() {
         "Error: stat missing.db: no such file or directory\n"
     );
 }
+
+#[test]
+fn sizing_takes_sizes_with_units() {
+    let run = |volume| {
+        Command::new(env!("CARGO_BIN_EXE_quorateutl"))
+            .args([
+                "sizing",
+                "--nodes=1",
+                "--pod-bytes=1kB",
+                "--volume-bytes",
+                volume,
+            ])
+            .output()
+            .unwrap()
+    };
+    assert!(run("20GiB").status.success());
+    assert!(!run("20KiB").status.success());
+    let error = String::from_utf8(run("large").stderr).unwrap();
+    assert!(error.contains("expected a size such as"), "{error}");
+}

@@ -5,6 +5,7 @@
 //!   cobra    commands, flags, usage, error messages and completion, as in cobra and pflag
 //!   go       Go's syntax for numbers, booleans, durations and quoted strings
 //!   table    bordered tables and human-readable sizes
+//!   units    sizes and durations in Quorate's own flags
 //! ```
 //!
 //! This crate is pure: it never reads files or environment variables, prints, or exits the process.
@@ -40,3 +41,5 @@ pub mod config_file;
 pub mod go;
 #[cfg_attr(doc, doc(hidden))]
 pub mod table;
+#[doc(hidden)]
+pub mod units;

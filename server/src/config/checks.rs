@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use quorate_etcd_cli::go::duration;
+use quorate_etcd_cli::units::parse_size;
 
 use super::ConfigError;
 use super::flags::Support;
@@ -188,9 +189,11 @@ pub(super) fn prefix_quotas(settings: &Settings) -> Result<Vec<(String, u64)>, C
     let mut quotas = std::collections::BTreeMap::new();
     for item in settings.list("prefix-quota-bytes") {
         let parts = item.rsplit_once('=');
-        let parsed = parts.and_then(|(prefix, bytes)| Some((prefix, bytes.parse().ok()?)));
+        // A plain number is always decimal here, even with a leading zero.
+        let size = |text: &str| text.parse().ok().or_else(|| parse_size(text).ok());
+        let parsed = parts.and_then(|(prefix, bytes)| Some((prefix, size(bytes)?)));
         let problem = match parsed {
-            None => "is not PREFIX=BYTES, such as /jobs/=1000000",
+            None => "is not PREFIX=BYTES, such as /jobs/=1000000 or /jobs/=1GiB",
             Some((prefix, _)) if prefix.trim() != prefix => "has spaces around its prefix",
             Some(("", _)) => "has no prefix; use --quota-backend-bytes to limit all keys",
             Some((_, 0)) => "has a quota of 0; omit the prefix to leave it unlimited",

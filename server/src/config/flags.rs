@@ -33,6 +33,10 @@ pub(crate) enum Kind {
     Unsigned(u64),
     Signed,
     Duration,
+    /// A duration that may use days. Only for Quorate's own flags.
+    ExtendedDuration,
+    /// Bytes, with an optional unit. Only for Quorate's own flags.
+    Size,
     /// Comma-separated URLs, sorted and deduplicated.
     Urls,
     /// Comma-separated strings, sorted and deduplicated.
@@ -94,7 +98,7 @@ const FILE_ONLY: &[Flag] = &[
 
 const U32: Kind = Kind::Unsigned(u32::MAX as u64);
 const U64: Kind = Kind::Unsigned(u64::MAX);
-use Kind::{Bool, Choice, Duration, List, Set, Signed, Text, Urls};
+use Kind::{Bool, Choice, Duration, ExtendedDuration, List, Set, Signed, Size, Text, Urls};
 use Section::{
     Auth, Backup, Clustering, Features, Logging, Member, Meta, Policies, Profiling, Security,
     Tracing, Unsafe,
@@ -254,19 +258,19 @@ pub(crate) const FLAGS: &[Flag] = &[
     flag(Features, "snapshot-catchup-entries", U64, "5000", NoEffect("slow followers catch up from the WAL"), "Number of entries to keep for slow followers after a snapshot."),
 
     flag(Backup, "backup-dir", Text, "", Works, "Enable continuous backup to this directory or s3://BUCKET/PREFIX. Set the same value on all members."),
-    flag(Backup, "backup-image-interval", Duration, "24h0m0s", Works, "Interval between full snapshots. The Raft log between snapshots is backed up continuously."),
-    flag(Backup, "backup-retention", Duration, "168h0m0s", Works, "How far back point-in-time restore must reach; older backups are deleted (0 to keep everything)."),
+    flag(Backup, "backup-image-interval", ExtendedDuration, "24h0m0s", Works, "Interval between full snapshots. The Raft log between snapshots is backed up continuously."),
+    flag(Backup, "backup-retention", ExtendedDuration, "168h0m0s", Works, "How far back point-in-time restore must reach; older backups are deleted (0 to keep everything)."),
 
     flag(Policies, "require-auth", Bool, "false", Works, "Serve no data while authentication is disabled, and reject requests to disable it."),
     flag(Policies, "initial-root-password", Text, "", Works, "If authentication is disabled at startup, enable it with this root password. Implies --require-auth. Not accepted on the command line: set QUORATE_INITIAL_ROOT_PASSWORD."),
-    flag(Policies, "promote-learners-after", Duration, "0s", Works, "Promote a learner to voter once it has been in sync with the leader for this long (0 to disable)."),
-    flag(Policies, "replace-members-after", Duration, "0s", Works, "Replace a voter with an in-sync learner once the voter has been unreachable for this long (0 to disable)."),
-    flag(Policies, "leave-slow-disk-after", Duration, "0s", Works, "Transfer leadership when an entry has waited this long for the leader's disk (0 to disable)."),
+    flag(Policies, "promote-learners-after", ExtendedDuration, "0s", Works, "Promote a learner to voter once it has been in sync with the leader for this long (0 to disable)."),
+    flag(Policies, "replace-members-after", ExtendedDuration, "0s", Works, "Replace a voter with an in-sync learner once the voter has been unreachable for this long (0 to disable)."),
+    flag(Policies, "leave-slow-disk-after", ExtendedDuration, "0s", Works, "Transfer leadership when an entry has waited this long for the leader's disk (0 to disable)."),
     flag(Policies, "adaptive-availability", Bool, "true", Works, "Work around a faulty member: replace a dead leader at once, retry lost proposals, serve despite a slow disk, move leadership to a healthier member, and divert clients while this member cannot serve."),
     flag(Policies, "auto-rejoin", Bool, "false", Works, "If this member's data is missing, diverged or damaged beyond repair, rejoin the cluster under a new ID and copy the data from the leader. A new cluster then forms only once all initial members have started."),
-    flag(Policies, "value-cache-bytes", U64, "0", Works, "Memory for values; the others are read from disk (0 for up to 512 MiB, of which 32 MiB for values of 1 KiB or more)."),
+    flag(Policies, "value-cache-bytes", Size, "0", Works, "Memory for values; the others are read from disk (0 for up to 512 MiB, of which 32 MiB for values of 1 KiB or more)."),
     flag(Policies, "prefix-quota-bytes", List, "", Works, "Storage quotas for key prefixes, including history, as in '/a/=1000000,/b/=5000000'. Puts under a full prefix fail, and no alarm is raised."),
-    flag(Policies, "scrub-interval", Duration, "10m0s", Works, "Longest pause between background verifications of the checkpoint and WAL (0 to disable)."),
+    flag(Policies, "scrub-interval", ExtendedDuration, "10m0s", Works, "Longest pause between background verifications of the checkpoint and WAL (0 to disable)."),
 
     flag(Unsafe, "unsafe-no-fsync", Bool, "false", Works, "Disable fsync. A power loss can then lose acknowledged writes or all data."),
     flag(Unsafe, "force-new-cluster", Bool, "false", Works, "Start a new single-member cluster from this member's data, removing all other members."),

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use quorate_etcd_cli::go::number::{parse_bool, parse_int, parse_uint};
 use quorate_etcd_cli::go::{GoParseError, duration};
+use quorate_etcd_cli::units;
 
-use super::flags::{FLAGS, Flag, Kind, find_setting};
+use super::flags::{FLAGS, Flag, Kind, Section, find_setting};
 use super::gates::FeatureGates;
 use super::legacy::LegacyFlag;
 use super::notice::Notice;
@@ -37,6 +38,9 @@ impl Value {
         let brief = |error: GoParseError| error.short_reason();
         Ok(match flag.kind {
             Kind::Text => Self::Text(text.to_owned()),
+            Kind::Bool if flag.section == Section::Policies => {
+                Self::Bool(parse_bool(text).map_err(|_| "expected true or false")?)
+            }
             Kind::Bool => Self::Bool(parse_bool(text).map_err(brief)?),
             Kind::Unsigned(max) => match parse_uint(text, 0).map_err(brief)? {
                 number if number > max => return Err("value out of range".to_owned()),
@@ -44,6 +48,8 @@ impl Value {
             },
             Kind::Signed => Self::Signed(parse_int(text, 0).map_err(brief)?),
             Kind::Duration => Self::Duration(duration::parse(text).map_err(brief)?),
+            Kind::ExtendedDuration => Self::Duration(units::parse_duration(text)?),
+            Kind::Size => Self::Unsigned(units::parse_size(text)?),
             Kind::Urls if text.is_empty() => Self::Urls(Vec::new()),
             // CORS origins are stored as strings, because the wildcard `*` is not a URL.
             Kind::Urls if flag.name == "cors" && text == "*" => Self::List(list()),

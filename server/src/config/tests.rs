@@ -533,3 +533,27 @@ fn set_member_local_addr_uses_the_first_routable_advertised_ip() {
         assert_eq!(local_address(urls, true), expected, "{urls}");
     }
 }
+
+#[test]
+fn only_quorate_flags_take_units() {
+    let settings = flags("--backup-retention=7d --value-cache-bytes=1GiB");
+    assert_eq!(
+        settings.duration_or_zero("backup-retention").as_secs(),
+        604_800
+    );
+    assert_eq!(settings.unsigned("value-cache-bytes"), 1 << 30);
+    assert_eq!(
+        config("--prefix-quota-bytes=a=2kB").prefix_quotas[0].1,
+        2_000
+    );
+    for (line, reason) in [
+        ("--scrub-interval=7", "expected a duration such as"),
+        ("--value-cache-bytes=1G", "expected a size such as"),
+        ("--auto-rejoin=on", "expected true or false"),
+        ("--quota-backend-bytes=1GiB", "parse error"),
+        ("--corrupt-check-time=7d", "parse error"),
+    ] {
+        let error = format!("{:?}", outcome(line, &[]).unwrap_err());
+        assert!(error.contains(reason), "{error}");
+    }
+}

@@ -21,7 +21,7 @@ const UNITS: [(&str, i128); 8] = [
 /// # Errors
 /// Fails if the text is not a duration, or if it exceeds Go's limit of about 292 years.
 pub fn parse(text: &str) -> Result<i64, GoParseError> {
-    i64::try_from(parse_nanos(text)?).map_err(|_| parse_error("invalid duration", text))
+    i64::try_from(parse_nanos(text, &[])?).map_err(|_| parse_error("invalid duration", text))
 }
 
 /// Parses a timeout or interval like [`parse`], but clamps the result: a negative duration becomes
@@ -30,14 +30,14 @@ pub fn parse(text: &str) -> Result<i64, GoParseError> {
 /// # Errors
 /// Fails if the text is not a duration.
 pub fn parse_saturating(text: &str) -> Result<Duration, GoParseError> {
-    let nanoseconds = parse_nanos(text)?.max(0);
+    let nanoseconds = parse_nanos(text, &[])?.max(0);
     Ok(Duration::from_nanos(
         u64::try_from(nanoseconds).unwrap_or(u64::MAX),
     ))
 }
 
 /// Parses a duration into nanoseconds, without Go's 64-bit range check.
-fn parse_nanos(text: &str) -> Result<i128, GoParseError> {
+pub(crate) fn parse_nanos(text: &str, more_units: &[(&str, i128)]) -> Result<i128, GoParseError> {
     let invalid = || parse_error("invalid duration", text);
     let (is_negative, mut rest) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
@@ -65,7 +65,10 @@ fn parse_nanos(text: &str) -> Result<i128, GoParseError> {
         if unit.is_empty() {
             return Err(parse_error("missing unit in duration", text));
         }
-        let known = UNITS.iter().find(|(name, _)| *name == unit);
+        let known = UNITS
+            .iter()
+            .chain(more_units)
+            .find(|(name, _)| *name == unit);
         let (_, unit) = known.ok_or_else(|| {
             parse_error(&format!("unknown unit {} in duration", quote(unit)), text)
         })?;
@@ -88,11 +91,11 @@ fn leading_digits(text: &str) -> usize {
         .unwrap_or(text.len())
 }
 
-/// Returns `whole.fraction` multiplied by `unit`, truncated to whole nanoseconds.
-fn scaled(whole: &str, fraction: &str, unit: i128) -> i128 {
+/// Returns `whole.fraction` multiplied by `unit`, truncated to an integer.
+pub(crate) fn scaled(whole: &str, fraction: &str, unit: i128) -> i128 {
     // The strings contain only digits, so parsing can fail only by overflow. In that case, use the
     // maximum value. Only the first 18 digits of the fraction are used, which is enough for
-    // nanosecond precision even in the largest unit, hours.
+    // nanosecond precision even in the largest unit.
     let number = |digits: &str| match digits {
         "" => 0,
         digits => digits.parse().unwrap_or(i128::MAX),

@@ -238,6 +238,13 @@ fn read_value(path: &str, flag: &'static Flag, node: &Node) -> Result<Option<Val
             let expected = "a duration such as 10m or an integer number of nanoseconds";
             Value::Duration(read.ok_or_else(|| mismatch(expected))?)
         }
+        Kind::ExtendedDuration | Kind::Size => {
+            let unit = if flag.kind == Kind::Size { "" } else { "ns" };
+            let integer = parse_integer(&text).map(|number| format!("{number}{unit}"));
+            Value::parse(flag, integer.as_ref().unwrap_or(&text)).map_err(|expected| {
+                format!("configuration file: {path}: {expected}, found {text:?}")
+            })?
+        }
         _ => return read_text(path, flag, &text),
     }))
 }

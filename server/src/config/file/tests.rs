@@ -428,3 +428,14 @@ fn a_file_replaces_flags_and_variables() {
     let expected = "open /nosuch/file: No such file or directory";
     assert!(error.starts_with(expected), "{error}");
 }
+
+#[test]
+fn quorate_settings_take_units_or_integers() {
+    for (size, time) in [("1GiB", "1d"), ("1.073741824e+09", "86400000000000")] {
+        let text = format!("value-cache-bytes: {size}\nscrub-interval: {time}");
+        let settings = parse(&text, &mut Vec::new()).unwrap();
+        assert_eq!(settings.unsigned("value-cache-bytes"), 1 << 30);
+        assert_eq!(settings.duration("scrub-interval"), 86_400_000_000_000);
+    }
+    assert!(error("value-cache-bytes: -1").contains("value-cache-bytes: expected a size"));
+}
