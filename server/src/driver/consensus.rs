@@ -26,6 +26,7 @@ use quorate_core::types::Time;
 use tracing::{error, info, warn};
 
 use super::availability::AvailabilityReporter;
+use super::events::{self, HeartbeatReporter};
 use super::inline::InlinePolicy;
 use super::peers::{PeerOutbox, PeerTask};
 use super::tickets::slot_of;
@@ -72,6 +73,7 @@ pub(crate) struct Consensus {
     store_advanced: bool,
     published: Status,
     availability: AvailabilityReporter,
+    heartbeats: HeartbeatReporter,
     space: SpaceStatus,
     /// The unrepaired damage that has been logged.
     damage: Vec<FileDamage>,
@@ -137,6 +139,8 @@ impl Consensus {
         );
         let replies = sinks.mailboxes.iter().map(|_| Vec::new()).collect();
         let published = node.status();
+        events::log_election(state.member, None, &published);
+        events::log_alarms(&[], &published.alarms);
         node.set_stopwatch(stopwatch);
         let space = node.space();
         state.metrics.vitals.space.publish(space);
@@ -152,6 +156,7 @@ impl Consensus {
             store_advanced: false,
             published,
             availability: AvailabilityReporter::default(),
+            heartbeats: HeartbeatReporter::default(),
             space,
             damage: Vec::new(),
         }
@@ -188,7 +193,9 @@ impl Consensus {
         space::publish(self.node.space(), &mut self.space, &self.state);
         self.availability
             .publish(now, self.node.availability(), &self.state);
-        if let Some(took) = self.state.metrics.work.publish(self.node.counts()) {
+        let counts = self.node.counts();
+        self.heartbeats.after_step(now, counts.heartbeats_late);
+        if let Some(took) = self.state.metrics.work.publish(counts) {
             lines::finished_compaction(self.state.view.compact_revision(), took);
         }
         for output in outputs.drain(..) {
@@ -232,6 +239,10 @@ impl Consensus {
         if status != self.published {
             if status.leader != self.published.leader {
                 log_leader(&self.published, &status);
+                events::log_election(self.state.member, self.published.leader, &status);
+            }
+            if !Arc::ptr_eq(&self.published.alarms, &status.alarms) {
+                events::log_alarms(&self.published.alarms, &status.alarms);
             }
             log_versions(&self.published, &status);
             // A restart replays the promotion before the member is published.

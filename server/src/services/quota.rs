@@ -8,9 +8,11 @@
 
 use quorate_core::error::RequestError;
 use quorate_core::request::fits_quota;
+use quorate_etcd_cli::table::size;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use tonic::Status;
+use tracing::warn;
 
 use super::caller::Caller;
 use super::propose::propose;
@@ -50,6 +52,16 @@ async fn raise_alarm(event_loop: &EventLoop) -> Result<(), Status> {
         member_id: event_loop.state().member.0,
         alarm: pb::AlarmType::Nospace.into(),
     };
+    let state = event_loop.state();
+    let is_same = |it: &pb::AlarmMember| (it.member_id, it.alarm) == (alarm.member_id, alarm.alarm);
+    if !state.status().alarms.iter().any(is_same) {
+        warn!(
+            "quota-size-bytes" = state.limits.quota_bytes,
+            "quota-size" = size(state.limits.quota_bytes.unsigned_abs()),
+            "db-size-bytes" = state.size_bytes(),
+            "message exceeded backend quota; raising alarm"
+        );
+    }
     let fill = |internal: &mut pb::InternalRaftRequest| internal.alarm = Some(alarm);
     propose(&Caller::internal(event_loop), fill).await
 }

@@ -1,0 +1,56 @@
+//! Logs elections, alarms and late heartbeats with the phrases that etcd's operators search for.
+
+use quorate_core::node::Status;
+use quorate_core::types::{MemberId, Time};
+use quorate_proto::etcdserverpb as pb;
+use tracing::{info, warn};
+
+use crate::config::duration_text;
+
+/// Turns the node's count of late heartbeats into log lines.
+#[derive(Debug, Default)]
+pub(super) struct HeartbeatReporter {
+    late: u64,
+    previous_step: Time,
+}
+
+impl HeartbeatReporter {
+    pub(super) fn after_step(&mut self, now: Time, late: u64) {
+        if late > self.late {
+            let stall = now.since(self.previous_step);
+            warn!(
+                "stalled-for" = duration_text(stall),
+                hint = "Quorate's heartbeats do not wait for fsync; check CPU and memory first",
+                "leader failed to send out heartbeat on time; took too long, leader is overloaded \
+                 likely from slow disk"
+            );
+        }
+        (self.late, self.previous_step) = (late, now);
+    }
+}
+
+pub(super) fn log_election(member: MemberId, before: Option<MemberId>, after: &Status) {
+    let change = match (before, after.leader) {
+        (None, None) => return,
+        (None, Some(new)) => format!("elected leader {:x}", new.0),
+        (Some(old), Some(new)) => format!("changed leader from {:x} to {:x}", old.0, new.0),
+        (Some(old), None) => format!("lost leader {:x}", old.0),
+    };
+    let (id, term) = (member.0, after.term.0);
+    if after.leader == Some(member) {
+        info!("{id:x} became leader at term {term}");
+    }
+    info!("raft.node: {id:x} {change} at term {term}");
+}
+
+pub(super) fn log_alarms(before: &[pb::AlarmMember], after: &[pb::AlarmMember]) {
+    for (alarms, others, change) in [(after, before, "raised"), (before, after, "disarmed")] {
+        for alarm in alarms.iter().filter(|it| !others.contains(it)) {
+            warn!(
+                alarm = alarm.alarm().as_str_name(),
+                from = format!("{:x}", alarm.member_id),
+                "alarm {change}"
+            );
+        }
+    }
+}
