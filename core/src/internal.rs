@@ -4,6 +4,7 @@ pub use crate::error::core_error::CoreError;
 pub use crate::interface::{InFlight, Input, MemoryPressure, Output, StopReason};
 pub use crate::mvcc::prefixes::{PrefixSet, PrefixSizes};
 pub use crate::mvcc::transaction::ListedTxn;
+pub use crate::mvcc::version_scan::{VersionScan, VersionSize};
 pub use crate::node::phases::PhaseStart;
 pub use crate::node::space::{Shortage, SpaceStatus};
 pub use crate::policy::space::{DiskSpace, volume_bytes_min};

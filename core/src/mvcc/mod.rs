@@ -51,6 +51,7 @@ mod streaming;
 mod tests;
 pub(crate) mod transaction;
 mod usage;
+pub(crate) mod version_scan;
 mod versions;
 mod view;
 

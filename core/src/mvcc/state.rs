@@ -27,7 +27,7 @@ use crate::error::RequestError;
 use crate::sync::{AtomicBool, AtomicI64, RwLock};
 
 /// The per-row overhead in a checkpoint: the 17-byte bbolt key and the 16-byte leaf element.
-const CHECKPOINT_ROW_BYTES: u64 = 17 + 16;
+pub(super) const CHECKPOINT_ROW_BYTES: u64 = 17 + 16;
 
 /// Summing the cached key counts of this many index leaves takes about as long as visiting a row.
 const LEAVES_PER_ROW: usize = 64;
