@@ -33,6 +33,7 @@ pub(crate) struct Source {
 /// current poll of that connection.
 struct Account {
     client: Arc<Client>,
+    remote: Remote,
     source: Source,
     spent: Cost,
     /// The total resource usage of every client. After each poll of this connection, `spent` is
@@ -59,6 +60,7 @@ pub(crate) async fn charge<F: Future>(
     };
     let mut account = Some(Account {
         client: Arc::new(Client::anonymous(&address, "")),
+        remote,
         source: Source {
             connection: NEXT_CONNECTION.fetch_add(1, Ordering::Relaxed),
             ..source_at(remote)
@@ -93,6 +95,16 @@ pub(crate) fn source_at(remote: Remote) -> Source {
 /// own requests share one source.
 pub(crate) fn current_source() -> Source {
     CURRENT_ACCOUNT.with_borrow(|account| account.as_ref().map(|it| it.source).unwrap_or_default())
+}
+
+/// Returns the address of the connection that this thread is currently polling.
+pub(crate) fn current_remote() -> Option<Remote> {
+    CURRENT_ACCOUNT.with_borrow(|account| account.as_ref().map(|it| it.remote))
+}
+
+/// Returns the client of the connection that this thread is currently polling.
+pub(crate) fn current_client() -> Option<Arc<Client>> {
+    CURRENT_ACCOUNT.with_borrow(|account| account.as_ref().map(|it| Arc::clone(&it.client)))
 }
 
 fn hash(identity: impl Hash) -> u64 {

@@ -15,6 +15,8 @@ const AUTH: &str = "etcdserverpb.Auth";
 const HEALTH: &str = "grpc.health.v1.Health";
 const LOCK: &str = "v3lockpb.Lock";
 const ELECTION: &str = "v3electionpb.Election";
+/// Quorate's own service.
+const DIAGNOSTICS: &str = "quorate.Diagnostics";
 
 /// Defines [`Rpc`] from one row per method, which lists the fields of its [`RpcInfo`].
 macro_rules! methods {
@@ -102,6 +104,8 @@ methods! {
     Leader: ELECTION, "Leader", Unary, Voters, ByRules, None;
     Observe: ELECTION, "Observe", ServerStream, Voters, ByRules, None;
     Resign: ELECTION, "Resign", Unary, Voters, ByRules, None;
+    PrefixLoad: DIAGNOSTICS, "PrefixLoad", Unary, Learners, Users, None;
+    PrefixSpace: DIAGNOSTICS, "PrefixSpace", Unary, Learners, Users, None;
 }
 
 /// The static properties of a gRPC method.

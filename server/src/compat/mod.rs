@@ -52,6 +52,9 @@ pub(crate) mod log_lines {
     #[doc(hidden)] pub fn now_serving(member: MemberId, config: &Config) { lines::now_serving_urls(member, &config.into()) }
     #[doc(hidden)] pub fn closing(config: &Config) { lines::closing_server(&config.into()) }
     #[doc(hidden)] pub fn closed(config: &Config) { lines::closed_server(&config.into()) }
+    #[doc(hidden)] pub fn slow_unary(path: &str, took: std::time::Duration, code: i32) {
+        tracing::warn!("time spent" = crate::config::duration_text(took), "response type" = path, code, "request stats");
+    }
 }
 
 #[rustfmt::skip]

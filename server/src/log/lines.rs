@@ -257,16 +257,6 @@ pub fn slow_apply(applied: &Applied, expected: Duration) {
     );
 }
 
-/// Logs that a unary call took longer than `--warning-unary-request-duration`.
-pub fn slow_unary(path: &str, took: Duration, code: i32) {
-    warn!(
-        "time spent" = duration_text(took),
-        "response type" = path,
-        code,
-        "request stats"
-    );
-}
-
 /// Logs that a WAL sync took longer than one second.
 pub fn slow_fdatasync(took: Duration) {
     warn!(

@@ -12,7 +12,7 @@ use quorate_net::grpc::metadata;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::log::lines;
+use super::request_stats::{self, RequestStats};
 use crate::metrics::Metrics;
 use crate::rpc::{MethodType, Rpc};
 use crate::spans::{CallSpan, CallTracer};
@@ -22,6 +22,9 @@ pub(super) struct CallTracker {
     /// The method and its index in the per-method metrics, or `None` if the method has no metrics.
     method: Option<(Rpc, usize)>,
     start: Instant,
+    slow_threshold: Duration,
+    /// The details of a unary call that has not ended.
+    stats: Option<RequestStats>,
     /// The call's span, if it is traced. Boxed to keep this struct cheap to move.
     span: Option<Box<CallSpan>>,
 }
@@ -31,6 +34,7 @@ impl CallTracker {
     pub(super) fn begin(
         metrics: &Metrics,
         spans: Option<&CallTracer>,
+        slow_threshold: Duration,
         rpc: Option<Rpc>,
         path: &str,
         headers: &HeaderMap,
@@ -50,11 +54,19 @@ impl CallTracker {
             let version = metadata::find(headers, "client-api-version");
             thread.client_request(version.and_then(|version| version.to_str().ok()), kind);
         }
+        let is_unary = method.is_some_and(|(rpc, _)| rpc.method_type() == MethodType::Unary);
         Self {
             method,
+            slow_threshold,
+            stats: is_unary.then(RequestStats::new),
             start: Instant::now(),
             span: spans.and_then(|spans| spans.begin(path, headers)),
         }
+    }
+
+    /// Polls the call's handler, which notes the details to log if the call is slow.
+    pub(super) fn scope<T>(&mut self, poll: impl FnOnce() -> T) -> T {
+        request_stats::collect(&mut self.stats, poll)
     }
 
     /// Returns whether the call has a trace span.
@@ -71,13 +83,8 @@ impl CallTracker {
     }
 
     /// Records the end of a call. For a streaming response, wraps the body so that the end is
-    /// recorded when the stream finishes. Logs a unary call that took longer than `slow_threshold`.
-    pub(super) fn end(
-        &mut self,
-        metrics: &Arc<Metrics>,
-        slow_threshold: Duration,
-        response: &mut Response<Body>,
-    ) {
+    /// recorded when the stream finishes.
+    pub(super) fn end(&mut self, metrics: &Arc<Metrics>, response: &mut Response<Body>) {
         let early_code = grpc_status(response.headers());
         let is_known_unary = self
             .method
@@ -95,12 +102,11 @@ impl CallTracker {
             *response.body_mut() = Body::new(TrackedBody { body, guard });
             return;
         }
-        self.end_with(metrics, slow_threshold, early_code.unwrap_or(0));
+        self.end_with(metrics, early_code.unwrap_or(0));
     }
 
-    /// Records that the call finished with the gRPC status `code`. Logs a unary call that took
-    /// longer than `slow_threshold`.
-    pub(super) fn end_with(&mut self, metrics: &Metrics, slow_threshold: Duration, code: i32) {
+    /// Records that the call finished with the gRPC status `code`.
+    pub(super) fn end_with(&mut self, metrics: &Metrics, code: i32) {
         if let Some(span) = self.span.take() {
             span.end(code);
         }
@@ -111,9 +117,7 @@ impl CallTracker {
         let counters = thread.method(index);
         let took = self.start.elapsed();
         counters.end(code, took);
-        if rpc.method_type() == MethodType::Unary && took > slow_threshold {
-            lines::slow_unary(&rpc.path(), took, code);
-        }
+        self.log_if_slow(took, code);
         if code == 0 {
             counters.sent.increment();
         }
@@ -123,6 +127,24 @@ impl CallTracker {
         if rpc == Rpc::Range {
             thread.ranges.increment();
             thread.range_done(code == 0, took);
+        }
+    }
+
+    fn log_if_slow(&mut self, took: Duration, code: i32) {
+        if took > self.slow_threshold
+            && let (Some(stats), Some((rpc, _))) = (&self.stats, self.method)
+        {
+            stats.log(rpc, took, code);
+        }
+        self.stats = None;
+    }
+}
+
+impl Drop for CallTracker {
+    /// The slowest calls never finish, because their clients cancel them or their deadlines pass.
+    fn drop(&mut self) {
+        if self.stats.is_some() {
+            self.log_if_slow(self.start.elapsed(), Code::Cancelled as i32);
         }
     }
 }

@@ -15,7 +15,7 @@ use quorate_core::types::{Index, LeaseId};
 use quorate_net::grpc::metadata;
 use tonic::Status;
 
-use super::{OrStatus as _, mismatch_error, status};
+use super::{OrStatus as _, mismatch_error, request_stats, status};
 use crate::accounting;
 use crate::auth::TokenLookup;
 use crate::event_loop::EventLoop;
@@ -114,6 +114,7 @@ impl Caller {
         let resolved = self.resolve_identity().await?;
         if let Some(identity) = &resolved {
             accounting::set_user(&identity.user);
+            request_stats::note_user();
         }
         Ok(resolved)
     }

@@ -6,18 +6,15 @@ use std::future::ready;
 use std::sync::Arc;
 
 use futures_util::stream::{self, StreamExt as _};
-use quorate_net::grpc::MessageCodec;
 use quorate_net::grpc::health::HealthStatus;
 use quorate_net::grpc::health::health_server;
 use quorate_net::grpc::health::{HealthCheckRequest, HealthCheckResponse};
 use quorate_proto::etcdserverpb as pb;
 use tonic::body::Body;
-use tonic::codec::CompressionEncoding::Gzip;
-use tonic::server::Grpc;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::leader_watch::ResponseStream;
-use super::{Api, HandlerFuture};
+use super::{Api, HandlerFuture, serve_without_stub};
 use crate::state::ServerState;
 
 /// The request of `List` has no fields, so any empty message type decodes it.
@@ -72,15 +69,10 @@ impl health_server::Health for Api {
 /// Serves `List`, which the stubs of `tonic-health` lack.
 pub(super) fn list(state: &ServerState, request: http::Request<Body>) -> HandlerFuture {
     let status = current_status(state);
-    let handler = tower::service_fn(move |_: Request<HealthListRequest>| {
+    serve_without_stub(state, request, move |_: Request<HealthListRequest>| {
         let statuses = BTreeMap::from([(String::new(), status)]);
         ready(Ok(Response::new(HealthListResponse { statuses })))
-    });
-    let mut server = Grpc::new(MessageCodec::default())
-        .max_decoding_message_size(state.limits.receive_bytes_max())
-        .accept_compressed(Gzip)
-        .send_compressed(Gzip);
-    Box::pin(async move { Ok(server.unary(handler, request).await) })
+    })
 }
 
 fn current_status(state: &ServerState) -> HealthCheckResponse {

@@ -13,6 +13,7 @@ mod call_metrics;
 mod caller;
 mod cluster;
 mod concurrency;
+mod diagnostics;
 mod divert;
 mod downgrade;
 mod forward;
@@ -27,6 +28,7 @@ mod maintenance;
 mod propose;
 mod quota;
 mod range_stream;
+mod request_stats;
 mod required_auth;
 mod snapshot;
 mod snapshot_writer;
@@ -44,7 +46,6 @@ use std::task::{Context, Poll, ready};
 use http::{Request, Response};
 use quorate_core::error::RequestError;
 use quorate_core::internal::CoreError;
-use quorate_net::grpc::compression;
 use quorate_net::grpc::etcdserverpb::auth_server::AuthServer;
 use quorate_net::grpc::etcdserverpb::cluster_server::ClusterServer;
 use quorate_net::grpc::etcdserverpb::kv_server::KvServer;
@@ -54,8 +55,11 @@ use quorate_net::grpc::etcdserverpb::watch_server::WatchServer;
 use quorate_net::grpc::health::health_server::HealthServer;
 use quorate_net::grpc::v3electionpb::election_server::ElectionServer;
 use quorate_net::grpc::v3lockpb::lock_server::LockServer;
+use quorate_net::grpc::{MessageCodec, compression};
+use quorate_proto::read::Fields;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
+use tonic::server::Grpc;
 use tonic::{Code, Status};
 use tower::Service as _;
 
@@ -157,6 +161,7 @@ impl Services {
         let call = CallTracker::begin(
             &state.metrics,
             state.spans.as_ref(),
+            state.limits.slow_unary,
             rpc,
             request.uri().path(),
             request.headers(),
@@ -183,6 +188,7 @@ impl Services {
             "grpc.health.v1.Health" => self.health.clone().call(request),
             "v3lockpb.Lock" => self.lock.clone().call(request),
             "v3electionpb.Election" => self.election.clone().call(request),
+            "quorate.Diagnostics" => diagnostics::route(&self.event_loop, request),
             unknown => reject(Status::unimplemented(format!("unknown service {unknown}"))),
         }
     }
@@ -229,12 +235,33 @@ fn reject(error: Status) -> HandlerFuture {
     Box::pin(std::future::ready(Ok(error.into_http())))
 }
 
+/// Serves a unary method that has no generated stub.
+fn serve_without_stub<Q, A, F>(
+    state: &ServerState,
+    request: Request<Body>,
+    handler: impl FnMut(tonic::Request<Q>) -> F + Send + 'static,
+) -> HandlerFuture
+where
+    Q: Fields + 'static,
+    A: prost::Message + 'static,
+    F: Future<Output = Result<tonic::Response<A>, Status>> + Send + 'static,
+{
+    let handler = tower::service_fn(handler);
+    let mut server = Grpc::new(MessageCodec::default())
+        .max_decoding_message_size(state.limits.receive_bytes_max())
+        .accept_compressed(Gzip)
+        .send_compressed(Gzip);
+    Box::pin(async move { Ok(server.unary(handler, request).await) })
+}
+
 impl Future for ResponseFuture {
     type Output = Result<Response<Body>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let profile = self.profile;
-        let Ok(mut response) = ready!(profile.scope(|| self.handler.as_mut().poll(context)));
+        let Self { call, handler, .. } = &mut *self;
+        let poll = || profile.scope(|| handler.as_mut().poll(context));
+        let Ok(mut response) = ready!(call.scope(poll));
         if large::take_marker(&mut response) {
             let workers = self.services.event_loop.state().gates.workers.clone();
             self.handler = Box::pin(large::encode(workers, response));
@@ -250,7 +277,7 @@ impl Future for ResponseFuture {
         admission::rewrite_too_large_error(&mut response);
         let Self { services, call, .. } = &mut *self;
         let state = services.event_loop.state();
-        call.end(&state.metrics, state.limits.slow_unary, &mut response);
+        call.end(&state.metrics, &mut response);
         Poll::Ready(Ok(response))
     }
 }

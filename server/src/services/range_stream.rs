@@ -23,30 +23,34 @@ pub(super) fn chunks(
     permit: ReadPermit,
     span: Option<OperationSpan>,
 ) -> ResponseStream<LazyRangeResponse> {
+    let (key, end) = (range.key.clone(), range.range_end.clone());
+    let (recorder, mut reads) = (Arc::clone(state), 1);
+    let record = move |LazyRangeResponse { rows, .. }: &LazyRangeResponse| {
+        let (load, reads) = (&recorder.prefix_load, std::mem::take(&mut reads));
+        load.read(&key, &end, reads, rows.len(), rows.encoded_len());
+    };
     let cursor = RangeCursor::new(range, state.limits.request_bytes_max);
     // The trace span ends when the stream is dropped.
     let initial = (Arc::clone(state), cursor, span);
-    Box::pin(stream::try_unfold(
-        initial,
-        move |(state, mut cursor, span)| async move {
-            if cursor.has_ended() {
-                return Ok(None);
-            }
-            let ((header, rows), cursor) =
-                if cursor.is_next_within(state.limits.inline_range_keys_max) {
-                    (cursor.read_chunk(&state.view).or_status()?, cursor)
-                } else {
-                    let view = state.view.clone();
-                    kv::run_blocking(move || Ok((cursor.read_chunk(&view)?, cursor))).await?
-                };
-            let mut chunk = LazyRangeResponse { header, rows };
-            permit.revalidate(&state)?;
-            if chunk.header.is_some() {
-                state.fill(&mut chunk.header);
-            }
-            Ok(Some((chunk, (state, cursor, span))))
-        },
-    ))
+    let chunks = stream::try_unfold(initial, move |(state, mut cursor, span)| async move {
+        if cursor.has_ended() {
+            return Ok(None);
+        }
+        let ((header, rows), cursor) = if cursor.is_next_within(state.limits.inline_range_keys_max)
+        {
+            (cursor.read_chunk(&state.view).or_status()?, cursor)
+        } else {
+            let view = state.view.clone();
+            kv::run_blocking(move || Ok((cursor.read_chunk(&view)?, cursor))).await?
+        };
+        let mut chunk = LazyRangeResponse { header, rows };
+        permit.revalidate(&state)?;
+        if chunk.header.is_some() {
+            state.fill(&mut chunk.header);
+        }
+        Ok(Some((chunk, (state, cursor, span))))
+    });
+    Box::pin(chunks.inspect_ok(record))
 }
 
 /// Converts each chunk of a range response to a complete protobuf message. Before the conversion, a

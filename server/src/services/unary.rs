@@ -116,7 +116,9 @@ where
         );
         drop(request);
         let mut serving = pin!(serve(caller, message));
-        let served = poll_fn(|context| profile.scope(|| serving.as_mut().poll(context))).await;
+        let served =
+            poll_fn(|context| call.scope(|| profile.scope(|| serving.as_mut().poll(context))))
+                .await;
         // Encode the response here only if its `extensions()` map is empty. A handler adds an
         // extension to mark a response that must be encoded on another thread or in chunks.
         // `ResponseFuture` below handles those responses.
@@ -124,7 +126,7 @@ where
             && reply.extensions().is_empty()
             && let Ok(framed) = encode(reply.get_ref())
         {
-            call.end_with(&state.metrics, state.limits.slow_unary, 0);
+            call.end_with(&state.metrics, 0);
             return Reply::Message(framed);
         }
         Box::pin(ready(Ok(served.map_or_else(Status::into_http, respond))))

@@ -36,6 +36,7 @@ use crate::auth::Authenticator;
 pub use crate::compat::state::*;
 use crate::http::HttpEndpoints;
 use crate::metrics::Metrics;
+use crate::prefixes::PrefixLoad;
 use crate::queue::Queue;
 use crate::spans::CallTracer;
 use crate::vitals::SharedAvailability;
@@ -70,6 +71,9 @@ pub struct ServerState {
     pub(crate) cold_reads: Arc<Semaphore>,
     pub(crate) gates: Gates,
     pub(crate) prefix_quotas: PrefixQuotas,
+    pub(crate) prefix_load: PrefixLoad,
+    /// Allows one scan of the prefixes' sizes at a time, which bounds the memory of such scans.
+    pub(crate) space_scan_permit: Semaphore,
     pub(crate) snapshot_transfers: Transfers<SnapshotStream>,
     /// Whether a peer has reported that this member was removed from the cluster. The report can
     /// arrive before the removal appears in the local Raft log.
@@ -129,6 +133,8 @@ impl ServerState {
                 limits.open_bytes_max,
             ),
             prefix_quotas: PrefixQuotas::default(),
+            prefix_load: PrefixLoad::new(),
+            space_scan_permit: Semaphore::new(1),
             limits,
             view,
             guard,

@@ -267,6 +267,11 @@ async fn certificate_common_name_authenticates_a_user() {
     assert!(!rejected.message().is_empty());
     let rejected = put(&member, &tls_for("nameless"), "k").await.unwrap_err();
     assert_eq!(rejected.message(), "etcdserver: user name is empty");
+    for (name, sees_keys) in [("root", true), ("unknown", false)] {
+        let channel = channel(&member, &tls_for(name)).await.unwrap();
+        let report = crate::diagnostics::load(channel, "").await.unwrap();
+        assert_eq!(!report.prefixes.is_empty(), sees_keys);
+    }
 
     // The first put shows that a token takes precedence over the certificate: with root's token,
     // alice's connection is allowed to write `x`.

@@ -9,6 +9,7 @@ mod client_security;
 mod concurrency;
 mod corruption;
 mod deadlines;
+mod diagnostics;
 mod directories;
 mod discovery;
 mod disk_space;

@@ -18,7 +18,7 @@ fn assert_no_space<T>(result: Result<T, Status>) {
     assert_rejected(result, (Code::ResourceExhausted, NO_SPACE));
 }
 
-async fn disarm(member: &Member, alarm: pb::AlarmMember) -> Vec<pb::AlarmMember> {
+pub(crate) async fn disarm(member: &Member, alarm: pb::AlarmMember) -> Vec<pb::AlarmMember> {
     let request = pb::AlarmRequest {
         action: AlarmAction::Deactivate.into(),
         member_id: alarm.member_id,

@@ -5,6 +5,7 @@ use quorate_testkit::requests::{self, with_token};
 use quorate_testkit::{Cluster, Member, assert_contains, http};
 
 use crate::auth::login;
+use crate::diagnostics::load;
 
 fn with_root_password(member: Member, password: &str) -> Member {
     member
@@ -31,6 +32,7 @@ async fn no_data_is_served_until_an_operator_enables_auth() {
         member.try_put("k", "v").await.unwrap_err(),
         member.kv().range(requests::get("k")).await.unwrap_err(),
         snapshot.unwrap_err(),
+        load(member.channel(), "").await.unwrap_err(),
     ] {
         assert_contains(rejected.message(), "auth init");
     }

@@ -150,6 +150,8 @@ fn needs_quorum(rpc: Rpc, message: Bytes) -> bool {
         | Rpc::HashKv
         | Rpc::MoveLeader
         | Rpc::LeaseLeases
+        | Rpc::PrefixLoad
+        | Rpc::PrefixSpace
         | Rpc::HealthCheck
         | Rpc::HealthList => false,
         _ => true,
