@@ -160,6 +160,16 @@ pub(crate) fn describe_error(error: &ClientError) -> String {
     }
 }
 
+/// Like [`describe_error`], but returns the real cause of a connection failure and logs nothing. It
+/// is for the commands that etcdctl does not have.
+pub(crate) fn describe_cause(error: &ClientError) -> String {
+    match error {
+        ClientError::Connect(reason) => reason.to_string(),
+        _ if error.code() == Code::DeadlineExceeded => "the request timed out".to_owned(),
+        _ => describe_error(error),
+    }
+}
+
 /// Writes a line to stderr. Unlike `eprintln!`, it does not panic if stderr is closed, so the
 /// command can still finish and return its exit code.
 pub(crate) fn print_stderr(line: impl Display) {

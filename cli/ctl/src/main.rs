@@ -18,6 +18,7 @@ mod globals;
 mod json;
 mod output;
 mod password;
+mod prefixes;
 mod range;
 mod words;
 

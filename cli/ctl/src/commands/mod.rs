@@ -3,7 +3,7 @@
 
 mod alarm;
 mod auth;
-mod check;
+pub(crate) mod check;
 mod compaction;
 mod completion;
 mod defrag;
@@ -109,7 +109,7 @@ pub(crate) enum Command {
     Options(HiddenArgs),
     /// Shows keys as a directory tree
     Tree(tree::Tree),
-    /// Shows the clients that use the most CPU time on each member
+    /// Shows the busiest clients and key prefixes
     Top(HiddenArgs),
     /// Serves a web console for browsing keys and managing the cluster
     Ui(ui::Ui),

@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use expect_test::expect;
-use quorate_testkit::{Member, assert_contains};
+use quorate_testkit::{Cluster, Member, assert_contains};
 
 use super::{check, run_at, server, spawn_ctl, wait_for_transcript};
 
@@ -134,11 +134,81 @@ fn top_sorts_clients_by_cpu_usage() {
         │     m1 │ 10.0.0.7 (\u{1b}[2J\") │ 25.0% │     5000.0 │        0 B │    0 B │
         │     m1 │              user root │  1.0% │        0.0 │        0 B │ 1.5 MB │
         └────────┴────────────────────────┴───────┴────────────┴────────────┴────────┘
+        2> m1: the server does not report prefixes; this needs a direct connection to Quorate 0.1.2 or later
         exit 0
         $ top -w json
-        [{"member":"m1","clients":[{"user":"","address":"10.0.0.7","agent":"\u001b[2J\"","processor":0.25,"requests":5000.04,"received_bytes":0.0,"sent_bytes":0.0},{"user":"root","address":"","agent":"","processor":0.01,"requests":0.0,"received_bytes":0.0,"sent_bytes":1500000.0}]}]
+        [{"member":"m1","clients":[{"user":"","address":"10.0.0.7","agent":"\u001b[2J\"","processor":0.25,"requests":5000.04,"received_bytes":0.0,"sent_bytes":0.0,"rejected":0.0},{"user":"root","address":"","agent":"","processor":0.01,"requests":0.0,"received_bytes":0.0,"sent_bytes":1500000.0,"rejected":0.0}],"load":null}]
+        2> m1: the server does not report prefixes; this needs a direct connection to Quorate 0.1.2 or later
         exit 0
     "#]]);
+}
+
+#[test]
+fn space_check_explains_bad_arguments_and_an_unsupported_server() {
+    check(expect![[r#"
+        $ check space
+        2> Error: the server does not report prefixes; this needs a direct connection to Quorate 0.1.2 or later
+        exit 1
+        $ check space a b
+        2> Error: check space takes at most one prefix
+        exit 128
+        $ check space --limit 0
+        2> Error: --limit must be between 1 and 1000
+        exit 128
+    "#]]);
+}
+
+#[tokio::test]
+async fn health_check_reports_a_refused_connection() {
+    let mut cluster = Cluster::temporary(3).serving().await.unwrap();
+    cluster[0].put("key", "value").await;
+    cluster[2].kill();
+    let text = run_at(&cluster[0].client_address(), &["check", "health"], b"", &[]);
+    assert_contains(&text, "cause:  unreachable: failed to connect");
+    assert_contains(&text, "Connection refused");
+    assert!(!text.contains("no endpoint could be reached"), "{text}");
+}
+
+#[tokio::test]
+async fn the_prefix_that_fills_the_quota_is_named_to_users_who_may_read_it() {
+    let member = Member::temporary(0)
+        .with_flag("--quota-backend-bytes", 1_000_000)
+        .with_flag("--bcrypt-cost", 4)
+        .started();
+    let run = |line: &str| {
+        let arguments: Vec<_> = line.split(' ').collect();
+        run_at(&member.client_address(), &arguments, b"", &[])
+    };
+    member.put("/app/key", "value").await;
+    for _ in 0..9 {
+        member.put("/runaway/status", vec![b'x'; 95_000]).await;
+    }
+    assert_contains(
+        &run("check health"),
+        "keys:   /runaway/ holds 100% of the data: 95 kB live",
+    );
+    assert_contains(&run("check space -w json"), r#""history_versions":8"#);
+    assert_contains(&run("top"), "│ /runaway/");
+    for line in [
+        "user add root:x",
+        "user grant-role root root",
+        "user add ann:x",
+        "role add app",
+        "role grant-permission app read /app/ --prefix",
+        "user grant-role ann app",
+        "auth enable",
+    ] {
+        assert_contains(&run(line), "exit 0");
+    }
+    for command in ["check health", "check space", "top"] {
+        let text = run(&format!("{command} --user ann:x"));
+        assert_contains(&text, "prefixes that this user may");
+        assert!(!text.contains("/runaway/"), "{text}");
+    }
+    assert_contains(
+        &run("check space /runaway/ --user ann:x"),
+        "may not read the whole prefix",
+    );
 }
 
 #[tokio::test]

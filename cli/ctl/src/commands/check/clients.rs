@@ -7,21 +7,23 @@ use super::metrics::{Labels, Metrics};
 /// The resources that one client application uses on a member, as per-second averages over the last
 /// minute.
 #[derive(Debug, Default, Serialize)]
-pub(in crate::commands) struct ClientUsage {
-    pub(in crate::commands) user: String,
-    pub(in crate::commands) address: String,
-    pub(in crate::commands) agent: String,
+pub(crate) struct ClientUsage {
+    pub(crate) user: String,
+    pub(crate) address: String,
+    pub(crate) agent: String,
     /// CPU seconds spent on this client per second.
     #[serde(rename = "processor")]
-    pub(in crate::commands) cpu: f64,
-    pub(in crate::commands) requests: f64,
-    pub(in crate::commands) received_bytes: f64,
-    pub(in crate::commands) sent_bytes: f64,
+    pub(crate) cpu: f64,
+    pub(crate) requests: f64,
+    pub(crate) received_bytes: f64,
+    pub(crate) sent_bytes: f64,
+    /// Requests that failed with `too many requests`.
+    pub(crate) rejected: f64,
 }
 
 /// Returns the clients in descending order of CPU usage. The list is empty for etcd, which has no
 /// per-client metrics.
-pub(in crate::commands) fn by_cpu_usage(metrics: &Metrics<'_>) -> Vec<ClientUsage> {
+pub(crate) fn by_cpu_usage(metrics: &Metrics<'_>) -> Vec<ClientUsage> {
     let client = |(labels, cpu): (Labels, f64)| {
         let number = |name| {
             let mut series = metrics.series(name);
@@ -38,6 +40,7 @@ pub(in crate::commands) fn by_cpu_usage(metrics: &Metrics<'_>) -> Vec<ClientUsag
             cpu,
             requests: number("quorate_client_requests_per_second").unwrap_or_default(),
             received_bytes: number("quorate_client_received_bytes_per_second").unwrap_or_default(),
+            rejected: number("quorate_client_rejected_per_second").unwrap_or_default(),
             sent_bytes: number("quorate_client_sent_bytes_per_second").unwrap_or_default(),
         }
     };
@@ -50,7 +53,7 @@ pub(in crate::commands) fn by_cpu_usage(metrics: &Metrics<'_>) -> Vec<ClientUsag
 impl ClientUsage {
     /// Returns a display name: the authenticated user, or else the address and user agent. The user
     /// agent is untrusted input, so escape the result before printing it.
-    pub(in crate::commands) fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         match (self.user.as_str(), self.agent.as_str()) {
             ("", "") => self.address.clone(),
             ("", agent) => format!("{} ({agent})", self.address),

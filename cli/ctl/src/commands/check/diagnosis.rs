@@ -3,6 +3,7 @@
 
 use quorate_net::tls::Validity;
 use quorate_proto::etcdserverpb as pb;
+use serde::Serialize;
 
 use super::metrics::Metrics;
 use super::{clients, space};
@@ -44,22 +45,82 @@ pub(super) const NEARLY_FULL_RATIO: f64 = 0.8;
 
 /// The status and metrics fetched from one member.
 #[derive(Debug)]
-pub(super) struct MemberState {
-    pub(super) status: pb::StatusResponse,
+pub(crate) struct MemberState {
+    pub(crate) status: pb::StatusResponse,
     /// The body of `/metrics`, or `None` if the request failed.
-    pub(super) metrics: Option<String>,
+    pub(crate) metrics: Option<String>,
+}
+
+impl MemberState {
+    pub(crate) fn metrics(&self) -> Metrics<'_> {
+        Metrics(self.metrics.as_deref().unwrap_or_default())
+    }
+
+    /// Returns the member's own diagnosis of its disk and network.
+    pub(crate) fn condition(&self) -> Option<String> {
+        self.metrics()
+            .label("quorate_member_condition", "condition")
+    }
+
+    /// Returns the number of bytes by which the data can grow before the volume is full.
+    pub(crate) fn disk_room(&self) -> Option<f64> {
+        let room = self.metrics().value("quorate_disk_room_bytes", "");
+        room.filter(|room| *room >= 0.0)
+    }
+
+    /// Returns whether an alarm is active. The status reports alarms only as text.
+    pub(crate) fn rejects_writes(&self) -> bool {
+        self.status
+            .errors
+            .iter()
+            .any(|it| it.contains("NOSPACE") || it.contains("CORRUPT"))
+    }
+
+    pub(crate) fn is_backup_failing(&self) -> bool {
+        check_backup(&self.metrics()).is_some()
+    }
+}
+
+/// The reason why a member's status is missing.
+#[derive(Debug)]
+pub(crate) enum StatusError {
+    Unreachable(String),
+    Denied,
+}
+
+impl StatusError {
+    pub(super) fn finding(&self, id: u64) -> Finding {
+        match self {
+            Self::Unreachable(reason) => diagnose_unreachable(reason, id),
+            Self::Denied => finding(
+                "permission denied: this user may not read the status of this member",
+                "pass --user with a user that has the root role",
+            )
+            .critical(),
+        }
+    }
 }
 
 /// A problem and its suggested remedy.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Finding {
+#[derive(Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Finding {
     pub(super) problem: String,
     pub(super) remedy: String,
     /// Whether client requests are failing, or would fail if one more member stopped.
     pub(super) is_critical: bool,
+    /// Whether the size of the data is a cause, so that the largest prefix is worth a scan.
+    pub(super) is_about_space: bool,
 }
 
 impl Finding {
+    pub(super) fn about_space(self) -> Self {
+        Self {
+            is_about_space: true,
+            ..self
+        }
+    }
+
     pub(super) fn critical(self) -> Self {
         Self {
             is_critical: true,
@@ -73,6 +134,7 @@ pub(super) fn finding(problem: impl Into<String>, remedy: impl Into<String>) -> 
         problem: problem.into(),
         remedy: remedy.into(),
         is_critical: false,
+        is_about_space: false,
     }
 }
 
@@ -95,12 +157,8 @@ pub(super) fn diagnose_unreachable(error: &str, id: u64) -> Finding {
 /// Returns all problems of a member, most severe first. `committed` is the cluster's commit index,
 /// and `now` is the Unix time in seconds.
 pub(super) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> Vec<Finding> {
-    let MemberState {
-        status,
-        metrics: body,
-    } = state;
-    let metrics = Metrics(body.as_deref().unwrap_or_default());
-    let mut findings = Vec::from_iter(check_condition(&metrics));
+    let (status, metrics) = (&state.status, state.metrics());
+    let mut findings = Vec::from_iter(check_condition(state));
     if status.leader == 0 {
         let no_leader = finding(
             "no leader: this member cannot serve writes or linearizable reads",
@@ -121,7 +179,13 @@ pub(super) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
         }
     }
     findings.extend(space::check(status, &metrics));
-    findings.extend(check_disk(&metrics));
+    // The remedy for a slow disk would distract from the one for a hung disk.
+    if !matches!(
+        state.condition().as_deref(),
+        Some("disk_hung" | "disk_stalled")
+    ) {
+        findings.extend(check_disk(&metrics));
+    }
     findings.extend(check_cpu(&metrics));
     findings.extend(check_noisy_client(&metrics));
     findings.extend(check_certificates(&metrics, now));
@@ -138,11 +202,9 @@ pub(super) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
 }
 
 /// Reports the member's own diagnosis. Other checks cover a missing leader.
-fn check_condition(metrics: &Metrics<'_>) -> Option<Finding> {
-    let mut conditions = metrics.series("quorate_member_condition");
-    let (labels, _) = conditions.find(|(_, value)| *value > 0.0)?;
+fn check_condition(state: &MemberState) -> Option<Finding> {
     let network = "check the other members, and the routes and firewalls between the peer URLs";
-    Some(match labels.first()?.1.as_str() {
+    Some(match state.condition()?.as_str() {
         "isolated" => finding(
             "isolated: it cannot reach a majority of the voters, and diverts its clients",
             network,
@@ -156,7 +218,7 @@ fn check_condition(metrics: &Metrics<'_>) -> Option<Finding> {
             "slow network: its round trips to a majority take far longer than those of its peers",
             "check this machine's network for congestion and packet loss",
         ),
-        "slow_disk" if check_disk(metrics).is_none() => finding(
+        "slow_disk" if check_disk(&state.metrics()).is_none() => finding(
             "slow disk: its WAL writes take far longer than those of its peers",
             "check for competing I/O (`iostat -x 1`) and disk errors (`dmesg`)",
         ),
@@ -293,6 +355,15 @@ fn check_open_files(metrics: &Metrics<'_>) -> Option<Finding> {
 }
 
 fn check_backup(metrics: &Metrics<'_>) -> Option<Finding> {
+    if metrics
+        .value("quorate_backup_conflict", "")
+        .is_some_and(|it| it > 0.0)
+    {
+        return Some(finding(
+            "backup conflict: another cluster with the same ID writes to the backup target",
+            "stop the other cluster, or give it its own --backup-dir",
+        ));
+    }
     let lag = metrics.value("quorate_backup_behind_seconds", "")?;
     (lag >= BACKUP_SECONDS_MAX).then(|| {
         finding(
@@ -354,6 +425,13 @@ mod tests {
         assert!(problem("quorum_hung").starts_with("no quorum"));
         assert!(problem("isolated").starts_with("isolated"));
         assert!(problem("partial_partition").starts_with("partial partition"));
+    }
+
+    #[test]
+    fn a_hung_disk_is_not_also_reported_as_slow() {
+        let metrics = "quorate_member_condition{condition=\"disk_hung\"} 1\n\
+                       quorate_wal_sync_in_flight_seconds 9";
+        assert!(!problems_in(metrics).contains("slow disk"));
     }
 
     #[test]
@@ -424,6 +502,7 @@ mod tests {
     fn backup_lag_is_reported() {
         let lag = |seconds| problems_in(&format!("quorate_backup_behind_seconds {seconds}"));
         assert_eq!(lag(3.2), "");
+        assert!(problems_in("quorate_backup_conflict 1").starts_with("backup conflict"));
         assert_eq!(
             lag(90.5),
             "backup lag: the last 90 s of writes are not backed up"

@@ -1,17 +1,22 @@
 //! The `check health` command, which reports each member's problems and their remedies.
 
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
-use quorate_net::client::{Client, is_rejoining};
+use quorate_client::raw::with_deadline;
+use quorate_net::client::{Client, ClientError, is_rejoining};
 use quorate_proto::etcdserverpb as pb;
 use serde::Serialize;
+use tokio::time::Instant;
+use tonic::Code;
 
-use super::diagnosis::{self, Finding, MemberState};
-use super::{agreement, repair};
+use super::diagnosis::{self, Finding, MemberState, StatusError};
+use super::{agreement, load, repair};
 use crate::commands::endpoint;
-use crate::failure::{Failure, describe_error};
+use crate::failure::{Failure, describe_cause};
 use crate::globals::{CallTimeout, Context};
+use crate::prefixes::{self, PrefixReport};
 
 /// One member's entry in the report.
 #[derive(Debug, Serialize)]
@@ -26,31 +31,45 @@ struct MemberHealth {
 #[derive(Debug, Serialize)]
 struct Problem {
     cause: String,
+    /// The prefix that holds the most data, for a lack of space.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keys: Option<String>,
     remedy: String,
 }
 
-impl From<Finding> for Problem {
-    fn from(finding: Finding) -> Self {
-        Self {
-            cause: finding.problem,
-            remedy: finding.remedy,
-        }
-    }
+/// The data fetched from one member, and the problems that it shows.
+pub(crate) struct Examination {
+    pub(crate) state: Result<MemberState, StatusError>,
+    /// `None` if the member did not respond.
+    pub(crate) load: Option<Result<PrefixReport, String>>,
+    pub(crate) findings: Vec<Finding>,
 }
 
 /// A cluster member and a gRPC client for it. If the client could not be created, `client` holds
 /// the reason.
-pub(in crate::commands) struct Member {
+pub(crate) struct Member {
     pub(super) id: u64,
     is_rejoining: bool,
-    pub(in crate::commands) name: String,
-    pub(in crate::commands) client: Result<Client, String>,
+    pub(crate) name: String,
+    pub(crate) client: Result<Arc<Client>, String>,
 }
 
 impl Member {
+    pub(crate) fn new(member: &pb::Member, client: Result<Arc<Client>, String>) -> Self {
+        Self {
+            id: member.id,
+            is_rejoining: is_rejoining(member),
+            name: member.name.clone(),
+            client,
+        }
+    }
+
     /// Returns the endpoint at which the member is contacted, or an empty string if it has none.
     pub(super) fn endpoint(&self) -> String {
-        self.client.as_ref().map(endpoint::name).unwrap_or_default()
+        self.client
+            .as_deref()
+            .map(endpoint::name)
+            .unwrap_or_default()
     }
 }
 
@@ -58,30 +77,66 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     let session = context.open(CallTimeout::FromFlag).await?;
     let (mut members, unlisted) = list_members(&session.client).await?;
     members.extend(unlisted);
-    let states = join_all(members.iter().map(fetch_state)).await;
-    let reachable: Vec<_> = states.iter().flatten().collect();
-    let now = unix_now();
-    let mut report: Vec<_> = members
-        .iter()
-        .zip(&states)
-        .map(|(member, state)| diagnose(member, state, &reachable, now))
-        .collect();
-    let numbered = members
-        .iter()
-        .enumerate()
-        .filter(|(at, _)| states[*at].is_ok());
-    let clients: Vec<_> = numbered
-        .filter_map(|(at, it)| Some((at, it.client.as_ref().ok()?)))
+    let mut results = examine(&members, None).await;
+    let clients: Vec<_> = (0..members.len())
+        .filter(|at| results[*at].state.is_ok())
+        .filter_map(|at| Some((at, members[at].client.as_deref().ok()?)))
         .collect();
     for (at, finding) in agreement::check(&clients).await {
-        report[at].problems.push(finding.into());
+        results[at].findings.push(finding);
     }
+    let keys = largest_prefix(&clients, &results).await;
+    let report: Vec<_> = members
+        .iter()
+        .zip(results)
+        .map(|(member, result)| summarize(member, result, keys.as_deref()))
+        .collect();
     session.printer.report(&report, || format_report(&report))?;
     Failure::silent_if(report.iter().any(|member| !member.problems.is_empty()))
 }
 
+/// Runs the checks that are cheap enough to poll. `deadline` is for clients without a call timeout.
+pub(crate) async fn examine(members: &[Member], deadline: Option<Instant>) -> Vec<Examination> {
+    let fetch_load = async |member: &Member| {
+        with_deadline(deadline, prefixes::fetch_load(member.client.as_ref().ok()?)).await
+    };
+    let states = join_all(members.iter().map(|it| fetch_state(it, deadline)));
+    let (states, loads) = tokio::join!(states, join_all(members.iter().map(fetch_load)));
+    let reachable: Vec<_> = states.iter().flatten().collect();
+    let findings: Vec<_> = (0..members.len())
+        .map(|at| {
+            let load = loads[at].as_ref().and_then(|it| it.as_ref().ok());
+            diagnose(&members[at], &states[at], load, &reachable)
+        })
+        .collect();
+    let results = states.into_iter().zip(loads).zip(findings);
+    results
+        .map(|((state, load), findings)| Examination {
+            state,
+            load,
+            findings,
+        })
+        .collect()
+}
+
+/// Describes the largest prefix, if any member lacks space.
+async fn largest_prefix(clients: &[(usize, &Client)], results: &[Examination]) -> Option<String> {
+    results
+        .iter()
+        .flat_map(|it| &it.findings)
+        .find(|it| it.is_about_space)?;
+    // In a mixed cluster, only some members report prefixes.
+    let (_, client) = clients
+        .iter()
+        .max_by_key(|(at, _)| matches!(results[*at].load, Some(Ok(_))))?;
+    Some(match prefixes::fetch_space(client, Vec::new(), 1).await {
+        Ok(ranking) => ranking.summary(),
+        Err(reason) => format!("unknown: {reason}"),
+    })
+}
+
 /// Returns the current Unix time in seconds.
-pub(super) fn unix_now() -> i64 {
+pub(crate) fn unix_now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| since.as_secs() as i64)
 }
@@ -89,7 +144,7 @@ pub(super) fn unix_now() -> i64 {
 /// Lists all members, sorted by name, each with its own gRPC client. A member's client uses the
 /// `--endpoints` entry that belongs to that member. If there is no such entry, the client uses the
 /// member's advertised client URLs.
-pub(in crate::commands) async fn members(client: &Client) -> Result<Vec<Member>, Failure> {
+pub(crate) async fn members(client: &Client) -> Result<Vec<Member>, Failure> {
     Ok(list_members(client).await?.0)
 }
 
@@ -98,7 +153,7 @@ pub(in crate::commands) async fn members(client: &Client) -> Result<Vec<Member>,
 async fn list_members(client: &Client) -> Result<(Vec<Member>, Vec<Member>), Failure> {
     // Use a serializable read, so that a cluster without a leader can be diagnosed.
     let list = client.member_list(false).await.map_err(|error| {
-        let error = describe_error(&error);
+        let error = describe_cause(&error);
         let hint = if error.ends_with("user name is empty") {
             " (authentication is enabled: pass --user root)"
         } else {
@@ -119,12 +174,7 @@ async fn list_members(client: &Client) -> Result<(Vec<Member>, Vec<Member>), Fai
             Some(at) => Ok(configured.swap_remove(at).1),
             None => client_for_member(client, &member),
         };
-        Member {
-            id: member.id,
-            is_rejoining: is_rejoining(&member),
-            name: member.name,
-            client: found,
-        }
+        Member::new(&member, found.map(Arc::new))
     };
     let mut members: Vec<_> = list.members.into_iter().map(member).collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -133,37 +183,53 @@ async fn list_members(client: &Client) -> Result<(Vec<Member>, Vec<Member>), Fai
         id,
         is_rejoining: false,
         name: "unlisted".to_owned(),
-        client: Ok(client),
+        client: Ok(Arc::new(client)),
     });
     Ok((members, unlisted.collect()))
 }
 
-fn client_for_member(client: &Client, member: &pb::Member) -> Result<Client, String> {
+/// Creates a client for the advertised URLs of `member`.
+pub(crate) fn client_for_member(client: &Client, member: &pb::Member) -> Result<Client, String> {
     let urls = member.client_urls.iter().filter_map(|url| url.parse().ok());
     let urls: Vec<_> = urls.collect();
     if urls.is_empty() {
         return Err("the member has not started yet".to_owned());
     }
     let client = client.with_endpoints(urls);
-    client.map_err(|error| describe_error(&error))
+    client.map_err(|error| describe_cause(&error))
 }
 
 /// Fetches a member's status and metrics.
-pub(super) async fn fetch_state(member: &Member) -> Result<MemberState, String> {
-    let client = member.client.as_ref().map_err(Clone::clone)?;
-    let (status, metrics) = tokio::join!(client.status(), client.metrics());
-    Ok(MemberState {
-        status: status.map_err(|error| describe_error(&error))?,
-        metrics: metrics.ok(),
+pub(super) async fn fetch_state(
+    member: &Member,
+    deadline: Option<Instant>,
+) -> Result<MemberState, StatusError> {
+    let client = member.client.clone().map_err(StatusError::Unreachable)?;
+    let (status, metrics) = tokio::join!(
+        with_deadline(deadline, client.status()),
+        with_deadline(deadline, client.metrics())
+    );
+    let error = match (status, metrics) {
+        (Some(Ok(status)), metrics) => {
+            let metrics = metrics.and_then(Result::ok);
+            return Ok(MemberState { status, metrics });
+        }
+        // The status call retries until the deadline, so only the scrape may have the cause.
+        (Some(Err(error)), _) | (None, Some(Err(error))) => error,
+        (None, _) => ClientError::Deadline,
+    };
+    Err(match error.code() {
+        Code::PermissionDenied => StatusError::Denied,
+        _ => StatusError::Unreachable(describe_cause(&error)),
     })
 }
 
 fn diagnose(
     member: &Member,
-    state: &Result<MemberState, String>,
+    state: &Result<MemberState, StatusError>,
+    load: Option<&PrefixReport>,
     reachable: &[&MemberState],
-    now: i64,
-) -> MemberHealth {
+) -> Vec<Finding> {
     let committed = reachable
         .iter()
         .map(|it| it.status.raft_index)
@@ -171,28 +237,35 @@ fn diagnose(
         .unwrap_or(0);
     let identity = (member.name.as_str(), member.is_rejoining);
     let rejoin = repair::check_rejoin(identity, state.as_ref().ok(), reachable);
-    let (role, findings) = match state {
+    match state {
         Ok(state) => {
-            let role = match &state.status {
-                status if status.leader == member.id => "leader",
-                status if status.is_learner => "learner",
-                _ => "follower",
-            };
             let mut findings = Vec::from_iter(rejoin.into_iter().chain(repair::check_files(state)));
-            findings.extend(diagnosis::diagnose_member(state, committed, now));
-            (role, findings)
+            findings.extend(diagnosis::diagnose_member(state, committed, unix_now()));
+            findings.extend(load::check(state, load));
+            findings
         }
-        Err(error) => {
-            let unreachable = || diagnosis::diagnose_unreachable(error, member.id);
-            ("unknown", vec![rejoin.unwrap_or_else(unreachable)])
-        }
+        Err(error) => vec![rejoin.unwrap_or_else(|| error.finding(member.id))],
+    }
+}
+
+fn summarize(member: &Member, result: Examination, keys: Option<&str>) -> MemberHealth {
+    let role = match &result.state {
+        Ok(state) if state.status.leader == member.id => "leader",
+        Ok(state) if state.status.is_learner => "learner",
+        Ok(_) => "follower",
+        Err(_) => "unknown",
+    };
+    let problem = |finding: Finding| Problem {
+        keys: keys.filter(|_| finding.is_about_space).map(str::to_owned),
+        cause: finding.problem,
+        remedy: finding.remedy,
     };
     MemberHealth {
         id: format!("{:x}", member.id),
         name: member.name.clone(),
         endpoint: member.endpoint(),
         role,
-        problems: findings.into_iter().map(Problem::from).collect(),
+        problems: result.findings.into_iter().map(problem).collect(),
     }
 }
 
@@ -210,11 +283,11 @@ fn format_report(members: &[MemberHealth]) -> String {
         } = member;
         text += &format!("{name} ({id}, {role}, {endpoint}): {verdict}\n");
         for problem in &member.problems {
-            text += &format!(
-                "  cause:  {}\n  remedy: {}\n",
-                problem.cause.escape_debug(),
-                problem.remedy
-            );
+            text += &format!("  cause:  {}\n", problem.cause.escape_debug());
+            if let Some(keys) = &problem.keys {
+                text += &format!("  keys:   {}\n", keys.escape_debug());
+            }
+            text += &format!("  remedy: {}\n", problem.remedy);
         }
     }
     text

@@ -1,15 +1,15 @@
 //! A minimal parser for the Prometheus text exposition format.
 
 /// The body of a `/metrics` response.
-pub(in crate::commands) struct Metrics<'a>(pub(in crate::commands) &'a str);
+pub(crate) struct Metrics<'a>(pub(crate) &'a str);
 
 /// The `(name, value)` label pairs of a sample.
-pub(in crate::commands) type Labels = Vec<(String, String)>;
+pub(crate) type Labels = Vec<(String, String)>;
 
 impl Metrics<'_> {
     /// Returns the value of the first sample of the metric `name` whose label text contains
     /// `label`.
-    pub(super) fn value(&self, name: &str, label: &str) -> Option<f64> {
+    pub(crate) fn value(&self, name: &str, label: &str) -> Option<f64> {
         let found = self
             .lines(name)
             .find(|(labels, _)| labels.contains(label))?;
@@ -20,6 +20,12 @@ impl Metrics<'_> {
     pub(super) fn series(&self, name: &str) -> impl Iterator<Item = (Labels, f64)> {
         self.lines(name)
             .filter_map(|(text, value)| Some((parse_labels(text)?, value.parse().ok()?)))
+    }
+
+    /// Returns `label` of the first nonzero sample of `name`, as for an info or state metric.
+    pub(crate) fn label(&self, name: &str, label: &str) -> Option<String> {
+        let (labels, _) = self.series(name).find(|(_, value)| *value > 0.0)?;
+        Some(labels.into_iter().find(|it| it.0 == label)?.1)
     }
 
     /// Returns the unparsed labels (with braces) and value of every sample of the metric `name`.

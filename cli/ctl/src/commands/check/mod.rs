@@ -1,5 +1,6 @@
-//! The `check` commands. `health` diagnoses each member, `migration` plans a migration from etcd to
-//! Quorate, `perf` tests write throughput and latency, and `datascale` measures memory use.
+//! The `check` commands. `health` diagnoses each member, `space` lists the largest key prefixes,
+//! `migration` plans a migration from etcd to Quorate, `perf` tests write throughput and latency,
+//! and `datascale` measures memory use.
 //!
 //! `perf` and `datascale` follow the same steps: verify that no key has the `--prefix`, write keys
 //! under that prefix while taking measurements, delete those keys, optionally compact and
@@ -10,9 +11,11 @@ mod clients;
 mod datascale;
 mod diagnosis;
 mod health;
+mod load;
 mod metrics;
 mod migration;
 mod perf;
+mod prefix_space;
 mod progress;
 mod repair;
 mod space;
@@ -27,8 +30,9 @@ use quorate_etcd_cli::go::quote::quote;
 use quorate_net::client::ClientError;
 use quorate_proto::etcdserverpb as pb;
 
-pub(super) use self::clients::{ClientUsage, by_cpu_usage};
-pub(super) use self::health::members;
+pub(crate) use self::clients::{ClientUsage, by_cpu_usage};
+pub(crate) use self::diagnosis::{Finding, MemberState, StatusError};
+pub(crate) use self::health::{Examination, Member, client_for_member, examine, members, unix_now};
 pub(super) use self::metrics::Metrics;
 use super::{HiddenArgs, endpoint};
 use crate::cobra::NAME;
@@ -45,6 +49,8 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) enum Check {
     /// Diagnose each member of the cluster and suggest a remedy for every problem found
     Health(HiddenArgs),
+    /// Show the key prefixes that hold the most space, with live data and history apart
+    Space(prefix_space::PrefixSpace),
     /// Check whether a running etcd cluster can migrate to Quorate, and print the migration and
     /// rollback steps
     Migration {
@@ -102,6 +108,7 @@ impl Check {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self {
             Self::Health(_) => health::run(context).await,
+            Self::Space(space) => space.run(context).await,
             Self::Migration { volume_bytes, .. } => migration::run(context, volume_bytes).await,
             Self::Perf { flags, prefix } => {
                 let workload = Workload::named(&flags.load)?;

@@ -9,6 +9,9 @@ use super::metrics::Metrics;
 const FREE_SPACE: &str = "delete unneeded keys and run `quoratectl compaction REVISION`, remove \
                           other files from the volume, or enlarge it";
 
+/// A volume with less room is almost full even if the data is small, as when other files fill it.
+const ROOM_BYTES_MIN: f64 = 16e6;
+
 pub(super) fn check(status: &pb::StatusResponse, metrics: &Metrics<'_>) -> Vec<Finding> {
     let shortage = check_shortage(metrics);
     let quota = check_quota(status, shortage.is_some());
@@ -17,8 +20,8 @@ pub(super) fn check(status: &pb::StatusResponse, metrics: &Metrics<'_>) -> Vec<F
 }
 
 fn check_shortage(metrics: &Metrics<'_>) -> Option<Finding> {
-    let (labels, _) = metrics.series("quorate_shortage").find(|it| it.1 > 0.0)?;
-    let (problem, remedy) = match labels.first()?.1.as_str() {
+    let cause = metrics.label("quorate_shortage", "cause")?;
+    let (problem, remedy) = match cause.as_str() {
         "disk" => (
             "volume full: the next checkpoint and the WAL would not fit if the data grew",
             FREE_SPACE,
@@ -34,16 +37,20 @@ fn check_shortage(metrics: &Metrics<'_>) -> Option<Finding> {
         _ => return None,
     };
     let remedy = format!("{remedy}; the member then recovers and clears its alarm");
-    Some(finding(problem, remedy).critical())
+    Some(Finding {
+        is_about_space: cause != "checkpoints",
+        ..finding(problem, remedy).critical()
+    })
 }
 
 fn check_volume(status: &pb::StatusResponse, metrics: &Metrics<'_>) -> Option<Finding> {
     let room = metrics.value("quorate_disk_room_bytes", "")?;
     let data = status.db_size as f64;
-    (room >= 0.0 && data >= (data + room) * NEARLY_FULL_RATIO).then(|| {
+    let is_low = room < ROOM_BYTES_MIN || data >= (data + room) * NEARLY_FULL_RATIO;
+    (room >= 0.0 && is_low).then(|| {
         let (data, room) = (size(data as u64), size(room as u64));
         let problem = format!("volume almost full: its {data} of data can grow by only {room}");
-        finding(problem, FREE_SPACE)
+        finding(problem, FREE_SPACE).about_space()
     })
 }
 
@@ -62,15 +69,16 @@ fn check_quota(status: &pb::StatusResponse, has_shortage: bool) -> Option<Findin
                 "fix the member that reports the cause; if none does, run `quoratectl alarm disarm`",
             )
             .critical()
+            .about_space()
         }),
         _ if has_alarm => {
             let problem = "storage quota exceeded (alarm NOSPACE): writes are rejected";
-            Some(finding(problem, remedy).critical())
+            Some(finding(problem, remedy).critical().about_space())
         }
         share => {
             let percent = (share? * 100.0) as u64;
             let problem = format!("storage quota almost full: {percent}% used; writes are rejected at 100%");
-            Some(finding(problem, remedy))
+            Some(finding(problem, remedy).about_space())
         }
     }
 }
@@ -88,6 +96,12 @@ mod tests {
         };
         let findings = check(&status, &Metrics(metrics));
         findings.into_iter().map(|it| it.problem).collect()
+    }
+
+    #[test]
+    fn a_volume_that_other_files_fill_is_reported() {
+        let metrics = Metrics("quorate_disk_room_bytes 9000000");
+        assert!(check(&pb::StatusResponse::default(), &metrics)[0].is_about_space);
     }
 
     #[test]

@@ -101,7 +101,7 @@ pub(super) async fn run(context: &Context, volume_bytes: Option<u64>) -> Result<
 }
 
 async fn inspect(member: &Member, now: i64, volume_bytes: Option<u64>) -> InspectedMember {
-    let fetched = health::fetch_state(member).await;
+    let fetched = health::fetch_state(member, None).await;
     let (facts, findings) = match (&fetched, &member.client) {
         (Ok(state), Ok(client)) => {
             // Pass 0 as the cluster's commit index, so that no member is reported as lagging. A
@@ -111,7 +111,8 @@ async fn inspect(member: &Member, now: i64, volume_bytes: Option<u64>) -> Inspec
             let findings = diagnosis::diagnose_member(state, 0, now);
             (Some(Facts::fetch(client, state).await), findings)
         }
-        (Err(error), _) | (_, Err(error)) => (
+        (Err(error), _) => (None, vec![error.finding(member.id)]),
+        (_, Err(error)) => (
             None,
             vec![diagnosis::diagnose_unreachable(error, member.id)],
         ),

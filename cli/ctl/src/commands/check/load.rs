@@ -1,0 +1,183 @@
+//! Diagnoses harmful load: list storms, writes that will soon fill the store, and load shedding.
+
+use quorate_etcd_cli::table::size;
+
+use super::clients::{self, ClientUsage};
+use super::diagnosis::{Finding, MemberState, finding};
+use crate::prefixes::{PrefixReport, Ranking, Rates};
+
+/// Reads are a list storm if they scan this many keys, or return this many bytes, per second.
+const STORM_KEYS: f64 = 100_000.0;
+const STORM_BYTES: f64 = 20e6;
+/// These minimums exclude point reads and an occasional large list.
+const STORM_KEYS_PER_READ: f64 = 10.0;
+const STORM_READS: f64 = 1.0;
+
+/// Writes are reported if they would use up the remaining space within this time, which is twice
+/// the compaction interval of Kubernetes.
+const FULL_WITHIN_SECONDS: f64 = 600.0;
+
+/// Checks the requests that one member receives. `report` is `None` if the member has none.
+pub(super) fn check(state: &MemberState, report: Option<&PrefixReport>) -> Vec<Finding> {
+    let clients = clients::by_cpu_usage(&state.metrics());
+    let load = Ranking::new(report.as_slice(), u32::MAX);
+    let findings = [
+        check_lists(&load, &clients),
+        check_growth(state, &load, &clients),
+        check_rejections(&clients),
+    ];
+    findings.into_iter().flatten().collect()
+}
+
+fn check_lists(load: &Ranking<Rates>, clients: &[ClientUsage]) -> Option<Finding> {
+    let is_storm = |it: &&Rates| {
+        (it.read_keys >= STORM_KEYS || it.read_bytes >= STORM_BYTES)
+            && it.reads >= STORM_READS
+            && it.read_keys >= it.reads * STORM_KEYS_PER_READ
+    };
+    let candidates = load.prefixes.iter().map(|it| &it.usage);
+    let storm = candidates.chain([&load.total]).find(is_storm)?;
+    Some(finding(
+        format!(
+            "list storm: {:.0} reads/s scan {:.0} keys/s and return {}/s{}{}",
+            storm.reads,
+            storm.read_keys,
+            size(storm.read_bytes as u64),
+            blame_prefix(load, |it| it.read_keys),
+            blame_client(clients, |it| it.cpu),
+        ),
+        "make the client list once and then watch, or list a narrower range; `quoratectl top` \
+         shows all busy clients and prefixes",
+    ))
+}
+
+fn check_growth(
+    state: &MemberState,
+    load: &Ranking<Rates>,
+    clients: &[ClientUsage],
+) -> Option<Finding> {
+    let status = &state.status;
+    let quota = (status.db_size_quota > 0).then(|| (status.db_size_quota - status.db_size) as f64);
+    let room = quota
+        .into_iter()
+        .chain(state.disk_room())
+        .reduce(f64::min)?;
+    let rate = load.total.written_bytes;
+    // Other findings cover a store that is already full.
+    let is_filling = !state.rejects_writes() && room > 0.0 && room < rate * FULL_WITHIN_SECONDS;
+    is_filling.then(|| {
+        finding(
+            format!(
+                "rapid growth: the remaining {} will be full within {} min, at {}/s of writes{}{}",
+                size(room as u64),
+                (room / rate / 60.0).ceil(),
+                size(rate as u64),
+                blame_prefix(load, |it| it.written_bytes),
+                blame_client(clients, |it| it.received_bytes),
+            ),
+            "stop or slow down the writer, or limit its prefix with --prefix-quota-bytes; \
+             `quoratectl check space` shows whether compaction would free the space",
+        )
+    })
+}
+
+fn check_rejections(clients: &[ClientUsage]) -> Option<Finding> {
+    let rejected: f64 = clients.iter().map(|it| it.rejected).sum();
+    (rejected >= 1.0).then(|| {
+        let client = blame_client(clients, |it| it.rejected);
+        finding(
+            format!("overload: {rejected:.0} requests/s are rejected{client}"),
+            "reduce the client's concurrency, or spread clients over all members; \
+             `quoratectl top` shows all busy clients and prefixes",
+        )
+    })
+}
+
+/// Names the prefix that accounts for most of `measure`, if the user may see one.
+fn blame_prefix(load: &Ranking<Rates>, measure: fn(&Rates) -> f64) -> String {
+    let half = measure(&load.total) / 2.0;
+    let prefix = load.prefixes.iter().find(|it| measure(&it.usage) > half);
+    prefix.map_or_else(String::new, |it| {
+        format!(", mostly under {}", it.narrowed(measure).name)
+    })
+}
+
+fn blame_client(clients: &[ClientUsage], measure: fn(&ClientUsage) -> f64) -> String {
+    let client = clients
+        .iter()
+        .max_by(|a, b| measure(a).total_cmp(&measure(b)));
+    client.map_or_else(String::new, |it| {
+        format!("; the top client is {}", it.name())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::etcdserverpb as pb;
+
+    use super::*;
+    use crate::prefixes::tests::{Load, load_report};
+
+    fn problems(load: Load, metrics: &str) -> String {
+        let state = MemberState {
+            status: pb::StatusResponse {
+                db_size_quota: 1_000_000_000,
+                ..pb::StatusResponse::default()
+            },
+            metrics: Some(format!(
+                "quorate_client_processor_ratio{{user=\"ann\"}} 0.1\n{metrics}"
+            )),
+        };
+        let findings = check(&state, Some(&load_report("/jobs/", load)));
+        findings.into_iter().map(|it| it.problem).collect()
+    }
+
+    #[test]
+    fn a_list_storm_names_its_prefix_and_client() {
+        let reads = |reads, read_keys| {
+            problems(
+                Load {
+                    reads,
+                    read_keys,
+                    ..Load::default()
+                },
+                "",
+            )
+        };
+        assert_eq!(
+            reads(50, 500_000),
+            "list storm: 50 reads/s scan 500000 keys/s and return 0 B/s, mostly under /jobs/; the \
+             top client is user ann"
+        );
+        assert_eq!(reads(500_000, 500_000), "", "point reads");
+        assert_eq!(reads(50, 5_000), "", "small lists");
+    }
+
+    #[test]
+    fn growth_is_compared_with_the_quota_and_the_volume() {
+        let writes = |written_bytes, room: i64| {
+            let load = Load {
+                written_bytes,
+                ..Load::default()
+            };
+            problems(load, &format!("quorate_disk_room_bytes {room}"))
+        };
+        assert_eq!(writes(1_000_000, -1), "");
+        assert!(writes(5_000_000, -1).contains("1.0 GB will be full within 4 min"));
+        assert!(
+            writes(1_000_000, 90_000_000)
+                .contains("2 min, at 1.0 MB/s of writes, mostly under /jobs/")
+        );
+    }
+
+    #[test]
+    fn rejected_requests_are_reported() {
+        assert_eq!(
+            problems(
+                Load::default(),
+                "quorate_client_rejected_per_second{user=\"ann\"} 70"
+            ),
+            "overload: 70 requests/s are rejected; the top client is user ann"
+        );
+    }
+}
