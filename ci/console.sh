@@ -5,6 +5,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 source ci/browser.sh
+# The test of a hung disk delays fsync with strace.
+command -v strace >/dev/null || { apt-get update -qq && apt-get install -y -qq strace >/dev/null; }
 # As for the tests before: another choice of features would build half of all crates anew.
 cargo test-slow --quiet --no-run
 TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}/debug
@@ -21,4 +23,4 @@ diff --recursive "$fresh" js || {
     echo "the scripts in js are not those of src: run 'npm run build' in cli/ctl/src/console/page" >&2
     exit 1
 }
-timeout 300 node --test build/tests/
+timeout 480 node --test build/tests/

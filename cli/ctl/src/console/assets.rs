@@ -26,6 +26,11 @@ const STATIC_FILES: &[Asset] = &[
         "text/css",
         include_bytes!("page/console.css"),
     ),
+    (
+        "cluster.css",
+        "text/css",
+        include_bytes!("page/cluster.css"),
+    ),
     ("icon.svg", "image/svg+xml", include_bytes!("page/icon.svg")),
     (
         "kubernetes.json",
@@ -45,19 +50,26 @@ const SCRIPTS: &[Asset] = scripts! {
     "diff.js"
     "dom.js"
     "exchange.js"
+    "format.js"
     "keys.js"
     "keyview.js"
     "kubernetes.js"
     "leases.js"
     "live.js"
     "main.js"
+    "maintenance.js"
+    "members.js"
+    "overview.js"
     "permit.js"
     "plot.js"
     "state.js"
     "text.js"
+    "timeline.js"
     "tree.js"
     "treeview.js"
+    "usage.js"
     "value.js"
+    "widgets.js"
 };
 
 /// Returns the response for the static file at `path`, if there is one.

@@ -1,23 +1,22 @@
 //! The console's API for member status, metrics and maintenance operations.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
 
+use futures_util::future::join_all;
 use hyper::StatusCode;
-use quorate_net::client::{Client, ClientError};
+use quorate_net::client::{Client, ClientError, is_rejoining};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout_at};
 
+use super::members::{MEMBER_TIMEOUT, MemberClients};
+use super::overview::Overview;
 use super::response::{ApiError, Body, stream};
-
-/// Time limit for a member's status request, after which the member is shown as unresponsive.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A cache of gRPC clients, one for each member ID, filled by [`MemberClients::cluster_status`].
-#[derive(Debug, Default)]
-pub(crate) struct MemberClients(Mutex<HashMap<u64, Arc<Client>>>);
+use crate::commands::check::{
+    ClientUsage, Examination, Finding, StatusError, by_cpu_usage, examine, unix_now,
+};
+use crate::prefixes::{self, ROWS, Ranking, Rates, Space};
 
 /// The current members and alarms of the cluster.
 #[derive(Debug, Serialize)]
@@ -25,6 +24,9 @@ pub(crate) struct Cluster {
     id: String,
     members: Vec<Member>,
     alarms: Vec<Alarm>,
+    overview: Overview,
+    /// The sum over the members that report prefixes.
+    load: Ranking<Rates>,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -39,6 +41,23 @@ struct Member {
     pulse: Option<MetricTotals>,
     /// The reason why `status` is missing; otherwise empty.
     error: String,
+    is_denied: bool,
+    is_rejoining: bool,
+    findings: Vec<Finding>,
+    condition: Option<String>,
+    is_quorate: bool,
+    /// Quorate's own version. The one in `status` is that of the etcd API.
+    quorate_version: Option<String>,
+    disk_room: Option<f64>,
+    /// The age of the WAL fsync that is in progress.
+    pending_sync_seconds: Option<f64>,
+    uptime_seconds: Option<f64>,
+    leader_changes: Option<f64>,
+    /// The rejoins that this member has admitted as leader.
+    rejoins: Option<f64>,
+    clients: Vec<ClientUsage>,
+    reports_prefixes: bool,
+    prefix_error: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -76,95 +95,130 @@ struct MetricTotals {
     memory: f64,
 }
 
-impl MemberClients {
-    /// Returns the cached client for the member with the hexadecimal ID `id`.
-    pub(crate) fn client(&self, id: &str) -> Result<Arc<Client>, ApiError> {
-        let number = u64::from_str_radix(id, 16).unwrap_or_default();
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let message = "no connection to this member";
-        let client = known.get(&number).cloned();
-        client.ok_or_else(|| ApiError::new(StatusCode::BAD_GATEWAY, message))
-    }
+#[derive(Debug, Deserialize)]
+pub(crate) struct SpaceRequest {
+    member: String,
+}
 
-    /// Queries the status of all members concurrently. If one of the `--endpoints` belongs to a
-    /// member, that endpoint is used. Otherwise the member is contacted at its advertised client
-    /// URLs.
-    pub(crate) async fn cluster_status(&self, client: &Client) -> Result<Cluster, ApiError> {
-        let list = client.member_list(true).await?;
-        self.identify_endpoints(client).await;
-        let members = list
+#[derive(Debug, Serialize)]
+pub(crate) struct SpaceResponse {
+    summary: String,
+    #[serde(flatten)]
+    ranking: Ranking<Space>,
+}
+
+/// Examines all members concurrently, as `check health` does.
+pub(crate) async fn status(
+    client: &Arc<Client>,
+    clients: &MemberClients,
+) -> Result<Cluster, ApiError> {
+    let (list, responder) = clients.list(client).await?;
+    let members = join_all(list.members.iter().map(|it| clients.connect(client, it))).await;
+    let deadline = Instant::now() + MEMBER_TIMEOUT;
+    let (results, alarms) = tokio::join!(
+        examine(&members, Some(deadline)),
+        alarms(&responder, deadline)
+    );
+    let states = list.members.iter().zip(results.iter().map(|it| &it.state));
+    // A deposed leader may not know of its successor yet.
+    let leader = states
+        .clone()
+        .filter_map(|(member, state)| {
+            state
+                .as_ref()
+                .ok()
+                .filter(|it| it.status.leader == member.id)
+        })
+        .max_by_key(|it| it.status.raft_term);
+    let leader_id = leader.map_or(0, |it| it.status.leader);
+    clients.set_leader(leader_id);
+    let voters: Vec<_> = states
+        .filter(|it| !it.0.is_learner)
+        .map(|it| it.1)
+        .collect();
+    let loads: Vec<_> = results.iter().flat_map(|it| &it.load).flatten().collect();
+    Ok(Cluster {
+        id: format!("{:x}", list.header.map_or(0, |header| header.cluster_id)),
+        alarms,
+        overview: Overview::new(&voters, leader, unix_now()),
+        load: Ranking::new(&loads, ROWS),
+        members: list
             .members
             .iter()
-            .map(|member| self.member_status(client, member));
-        let mut members = futures_util::future::join_all(members).await;
-        members.sort_by(|a, b| a.name.cmp(&b.name));
-        let request = pb::AlarmRequest::default();
-        // Treat a failure as an empty list. A user without permission to list alarms still sees
-        // them in the `errors` of each member's status.
-        let alarms = client.alarm(request).await.map(|response| response.alarms);
-        let alarms = alarms.unwrap_or_default().into_iter().map(|alarm| Alarm {
-            member: format!("{:x}", alarm.member_id),
-            kind: alarm.alarm().as_str_name(),
-        });
-        Ok(Cluster {
-            id: format!("{:x}", list.header.map_or(0, |header| header.cluster_id)),
-            members,
-            alarms: alarms.collect(),
-        })
-    }
+            .zip(results)
+            .map(|(member, result)| Member::new(member, result, leader_id))
+            .collect(),
+    })
+}
 
-    /// Queries each of the `--endpoints` for its member ID, and caches a client for that endpoint
-    /// under the ID.
-    async fn identify_endpoints(&self, client: &Client) {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).len();
-        if known >= client.endpoints().len() {
-            return;
-        }
-        let found = client.endpoints().iter().map(async |endpoint| {
-            let client = client.with_endpoint(endpoint.clone()).ok()?;
-            let status = tokio::time::timeout(MEMBER_TIMEOUT, client.status()).await;
-            let id = status.ok()?.ok()?.header?.member_id;
-            Some((id, Arc::new(client)))
-        });
-        let found = futures_util::future::join_all(found).await;
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.extend(found.into_iter().flatten());
-    }
+/// Returns no alarms without a quorum or permission. The findings still report them.
+async fn alarms(client: &Client, deadline: Instant) -> Vec<Alarm> {
+    let Ok(Ok(response)) = timeout_at(deadline, client.alarm(pb::AlarmRequest::default())).await
+    else {
+        return Vec::new();
+    };
+    let alarms = response.alarms.into_iter().map(|alarm| Alarm {
+        member: format!("{:x}", alarm.member_id),
+        kind: alarm.alarm().as_str_name(),
+    });
+    alarms.collect()
+}
 
-    async fn member_status(&self, client: &Client, member: &pb::Member) -> Member {
-        let mut view = Member {
+/// Measures the largest prefixes, as `check space` does.
+pub(crate) async fn space(
+    clients: &MemberClients,
+    request: SpaceRequest,
+) -> Result<SpaceResponse, ApiError> {
+    let client = clients.client(&request.member)?;
+    let ranking = prefixes::fetch_space(&client, Vec::new(), ROWS).await;
+    let ranking = ranking.map_err(|reason| ApiError::new(StatusCode::BAD_GATEWAY, reason))?;
+    Ok(SpaceResponse {
+        summary: ranking.summary(),
+        ranking,
+    })
+}
+
+impl Member {
+    fn new(member: &pb::Member, result: Examination, leader: u64) -> Self {
+        let listed = Self {
             id: format!("{:x}", member.id),
             name: member.name.clone(),
             urls: member.client_urls.clone(),
             is_learner: member.is_learner,
-            ..Member::default()
+            is_leader: member.id == leader,
+            is_rejoining: is_rejoining(member),
+            findings: result.findings,
+            ..Self::default()
         };
-        let Some(client) = self.client_for_member(client, member) else {
-            view.error = "the member has not published a client URL yet".to_owned();
-            return view;
-        };
-        let both = async { tokio::join!(client.status(), client.metrics()) };
-        match tokio::time::timeout(MEMBER_TIMEOUT, both).await {
-            Ok((Ok(status), metrics)) => {
-                view.is_leader = status.leader == member.id;
-                view.status = Some(status.into());
-                view.pulse = metrics.ok().map(|body| MetricTotals::parse(&body));
+        let state = match result.state {
+            Ok(state) => state,
+            Err(StatusError::Unreachable(error)) => return Self { error, ..listed },
+            Err(StatusError::Denied) => {
+                return Self {
+                    error: "permission denied".to_owned(),
+                    is_denied: true,
+                    ..listed
+                };
             }
-            Ok((Err(error), _)) => view.error = error.to_string(),
-            Err(_) => view.error = "the status request timed out".to_owned(),
+        };
+        let metrics = state.metrics();
+        let value = |name| metrics.value(name, "");
+        Self {
+            pulse: state.metrics.as_deref().map(MetricTotals::parse),
+            condition: state.condition(),
+            is_quorate: value("quorate_log_last_index").is_some(),
+            quorate_version: metrics.label("quorate_build_info", "version"),
+            disk_room: state.disk_room(),
+            pending_sync_seconds: value("quorate_wal_sync_in_flight_seconds"),
+            uptime_seconds: value("process_start_time_seconds").map(|it| unix_now() as f64 - it),
+            leader_changes: value("etcd_server_leader_changes_seen_total"),
+            rejoins: value("quorate_rejoin_replacements_total"),
+            clients: by_cpu_usage(&metrics),
+            reports_prefixes: matches!(result.load, Some(Ok(_))),
+            prefix_error: result.load.and_then(Result::err),
+            status: Some(state.status.into()),
+            ..listed
         }
-        view
-    }
-
-    fn client_for_member(&self, client: &Client, member: &pb::Member) -> Option<Arc<Client>> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = known.get(&member.id) {
-            return Some(Arc::clone(client));
-        }
-        let urls = member.client_urls.iter().filter_map(|url| url.parse().ok());
-        let client = Arc::new(client.with_endpoints(urls.collect()).ok()?);
-        known.insert(member.id, Arc::clone(&client));
-        Some(client)
     }
 }
 

@@ -17,9 +17,11 @@ mod guard;
 mod import_export;
 mod keys;
 mod leases;
+mod members;
 #[cfg(test)]
 mod mock_kv;
 mod octets;
+mod overview;
 mod response;
 mod streams;
 
@@ -41,9 +43,10 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
-use cluster::{Maintenance, MemberClients};
+use cluster::Maintenance;
 use guard::Guard;
 use import_export::FileFormat;
+use members::MemberClients;
 use octets::Octets;
 use response::{ApiError, Body, error_response, json, with_content_type};
 
@@ -269,10 +272,12 @@ impl Console {
                 let user = Some(self.about.user.as_str()).filter(|user| !user.is_empty());
                 json(&access::auth_overview(client, user).await?)
             }
-            "cluster" => json(&self.members.cluster_status(client).await?),
+            "cluster" => json(&cluster::status(client, &self.members).await?),
+            "space" => json(&cluster::space(&self.members, parse_json(body)?).await?),
             "maintain" => {
                 let operation: Maintenance = parse_json(body)?;
-                json(&cluster::maintain(client, &self.members, operation).await?)
+                let client = self.members.leader_or(client);
+                json(&cluster::maintain(&client, &self.members, operation).await?)
             }
             _ => return Err(not_found()),
         })

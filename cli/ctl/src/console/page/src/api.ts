@@ -129,12 +129,76 @@ export interface Member {
   } | null;
   pulse: Pulse | null;
   error: string;
+  isDenied: boolean;
+  isRejoining: boolean;
+  findings: Finding[];
+  condition: string | null;
+  isQuorate: boolean;
+  quorateVersion: string | null;
+  diskRoom: number | null;
+  pendingSyncSeconds: number | null;
+  uptimeSeconds: number | null;
+  leaderChanges: number | null;
+  rejoins: number | null;
+  clients: ClientUsage[];
+  reportsPrefixes: boolean;
+  prefixError: string | null;
+}
+
+export interface Finding {
+  problem: string;
+  remedy: string;
+  isCritical: boolean;
+  isAboutSpace: boolean;
+}
+
+// The usage types have the field names of `top -w json` and `check space -w json`.
+export interface ClientUsage {
+  user: string;
+  address: string;
+  agent: string;
+  processor: number;
+  requests: number;
+  received_bytes: number;
+  sent_bytes: number;
+  rejected: number;
+}
+
+export interface Rates {
+  reads: number;
+  writes: number;
+  read_keys: number;
+  written_bytes: number;
+}
+
+export interface Space {
+  live_keys: number;
+  live_bytes: number;
+  history_bytes: number;
+}
+
+/** `prefix` is in Base64. */
+export type Prefix<T> = T & { name: string; prefix: string; subprefixes: Prefix<T>[] };
+
+export interface Ranking<T> {
+  prefixes: Prefix<T>[];
+  total: T;
+  restricted: boolean;
+  approximate: boolean;
 }
 
 export interface Cluster {
   id: string;
   members: Member[];
   alarms: { member: string; kind: string }[];
+  overview: {
+    service: "available" | "alarm" | "noQuorum" | "unknown";
+    voters: number;
+    quorum: number;
+    workingVoters: number;
+    backup: { lagSeconds: number | null; snapshotAgeSeconds: number | null; isFailing: boolean } | null;
+  };
+  load: Ranking<Rates>;
 }
 
 export type Maintenance =
@@ -156,6 +220,7 @@ interface Calls {
   revoke: [{ id: string }, null];
   access: [object, Access];
   cluster: [object, Cluster];
+  space: [{ member: string }, Ranking<Space> & { summary: string }];
   maintain: [Maintenance, null];
 }
 

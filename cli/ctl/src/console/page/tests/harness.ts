@@ -103,6 +103,7 @@ export interface Cluster {
   /** Flags of quoratectl that lead there. */
   flags: string[];
   ctl: (...args: string[]) => string;
+  members: ChildProcess[];
 }
 
 /** Members of its own, with the user `root` if there are users. */
@@ -148,7 +149,15 @@ export async function startCluster(setting: Setting, ...more: string[]): Promise
     run("auth", "enable");
     flags.push("--user=root:secret");
   }
-  return { flags, ctl: run };
+  return { flags, ctl: run, members };
+}
+
+/** Blocks every fsync of `member` until the returned process is killed. */
+export async function hangDisk(member: ChildProcess): Promise<ChildProcess> {
+  const args = `-f -o /dev/null -e trace=fsync,fdatasync -e inject=fsync,fdatasync:delay_enter=3600s -p ${member.pid}`;
+  const tracer = start("strace", args.split(" "));
+  await awaitLine(tracer, (line) => line.includes(" attached") || undefined);
+  return tracer;
 }
 
 /** A console for a cluster; gives its address. */

@@ -453,7 +453,7 @@ for (const setting of settings().filter(({ isTls }) => !isTls)) {
   test(`three members of ${setting.name} are shown, and another one leads when it is told to`, async () => {
     const cluster = await startCluster({ ...setting, members: 3 });
     const { page, check } = await openPage(`${await startConsole(cluster)}#cluster`);
-    await page.getByText("All 3 members are reachable").waitFor();
+    await page.getByText("3 of 3 voters working").waitFor();
     const rows = page.locator("table tr");
     const leaders = rows.filter({ hasText: "leader" });
     const heir = rows.filter({ has: page.getByRole("button", { name: "Make leader" }) }).first();
@@ -462,7 +462,7 @@ for (const setting of settings().filter(({ isTls }) => !isTls)) {
     await page.getByRole("button", { name: "Transfer leadership" }).click();
     await leaders
       .filter({ hasText: name })
-      .filter({ has: page.locator(".badge.good") })
+      .filter({ has: page.locator(".badge.accent") })
       .waitFor();
     check();
   });

@@ -1,0 +1,25 @@
+// Formats times and rates for the cluster page.
+import { size } from "./bytes.js";
+export function clock(timeMs) {
+    return new Date(timeMs).toLocaleTimeString("en-GB");
+}
+export function duration(seconds) {
+    if (seconds < 120)
+        return `${Math.max(0, Math.round(seconds))} s`;
+    if (seconds < 7200)
+        return `${Math.floor(seconds / 60)} min`;
+    return seconds < 172_800 ? `${Math.floor(seconds / 3600)} h` : `${Math.floor(seconds / 86_400)} days`;
+}
+const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 });
+export function compact(value) {
+    return value > 0 && value < 0.1 ? "<0.1" : COMPACT.format(value).replace("K", "k");
+}
+export function shortSize(bytes) {
+    return size(bytes).replace(/bytes?/, "B");
+}
+export function plural(count, noun) {
+    return `${count} ${noun}${count === 1 ? "" : "s"}`;
+}
+export function capitalized(text) {
+    return text.charAt(0).toUpperCase() + text.slice(1);
+}

@@ -1,0 +1,137 @@
+// The busiest clients, and the key prefixes with the most load and the most data.
+import { ask } from "./api.js";
+import { grouped } from "./bytes.js";
+import { button, h, keyText, quoted } from "./dom.js";
+import { capitalized, clock, compact, shortSize } from "./format.js";
+import { addressOf, state } from "./state.js";
+import { cells, note, panel, table } from "./widgets.js";
+const CLIENTS_MAX = 8;
+const SUMMED_FIELDS = ["processor", "requests", "received_bytes", "sent_bytes", "rejected"];
+export function clientsPanel(members) {
+    const rows = sumByClient(members)
+        .sort((a, b) => b.processor - a.processor)
+        .slice(0, CLIENTS_MAX)
+        .map((client) => {
+        const name = [
+            quoted(client.user ? `user ${client.user}` : client.address),
+            client.rejected > 0 && [" ", h("span", { class: "badge bad" }, `${compact(client.rejected)}/s rejected`)],
+            note(client.agent && [quoted(client.agent), " · "], quoted(client.members.join(", "))),
+        ];
+        const traffic = [client.received_bytes, client.sent_bytes].map(shortSize);
+        return h("tr", {}, cells(name, `${(100 * client.processor).toFixed(1)}%`, compact(client.requests), ...traffic));
+    });
+    const empty = members.some((member) => member.isQuorate)
+        ? "No recent requests."
+        : "Only Quorate's metrics report clients.";
+    const columns = ["Client", "CPU", "Requests", "Received", "Sent"];
+    return panel("Top clients", "per second, last minute", rows.length ? table("ranking", columns, rows) : muted(empty));
+}
+function sumByClient(members) {
+    const sums = new Map();
+    for (const { name, clients } of members) {
+        for (const client of clients) {
+            const id = JSON.stringify([client.user, client.address, client.agent]);
+            const before = sums.get(id);
+            const sum = { ...client, members: [...(before?.members ?? []), name] };
+            for (const field of SUMMED_FIELDS)
+                sum[field] += before?.[field] ?? 0;
+            sums.set(id, sum);
+        }
+    }
+    return [...sums.values()];
+}
+export function loadPanel({ members, load }) {
+    const missing = members.filter((member) => !member.reportsPrefixes).map((member) => member.name || member.id);
+    const body = [
+        ranking(load, ["Reads", "Keys read", "Writes", "Written"], "No recent reads or writes.", (row) => [
+            ...[row.reads, row.read_keys, row.writes].map(compact),
+            shortSize(row.written_bytes),
+        ]),
+        missing.length > 0 && note("Requests to ", quoted(missing.join(", ")), " are not included."),
+    ];
+    return panel("Busiest prefixes", "per second, last minute", missing.length < members.length ? body : unsupported(members));
+}
+/** A measurement scans the whole store, so it runs on request, and once when space runs short. */
+export class SpacePanel {
+    redraw;
+    /** Describes the largest prefix. */
+    summary = "";
+    result;
+    error = "";
+    isMeasuring = false;
+    wasShort = false;
+    constructor(redraw) {
+        this.redraw = redraw;
+    }
+    observe(members) {
+        const source = sourceOf(members);
+        if (!source)
+            return;
+        const isShort = members.some((member) => member.findings.some((finding) => finding.isAboutSpace));
+        if (isShort && !this.wasShort)
+            void this.measure(source);
+        this.wasShort = isShort;
+    }
+    draw(members) {
+        const source = sourceOf(members);
+        if (!source)
+            return panel("Largest prefixes", "", unsupported(members));
+        const { result, isMeasuring } = this;
+        const properties = { disabled: isMeasuring };
+        const start = button(isMeasuring ? "Measuring…" : "Measure", () => this.measure(source), properties);
+        return panel("Largest prefixes", [result && `as of ${clock(result.at)}`, start], this.error && h("p", { class: "notice bad" }, quoted(this.error)), result
+            ? ranking(result.space, ["Keys", "Live", "History"], "No keys.", (row) => [
+                grouped(row.live_keys),
+                shortSize(row.live_bytes),
+                shortSize(row.history_bytes),
+            ])
+            : muted("Not measured yet. Measuring scans all keys on one member."));
+    }
+    async measure(member) {
+        this.isMeasuring = true;
+        this.error = "";
+        this.redraw();
+        try {
+            const space = await ask("space", { member });
+            this.result = { at: Date.now(), space };
+            this.summary = `At ${clock(this.result.at)}, ${space.summary}`;
+        }
+        catch (error) {
+            this.error = capitalized(error.message);
+        }
+        this.isMeasuring = false;
+        this.redraw();
+    }
+}
+/** Prefers a follower for the scan. */
+function sourceOf(members) {
+    const able = members.filter((member) => member.reportsPrefixes);
+    return (able.find((member) => !member.isLeader && member.condition === "healthy") ?? able[0])?.id;
+}
+function ranking(data, columns, empty, values) {
+    const row = (prefix, kind) => h("tr", { class: kind }, cells(prefixName(prefix), ...values(prefix)));
+    const rows = data.prefixes.map((prefix) => [
+        row(prefix, ""),
+        prefix.subprefixes.map((child) => row(child, "nested")),
+    ]);
+    const total = h("tr", { class: "total" }, cells("Total", ...values(data.total)));
+    return [
+        rows.length || data.restricted ? table("ranking", ["Prefix", ...columns], [rows, total]) : muted(empty),
+        data.restricted && note("Only the prefixes that your user may read are listed."),
+        data.approximate && note("There are too many prefixes to count exactly, so the rows are lower bounds."),
+    ];
+}
+function prefixName({ prefix, name }) {
+    const key = atob(prefix);
+    if (!key)
+        return name;
+    const text = keyText(key, state.separator);
+    return key.endsWith(state.separator) ? h("a", { href: addressOf({ view: "keys", key }) }, text) : text;
+}
+function unsupported(members) {
+    const reason = members.find((member) => member.prefixError)?.prefixError ?? "no member responds";
+    return muted(quoted(`${capitalized(reason)}.`));
+}
+function muted(text) {
+    return h("p", { class: "muted" }, text);
+}

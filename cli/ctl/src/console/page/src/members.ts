@@ -1,0 +1,94 @@
+// The table of members, and the list of elections, failures and rejoins.
+import type { Member } from "./api.js";
+import { grouped, size } from "./bytes.js";
+import { button, type Child, h, quoted } from "./dom.js";
+import { capitalized, clock, compact, duration, plural } from "./format.js";
+import { transferLeadership } from "./maintenance.js";
+import { canChange } from "./state.js";
+import { faultOf, syncMs, type Timeline } from "./timeline.js";
+import { cells, meter, note, panel, type Tone, table } from "./widgets.js";
+
+const COLUMNS = ["Member", "Condition", "Version", "Database", "Disk room", "Raft lag", "WAL fsync", "Memory", ""];
+
+export function membersPanel(members: Member[], timeline: Timeline): HTMLElement {
+  const committed = Math.max(0, ...members.map((member) => member.status?.index ?? 0));
+  const term = members.find((member) => member.isLeader)?.status?.term;
+  const rows = members.map((member) => row(member, committed, timeline));
+  return panel("Members", term && `Term ${term}`, table("members", COLUMNS, rows));
+}
+
+function row(member: Member, committed: number, timeline: Timeline): HTMLElement {
+  const { status, pulse, diskRoom, uptimeSeconds } = member;
+  const name = [
+    h("b", { title: `ID ${member.id}` }, quoted(member.name || "(not started)")),
+    " ",
+    member.isLeader && h("span", { class: "badge accent" }, "leader"),
+    member.isLearner && h("span", { class: "badge" }, "learner"),
+    member.urls.map((url) => note(quoted(url))),
+  ];
+  const [label, tone] = conditionOf(member);
+  const condition = [
+    h("span", { class: `badge ${tone}` }, label),
+    uptimeSeconds !== null && note(`up ${duration(uptimeSeconds)}`),
+  ];
+  if (!status) {
+    const reason = h("td", { colspan: COLUMNS.length - 2, class: "muted" }, quoted(capitalized(member.error)));
+    return h("tr", {}, cells(name, condition), reason);
+  }
+  const sync = timeline.series(member.id, syncMs).at(-1)?.value;
+  const canLead = canChange() && !member.isLeader && !member.isLearner && !faultOf(member);
+  const quota = status.quota > 0 && [
+    h("span", { class: "muted" }, ` of ${size(status.quota)}`),
+    fullness(status.size / status.quota),
+  ];
+  return h(
+    "tr",
+    {},
+    cells(
+      name,
+      condition,
+      member.isQuorate
+        ? [`Quorate ${member.quorateVersion ?? ""}`, note(`etcd API ${status.version}`)]
+        : `etcd ${pulse ? "" : "API "}${status.version}`,
+      [size(status.size), quota, status.sizeInUse < 0.9 * status.size && note(`${size(status.sizeInUse)} in use`)],
+      diskRoom === null ? "–" : [size(diskRoom), fullness(status.size / (status.size + diskRoom))],
+      [grouped(Math.max(0, committed - status.applied)), note(`index ${grouped(status.applied)}`)],
+      !sync ? "–" : sync < 1000 ? `${compact(sync)} ms` : h("span", { class: "badge bad" }, duration(sync / 1000)),
+      pulse?.memory ? size(pulse.memory) : "–",
+      [
+        canLead && button("Make leader…", () => transferLeadership(member)),
+        h("a", { class: "button", href: `file/snapshot/${member.id}.db`, download: true }, "Snapshot"),
+      ],
+    ),
+  );
+}
+
+function conditionOf(member: Member): [string, Tone] {
+  const { findings } = member;
+  const tone = findings.some((finding) => finding.isCritical) ? "bad" : "warn";
+  return faultOf(member) ?? (findings.length ? [plural(findings.length, "problem"), tone] : ["healthy", "good"]);
+}
+
+function fullness(ratio: number): Child {
+  return meter(ratio, ratio >= 0.95 ? "bad" : ratio >= 0.8 ? "warn" : "");
+}
+
+export function eventsPanel(members: Member[], { events }: Timeline): HTMLElement {
+  const rows = events.map(({ at, isLate, member, text, tone }) =>
+    h(
+      "tr",
+      {},
+      cells(`${isLate ? "before " : ""}${clock(at)}`, quoted(member), h("span", { class: tone }, capitalized(text))),
+    ),
+  );
+  // The counters cover the time before the page was opened.
+  const oldest = members.toSorted((a, b) => (b.uptimeSeconds ?? -1) - (a.uptimeSeconds ?? -1))[0];
+  const rejoins = members.reduce((sum, member) => sum + (member.rejoins ?? 0), 0);
+  const totals = oldest?.uptimeSeconds != null && [
+    plural(oldest.leaderChanges ?? 0, "election"),
+    oldest.rejoins !== null && ` and ${plural(rejoins, "rejoin")}`,
+    ` seen in the last ${duration(oldest.uptimeSeconds)}`,
+  ];
+  const empty = h("p", { class: "muted" }, "No elections, failures or rejoins since this page was opened.");
+  return panel("Recent events", totals, rows.length ? table("events", ["Time", "Member", "Event"], rows) : empty);
+}
