@@ -84,11 +84,13 @@ imagePullSecrets:
 
 {{/*
 The port of /livez. Only the metrics port responds before the member has reached a quorum.
-The chart cannot add that listener if the user's own flags or configuration file replace it.
+The chart cannot add that listener if the user's own flags or configuration file replace it, and it
+cannot see the variables in a ConfigMap or Secret.
 */}}
 {{- define "quorate.livenessPort" -}}
 {{- $overrides := list .Values.command .Values.args .Values.extraEnvVars | toJson -}}
-{{- ternary (include "quorate.pages" .) "metrics" (regexMatch "(?i)(-|ETCD_)(listen.metrics.urls|config.file)" $overrides) -}}
+{{- $mayReplace := or .Values.extraEnvVarsCM .Values.extraEnvVarsSecret (regexMatch "(?i)(-|ETCD_)(listen.metrics.urls|config.file)" $overrides) -}}
+{{- ternary "metrics" (include "quorate.pages" .) (empty $mayReplace) -}}
 {{- end -}}
 
 {{- define "quorate.secret" -}}
