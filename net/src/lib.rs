@@ -45,6 +45,8 @@
 pub mod client;
 mod compat;
 #[doc(hidden)]
+pub mod diagnostics;
+#[doc(hidden)]
 pub mod grpc;
 #[doc(hidden)]
 pub mod half_close;

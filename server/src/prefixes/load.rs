@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 use prost::Message as _;
 use quorate_core::internal::ListedTxn;
 use quorate_core::mvcc::{Listing, is_in_order};
+use quorate_net::diagnostics::{Load, PrefixReport, PrefixRow};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 
 use super::grouping::{covering_prefix, shared_prefix};
-use super::messages::{Load, PrefixReport, PrefixRow};
 use super::tally::{Amount, RowFilter, Tally};
 
 /// A report covers the current and the previous period, like the metrics of the top clients.
@@ -161,7 +161,7 @@ impl PrefixLoad {
     fn record(&self, key: &[u8], range_end: &[u8], load: Load) {
         let one_in = (self.threshold.load(Ordering::Relaxed) / load.weight().max(1)).max(1);
         if is_sampled(one_in) {
-            self.add(covering_prefix(key, range_end), load.times(one_in));
+            self.add(covering_prefix(key, range_end), times(load, one_in));
         }
     }
 
@@ -225,15 +225,13 @@ fn is_sampled(one_in: u64) -> bool {
     (next >> 32) * one_in < 1 << 32
 }
 
-impl Load {
-    fn times(self, factor: u64) -> Self {
-        Self {
-            reads: self.reads * factor,
-            writes: self.writes * factor,
-            read_keys: self.read_keys * factor,
-            read_bytes: self.read_bytes * factor,
-            written_bytes: self.written_bytes * factor,
-        }
+fn times(load: Load, factor: u64) -> Load {
+    Load {
+        reads: load.reads * factor,
+        writes: load.writes * factor,
+        read_keys: load.read_keys * factor,
+        read_bytes: load.read_bytes * factor,
+        written_bytes: load.written_bytes * factor,
     }
 }
 

@@ -4,7 +4,6 @@
 
 mod grouping;
 mod load;
-pub(crate) mod messages;
 mod space;
 mod tally;
 

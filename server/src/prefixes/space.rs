@@ -2,8 +2,8 @@
 
 use quorate_core::internal::{VersionScan, VersionSize};
 use quorate_core::mvcc::View;
+use quorate_net::diagnostics::{PrefixReport, PrefixRow, Space};
 
-use super::messages::{PrefixReport, PrefixRow, Space};
 use super::tally::{Amount, RowFilter, Tally};
 
 /// Enough for exact sums of a dozen resources in a thousand namespaces, in a few megabytes.

@@ -6,8 +6,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use quorate_net::diagnostics::{PrefixReport, PrefixRow};
+
 use super::grouping::{KubernetesKey, levels};
-use super::messages::{PrefixReport, PrefixRow};
 
 /// A quantity that is attributed to prefixes.
 pub(super) trait Amount: Copy + Default {
@@ -111,7 +112,8 @@ fn row((prefix, sum): (&[u8], impl Amount)) -> PrefixRow {
 
 #[cfg(test)]
 mod tests {
-    use super::super::messages::Load;
+    use quorate_net::diagnostics::Load;
+
     use super::*;
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_core::auth::{Identity, Rules};
 use quorate_core::error::RequestError;
-use quorate_proto::read::Fields;
+use quorate_net::diagnostics::{PrefixLoadRequest, PrefixReport, PrefixSpaceRequest};
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
@@ -13,7 +13,6 @@ use super::caller::Caller;
 use super::kv::run_blocking;
 use super::{HandlerFuture, OrStatus as _, reject, serve_without_stub};
 use crate::event_loop::EventLoop;
-use crate::prefixes::messages::{PrefixLoadRequest, PrefixReport, PrefixSpaceRequest};
 use crate::prefixes::{RowFilter, SpaceScan};
 use crate::rpc::Rpc;
 
@@ -21,9 +20,6 @@ const ROWS_DEFAULT: usize = 20;
 /// These limits bound the size of a response, and the memory of a scan.
 const ROWS_MAX: usize = 1_000;
 const PREFIX_BYTES_MAX: usize = 512;
-
-impl Fields for PrefixLoadRequest {}
-impl Fields for PrefixSpaceRequest {}
 
 pub(super) fn route(event_loop: &EventLoop, request: http::Request<Body>) -> HandlerFuture {
     let caller = Caller::from_parts(event_loop, request.headers(), request.extensions());

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_net::diagnostics::{PrefixLoadRequest, PrefixReport, PrefixRow, PrefixSpaceRequest};
 use quorate_net::grpc::MessageCodec;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
@@ -11,13 +12,7 @@ use quorate_testkit::{Cluster, Member, assert_contains, http, wait_until};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use self::messages::{PrefixLoadRequest, PrefixReport, PrefixRow, PrefixSpaceRequest};
 use crate::auth::login;
-
-#[path = "../../src/prefixes/messages.rs"]
-mod messages;
-
-impl quorate_proto::read::Fields for PrefixReport {}
 
 async fn call(
     channel: Channel,

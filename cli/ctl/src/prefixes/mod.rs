@@ -2,7 +2,6 @@
 
 #[cfg(test)]
 pub(crate) mod tests;
-mod wire;
 
 use std::collections::BTreeMap;
 
@@ -10,11 +9,11 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use quorate_etcd_cli::table::{draw, size};
 use quorate_net::client::{Client, ClientError};
+use quorate_net::diagnostics::{PrefixLoadRequest, PrefixRow, PrefixSpaceRequest};
+pub(crate) use quorate_net::diagnostics::{PrefixReport, Space};
 use serde::Serialize;
 use tonic::Code;
 
-use self::wire::{PrefixLoadRequest, PrefixRow, PrefixSpaceRequest};
-pub(crate) use self::wire::{PrefixReport, Space};
 use crate::failure::describe_cause;
 
 /// More rows are requested than shown, so that sums across members are accurate.

@@ -1,6 +1,7 @@
 use expect_test::expect;
 
-pub(crate) use super::wire::Load;
+pub(crate) use quorate_net::diagnostics::Load;
+
 use super::*;
 
 /// Returns a report in which `prefix` has all the load of one second.

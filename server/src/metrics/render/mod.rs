@@ -55,6 +55,10 @@ impl Metrics {
             )
             .labels(&[("server_version", ETCD_VERSION)])
             .gauge(1.0);
+        out.metric("quorate_build_info")
+            .help("Always 1; the version label is Quorate's own version.")
+            .labels(&[("version", env!("CARGO_PKG_VERSION"))])
+            .gauge(1.0);
         if let Some(version) = &gauges.cluster_version {
             let version = version
                 .rsplit_once('.')

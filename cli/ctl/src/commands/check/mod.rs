@@ -55,7 +55,7 @@ pub(crate) enum Check {
     /// rollback steps
     Migration {
         /// The size of each member's data volume, if this command does not run on their hosts
-        #[arg(long)]
+        #[arg(long, value_parser = quorate_etcd_cli::units::parse_size)]
         volume_bytes: Option<u64>,
         #[command(flatten)]
         args: HiddenArgs,

@@ -69,6 +69,7 @@ for (const setting of settings().filter(({ isTls }) => !isTls)) {
 test("a member with a hung disk does not count toward the quorum", { skip }, async () => {
   const cluster = await startCluster({ ...quorate, members: 3 }, `--backup-dir=${folder()}`);
   const { shows, shot, close } = await open(cluster);
+  await shows("Members", /Quorate \d+\.\d+/);
   await shows("Backup", /Up to date.* ago/);
   const tracer = await hangDisk(cluster.members[2]!);
   await shows("What to do", /three · (Hung|Stalled) disk/);
