@@ -49,6 +49,7 @@ fn probes_use_the_client_port_if_the_user_configures_the_metrics_listener() {
         ),
         (variable("ETCD_LISTEN_METRICS_URLS", url), "client"),
         (variable("AWS_CONFIG_FILE", "aws.ini"), "metrics"),
+        (json!({"extraEnvVarsCM": "settings"}), "client"),
     ] {
         let release = Release::install(&values).unwrap();
         let container = &release.pod("StatefulSet")["containers"][0];
