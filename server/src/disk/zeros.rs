@@ -18,8 +18,9 @@ use std::os::unix::fs::FileExt;
 use crate::platform;
 use crate::vitals::Activity;
 
-/// The buffer for zero-filling. Its length is the size of each write.
-const ZEROS: &[u8] = &[0; 256 * 1024];
+/// The buffer for zero-filling. Its length is the size of each write. Larger writes create large
+/// folios in the page cache, and Linux then reports a whole folio as written for each WAL append.
+const ZEROS: &[u8] = &[0; BLOCK_BYTES as usize];
 
 /// The size of a file system block. If a write covers only part of a block, the kernel must first
 /// read the whole block from disk.
@@ -118,6 +119,23 @@ mod tests {
             0,
             "padding would extend the file"
         );
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn an_append_dirties_only_its_own_page() {
+        let written = || {
+            let io = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+            let bytes = io.lines().find_map(|it| it.strip_prefix("write_bytes: "));
+            bytes.unwrap().parse::<u64>().unwrap()
+        };
+        let file = tempfile::tempfile().unwrap();
+        let extended = WriteMode::InPlace.extend(&file, 0..1 << 20, &Activity::default());
+        extended.and_then(|()| file.sync_all()).unwrap();
+        let before = written();
+        write(&file, 0, b"entry", 0..1 << 20).unwrap();
+        // A page of data and one of metadata, at the largest page size.
+        assert!(written() - before <= 2 * (64 << 10));
     }
 
     #[test]
