@@ -69,7 +69,7 @@ func (c *controlPlane) measure(t *testing.T, phase func()) []figure {
 		// The buckets are too wide for percentiles.
 		{"Requests over 25 ms, %", 100 - 100*latency("bucket", `le="0.025"`)/requests},
 	}
-	t.Logf("%.5v", figures)
+	t.Log(figures)
 	return figures
 }
 

@@ -152,7 +152,7 @@ fn deliver(
             }
         }
     }
-    inbox.append(&mut inputs);
+    inbox.append_or_run_inline(&mut inputs);
 }
 
 async fn serve(

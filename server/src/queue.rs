@@ -9,7 +9,7 @@
 //! Waking a thread costs more than processing a small batch. Before the consumer sleeps, it
 //! therefore stores its *worker*, the object that processes batches, in the queue. A producer with
 //! a cheap batch can then take the worker out and run it inline, so only one thread has the worker
-//! at a time. Only event loops do this, and only while they hold no locks.
+//! at a time. A producer may do this only while it holds no locks.
 
 use std::fmt;
 use std::sync::PoisonError;

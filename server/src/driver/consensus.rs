@@ -10,8 +10,8 @@
 //! per batch. The consensus thread does no file or socket IO, and blocks only on its input queue
 //! (see the `host` module).
 //!
-//! While the consensus thread sleeps, an event loop (a thread that serves clients) can process its
-//! own requests by calling the `Node` directly. See the `inline` module.
+//! While the consensus thread sleeps, the IO, peer and WAL threads can process their own inputs by
+//! calling the `Node` directly. See the `inline` module.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -98,8 +98,15 @@ impl Worker for Consensus {
     }
 
     fn can_run_inline(&self, inputs: &[Input]) -> bool {
-        let is_busy = self.node.counts().is_compacting || self.node.has_apply_backlog();
-        InlinePolicy { is_busy }.allows(inputs)
+        let status = &self.published;
+        let policy = InlinePolicy {
+            is_busy: status.committed > status.applied
+                || self.node.has_apply_backlog()
+                || self.node.counts().is_compacting,
+            is_leader: status.leader == Some(self.state.member),
+            committed: status.committed,
+        };
+        policy.allows(inputs)
     }
 
     fn work(&mut self, inputs: &mut Vec<Input>) {
