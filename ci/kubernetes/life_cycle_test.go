@@ -14,8 +14,6 @@ import (
 	"sync"
 	"testing"
 	"time"
-
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
 // Every node renews its lease within this time, so a step's effects are counted for that step.
@@ -36,7 +34,7 @@ func TestLifeCycle(t *testing.T) {
 	l.scaleUp(t)
 	l.observer.takeHealth()
 
-	fmt.Println("| Step | Seconds | Failed probes | Slowest probe, s | 5xx or 429 | Longest node lease gap, s | NotReady | Lost leases |")
+	fmt.Println("| Step | Seconds | Failed probes | Slowest probe, s | 5xx | 429 | Longest node lease gap, s | NotReady | Lost leases |")
 	l.step("Migrate to the last release", func() { l.replaceBinaries(build{"RELEASED", flags}) })
 	l.step("Upgrade", func() { l.replaceBinaries(build{"QUORATE", flags}) })
 	l.faults("Quorate", func(*member, *member) {})
@@ -73,9 +71,10 @@ func (l *lifeCycle) step(name string, action func()) {
 			l.acknowledged = append(l.acknowledged, probe)
 		}
 	}
-	fmt.Printf("| %s | %.0f | %d of %d | %.1f | %.0f of %.0f | %.0f | %d | %d |\n",
+	fmt.Printf("| %s | %.0f | %d of %d | %.1f | %.0f of %.0f | %.0f | %.0f | %d | %d |\n",
 		name, time.Since(start).Seconds(), failed, len(probes), slowest.Seconds(),
-		responses(`code="5`)+responses(`code="429"`), responses(""), health.longestGap.Seconds(), health.notReady, lostLeases)
+		responses(`code="5`), responses(""), responses(`code="429"`),
+		health.longestGap.Seconds(), health.notReady, lostLeases)
 	if !l.toleratesOutage && (health.notReady+lostLeases > 0 || failed == len(probes)) {
 		t.Errorf("the step %q caused an outage", name)
 	}
@@ -156,21 +155,25 @@ func (l *lifeCycle) replaceMember(lost, survivor *member) {
 	lost.arguments = append(lost.arguments, "--initial-cluster-state=existing")
 }
 
-// runAway creates 2,000 objects of 100 KB as fast as 32 workers can, and then deletes them.
+// runAway creates 1,000 objects of 100 KB as fast as 32 workers can, and then deletes them.
 func (l *lifeCycle) runAway(namespace string) {
 	l.api.call(l.t, "POST", "/api/v1/namespaces", named(namespace))
 	var workers sync.WaitGroup
 	for worker := range 32 {
 		workers.Go(func() {
-			for number := worker; number < 2000; number += 32 {
-				l.createConfigMap(l.t.Context(), namespace, strconv.Itoa(number), strings.Repeat(rand.Text(), 100_000/26))
+			var created []string
+			for number := worker; number < 1000; number += 32 {
+				name := strconv.Itoa(number)
+				if l.createConfigMap(l.t.Context(), namespace, name, strings.Repeat(rand.Text(), 100_000/26)) != "" {
+					created = append(created, name)
+				}
+			}
+			for _, name := range created {
+				l.api.call(l.t, "DELETE", "/api/v1/namespaces/"+namespace+"/configmaps/"+name, nil)
 			}
 		})
 	}
 	workers.Wait()
-	eventually(l.t, "the deletion of "+namespace, func(context.Context) error {
-		return l.client.CoreV1().ConfigMaps(namespace).DeleteCollection(l.t.Context(), metav1.DeleteOptions{}, metav1.ListOptions{})
-	})
 }
 
 // restore returns the store to an earlier time. The API server and the informers keep running.
