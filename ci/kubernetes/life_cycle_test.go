@@ -23,6 +23,7 @@ type lifeCycle struct {
 	*controlPlane
 	t            *testing.T
 	acknowledged []probe
+	scraped      metrics // From the end of the last step, because a scrape blocks while the store is down.
 	// Whether a NotReady node or a lost controller lease is only reported. A lost object always fails.
 	toleratesOutage bool
 }
@@ -32,6 +33,7 @@ func TestLifeCycle(t *testing.T) {
 	flags := []string{"--auto-rejoin", "--backup-dir=" + backups}
 	l := &lifeCycle{t: t, controlPlane: startControlPlane(t, build{variable: "OLD_ETCD"})}
 	l.scaleUp(t)
+	l.scraped = l.scrape(t)
 	l.observer.takeHealth()
 
 	fmt.Println("| Step | Seconds | Failed probes | Slowest probe, s | 5xx | 429 | Longest node lease gap, s | NotReady | Lost leases |")
@@ -52,7 +54,7 @@ func TestLifeCycle(t *testing.T) {
 // step runs action under load, reports its effect on clients, and checks that no write is lost.
 func (l *lifeCycle) step(name string, action func()) {
 	t := l.t
-	before, start, lostLeases := l.scrape(t), time.Now(), 0
+	before, start, lostLeases := l.scraped, time.Now(), 0
 	probes := l.underLoad(t, func() {
 		action()
 		l.awaitHealthy(t)
@@ -61,6 +63,7 @@ func (l *lifeCycle) step(name string, action func()) {
 	})
 	lostLeases += l.restartControllers(t)
 	after, health := l.scrape(t), l.observer.takeHealth()
+	l.scraped = after
 	responses := func(label string) float64 { return after.increase(before, "apiserver_request_total", label) }
 	failed, slowest := 0, time.Duration(0)
 	for _, probe := range probes {
