@@ -38,8 +38,10 @@ impl Adaptive {
 
     /// Whether the leader understands fenced proposals and receipts.
     pub(super) fn has_adaptive_leader(&self, cx: &Context) -> bool {
-        let leader = cx.consensus.leader();
-        leader.is_some_and(|leader| self.monitor.is_adaptive(leader))
+        let (leader, term) = (cx.consensus.leader(), cx.consensus.term());
+        leader.is_some_and(|it| {
+            self.monitor.is_adaptive(it) && !self.monitor.may_be_downgraded(it, term)
+        })
     }
 }
 
@@ -56,6 +58,13 @@ impl Node {
             status: Availability::default(),
         });
         self.cx.consensus.enable_adaptive_availability();
+    }
+
+    pub(super) fn on_peer_disconnected(&mut self, peer: MemberId) {
+        self.reconfiguration.on_peer_disconnected(peer);
+        if let Some(adaptive) = &mut self.adaptive {
+            adaptive.monitor.on_disconnected(peer);
+        }
     }
 
     /// Starts an early election if `peer` is the leader.

@@ -205,6 +205,19 @@ fn followers_fall_back_when_their_leader_is_downgraded() {
 }
 
 #[test]
+fn no_write_is_dropped_if_a_member_leads_right_after_its_downgrade() {
+    let mut cluster = cluster(3);
+    cluster.assert_transfers(1, 3);
+    cluster.adaptive.clear();
+    cluster.restart(1);
+    cluster.run_for(TICK);
+    let (member, is_active) = (MemberId(1), false);
+    cluster.handle(2, Input::PeerActivity { member, is_active });
+    cluster.assert_transfers(3, 1);
+    cluster.assert_serves_quickly(2);
+}
+
+#[test]
 fn write_that_a_snapshot_may_include_is_not_retried() {
     let mut cluster = cluster(3);
     cluster.delays.extend([((1, 2), CUT), ((3, 2), CUT)]);
