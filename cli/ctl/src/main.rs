@@ -15,6 +15,7 @@ mod commands;
 mod console;
 mod failure;
 mod globals;
+mod health;
 mod json;
 mod output;
 mod password;

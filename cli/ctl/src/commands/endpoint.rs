@@ -14,6 +14,7 @@ use tonic::Code;
 use super::{HiddenArgs, alarm};
 use crate::failure::{Failure, describe_error, print_stderr};
 use crate::globals::{CallTimeout, Context, Session, parse_int_flag};
+pub(super) use crate::health::endpoint_name as name;
 use crate::output::{HashKv, Health, Output, Status};
 use crate::range::key_request;
 
@@ -73,10 +74,6 @@ pub(super) async fn clients(session: &Session, cluster: bool) -> Result<Vec<Clie
     };
     let client = |endpoint| Ok(session.client.with_endpoint(endpoint)?);
     endpoints.into_iter().map(client).collect()
-}
-
-pub(super) fn name(client: &Client) -> String {
-    client.endpoints()[0].to_string()
 }
 
 /// Checks all endpoints concurrently and prints the results in order of completion.

@@ -4,9 +4,9 @@ use futures_util::future::join_all;
 use quorate_etcd_cli::table::{draw, size};
 use serde::Serialize;
 
-use super::check::{ClientUsage, Metrics, by_cpu_usage, members};
 use crate::failure::{Failure, describe_cause, print_stderr};
 use crate::globals::{CallTimeout, Context};
+use crate::health::{ClientUsage, Metrics, by_cpu_usage, members};
 use crate::prefixes::{self, ROWS, Ranking, Rates};
 
 const COLUMNS: &[&str] = &[

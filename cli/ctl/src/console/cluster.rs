@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use super::members::{MEMBER_TIMEOUT, MemberClients};
 use super::overview::Overview;
 use super::response::{ApiError, Body, stream};
-use crate::commands::check::{
+use crate::health::{
     ClientUsage, Examination, Finding, StatusError, by_cpu_usage, examine, unix_now,
 };
 use crate::prefixes::{self, ROWS, Ranking, Rates, Space};

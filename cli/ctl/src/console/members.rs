@@ -13,8 +13,8 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::time::{sleep, timeout};
 
 use super::response::ApiError;
-use crate::commands::check::{Member, client_for_member};
 use crate::failure::describe_cause;
+use crate::health::{Member, client_for_member};
 
 /// Time limit for a request to a member, after which the member is shown as unreachable.
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);

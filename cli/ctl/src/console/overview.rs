@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::commands::check::{MemberState, StatusError};
+use crate::health::{MemberState, StatusError};
 
 /// A member whose fsync has run for this long stores nothing, even if it reports no condition.
 const HUNG_FSYNC_SECONDS: f64 = 5.0;

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
 
-use super::diagnosis::{Finding, finding};
+use crate::health::diagnosis::{Finding, finding};
 
 /// Members disagree briefly during an election or a change, so a disagreement must last this many
 /// rounds.

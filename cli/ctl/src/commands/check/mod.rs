@@ -7,18 +7,12 @@
 //! defragment, and print PASS or FAIL.
 
 mod agreement;
-mod clients;
 mod datascale;
-mod diagnosis;
 mod health;
-mod load;
-mod metrics;
 mod migration;
 mod perf;
 mod prefix_space;
 mod progress;
-mod repair;
-mod space;
 mod writers;
 
 use std::ffi::OsString;
@@ -30,10 +24,6 @@ use quorate_etcd_cli::go::quote::quote;
 use quorate_net::client::ClientError;
 use quorate_proto::etcdserverpb as pb;
 
-pub(crate) use self::clients::{ClientUsage, by_cpu_usage};
-pub(crate) use self::diagnosis::{Finding, MemberState, StatusError};
-pub(crate) use self::health::{Examination, Member, client_for_member, examine, members, unix_now};
-pub(super) use self::metrics::Metrics;
 use super::{HiddenArgs, endpoint};
 use crate::cobra::NAME;
 use crate::failure::{Exit, Failure};

@@ -10,7 +10,7 @@ use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
 use serde::Deserialize;
 
-use super::super::diagnosis::MemberState;
+use crate::health::diagnosis::MemberState;
 
 /// The information collected from a reachable member.
 #[derive(Debug, Default)]

@@ -24,10 +24,10 @@ mod volume;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use super::diagnosis::{self, Finding};
-use super::health::{self, Member};
 use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context};
+use crate::health::diagnosis::{self, Finding};
+use crate::health::{self, Member};
 use facts::Facts;
 use obstacles::Obstacle;
 use plan::{Planner, Step};

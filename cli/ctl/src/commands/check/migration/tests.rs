@@ -4,7 +4,7 @@ use expect_test::{Expect, expect};
 use quorate_proto::etcdserverpb as pb;
 
 use super::*;
-use crate::commands::check::diagnosis::MemberState;
+use crate::health::diagnosis::MemberState;
 
 /// Builds a reachable etcd member of a cluster whose leader is member 1.
 fn member(id: u64, version: &str, flags: &str) -> InspectedMember {

@@ -41,7 +41,7 @@ const BACKUP_SECONDS_MAX: f64 = 60.0;
 
 /// A problem is reported when a member uses this fraction of its storage quota, of the data that
 /// its volume can hold, or of its file descriptor limit.
-pub(super) const NEARLY_FULL_RATIO: f64 = 0.8;
+pub(crate) const NEARLY_FULL_RATIO: f64 = 0.8;
 
 /// The status and metrics fetched from one member.
 #[derive(Debug)]
@@ -89,7 +89,7 @@ pub(crate) enum StatusError {
 }
 
 impl StatusError {
-    pub(super) fn finding(&self, id: u64) -> Finding {
+    pub(crate) fn finding(&self, id: u64) -> Finding {
         match self {
             Self::Unreachable(reason) => diagnose_unreachable(reason, id),
             Self::Denied => finding(
@@ -105,23 +105,23 @@ impl StatusError {
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Finding {
-    pub(super) problem: String,
-    pub(super) remedy: String,
+    pub(crate) problem: String,
+    pub(crate) remedy: String,
     /// Whether client requests are failing, or would fail if one more member stopped.
-    pub(super) is_critical: bool,
+    pub(crate) is_critical: bool,
     /// Whether the size of the data is a cause, so that the largest prefix is worth a scan.
-    pub(super) is_about_space: bool,
+    pub(crate) is_about_space: bool,
 }
 
 impl Finding {
-    pub(super) fn about_space(self) -> Self {
+    pub(crate) fn about_space(self) -> Self {
         Self {
             is_about_space: true,
             ..self
         }
     }
 
-    pub(super) fn critical(self) -> Self {
+    pub(crate) fn critical(self) -> Self {
         Self {
             is_critical: true,
             ..self
@@ -129,7 +129,7 @@ impl Finding {
     }
 }
 
-pub(super) fn finding(problem: impl Into<String>, remedy: impl Into<String>) -> Finding {
+pub(crate) fn finding(problem: impl Into<String>, remedy: impl Into<String>) -> Finding {
     Finding {
         problem: problem.into(),
         remedy: remedy.into(),
@@ -140,7 +140,7 @@ pub(super) fn finding(problem: impl Into<String>, remedy: impl Into<String>) -> 
 
 /// Returns the finding for an unreachable member. The remedy depends on whether `error` mentions a
 /// certificate.
-pub(super) fn diagnose_unreachable(error: &str, id: u64) -> Finding {
+pub(crate) fn diagnose_unreachable(error: &str, id: u64) -> Finding {
     let remedy = if error.to_lowercase().contains("certificate") {
         "check the issuer, host names and expiry date of the client and server certificates \
          (`openssl x509 -noout -text -in FILE`)"
@@ -156,7 +156,7 @@ pub(super) fn diagnose_unreachable(error: &str, id: u64) -> Finding {
 
 /// Returns all problems of a member, most severe first. `committed` is the cluster's commit index,
 /// and `now` is the Unix time in seconds.
-pub(super) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> Vec<Finding> {
+pub(crate) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> Vec<Finding> {
     let (status, metrics) = (&state.status, state.metrics());
     let mut findings = Vec::from_iter(check_condition(state));
     if status.leader == 0 {
