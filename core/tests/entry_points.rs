@@ -21,6 +21,14 @@ use tokens::{
 /// The entry points that only the server uses, with the reason.
 const EXCEPTIONS: &[(&str, &[&str])] = &[
     (
+        "They only report sizes for `check space`, and decide nothing.",
+        &[
+            "VersionScan::new",
+            "VersionScan::revision",
+            "VersionScan::step",
+        ],
+    ),
+    (
         "These manage a memory mapping, and a simulated file is a buffer.",
         &["Content::new", "Content::release", "Content::with_prefetch"],
     ),
