@@ -281,8 +281,10 @@ impl Pods {
     /// because the chart's `logLevel` value may suppress that line.
     fn wait_until_ready(&mut self, container: &Value, ordinal: u64) {
         let probes = ["readinessProbe", "startupProbe"].map(|it| &container[it]["httpGet"]);
-        let probe = probes.into_iter().find(|probe| probe["path"] == "/readyz");
-        self.wait_for_probe(container, probe.unwrap(), ordinal);
+        // With a custom readiness probe, use the startup probe's port.
+        let mut probe = probes.into_iter().find(|it| !it.is_null()).unwrap().clone();
+        probe["path"] = "/readyz".into();
+        self.wait_for_probe(container, &probe, ordinal);
     }
 
     /// Waits until the `httpGet` action `probe` succeeds.
