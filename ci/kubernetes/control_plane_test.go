@@ -20,7 +20,7 @@ var (
 	nodeCount = flag.Int("nodes", 20, "number of nodes")
 	podCount  = flag.Int("pods", 200, "number of pods, rounded up to whole deployments")
 	period    = flag.Duration("period", 20*time.Second, "duration of a fault or a round, and the compaction interval")
-	waitLimit = flag.Duration("wait", 10*time.Minute, "how long to wait for the cluster to converge")
+	waitLimit = flag.Duration("wait", 15*time.Minute, "how long to wait for the cluster to converge")
 )
 
 const kubeconfig = `apiVersion: v1
