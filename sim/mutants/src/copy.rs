@@ -13,8 +13,6 @@ use serde_json::Value;
 use crate::find::Mutant;
 use crate::io::{error_on, files_in, read, write};
 
-/// The crates needed to build the simulator.
-const CRATES: &[&str] = &["proto", "core", "sim"];
 /// The file that maps mutant names to their numbers in the most recent build.
 const NUMBERS_FILE: &str = "numbers.json";
 /// The file that lists the mutants (injected code changes) that caused compile errors. It is a JSON
@@ -44,7 +42,7 @@ impl SourceCopy {
         Ok(Self { root, directory })
     }
 
-    /// Copies the simulator's sources, except for the files in `skipped` (relative to `core/src`).
+    /// Copies the workspace's crates, except for the files in `skipped` (relative to `core/src`).
     fn refresh(&self, skipped: &BTreeSet<PathBuf>) -> Result<(), String> {
         let Self { root, directory } = self;
         let core_src = root.join("core/src");
@@ -52,19 +50,13 @@ impl SourceCopy {
             let file = path.strip_prefix(&core_src);
             file.is_ok_and(|file| skipped.contains(file))
         };
-        for name in CRATES {
+        let manifest = read(&root.join("Cargo.toml"))?;
+        // Cargo also reads the manifests of optional and test-only dependencies.
+        for name in &members(&manifest).ok_or("Cargo.toml lists no workspace members")? {
             mirror(&root.join(name), &directory.join(name), is_skipped)?;
         }
         copy_file(&root.join("Cargo.lock"), &directory.join("Cargo.lock"))?;
-        let manifest = read(&root.join("Cargo.toml"))?;
-        let members = format!("members = {CRATES:?}");
-        let trimmed = manifest.lines().map(|line| match line.split_once(' ') {
-            Some(("members", _)) => members.as_str(),
-            Some(("default-members", _)) => "",
-            _ => line,
-        });
-        let trimmed = trimmed.collect::<Vec<_>>().join("\n");
-        write(&directory.join("Cargo.toml"), &trimmed)
+        write(&directory.join("Cargo.toml"), &manifest)
     }
 
     /// Inserts the mutants (small code changes) into the source code, builds the simulator and
@@ -183,6 +175,13 @@ impl SourceCopy {
     }
 }
 
+/// Returns the directories of a workspace's crates.
+fn members(manifest: &str) -> Option<Vec<String>> {
+    let manifest: toml::Table = toml::from_str(manifest).ok()?;
+    let members = manifest.get("workspace")?.get("members")?;
+    members.clone().try_into().ok()
+}
+
 /// Finds the mutants (deliberate code changes) in the source lines that a compiler error quotes,
 /// and returns their numbers.
 fn mutants_in_error(message: &Value) -> Vec<u32> {
@@ -263,6 +262,21 @@ mod tests {
         let switch = SWITCH.strip_prefix("crate::museum::").unwrap();
         let module = read(&copy.directory.join("core/src/museum/mutants.rs")).unwrap();
         assert!(module.contains(&format!("pub fn {switch}")));
+    }
+
+    #[test]
+    fn cargo_finds_every_crate_in_the_copy() {
+        let directory = tempfile::tempdir().unwrap();
+        let copy = SourceCopy {
+            root: crate::WORKSPACE.into(),
+            directory: directory.path().to_owned(),
+        };
+        copy.refresh(&BTreeSet::new()).unwrap();
+        let mut cargo = Command::new(env!("CARGO"));
+        cargo.args(["metadata", "--offline", "--no-deps", "--format-version=1"]);
+        let output = cargo.current_dir(&directory).output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{stderr}");
     }
 
     #[test]

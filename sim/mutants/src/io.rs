@@ -29,12 +29,14 @@ pub(crate) fn write(path: &Path, content: impl AsRef<[u8]>) -> Result<(), String
 }
 
 /// Returns the files in `directory` and its subdirectories, as sorted paths relative to it.
+/// Build directories are left out.
 pub(crate) fn files_in(directory: &Path) -> Result<Vec<PathBuf>, String> {
     let entries = fs::read_dir(directory).map_err(error_on(directory))?;
     let mut files = Vec::new();
     for entry in entries.flatten() {
         let name = PathBuf::from(entry.file_name());
         match entry.path().is_dir() {
+            true if name.ends_with("target") || name.ends_with("node_modules") => {}
             true => files.extend(files_in(&entry.path())?.iter().map(|it| name.join(it))),
             false => files.push(name),
         }
