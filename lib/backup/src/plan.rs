@@ -51,6 +51,9 @@ pub struct Plan {
     next: Option<Option<Object>>,
     /// The index of the last Raft entry that has been selected for replay so far.
     index: u64,
+    /// The term of the entry before those that were last selected, according to their segment.
+    /// Zero if unknown.
+    pub(crate) previous_term: u64,
     /// Whether the restore has already seen an entry that is newer than the requested restore time.
     is_past_point: bool,
     is_done: bool,
@@ -112,6 +115,11 @@ pub enum RestoreError {
          {complete} or --revision {revision}"
     )]
     Incomplete { complete: Moment, revision: i64 },
+    #[error(
+        "two clusters with the same ID wrote to this timeline, and their logs differ at Raft index \
+         {index}; choose another --timeline, or use --revision {revision} or lower"
+    )]
+    Diverged { index: u64, revision: i64 },
 }
 
 /// The backup that a [`Plan`] restores from. It is one timeline: the snapshots and entries that
@@ -141,6 +149,7 @@ impl Plan {
             complete: timeline.complete,
             next: timeline.next.map(|next| next.images.first().cloned()),
             index: recipe.image.last(),
+            previous_term: 0,
             is_past_point: false,
             is_done: false,
             recipe,
@@ -157,10 +166,13 @@ impl Plan {
         let Kind::Segment { first, last } = object.kind else {
             return Err(Damaged::new(&object.path, "it is not a segment").into());
         };
-        let (mut segment, windows) = Segment::read_all(&object.path, content, first, last)?;
+        let (mut segment, extension) = Segment::read_all(&object.path, content, first, last)?;
         if segment.cluster != self.cluster {
             return Err(Damaged::new(&object.path, "it belongs to another cluster").into());
         }
+        let overlap = segment.entries.iter().find(|it| it.index == self.index);
+        self.previous_term = overlap.map_or(extension.previous_term, |it| it.term);
+        let windows = extension.windows;
         segment.entries.retain(|entry| entry.index > self.index);
         if let RestorePoint::Moment(time) = self.point {
             let count = self.count_until(time, object, &segment, &windows)?;

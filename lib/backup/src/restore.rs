@@ -25,6 +25,8 @@ pub struct Restore {
     plan: Plan,
     replay: Replay,
     time: Moment,
+    /// The term of the last applied entry, or zero if unknown.
+    term: u64,
     /// The number of the plan's segments that have been replayed.
     segments: usize,
 }
@@ -73,6 +75,7 @@ impl Restore {
         }
         let mut restore = Self {
             time: image.time,
+            term: replay.contents().term.0,
             plan,
             replay,
             segments: 0,
@@ -99,8 +102,8 @@ impl Restore {
     /// Replays the next segment, up to the restore point.
     ///
     /// # Errors
-    /// Fails if the segment is damaged, or if its timestamps cannot determine which entries precede
-    /// the requested time.
+    /// Fails if the segment is damaged or continues another Raft log, or if its timestamps cannot
+    /// determine which entries precede the requested time.
     ///
     /// # Panics
     /// Panics if the plan has no more segments.
@@ -128,10 +131,18 @@ impl Restore {
     fn replay_segment(&mut self, segment: &Segment) -> Result<(), RestoreError> {
         let object = &self.plan.recipe.segments[self.segments];
         self.segments += 1;
+        let mut previous_term = self.plan.previous_term;
         for entry in &segment.entries {
             if self.has_reached_revision() {
                 break;
             }
+            // Raft's log matching rule. Clones can share a timeline if a head was lost or damaged.
+            let is_known = previous_term != 0 && self.term != 0;
+            if entry.term < self.term || is_known && previous_term != self.term {
+                let (index, revision) = (self.replay.index().0, self.replay.revision().0);
+                return Err(RestoreError::Diverged { index, revision });
+            }
+            (self.term, previous_term) = (entry.term, entry.term);
             let applied = self.replay.apply(entry);
             applied.map_err(|error| damaged(object, error))?;
             let time = segment.time_of(entry.index).unwrap_or(object.time);

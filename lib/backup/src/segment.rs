@@ -2,8 +2,9 @@
 //! times at which they were applied.
 //!
 //! A segment is a protobuf message, [`Segment`], whose entries are etcd's `raftpb.Entry`. Protobuf
-//! field 5 of the message lists the index ranges in which the timestamps are imprecise. A SHA-256
-//! checksum follows the message, as in a file from `etcdctl snapshot save`.
+//! field 5 of the message lists the index ranges in which the timestamps are imprecise, and field
+//! 6 has the term of the preceding entry. A SHA-256 checksum follows the message, as in a file from
+//! `etcdctl snapshot save`.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -72,9 +73,13 @@ impl UncertaintyWindow {
 /// writes nor reads these fields. They are encoded in the same protobuf message as the fields of
 /// [`Segment`].
 #[derive(Clone, PartialEq, prost::Message)]
-struct Extension {
+pub(crate) struct Extension {
     #[prost(message, repeated, tag = "5")]
-    windows: Vec<UncertaintyWindow>,
+    pub(crate) windows: Vec<UncertaintyWindow>,
+    /// The term of the entry before the first one. It is zero in a leader's first segment, and in
+    /// segments from Quorate 0.1.1.
+    #[prost(uint64, tag = "6")]
+    pub(crate) previous_term: u64,
 }
 
 /// The error for a backup object that is corrupt or does not match its name.
@@ -111,7 +116,7 @@ impl Segment {
         bytes: Bytes,
         first: u64,
         last: u64,
-    ) -> Result<(Self, Vec<UncertaintyWindow>), Damaged> {
+    ) -> Result<(Self, Extension), Damaged> {
         let content = checked_content(path, &bytes)?;
         let damaged = |error: prost::DecodeError| Damaged::new(path, error.to_string());
         let extension = Extension::decode(content.clone()).map_err(damaged)?;
@@ -123,7 +128,7 @@ impl Segment {
                 "its entries do not match the index range in its name",
             ));
         }
-        Ok((segment, extension.windows))
+        Ok((segment, extension))
     }
 
     /// Returns an upper bound on the time at which the entry at `index` was applied. The bound is
@@ -166,9 +171,19 @@ pub struct Builder {
     marks: Vec<Mark>,
     windows: Vec<UncertaintyWindow>,
     range: Option<(u64, u64)>,
+    previous_term: u64,
+    last_term: u64,
 }
 
 impl Builder {
+    /// Returns an empty builder for the entries that follow this segment.
+    pub(crate) fn successor(&self) -> Self {
+        Self {
+            previous_term: self.last_term,
+            ..Self::default()
+        }
+    }
+
     /// Appends an entry.
     ///
     /// # Panics
@@ -182,6 +197,7 @@ impl Builder {
             None => entry.index,
         };
         self.range = Some((first, entry.index));
+        self.last_term = entry.term;
         prost::encoding::message::encode(ENTRIES_TAG, entry, &mut self.entries);
     }
 
@@ -236,8 +252,10 @@ impl Builder {
             marks: self.marks.clone(),
             entries: Vec::new(),
         };
-        let windows = self.windows.clone();
-        let extension = Extension { windows };
+        let extension = Extension {
+            windows: self.windows.clone(),
+            previous_term: self.previous_term,
+        };
         let length = header.encoded_len() + extension.encoded_len() + self.entries.len();
         let mut bytes = Vec::with_capacity(length + DIGEST_BYTES);
         header

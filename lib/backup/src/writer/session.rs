@@ -337,8 +337,8 @@ impl Session {
     }
 
     fn on_uploaded(&mut self, context: &Context) {
-        let segment = std::mem::take(&mut self.segment);
-        self.snapshots.on_segment(segment.bytes() as u64);
+        self.snapshots.on_segment(self.segment.bytes() as u64);
+        self.segment = self.segment.successor();
         self.head.end = self.next_index - 1;
         self.uploads += 1;
         let is_busy = context.timestamps.applied() > self.head.end;

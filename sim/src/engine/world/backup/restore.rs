@@ -79,11 +79,18 @@ impl Listing {
         let store = backups.store.borrow();
         let is_damaged = |path: &str| store.objects.get(path).is_some_and(|it| it.is_damaged);
         let request = format!("the restore of {point:?} from timeline {}", plan.timeline);
+        let head = format!("/heads/{}.", plan.timeline);
+        let may_be_shared =
+            backups.sites.len() > 1 && store.tampered.iter().any(|it| it.contains(&head));
         let state = match replay(&store, plan.clone()) {
             Ok(state) => state,
             Err(RestoreError::Damaged(error)) if !is_damaged(&error.path) => {
                 let evidence =
                     format!("{request} failed, although no fault hit the object: {error}");
+                return violation(Symptom::FailedRestore, evidence);
+            }
+            Err(error @ RestoreError::Diverged { .. }) if !may_be_shared => {
+                let evidence = format!("{request} failed, although fencing was intact: {error}");
                 return violation(Symptom::FailedRestore, evidence);
             }
             Err(error) => return Ok(Err(error)),

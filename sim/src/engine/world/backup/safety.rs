@@ -59,7 +59,9 @@ fn check_listing(backups: &mut Backups, listing: &Listing, summary: &Summary) ->
     for revision in [earliest.0, between, latest.0] {
         let point = RestorePoint::Revision(revision);
         match listing.restore(backups, point, Some(name))? {
-            Ok(_) | Err(RestoreError::Damaged(_)) => backups.journal.pass("backup.offered"),
+            Ok(_) | Err(RestoreError::Damaged(_) | RestoreError::Diverged { .. }) => {
+                backups.journal.pass("backup.offered")
+            }
             Err(RestoreError::NoRecipe(NoRecipe::TooNew { revision: end, .. }))
                 if newest
                     .as_ref()
