@@ -222,3 +222,21 @@ fn stale_leader_does_not_renew_leases() {
     cluster.nodes.extend(others);
     assert_eq!(cluster.response(late), Err(RequestError::NotLeader));
 }
+
+#[test]
+fn lease_that_expires_during_a_corrupt_alarm_is_revoked_when_the_alarm_ends() {
+    use pb::alarm_request::AlarmAction;
+    let alarm = |action: AlarmAction| pb::AlarmRequest {
+        action: action.into(),
+        member_id: 1,
+        alarm: pb::AlarmType::Corrupt.into(),
+    };
+    let mut cluster = Cluster::new(1);
+    cluster.grant(1, 7, 3);
+    cluster.apply(1, |it| it.alarm = Some(alarm(AlarmAction::Activate)));
+    cluster.run_for(Duration::from_secs(4));
+    assert_eq!(cluster.lease_count(1), 1);
+    cluster.apply(1, |it| it.alarm = Some(alarm(AlarmAction::Deactivate)));
+    cluster.run_for(Duration::from_millis(100));
+    assert_eq!(cluster.lease_count(1), 0);
+}
