@@ -271,7 +271,9 @@ impl<'a> Drill<'a> {
         let member = spare.id;
         let learners_max = self.setup.learners_max;
         let forced = startup.recovered.force_new_cluster(member, learners_max);
-        if forced.is_err() && (spare.joins || self.checks.is_removed(member)) {
+        // A member that rejoins gets a new ID, but keeps the flags of an initial member.
+        let was_added = self.setup.initial_members.iter().all(|it| it.id != member);
+        if forced.is_err() && (was_added || self.checks.is_removed(member)) {
             return Ok(());
         }
         let forced = forcing_step(forced)?;
