@@ -82,7 +82,8 @@ impl Unit {
         match self {
             Self::Count(first, last) => format!("a whole number from {first} to {last}"),
             Self::Duration(0) => "a duration such as \"250ms\" or \"5s\"".to_owned(),
-            Self::Duration(_) => "a nonzero duration such as \"250ms\" or \"5s\"".to_owned(),
+            Self::Duration(1) => "a nonzero duration such as \"250ms\" or \"5s\"".to_owned(),
+            Self::Duration(min) => format!("a duration of at least {}", self.format(min)),
             Self::SignedDuration => {
                 "a positive or negative duration such as \"1h\" or \"-30s\"".to_owned()
             }

@@ -149,10 +149,10 @@ fn wrong_types_and_units_are_rejected() {
         x.toml:6:8: found 1.5, expected a fraction from 0 to 1 such as 0.05
          6 | loss = 1.5
            |        ^^^
-        x.toml:6:9: found 5, expected a nonzero duration such as "250ms" or "5s"
+        x.toml:6:9: found 5, expected a duration of at least "1us"
          6 | delay = 5
            |         ^
-        x.toml:6:9: found "5 ms", expected a nonzero duration such as "250ms" or "5s"
+        x.toml:6:9: found "5 ms", expected a duration of at least "1us"
          6 | delay = "5 ms"
            |         ^^^^^^
         x.toml:6:8: found 1, expected true or false
