@@ -11,6 +11,21 @@ impl<D: Disk> Replica<D> {
     /// full. The caller must then try again later, with the same work first.
     #[doc(hidden)] // Internal.
     pub fn reserve(&mut self, work: &[Work]) -> Result<bool, WalError> {
+        if self.allocate(work)? {
+            return Ok(true);
+        }
+        // An unwanted snapshot may hold the space that the writes before it wait for.
+        let mut has_deleted = false;
+        for work in work {
+            if let Work::Discard(install) = work {
+                // The batch tries again, and reports a failure.
+                has_deleted |= install.discard(&mut self.disk).is_ok();
+            }
+        }
+        Ok(has_deleted && self.allocate(work)?)
+    }
+
+    fn allocate(&mut self, work: &[Work]) -> Result<bool, WalError> {
         let (mut wal_bytes, mut install_bytes) = (0, 0);
         for work in work {
             if let Work::Append(write) = work {
