@@ -134,3 +134,23 @@ fn a_checkpoint_record_does_not_commit_a_stale_entry() {
     });
     assert_eq!(Vec::from_iter(writes), [(0, committed.0), (1, stale)]);
 }
+
+#[test]
+fn member_adopts_the_term_of_an_entry_whose_hard_state_was_torn_off() {
+    let mut cluster = Cluster::new(3);
+    let id = cluster.follower();
+    cluster.partitioned = vec![id];
+    let disk = cluster.disk(id);
+    let (term, index) = (
+        disk.hard_state.term + 1,
+        disk.entries.keys().max().unwrap() + 1,
+    );
+    disk.entries.insert(
+        index,
+        raftpb::Entry::normal(term, index, bytes::Bytes::new()),
+    );
+    cluster.restart(id);
+    cluster.run_steps(1);
+    let saved = &cluster.disk(id).hard_state;
+    assert_eq!((saved.term, saved.vote), (term, 0));
+}
