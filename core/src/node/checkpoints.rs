@@ -43,6 +43,8 @@ pub(super) struct Advice {
     pub(super) fits: bool,
     /// Whether it may fit in a moment, so that even a requested checkpoint should wait.
     pub(super) may_fit_soon: bool,
+    /// Whether the data has outgrown the volume, so that even a requested checkpoint is not tried.
+    pub(super) cannot_fit: bool,
 }
 
 /// The checkpoint schedule and the requests that wait for a checkpoint.
@@ -255,7 +257,12 @@ impl Checkpoints {
             reply_to_all(cx, &mut self.waiting, &response);
             return false;
         }
-        if !self.is_due(cx, can_repair, advise(cx)) {
+        let advice = advise(cx);
+        if advice.cannot_fit && !advice.may_fit_soon && !self.waiting.is_empty() {
+            let error = RequestError::Other("the volume has no space for a checkpoint".into());
+            reply_to_all(cx, &mut self.waiting, &Err(error));
+        }
+        if !self.is_due(cx, can_repair, advice) {
             return false;
         }
         self.stale_since = None;

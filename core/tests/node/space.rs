@@ -5,14 +5,15 @@ use std::time::Duration;
 use quorate_core::MemberId;
 use quorate_core::RequestError;
 use quorate_core::availability::Condition;
-use quorate_core::boundary::MembersChange;
+use quorate_core::boundary::{MembersChange, Request};
 use quorate_core::checkpoint::DATABASE;
 use quorate_core::disk::Disk as _;
 use quorate_core::internal::{DiskSpace, Input, MemoryPressure, Shortage};
 use quorate_proto::etcdserverpb as pb;
 
-use super::availability::cluster;
+use super::availability::{CUT, cluster};
 use super::cluster::Cluster;
+use super::members::{add, promote};
 
 const SMALL: u64 = 600_000;
 const SECOND: Duration = Duration::from_secs(1);
@@ -97,6 +98,34 @@ fn one_small_volume_stops_only_its_member_until_the_data_shrinks() {
     cluster.wait_until_caught_up(1);
     cluster.run_until("the recovery", |it| it.nodes[&1].space().shortage.is_none());
     cluster.put(1, "key", &value()).unwrap();
+}
+
+#[test]
+fn a_full_learner_stores_entries_again_once_its_promotion_makes_it_necessary() {
+    let mut cluster = cluster(1);
+    cluster.change_members(1, add(2, true)).unwrap();
+    cluster.join(2);
+    cluster.volumes = [(2, SMALL)].into();
+    while cluster.status(2).revision == cluster.status(1).revision {
+        cluster.put(1, "key", &value()).unwrap();
+        cluster.run_for(2 * SECOND);
+    }
+    assert!(cluster.node(2).space().is_aside);
+    cluster.change_members(1, promote(2)).unwrap();
+    cluster.delete_all_and_compact(1);
+}
+
+#[test]
+fn a_member_that_has_stepped_aside_does_not_try_a_checkpoint_that_cannot_fit() {
+    let mut cluster = cluster(3);
+    cluster.put_keys(20, &value());
+    cluster.run_for(SECOND);
+    cluster.volumes = [(3, 120_000)].into();
+    cluster.run_until("member 3 is full", |it| it.nodes[&3].space().is_aside);
+    let started = cluster.checkpoints.len();
+    let error = cluster.call(3, Request::Checkpoint).unwrap_err();
+    assert!(error.to_string().contains("no space"), "{error}");
+    assert_eq!(cluster.checkpoints.len(), started);
 }
 
 #[test]
@@ -186,4 +215,20 @@ fn an_alarm_that_no_shortage_caused_waits_for_the_operator() {
     cluster.nodes.remove(&3);
     cluster.run_for(20 * SECOND);
     assert!(cluster.has_alarm(1));
+}
+
+#[test]
+fn an_alarm_that_arrives_long_after_its_shortage_still_ends() {
+    let mut cluster = cluster(3);
+    cluster.delays.insert((3, 1), CUT);
+    cluster.handle(3, Input::MemoryMeasured(MemoryPressure::Exhausted));
+    cluster.handle(3, Input::AlarmRecorded(true));
+    cluster.run_steps(10);
+    cluster.handle(3, Input::MemoryMeasured(MemoryPressure::None));
+    cluster.delays.clear();
+    cluster.put(1, "key", "value").unwrap();
+    cluster.run_until("member 3 gives up", |it| !it.nodes[&3].space().owns_alarm);
+    let applied = cluster.status(1).applied;
+    cluster.heal_links();
+    assert!(cluster.status(1).applied > applied && !cluster.has_alarm(1));
 }

@@ -26,6 +26,9 @@ pub(super) struct ShortageAlarm {
     raising: (Index, Term, Time),
     /// The end of the log at that time. The proposal may be any entry up to it.
     raising_last: Option<Index>,
+    /// Whether this member has proposed the alarm, but not seen it yet. If the member lags, the alarm
+    /// can reach it even after that time.
+    is_unseen: bool,
     /// Whether the driver has durably recorded that the alarm is due to a shortage. If not, the
     /// alarm is raised at `record_due` at the latest, and would wait for an operator after a crash.
     is_recorded: bool,
@@ -58,11 +61,15 @@ impl ShortageAlarm {
         if is_needed && self.needed_at.replace(cx.now).is_none() {
             self.record_due = cx.now.after(cx.config.election_timeout());
         }
+        let own = (cx.config.member.0, AlarmType::Nospace as i32);
+        let is_raised = cx.state.alarms.contains(&own);
+        if is_raised && std::mem::take(&mut self.is_unseen) {
+            self.needed_at.get_or_insert(cx.now);
+        }
         let Some(unneeded_for) = self.needed_at.map(|at| cx.now.since(at)) else {
             return;
         };
-        let own = (cx.config.member.0, AlarmType::Nospace as i32);
-        if cx.state.alarms.contains(&own) == is_needed {
+        if is_raised == is_needed {
             self.proposed = None;
             let (index, term, until) = self.raising;
             if term != cx.consensus.term() {
@@ -75,6 +82,7 @@ impl ShortageAlarm {
             if self.is_recorded || cx.now >= self.record_due {
                 self.on_raising(cx);
                 self.propose(cx, true);
+                self.is_unseen = true;
             }
         } else if !fits_quota(cx.state.size_bytes(), 1, cx.config.quota_bytes) {
             (self.needed_at, self.proposed) = (None, None);

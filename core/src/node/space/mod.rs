@@ -176,6 +176,9 @@ impl Space {
         Advice {
             is_needed: wants_checkpoint || self.memory.wants_checkpoint(cx.now),
             fits,
+            cannot_fit: self.stuck_since.is_some()
+                && !self.needs_alarm
+                && self.planner.space().free < cx.state.size_bytes(),
             may_fit_soon: !fits
                 && (wants_checkpoint
                     || self.planner.is_releasing()
