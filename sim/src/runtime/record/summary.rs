@@ -8,6 +8,7 @@ use std::fmt;
 use prost::Message as _;
 use quorate_core::boundary::Response;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op;
@@ -129,6 +130,13 @@ pub fn proposal(request: &pb::InternalRaftRequest) -> Summary {
         format!("grant lease {} for {} s", it.id, it.ttl)
     } else if let Some(it) = &request.lease_revoke {
         format!("revoke lease {}", it.id)
+    } else if let Some(it) = &request.alarm {
+        let (kind, member) = (it.alarm().as_str_name(), it.member_id);
+        match it.action() {
+            AlarmAction::Get => "list alarms".to_owned(),
+            AlarmAction::Activate => format!("raise {kind} for member {member:x}"),
+            AlarmAction::Deactivate => format!("clear {kind} for member {member:x}"),
+        }
     } else if let Some(it) = &request.cluster_version_set {
         format!("set cluster version {}", it.ver)
     } else if let Some(it) = &request.cluster_member_attr_set {

@@ -76,6 +76,13 @@ impl Healing {
         if steps == COMPACTION_STEP && !failed_start {
             let difference = cx.checks.full_check_mismatch(&cx.machines);
             if await_corrupt_alarm(cx, is_late, difference)? {
+                // The hash of a store without keys is not comparable, and the write of the previous
+                // step may have failed or been deleted.
+                let model = cx.checks.ledger.model();
+                let leader = cx.leader().filter(|it| cx.machines.can_be_probed(*it));
+                if let Some(leader) = leader.filter(|_| model.is_empty_at(model.revision())) {
+                    self.send_probe(leader, probe_put(cx.now_ns));
+                }
                 return Ok(true);
             }
         }

@@ -215,7 +215,11 @@ impl Healing {
         let other = Other("converge.live");
         let (machines, checks) = (&cx.machines, &cx.checks);
         if checks.has_no_space() {
-            return Some((other, "the NOSPACE alarm is still raised".to_owned()));
+            let alarms = show::alarms(&checks.ledger.model().alarms());
+            return Some((
+                other,
+                format!("the NOSPACE alarm is still raised: {alarms}"),
+            ));
         }
         if let Some(member) = checks.owes_alarm() {
             let member = show::member(member);

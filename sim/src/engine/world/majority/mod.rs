@@ -10,7 +10,7 @@ mod single_fault;
 
 use std::collections::BTreeMap;
 
-use quorate_core::boundary::Request;
+use quorate_core::boundary::{MembersChange, Request};
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
 
@@ -115,6 +115,12 @@ impl Majority {
     pub(super) fn on_request(&mut self, request: &Request) {
         match request {
             Request::TransferLeader(_) => self.on_transfer(),
+            // A leader transfers leadership before its own removal.
+            Request::ChangeMembers(MembersChange::Remove(id))
+                if self.tenure.is_some_and(|(leader, ..)| leader == *id) =>
+            {
+                self.on_transfer()
+            }
             Request::ChangeMembers(_) => self.end_episode(),
             _ => {}
         }
