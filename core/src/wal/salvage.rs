@@ -29,11 +29,29 @@ impl IntactEntries {
             match record {
                 Some(RecordBody::Entry(entry)) => found.append(entry),
                 Some(RecordBody::State(state)) => found.commit = state.commit,
-                Some(RecordBody::Snapshot(_) | RecordBody::Crc(_) | RecordBody::Metadata(_)) => {}
+                Some(RecordBody::Snapshot(it)) => found.on_snapshot(it.index, it.term),
+                Some(RecordBody::Crc(_) | RecordBody::Metadata(_)) => {}
                 None => found.has_damaged_end = true,
             }
         }
         found
+    }
+
+    /// Drops the uncommitted entries if a snapshot from the leader has replaced the log.
+    fn on_snapshot(&mut self, index: u64, term: u64) {
+        let last = self
+            .entries
+            .values()
+            .next_back()
+            .filter(|it| it.index < index);
+        if self
+            .entries
+            .get(&index)
+            .or(last)
+            .is_some_and(|it| it.term != term)
+        {
+            self.entries.split_off(&self.commit.saturating_add(1));
+        }
     }
 
     fn append(&mut self, entry: Entry) {

@@ -3,13 +3,13 @@
 use proptest::prelude::*;
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::raftpb::HardState;
+use quorate_proto::raftpb::{ConfState, HardState};
 
 use super::*;
-use crate::boundary::Write;
+use crate::boundary::{SnapshotRecord, Write};
 use crate::checkpoint::{DATABASE, DIRECTORY};
 use crate::testing::TestDisk;
-use crate::types::{ClusterId, MemberId};
+use crate::types::{ClusterId, Index, MemberId, Term};
 use crate::wal::{Metadata, Wal};
 
 const ENTRIES: u64 = 40;
@@ -207,4 +207,48 @@ fn a_checkpoint_in_the_layout_of_version_0_1_1_is_still_verified() {
     });
     let salvaged = run(&sources).unwrap();
     assert!(salvaged.doubts.is_empty() && is_complete(&salvaged));
+}
+
+#[test]
+fn uncommitted_entries_that_a_snapshot_replaced_are_not_applied() {
+    let disk = TestDisk::with_directory(DIRECTORY);
+    let options = wal::Options {
+        segment_bytes: 1 << 16,
+        ..Default::default()
+    };
+    let (member, cluster) = (MemberId(1), ClusterId(1));
+    let mut log = Wal::create(disk.clone(), options, Metadata { member, cluster }).unwrap();
+    let entries = Write {
+        entries: (1..=5).map(entry).collect(),
+        hard_state: Some(HardState {
+            term: 2,
+            vote: 1,
+            commit: 3,
+        }),
+        ..Write::default()
+    };
+    let snapshot = Write {
+        snapshot: Some(SnapshotRecord {
+            index: Index(9),
+            term: Term(3),
+            conf_state: ConfState::simple(vec![1], vec![]),
+        }),
+        hard_state: Some(HardState {
+            term: 3,
+            vote: 0,
+            commit: 9,
+        }),
+        ..Write::default()
+    };
+    log.append(&entries).unwrap();
+    log.append(&snapshot).unwrap();
+    log.sync().unwrap();
+    let segment = disk.bytes("member/wal/0000000000000000-0000000000000000.wal");
+    let source = SalvageSource {
+        segments: vec![segment.into()],
+        ..SalvageSource::default()
+    };
+    let salvaged = run(&[source]).unwrap();
+    assert_eq!(salvaged.state.index(), Index(3));
+    assert_eq!(salvaged.doubts, [Doubt::Entries(4..10)]);
 }
