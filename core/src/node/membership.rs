@@ -59,6 +59,10 @@ impl Reconfiguration {
         self.active_since.remove(&member);
     }
 
+    pub(super) fn is_connected(&self, member: MemberId) -> bool {
+        self.active_since.contains_key(&member)
+    }
+
     /// Forgets the peers that are no longer members.
     pub(super) fn on_change_applied(&mut self, cx: &Context) {
         let membership = &cx.state.membership;

@@ -404,7 +404,7 @@ impl Cluster {
         }
     }
 
-    fn send_snapshot(&mut self, from: u64, to: MemberId, message: raftpb::Message) {
+    pub(crate) fn send_snapshot(&mut self, from: u64, to: MemberId, message: raftpb::Message) {
         let is_lost = self.lost_snapshots > 0;
         self.lost_snapshots -= u64::from(is_lost);
         let done = !is_lost && self.nodes.contains_key(&to.0) && !self.partitioned.contains(&to.0);

@@ -353,3 +353,30 @@ fn an_idle_member_rewrites_a_damaged_checkpoint_at_the_same_index() {
     assert_eq!(cluster.checkpoints, [index, index]);
     assert_eq!(verify_checkpoint(&mut cluster.disk(1).files), Ok(()));
 }
+
+#[test]
+fn a_second_snapshot_waits_for_the_first_only_while_the_volume_has_space() {
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
+    cluster.restart(follower);
+    cluster.stalled_disks = vec![follower];
+    cluster.run_until("the first snapshot", |it| !it.snapshots.is_empty());
+    let leader = cluster.leader();
+    let record = cluster.disk(leader).snapshot_record.clone().unwrap();
+    let mut snapshot = raftpb::Snapshot::default();
+    (snapshot.metadata.index, snapshot.metadata.term) = (record.index.0, record.term.0);
+    snapshot.metadata.conf_state = record.conf_state;
+    let message = raftpb::Message {
+        r#type: raftpb::MessageType::MsgSnap.into(),
+        from: leader,
+        to: follower,
+        term: record.term.0,
+        snapshot: Some(snapshot),
+        ..raftpb::Message::default()
+    };
+    cluster.send_snapshot(leader, MemberId(follower), message);
+    for (volume, discarded) in [(1 << 30, 0), (40_000, 1)] {
+        cluster.volumes.insert(follower, volume);
+        cluster.step();
+        assert_eq!(cluster.discarded_snapshots, discarded);
+    }
+}

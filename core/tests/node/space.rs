@@ -115,13 +115,29 @@ fn a_full_learner_stores_entries_again_once_its_promotion_makes_it_necessary() {
     cluster.delete_all_and_compact(1);
 }
 
-#[test]
-fn a_member_that_has_stepped_aside_does_not_try_a_checkpoint_that_cannot_fit() {
+/// Returns a cluster whose member 3 has stepped aside.
+fn cluster_with_a_full_follower() -> Cluster {
     let mut cluster = cluster(3);
     cluster.put_keys(20, &value());
     cluster.run_for(SECOND);
     cluster.volumes = [(3, 120_000)].into();
     cluster.run_until("member 3 is full", |it| it.nodes[&3].space().is_aside);
+    cluster
+}
+
+#[test]
+fn a_restarted_full_member_does_not_count_on_a_peer_that_is_down() {
+    let mut cluster = cluster_with_a_full_follower();
+    cluster.nodes.remove(&2);
+    cluster.restart(3);
+    cluster.run_for(10 * SECOND);
+    assert!(cluster.has_alarm(1));
+    cluster.delete_all_and_compact(1);
+}
+
+#[test]
+fn a_member_that_has_stepped_aside_does_not_try_a_checkpoint_that_cannot_fit() {
+    let mut cluster = cluster_with_a_full_follower();
     let started = cluster.checkpoints.len();
     let error = cluster.call(3, Request::Checkpoint).unwrap_err();
     assert!(error.to_string().contains("no space"), "{error}");

@@ -99,13 +99,17 @@ impl Node {
     }
 
     pub(super) fn on_space_measured(&mut self, measured: DiskSpace) {
-        let peers = peer_space(&self.cx, self.health());
+        let peers = self.peer_space();
         let cx = &mut self.cx;
         let (space, checkpoints) = (&mut self.space, &self.checkpoints);
         if checkpoints.is_writing() || cx.consensus.is_restoring() || self.snapshots.is_sending() {
             space.planner.on_replacing(cx.now, cx.state.size_bytes());
         }
         space.planner.on_measured(cx.now, measured);
+        // A second snapshot waits for the first, and could hold the space that installing it needs.
+        if cx.consensus.is_restoring() && !space.planner.fits(cx.state.size_bytes()) {
+            self.snapshots.discard_incoming(cx);
+        }
         // Purge first, so that WAL that is no longer needed does not make the member seem full.
         let plan = space
             .planner
@@ -124,7 +128,7 @@ impl Node {
     /// Reacts to memory pressure, and raises or clears alarms.
     pub(super) fn handle_shortages(&mut self) {
         if self.space.memory.update(&self.cx, &self.checkpoints) {
-            let peers = peer_space(&self.cx, self.health());
+            let peers = self.peer_space();
             self.space.replan(&mut self.cx, &self.checkpoints, peers);
         }
         // Before its publication, a restarted member may not have applied the latest alarms.
@@ -139,6 +143,15 @@ impl Node {
                 .maintain(&mut self.cx, has_shortage, space.needs_alarm);
             space.alarm.clear_abandoned(&mut self.cx, health);
         }
+    }
+
+    /// Without health reports, a member must assume that the cluster needs it.
+    fn peer_space(&self) -> PeerSpace {
+        let voters: Vec<_> = self.cx.state.membership.voters().map(|it| it.id).collect();
+        let is_connected = |id| self.reconfiguration.is_connected(id);
+        self.health().map_or_else(PeerSpace::default, |it| {
+            it.peer_space(&voters, self.cx.consensus.leader(), is_connected)
+        })
     }
 
     fn health(&self) -> Option<&HealthMonitor> {
@@ -333,12 +346,4 @@ fn demand(cx: &Context, checkpoints: &Checkpoints, space: &DiskSpace, peers: Pee
 fn awaits_commit(cx: &Context) -> bool {
     let raft = &cx.consensus;
     raft.last_index() > cx.state.index && raft.last_term() == raft.term()
-}
-
-/// Without health reports, a member must assume that the cluster needs it.
-fn peer_space(cx: &Context, health: Option<&HealthMonitor>) -> PeerSpace {
-    let voters: Vec<_> = cx.state.membership.voters().map(|it| it.id).collect();
-    health.map_or_else(PeerSpace::default, |it| {
-        it.peer_space(&voters, cx.consensus.leader())
-    })
 }
