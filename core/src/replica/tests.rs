@@ -389,8 +389,9 @@ fn a_full_disk_delays_a_write_and_leaves_the_wal_usable() {
 fn a_delayed_write_does_not_delay_the_deletion_of_an_unwanted_snapshot() {
     let (disk, mut replica) = new_replica();
     let unwanted = received(&disk, 40).unwrap();
+    run_batch(&mut replica, vec![Work::Append(write(2))]).unwrap();
     disk.fill();
-    let mut work: Vec<_> = (1..1000).map(|it| Work::Append(write(2 * it))).collect();
+    let mut work: Vec<_> = (2..1000).map(|it| Work::Append(write(2 * it))).collect();
     work.push(Work::Discard(unwanted));
     assert!(!replica.reserve(&work).unwrap());
     assert!(disk.list(DIRECTORY).unwrap().is_empty());

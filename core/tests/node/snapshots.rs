@@ -360,6 +360,7 @@ fn a_second_snapshot_waits_for_the_first_only_while_the_volume_has_space() {
     cluster.restart(follower);
     cluster.stalled_disks = vec![follower];
     cluster.run_until("the first snapshot", |it| !it.snapshots.is_empty());
+    cluster.flush(follower);
     let leader = cluster.leader();
     let record = cluster.disk(leader).snapshot_record.clone().unwrap();
     let mut snapshot = raftpb::Snapshot::default();
@@ -374,6 +375,8 @@ fn a_second_snapshot_waits_for_the_first_only_while_the_volume_has_space() {
         ..raftpb::Message::default()
     };
     cluster.send_snapshot(leader, MemberId(follower), message);
+    cluster.flush(follower);
+    (cluster.partitioned, cluster.discarded_snapshots) = (vec![follower], 0);
     for (volume, discarded) in [(1 << 30, 0), (40_000, 1)] {
         cluster.volumes.insert(follower, volume);
         cluster.step();
