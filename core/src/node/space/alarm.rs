@@ -27,7 +27,7 @@ pub(super) struct ShortageAlarm {
     /// The end of the log at that time. The proposal may be any entry up to it.
     raising_last: Option<Index>,
     /// Whether this member has proposed the alarm, but not seen it yet. If the member lags, the alarm
-    /// can reach it even after that time.
+    /// can reach it even after the deadline in `raising`.
     is_unseen: bool,
     /// Whether the driver has durably recorded that the alarm is due to a shortage. If not, the
     /// alarm is raised at `record_due` at the latest, and would wait for an operator after a crash.
