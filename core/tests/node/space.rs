@@ -129,6 +129,8 @@ fn cluster_with_a_full_follower() -> Cluster {
 fn a_restarted_full_member_does_not_count_on_a_peer_that_is_down() {
     let mut cluster = cluster_with_a_full_follower();
     cluster.nodes.remove(&2);
+    // The new process must never hear from member 2.
+    cluster.network.clear();
     cluster.restart(3);
     cluster.run_for(10 * SECOND);
     assert!(cluster.has_alarm(1));
