@@ -195,9 +195,18 @@ fn pressure(machine: &Machine, data: u64) -> Pressure {
     let Some(capacity) = machine.disk.capacity() else {
         return memory;
     };
+    // The next checkpoint must fit beside the one that is being written.
+    let process = machine.process();
+    let growth = match (
+        process.node.checkpoint_in_progress(),
+        process.space.measured,
+    ) {
+        (Some(_), Some(space)) => process.node.size_bytes().saturating_sub(space.checkpoint),
+        _ => 0,
+    };
     // An unsynced entry will take space in the WAL and in the next checkpoint.
     let used = machine.disk.bytes_used() + 2 * machine.unsynced_wal_bytes();
-    let needed = used + data * 6 / 5 + 2 * segment_bytes(machine) + RESERVE_BYTES;
+    let needed = used + growth + data * 6 / 5 + 2 * segment_bytes(machine) + RESERVE_BYTES;
     memory.max(match capacity {
         _ if capacity < needed => Pressure::High,
         _ if capacity < needed + used => Pressure::Moderate,

@@ -153,6 +153,8 @@ impl Model {
         let mut auth = self.auth().clone();
         let applied = auth.apply(index, request, self.revision)?;
         if auth != *self.auth() {
+            // The log of a restored cluster starts again at a low index.
+            self.auth.split_off(&index);
             self.auth.insert(index, auth);
         }
         Some(applied)

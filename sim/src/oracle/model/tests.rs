@@ -102,3 +102,19 @@ fn lease_revocation_deletes_its_keys_in_one_revision() {
     let late = apply(&mut model, put_with_lease("z", "", 7));
     assert_eq!(late, Err(RequestError::LeaseNotFound));
 }
+
+#[test]
+fn auth_changes_take_effect_after_a_restore_resets_the_index() {
+    let mut model = Model::new(2);
+    let add = |name: &str| {
+        request(|it| it.auth_role_add = Some(pb::AuthRoleAddRequest { name: name.into() }))
+    };
+    model.apply_request(100, &add("before")).unwrap();
+    model.apply_request(5, &add("after")).unwrap();
+    for name in ["before", "after"] {
+        assert_eq!(
+            model.apply_request(6, &add(name)),
+            Err(RequestError::RoleAlreadyExist)
+        );
+    }
+}

@@ -114,7 +114,11 @@ impl Majority {
     /// Records a request that a running member is about to receive.
     pub(super) fn on_request(&mut self, request: &Request) {
         match request {
-            Request::TransferLeader(_) => self.on_transfer(),
+            Request::TransferLeader(_) => {
+                // The next term may be this request's result, after an automatic transfer failed.
+                self.last_move.take_if(|it| it.done_ns.is_none());
+                self.on_transfer()
+            }
             // A leader transfers leadership before its own removal.
             Request::ChangeMembers(MembersChange::Remove(id))
                 if self.tenure.is_some_and(|(leader, ..)| leader == *id) =>

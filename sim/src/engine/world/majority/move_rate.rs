@@ -19,7 +19,7 @@ pub(super) struct Move {
     term: u64,
     at_ns: u64,
     /// When the leader saw that the transfer had succeeded.
-    done_ns: Option<u64>,
+    pub(super) done_ns: Option<u64>,
     /// Whether the leader has since run for long enough to count the move.
     is_counted: bool,
 }
