@@ -5,7 +5,7 @@ use quorate_proto::raftpb;
 
 use super::{Consensus, convert};
 use crate::interface::Output;
-use crate::types::Index;
+use crate::types::{Index, MemberId};
 
 impl Consensus {
     /// Requests a WAL read for each range of entries that a follower needs and that is no longer in
@@ -18,6 +18,21 @@ impl Consensus {
                 bytes_max: request.bytes_max,
             });
             self.fetch_context = Some(request.context);
+        }
+    }
+
+    /// Makes `follower` get a snapshot if its next entry may be purged. A busy leader would
+    /// otherwise keep offering that entry from memory.
+    pub(crate) fn prefer_snapshot(&mut self, follower: MemberId) {
+        let raft = &self.raw.raft;
+        if let Some(next) = raft.prs().get(follower.0).map(|it| it.next_idx)
+            && self.is_leader()
+            && next < self.retained_from.0
+            && next <= raft.raft_log.applied
+        {
+            let log = self.raw.mut_store();
+            log.shrink(next, 0);
+            log.compact_before(next + 1);
         }
     }
 

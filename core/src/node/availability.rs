@@ -146,6 +146,9 @@ impl Node {
             cx.proposals.forgo_retries();
         }
         for to in sample.members.into_keys().filter(|id| *id != me) {
+            if adaptive.monitor.wants_snapshot(to) {
+                cx.consensus.prefer_snapshot(to);
+            }
             let message = Extension::Report.wrap(Message {
                 from: me.0,
                 to: to.0,

@@ -202,11 +202,22 @@ impl Checkpoints {
 
     /// Purges the WAL that is only kept for followers, or that an earlier process has left. Returns
     /// whether there can be any. With a damaged file, that WAL could be the last correct copy.
-    pub(super) fn purge_covered_wal(&self, cx: &mut Context) -> bool {
+    pub(super) fn purge_covered_wal(&mut self, cx: &mut Context) -> bool {
+        if !self.damage.is_empty() {
+            return false;
+        }
+        // A crash can leave a checkpoint without its snapshot record, and no space for another one.
+        if let Some(record) = &self.record
+            && (self.recorded_index.next()..=cx.consensus.applied()).contains(&record.index)
+            && !cx.consensus.is_restoring()
+        {
+            self.recorded_index = record.index;
+            cx.consensus
+                .write_snapshot_record(record.clone(), record.index.next(), &mut cx.out);
+            return true;
+        }
         let before = self.recorded_index.next();
-        self.recorded_index > Index(0)
-            && self.damage.is_empty()
-            && cx.consensus.purge_before(before, &mut cx.out)
+        self.recorded_index > Index(0) && cx.consensus.purge_before(before, &mut cx.out)
     }
 
     pub(super) fn in_progress(&self) -> Option<Index> {

@@ -230,6 +230,10 @@ impl<D: Disk> ExistingData<D> {
             None => Recovered::load_state(self.image, lease)?,
         };
         self.log.check_against(state.index)?;
+        if state.index > self.log.snapshot_index {
+            // The WAL may get purged up to this checkpoint, whose rename may not be durable yet.
+            self.replica.disk.sync_directory(DIRECTORY)?;
+        }
         let recovered = Recovered::from_state(state, self.log, self.replica.base.take())?;
         let recovered = recovered.with_segments(self.replica.wal.mapped_segments());
         Ok((recovered, self.replica))

@@ -10,7 +10,7 @@ use crate::checkpoint::{DATABASE, DIRECTORY, SnapshotFileWriter, load, write_che
 use crate::disk::DiskFile as _;
 use crate::lease;
 use crate::replica::open::OpenFailure;
-use crate::testing::{Random, TestDisk, contents};
+use crate::testing::{Loss, Random, TestDisk, contents};
 use crate::types::{ClusterId, MemberId, Term};
 use crate::wal::Options;
 
@@ -415,4 +415,21 @@ fn a_deleted_checkpoint_is_reported_once() {
     disk.remove(DATABASE).unwrap();
     assert_eq!(missing(), [DATABASE]);
     assert!(missing().is_empty());
+}
+
+#[test]
+fn recovery_makes_an_unrecorded_checkpoint_durable() {
+    let (mut disk, mut replica) = new_replica();
+    run_batch(&mut replica, [2, 4].map(write).map(Work::Append).into()).unwrap();
+    drop(replica);
+    let install = received(&disk, 2).unwrap();
+    let name = disk.list(DIRECTORY).unwrap().remove(0);
+    disk.rename(&format!("{DIRECTORY}/{name}"), DATABASE)
+        .unwrap();
+    let Ok(Opened::Ready(found)) = opened(&disk) else {
+        panic!("the member has run before");
+    };
+    found.recover_state(lease::Config::default(), None).unwrap();
+    let survivor = load(disk.after_loss(Loss::NamesOnly).bytes(DATABASE).into());
+    assert_eq!(survivor.unwrap().contents.consistent_index, install.index());
 }

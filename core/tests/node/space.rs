@@ -147,6 +147,68 @@ fn a_member_that_has_stepped_aside_does_not_try_a_checkpoint_that_cannot_fit() {
 }
 
 #[test]
+fn a_full_member_that_the_cluster_needs_does_not_try_a_checkpoint_that_cannot_fit() {
+    let mut cluster = cluster_with_a_full_follower();
+    cluster.nodes.remove(&2);
+    cluster.run_until("the alarm", |it| it.has_alarm(3));
+    let error = cluster.call(3, Request::Checkpoint).unwrap_err();
+    assert!(error.to_string().contains("no space"), "{error}");
+}
+
+#[test]
+fn a_busy_leader_sends_a_full_follower_the_snapshot_that_fits() {
+    for leader in [1, 2] {
+        let mut cluster = cluster_with_a_full_follower();
+        cluster.volumes = [(3, 150_000)].into();
+        cluster.put_keys(20, &value());
+        cluster.assert_transfers(1, leader);
+        cluster.delete_all_and_compact(leader);
+        cluster.checkpoint(leader);
+        for _ in 0..10 {
+            cluster.put(leader, "key", "").unwrap();
+            cluster.run_for(SECOND / 2);
+        }
+        assert_eq!(cluster.status(3).revision, cluster.status(1).revision);
+    }
+}
+
+#[test]
+fn a_member_without_measurements_accepts_writes_once_its_full_peer_has_recovered() {
+    let mut cluster = cluster_with_a_full_follower();
+    cluster.exhaust_memory(1);
+    cluster.handle(1, Input::MemoryMeasured(MemoryPressure::None));
+    cluster.run_for(SECOND);
+    cluster.volumes = [(3, SMALL)].into();
+    cluster.run_for(5 * SECOND);
+    cluster.put(1, "key", "value").unwrap();
+}
+
+#[test]
+fn a_member_diverts_its_clients_once_its_hung_disk_has_no_space_for_more_entries() {
+    let mut cluster = cluster(3);
+    (cluster.volumes, cluster.stalled_disks) = ([(3, SMALL)].into(), vec![3]);
+    cluster.put_keys(100, &value());
+    cluster.run_for(2 * SECOND);
+    assert!(cluster.status(3).revision < cluster.status(1).revision);
+    assert_eq!(cluster.condition(3), Condition::DiskStalled);
+}
+
+#[test]
+fn a_checkpoint_that_a_crash_left_unrecorded_still_frees_the_wal() {
+    let mut cluster = Cluster::new(1);
+    cluster.put_keys(60, &value());
+    let wal = cluster.disk(1).entries.clone();
+    cluster.checkpoint(1);
+    let disk = cluster.disk(1);
+    (disk.entries, disk.snapshot_record) = (wal, None);
+    cluster.volumes = [(1, 700_000)].into();
+    cluster.restart(1);
+    cluster.run_for(5 * SECOND);
+    assert_eq!(cluster.node(1).space().shortage, None);
+    cluster.put(1, "key", "value").unwrap();
+}
+
+#[test]
 fn wal_that_a_crash_left_unpurged_does_not_make_a_member_full() {
     let mut cluster = Cluster::new(1);
     cluster.put(1, "key", &value()).unwrap();
@@ -237,16 +299,22 @@ fn an_alarm_that_no_shortage_caused_waits_for_the_operator() {
 
 #[test]
 fn an_alarm_that_arrives_long_after_its_shortage_still_ends() {
-    let mut cluster = cluster(3);
-    cluster.delays.insert((3, 1), CUT);
-    cluster.handle(3, Input::MemoryMeasured(MemoryPressure::Exhausted));
-    cluster.handle(3, Input::AlarmRecorded(true));
-    cluster.run_steps(10);
-    cluster.handle(3, Input::MemoryMeasured(MemoryPressure::None));
-    cluster.delays.clear();
-    cluster.put(1, "key", "value").unwrap();
-    cluster.run_until("member 3 gives up", |it| !it.nodes[&3].space().owns_alarm);
-    let applied = cluster.status(1).applied;
-    cluster.heal_links();
-    assert!(cluster.status(1).applied > applied && !cluster.has_alarm(1));
+    for restarts in [false, true] {
+        let mut cluster = cluster(3);
+        cluster.delays.insert((3, 1), CUT);
+        cluster.handle(3, Input::MemoryMeasured(MemoryPressure::Exhausted));
+        cluster.handle(3, Input::AlarmRecorded(true));
+        cluster.run_steps(10);
+        cluster.handle(3, Input::MemoryMeasured(MemoryPressure::None));
+        cluster.delays.clear();
+        if restarts {
+            cluster.restart(3);
+            cluster.node(3).adopt_alarm();
+        }
+        cluster.put(1, "key", "value").unwrap();
+        cluster.run_until("member 3 gives up", |it| !it.nodes[&3].space().owns_alarm);
+        let applied = cluster.status(1).applied;
+        cluster.heal_links();
+        assert!(cluster.status(1).applied > applied && !cluster.has_alarm(1));
+    }
 }

@@ -39,6 +39,7 @@ pub(super) struct ShortageAlarm {
 impl ShortageAlarm {
     pub(super) fn adopt(&mut self, cx: &Context) {
         (self.needed_at, self.is_recorded) = (Some(cx.now), true);
+        self.is_unseen = true;
         self.on_raising(cx);
     }
 

@@ -78,6 +78,7 @@ pub(super) struct Space {
     alarm: ShortageAlarm,
     /// Whether a shortage of this member must stop the cluster's writes.
     needs_alarm: bool,
+    wants_snapshot: bool,
     status: SpaceStatus,
 }
 
@@ -101,7 +102,7 @@ impl Node {
     pub(super) fn on_space_measured(&mut self, measured: DiskSpace) {
         let peers = self.peer_space();
         let cx = &mut self.cx;
-        let (space, checkpoints) = (&mut self.space, &self.checkpoints);
+        let (space, checkpoints) = (&mut self.space, &mut self.checkpoints);
         if checkpoints.is_writing() || cx.consensus.is_restoring() || self.snapshots.is_sending() {
             space.planner.on_replacing(cx.now, cx.state.size_bytes());
         }
@@ -127,7 +128,9 @@ impl Node {
 
     /// Reacts to memory pressure, and raises or clears alarms.
     pub(super) fn handle_shortages(&mut self) {
-        if self.space.memory.update(&self.cx, &self.checkpoints) {
+        // Without measurements, nothing else would notice that a peer's shortage has ended.
+        let may_be_outdated = self.space.plan.is_none() && self.space.status.rejects_writes;
+        if self.space.memory.update(&self.cx, &self.checkpoints) || may_be_outdated {
             let peers = self.peer_space();
             self.space.replan(&mut self.cx, &self.checkpoints, peers);
         }
@@ -190,7 +193,6 @@ impl Space {
             is_needed: wants_checkpoint || self.memory.wants_checkpoint(cx.now),
             fits,
             cannot_fit: self.stuck_since.is_some()
-                && !self.needs_alarm
                 && self.planner.space().free < cx.state.size_bytes(),
             may_fit_soon: !fits
                 && (wants_checkpoint
@@ -205,6 +207,7 @@ impl Space {
             is_stuck: self.stuck_since.is_some(),
             owns_alarm: self.alarm.is_owned(),
             data_bytes: cx.consensus.is_leader().then(|| cx.state.size_bytes()),
+            wants_snapshot: self.wants_snapshot,
         }
     }
 
@@ -240,6 +243,10 @@ impl Space {
             allowance = 0;
         }
         cx.consensus.set_intake(allowance, wal_limit);
+        self.wants_snapshot = is_aside
+            && peers
+                .leader_data_bytes
+                .is_some_and(|it| it < self.planner.space().free);
 
         let memory_shortage = self.memory.is_full().then_some(Shortage::Memory);
         // A learner never counts toward a quorum.
