@@ -207,7 +207,10 @@ impl Majority {
         // CORRUPT is a fault too, and keeps leadership from moving to a member with wrong data.
         let is_checked =
             self.is_checked && !cx.checks.has_corrupt_alarm() && is_prompt && members.len() >= 3;
-        (is_checked && members.iter().all(is_steady)).then_some(self.tenure?.0)
+        // A machine that is lost for good counts toward the quorum until it is removed.
+        let voters = &cx.checks.raft.history.last().voters;
+        let is_complete = voters.iter().all(|it| members.contains(it));
+        (is_checked && is_complete && members.iter().all(is_steady)).then_some(self.tenure?.0)
     }
 
     /// Records a fault that has just been injected. `steady_leader` is from before the fault, and
