@@ -36,9 +36,17 @@ impl Majority {
         let (machine, election_ns) = (&cx.machines[&member], cx.setup.election_ns());
         let (incarnation, term) = (machine.incarnation, machine.process().node.term().0);
         let transfers = after.leader_moves > before.leader_moves;
+        // CPU throttling can delay the WAL writer for as long as a hung disk does.
+        let is_starved = after.condition.is_blocked_by_disk()
+            && self
+                .sick
+                .values()
+                .any(|it| it.machine == Some(machine.number));
         // A leader whose disk hangs or is full may always leave.
-        let has_disk_fault =
-            machine.stalls > 0 || cx.checks.were_short.contains(&member) || self.had_slow_disk;
+        let has_disk_fault = machine.stalls > 0
+            || cx.checks.were_short.contains(&member)
+            || self.had_slow_disk
+            || is_starved;
         let is_limited =
             after.early_elections > before.early_elections || transfers && !has_disk_fault;
         if let Some(last) = &mut self.last_move
