@@ -66,6 +66,7 @@ struct Sickness {
     /// The number of the sick machine, or `None` if the fault affects all of them.
     machine: Option<u64>,
     is_active: bool,
+    is_cpu_throttle: bool,
 }
 
 impl Majority {
@@ -243,6 +244,7 @@ impl Majority {
                     machine: (*action != Action::LateProposals)
                         .then(|| cx.machines[&target].number),
                     is_active: !action.is_momentary(),
+                    is_cpu_throttle: matches!(action, Action::CpuThrottle { .. }),
                 };
                 self.had_slow_disk |= matches!(action, Action::SlowDisk(_));
                 self.sick.insert(number, sickness);

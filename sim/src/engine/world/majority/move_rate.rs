@@ -41,7 +41,7 @@ impl Majority {
             && self
                 .sick
                 .values()
-                .any(|it| it.machine == Some(machine.number));
+                .any(|it| it.is_cpu_throttle && it.machine == Some(machine.number));
         // A leader whose disk hangs or is full may always leave.
         let has_disk_fault = machine.stalls > 0
             || cx.checks.were_short.contains(&member)
