@@ -107,8 +107,10 @@ for server in "$etcd_bin/etcd" "$ours_bin/quorate" "$etcd_bin/etcd" "$ours_bin/q
         same "hop $hop, members" "$work/members-before" "$work/members-after"
     fi
     administrate "$port" $((port + 2)) "$hop"
+    options=(--operations "$operations" --seed $((seed + hop)))
+    [ "$server" = "$ours_bin/quorate" ] || options+=(--ours-is-etcd)
     "$ours_bin/quorate-bench" differential --ours "127.0.0.1:$((port + 2))" --etcd "127.0.0.1:$port" \
-        --operations "$operations" --seed $((seed + hop)) >"$work/differential" 2>&1 || {
+        "${options[@]}" >"$work/differential" 2>&1 || {
         tail -40 "$work/differential" >&2
         echo "FAILED: answers differ at $(basename "$server"), stop $hop" >&2
         exit 1

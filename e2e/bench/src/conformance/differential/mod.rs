@@ -22,6 +22,9 @@ pub(crate) struct Options {
     /// Client endpoint of an empty Quorate member.
     #[arg(long, default_value = "127.0.0.1:2379")]
     ours: String,
+    /// The member at --ours runs etcd too, which omits the leases from a keys-only range.
+    #[arg(long)]
+    ours_is_etcd: bool,
     /// Client endpoint of an empty etcd member.
     #[arg(long, default_value = "127.0.0.1:12379")]
     etcd: String,
@@ -68,8 +71,12 @@ struct Run {
 
 /// Runs the test. Returns `true` if the servers never differed.
 pub(crate) async fn run(options: Options) -> Result<bool, String> {
+    let mut ours = Server::connect("ours", &options.ours).await?;
+    if options.ours_is_etcd {
+        ours = ours.emulating_keys_only();
+    }
     let mut run = Run {
-        ours: Server::connect("ours", &options.ours).await?,
+        ours,
         etcd: Server::connect("etcd", &options.etcd)
             .await?
             .emulating_keys_only(),
