@@ -11,7 +11,8 @@ if [ $# = 0 ]; then
 fi
 cargo_tool cargo-semver-checks
 
-CARGO_TARGET_DIR=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
+# RUSTC_BOOTSTRAP reruns build scripts, so sharing a directory would invalidate the other builds.
+CARGO_TARGET_DIR=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/semver")
 export CARGO_TARGET_DIR
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
