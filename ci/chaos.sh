@@ -40,6 +40,12 @@ checks=0
 cargo fmt --check --manifest-path e2e/chaos/programs/rust/Cargo.toml
 JETCD_VERSIONS=0.8.6 e2e/chaos/programs/build.sh go java node python "$@"
 
+# This verdict needs 40 failed writes in a second. A debug build reaches that only without other load.
+no_backoff=(--seed 1 --deny no-backoff -- "$programs/mistakes" no-backoff)
+expect "FAILED.*no-backoff" "${no_backoff[@]}"
+wait
+expect "seed .*: passed" "${no_backoff[@]}" --fixed
+
 while read -r name verdict options; do
     read -ra options <<<"$options"
     expect "FAILED.*$verdict" "${options[@]}" -- "$programs/mistakes" "$name"
@@ -53,7 +59,6 @@ lost-lock unfenced-write --seed 1
 dead-lease no-recovery --seed 1
 no-failover no-failover --seed 0 --deny no-failover
 no-timeout no-failover --seed 4 --deny no-failover
-no-backoff no-backoff --seed 1 --deny no-backoff
 stale-token no-recovery --seed 1 --auth --tls
 END
 for client in go jetcd-0.8.6 pyetcd etcd3gw "$@"; do
