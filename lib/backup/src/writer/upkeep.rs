@@ -115,7 +115,7 @@ impl Upkeep {
         if !self.heads.valid.is_empty()
             && let Some(rival) = heads.valid.iter().find(has_advanced)
         {
-            if !self.has_conflict(context) {
+            if !self.has_seen_other_writer(context) {
                 let timeline = rival.timeline.clone();
                 context.notices.push(Notice::Conflict(timeline));
             }
@@ -125,8 +125,12 @@ impl Upkeep {
     }
 
     pub(super) fn has_conflict(&self, context: &Context) -> bool {
+        self.is_shadowed || self.has_seen_other_writer(context)
+    }
+
+    fn has_seen_other_writer(&self, context: &Context) -> bool {
         let is_recent = |seen| context.now.monotonic < seen + CONFLICT_DURATION;
-        self.is_shadowed || self.conflict_seen_at.is_some_and(is_recent)
+        self.conflict_seen_at.is_some_and(is_recent)
     }
 
     pub(super) fn poll(
@@ -358,5 +362,51 @@ impl Upkeep {
             .for_timeline(&own_head.timeline)
             .filter(|it| it.term < own_head.term);
         self.expired.extend(heads.chain(superseded).map(Head::path));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::Catalog;
+    use crate::moment::Moment;
+    use crate::object::snapshot_path;
+
+    fn head(writer: u64, started: i64) -> Head {
+        let timeline = Timeline::new_path(0, writer, Moment(started));
+        Head {
+            lineage: timeline.clone(),
+            lineage_start: started,
+            heartbeat: started,
+            timeline,
+            writer,
+            ..Head::default()
+        }
+    }
+
+    fn heads(heads: &[&Head]) -> Heads {
+        Heads::new(heads.iter().map(|it| (it.path(), it.to_bytes())))
+    }
+
+    #[test]
+    fn a_conflict_is_reported_once_even_if_an_audit_finds_it_first() {
+        let (context, snapshots) = (&mut Context::default(), &mut SnapshotScheduler::default());
+        let (own, mut drill) = (head(1, 1_000), head(2, 5_000));
+        let mut upkeep = Upkeep::new(context);
+        upkeep.on_heads(context, &own, heads(&[&own]), false);
+
+        upkeep.poll(context, &own, snapshots).unwrap();
+        let snapshot = |it: &Head| (snapshot_path(&it.timeline, 1, 1, Moment(it.heartbeat)), 1);
+        let listing = Outcome::Catalog(Catalog::new([&own, &drill].map(snapshot)));
+        upkeep.complete(context, &own, snapshots, Ok(listing));
+        assert!(upkeep.has_conflict(context));
+
+        for _ in 0..2 {
+            drill.heartbeat += 5_000;
+            upkeep.on_heads(context, &own, heads(&[&own, &drill]), false);
+        }
+        let notices = &mut context.notices;
+        notices.retain(|it| matches!(it, Notice::Conflict(_)));
+        assert_eq!(*notices, [Notice::Conflict(drill.timeline)]);
     }
 }
