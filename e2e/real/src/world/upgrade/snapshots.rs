@@ -14,8 +14,6 @@ use crate::{logs, operator};
 
 /// The machine that receives the snapshots.
 const RECEIVER: usize = 0;
-/// The machine whose purged WAL segments are kept, because the checkers need the whole Raft log.
-const ARCHIVIST: usize = 1;
 /// The size of one padding entry. It must stay below the servers' request size limit.
 const PADDING_BYTES: usize = 1 << 20;
 /// Enough padding entries to fill two WAL segments.
@@ -73,7 +71,10 @@ impl Upgrade {
         for &index in members {
             let mut entries = 0;
             loop {
-                logs::archive(&data(ARCHIVIST))?;
+                // The checkers need the whole Raft log, but a replaced member may lack its start.
+                for &member in members {
+                    logs::archive(&data(member))?;
+                }
                 if logs::segment_starts(&data(index))?.last() > Some(&missed_index) {
                     break;
                 }
