@@ -5,11 +5,12 @@ use crate::go::duration::{parse_nanos, scaled};
 use crate::go::number::parse_uint;
 
 const SIZE_EXPECTED: &str = "expected a size such as 1048576, 500MB or 1GiB";
-const DURATION_EXPECTED: &str = "expected a duration such as 500ms, 30s, 10m, 12h or 7d";
+const DURATION_EXPECTED: &str =
+    "expected a duration with a unit, such as 500ms, 30s, 10m (minutes), 12h, 7d or 2w";
 const DAY_NANOS: i128 = 86_400_000_000_000;
 
-/// Parses a number of bytes with an optional decimal (`GB`) or binary (`GiB`, `Gi`) unit, in any
-/// case. A bare `G` is rejected, because tools disagree on its meaning.
+/// Parses a number of bytes with an optional decimal (`GB`, `G`) or binary (`GiB`, `Gi`) unit, in
+/// any case. A bare `G` is decimal, as in Kubernetes.
 ///
 /// # Errors
 /// Returns a description of the expected syntax or range.
@@ -20,10 +21,10 @@ pub fn parse_size(text: &str) -> Result<u64, &'static str> {
     let number = text.trim_end_matches(|it: char| it.is_ascii_alphabetic());
     let unit = match text[number.len()..].to_ascii_lowercase().as_str() {
         "" | "b" if !number.contains('.') => 1,
-        "kb" => 1_000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        "tb" => 1_000_000_000_000,
+        "k" | "kb" => 1_000,
+        "m" | "mb" => 1_000_000,
+        "g" | "gb" => 1_000_000_000,
+        "t" | "tb" => 1_000_000_000_000,
         "ki" | "kib" => 1 << 10,
         "mi" | "mib" => 1 << 20,
         "gi" | "gib" => 1 << 30,
@@ -39,12 +40,13 @@ pub fn parse_size(text: &str) -> Result<u64, &'static str> {
     u64::try_from(scaled(whole, fraction, unit)).map_err(|_| "expected a size below 16 EiB")
 }
 
-/// Parses a Go duration that may also use `d` for 24 hours, and returns it in nanoseconds.
+/// Parses a Go duration that may also use `d` (24 hours) and `w` (7 days), in nanoseconds.
 ///
 /// # Errors
 /// Returns a description of the expected syntax or range.
 pub fn parse_duration(text: &str) -> Result<i64, &'static str> {
-    let nanos = parse_nanos(text, &[("d", DAY_NANOS)]).map_err(|_| DURATION_EXPECTED)?;
+    let units = [("d", DAY_NANOS), ("w", 7 * DAY_NANOS)];
+    let nanos = parse_nanos(text, &units).map_err(|_| DURATION_EXPECTED)?;
     i64::try_from(nanos).map_err(|_| "expected a duration of at most 292 years")
 }
 
@@ -58,13 +60,14 @@ mod tests {
         for (text, bytes) in [
             ("0x1B", 27),
             ("0B", 0),
+            ("512M", 512_000_000),
             ("1GiB", 1 << 30),
             ("1.5Gi", 3 << 29),
             ("2.1 GB", 2_100_000_000),
         ] {
             assert_eq!(parse_size(text), Ok(bytes), "{text}");
         }
-        for text in ["", "GiB", "1G", "-1MB", "1.5", "1.2.3MB", "1é", "1e3"] {
+        for text in ["", "GiB", "1X", "-1MB", "1.5", "1.2.3MB", "1é", "1e3"] {
             assert_eq!(parse_size(text), Err(SIZE_EXPECTED), "{text}");
         }
         assert!(parse_size(&format!("{}TiB", "9".repeat(50))).is_err());
@@ -72,10 +75,10 @@ mod tests {
 
     #[test]
     fn only_quorate_durations_take_days() {
-        for (text, go) in [("7d", "168h"), ("1.5d30m", "36h30m"), ("0", "0")] {
+        for (text, go) in [("1w7d", "336h"), ("1.5d30m", "36h30m"), ("0", "0")] {
             assert_eq!(parse_duration(text), Ok(duration::parse(go).unwrap()));
         }
-        for text in ["", "7", "d", "1w", "999999d"] {
+        for text in ["", "7", "d", "1M", "999999d"] {
             assert!(parse_duration(text).is_err(), "{text}");
         }
         assert!(duration::parse("7d").is_err());

@@ -61,7 +61,7 @@ pub fn unknown_command<'a>(
 }
 
 /// Returns the Levenshtein distance in bytes.
-fn edit_distance(from: &str, to: &str) -> usize {
+pub fn edit_distance(from: &str, to: &str) -> usize {
     // The distance from the bytes of `from` seen so far to each prefix of `to`.
     let mut distances: Vec<usize> = (0..=to.len()).collect();
     for byte in from.bytes() {

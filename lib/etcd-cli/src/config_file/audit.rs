@@ -60,7 +60,7 @@ fn visit(group: &str, node: &Node, findings: &mut Vec<Finding>) {
         _ => format!("{group}.{name}"),
     };
     let concerns_security = |key: &String| SECURITY_WORDS.iter().any(|word| key.contains(word));
-    let discarded = node.discarded_keys.iter().map(|name| path(name));
+    let discarded = node.discarded_keys().map(path);
     findings.extend(discarded.filter(concerns_security).map(|key| Finding {
         key,
         is_fatal: false,

@@ -26,7 +26,7 @@ pub struct Node {
     pub data: Data,
     depth: usize,
     /// The keys of a mapping that lost a value, because they repeat or are in a later document.
-    pub(super) discarded_keys: Rc<[String]>,
+    discarded_keys: Rc<[String]>,
 }
 
 #[derive(Clone, Debug)]
@@ -50,6 +50,19 @@ impl Node {
         };
         let pairs = pairs.iter();
         pairs.filter_map(|(key, value)| Some((key.text()?.to_ascii_lowercase(), value)))
+    }
+
+    /// Returns the keys of a mapping that lost a value, in lowercase.
+    pub fn discarded_keys(&self) -> impl Iterator<Item = &str> {
+        self.discarded_keys.iter().map(String::as_str)
+    }
+
+    /// Returns, in lowercase, a key that this mapping has twice in the same case.
+    pub fn repeated_key(&self) -> Option<&str> {
+        self.discarded_keys().find(|key| {
+            let written = 1 + self.discarded_keys().filter(|it| it == key).count();
+            written > self.entries().filter(|(it, _)| it == key).count()
+        })
     }
 
     /// Returns the text if this node is a scalar.
