@@ -1,6 +1,8 @@
 # Production configuration for one member of a three-member cluster. etcd 3.7 accepts the same file.
-# With --config-file, all other flags and ETCD_* environment variables are ignored.
-# Write durations as integer nanoseconds if etcd must read the file; Quorate also accepts values such as 10m.
+# With --config-file, etcd's flags and environment variables are ignored. Quorate's own, such as
+# QUORATE_INITIAL_ROOT_PASSWORD and QUORATE_BACKUP_DIR, apply unless this file sets the same key.
+# Write durations with a unit, as in `backup-retention: 30d`. If etcd must read the file, write etcd's
+# own durations, such as grpc-keepalive-interval, as integer nanoseconds.
 
 # Change the name and the addresses for each member.
 name: m1

@@ -45,9 +45,11 @@ fn dispatch() -> ExitCode {
     // too low.
     quorate_daemon::open_files::raise_limit();
     let environment: Vec<_> = std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .filter_map(config::decode_variable)
         .collect();
-    match config::load(&arguments[1..], &environment) {
+    let loaded = config::load(&arguments[1..], &environment);
+    let arguments = config::secrets::redact_arguments(&arguments);
+    match loaded {
         Err(NotRunnable::Print(text)) => {
             let text = reorder_version_for_etcd(text, &arguments[0]);
             // Ignore write errors: a reader such as `head` may close the pipe early.

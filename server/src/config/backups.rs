@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::ConfigError;
 use super::member::positive;
 use super::settings::Settings;
+use super::{ConfigError, secrets};
 use crate::host::BackupTarget;
 
 /// Minimum interval between full snapshots, because each snapshot copies all data.
@@ -27,9 +27,12 @@ impl Backups {
     /// Parses the backup flags. Returns `None` if `--backup-dir` is not set.
     pub(super) fn new(settings: &Settings) -> Result<Option<Self>, ConfigError> {
         let address = settings.text("backup-dir");
+        // A YAML block scalar ends with a line break.
+        let address = address.trim_end_matches(['\r', '\n']).to_owned();
         if address.is_empty() {
             return Ok(None);
         }
+        check_address(&address)?;
         let target =
             BackupTarget::open(&address).map_err(|error| format!("--backup-dir {error}"))?;
         let snapshot_interval = settings.duration_or_zero("backup-image-interval");
@@ -47,6 +50,26 @@ impl Backups {
             kept: positive(retention),
         }))
     }
+}
+
+/// Rejects the mistakes that would otherwise become part of a directory or bucket name.
+fn check_address(address: &str) -> Result<(), String> {
+    let is_like_s3 = ["s3:", "S3:", "s3//"]
+        .iter()
+        .any(|it| address.starts_with(it));
+    let problem = if secrets::may_hold_credentials(address) {
+        "must not contain credentials or parameters; set the AWS_* variables instead"
+    } else if address.trim() != address || address.contains('\n') {
+        "must be one line, without spaces around it"
+    } else if address.starts_with("--") {
+        "is a flag; give a directory or s3://BUCKET/PREFIX"
+    } else if is_like_s3 && !address.starts_with("s3://") {
+        "is not of the form s3://BUCKET/PREFIX"
+    } else {
+        return Ok(());
+    };
+    let shown = secrets::redact("backup-dir", address);
+    Err(format!("--backup-dir {shown:?} {problem}"))
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use quorate_etcd_cli::go::duration;
-use quorate_etcd_cli::units::parse_size;
 
 use super::ConfigError;
 use super::flags::Support;
@@ -19,7 +18,7 @@ use crate::retention::Retention;
 pub(super) enum Origin {
     /// Command-line flags and environment variables.
     CommandLine,
-    /// A configuration file, which replaces all flags and environment variables.
+    /// A configuration file, which replaces etcd's flags and environment variables.
     File,
 }
 
@@ -182,29 +181,6 @@ fn check_advertised(settings: &Settings, origin: Origin) -> Result<(), ConfigErr
         }
     }
     Ok(())
-}
-
-/// Parses `--prefix-quota-bytes`. A prefix can contain `=`, so the size follows the last one.
-pub(super) fn prefix_quotas(settings: &Settings) -> Result<Vec<(String, u64)>, ConfigError> {
-    let mut quotas = std::collections::BTreeMap::new();
-    for item in settings.list("prefix-quota-bytes") {
-        let parts = item.rsplit_once('=');
-        // A plain number is always decimal here, even with a leading zero.
-        let size = |text: &str| text.parse().ok().or_else(|| parse_size(text).ok());
-        let parsed = parts.and_then(|(prefix, bytes)| Some((prefix, size(bytes)?)));
-        let problem = match parsed {
-            None => "is not PREFIX=BYTES, such as /jobs/=1000000 or /jobs/=1GiB",
-            Some((prefix, _)) if prefix.trim() != prefix => "has spaces around its prefix",
-            Some(("", _)) => "has no prefix; use --quota-backend-bytes to limit all keys",
-            Some((_, 0)) => "has a quota of 0; omit the prefix to leave it unlimited",
-            Some((prefix, bytes)) => match quotas.insert(prefix.to_owned(), bytes) {
-                Some(_) => "repeats a prefix",
-                None => continue,
-            },
-        };
-        return Err(format!("--prefix-quota-bytes: {item:?} {problem}").into());
-    }
-    Ok(quotas.into_iter().collect())
 }
 
 /// Parses the auto-compaction flags. If the retention is a plain number, it counts hours in

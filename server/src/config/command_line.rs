@@ -81,6 +81,7 @@ fn take_value<'a>(
 /// Formats the error for an invalid flag value, in the wording of Go's `flag` package. For
 /// `--v2-deprecation`, the message repeats the rejected value at the end, as etcd's message does.
 fn invalid_value_message(name: &str, value: &str, reason: &str) -> String {
+    let value = super::secrets::redact(name, value);
     let text = format!("invalid value {value:?} for flag -{name}: {reason}");
     if name == "v2-deprecation" {
         format!("{text} {value:?}")

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::flags::{FLAGS, Section, Support};
+use super::flags::{FLAGS, Support};
 use super::gates::GATES;
 
 /// Returns how a flag or gate with this level of support differs from etcd, or `None` if it behaves
@@ -185,10 +185,7 @@ fn help_has_etcds_flags_in_etcds_groups_with_etcds_defaults() {
     let names = |flags: &BTreeMap<_, _>| flags.keys().cloned().collect::<BTreeSet<String>>();
     let missing: Vec<_> = names(&theirs).difference(&names(&ours)).cloned().collect();
     assert_eq!(missing, [""; 0], "etcd flags are missing from the help");
-    let is_quorate_only = |name: &str| {
-        super::flags::find(name)
-            .is_some_and(|it| matches!(it.section, Section::Backup | Section::Policies))
-    };
+    let is_quorate_only = |name: &str| super::flags::find(name).is_some_and(|it| it.is_extension());
     let (our_names, etcd_names) = (names(&ours), names(&theirs));
     let added = our_names.difference(&etcd_names).cloned();
     let added: Vec<_> = added.filter(|name| !is_quorate_only(name)).collect();

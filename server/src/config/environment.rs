@@ -2,10 +2,14 @@
 //! `ETCD_` or `QUORATE_`. A flag that etcd does not have requires the `QUORATE_` prefix. It is an
 //! error to set the same flag both on the command line and in the environment.
 
+use std::ffi::OsString;
+
+use super::extensions::secrets::{HIDDEN, redact};
+use super::extensions::{self, Ignored};
 use super::flags::{FLAGS, Flag, Section, find};
 use super::legacy::find_variable;
 use super::notice::Notice;
-use super::settings::Settings;
+use super::settings::{Settings, Value};
 
 /// The two equivalent prefixes of environment variables.
 pub(super) const PREFIXES: [&str; 2] = ["ETCD_", "QUORATE_"];
@@ -14,13 +18,22 @@ pub(super) const PREFIXES: [&str; 2] = ["ETCD_", "QUORATE_"];
 /// the `QUORATE_` prefix. etcd has no `ETCD_` variable for such a flag, so a deployment script
 /// might already use that name for its own purposes.
 fn is_variable_for(name: &str, flag: &Flag) -> bool {
-    let prefixes = match flag.section {
-        Section::Backup | Section::Policies => &PREFIXES[1..],
-        _ => &PREFIXES,
+    let prefixes = match flag.is_extension() {
+        true => &PREFIXES[1..],
+        false => &PREFIXES,
     };
     prefixes
         .iter()
         .any(|prefix| name.strip_prefix(prefix) == Some(variable_name(flag.name).as_str()))
+}
+
+/// Converts a variable of the process to text. A variable that is not UTF-8 is dropped, unless it
+/// sets one of Quorate's own flags. The parser then rejects its replacement characters.
+pub(crate) fn decode_variable((name, value): (OsString, OsString)) -> Option<(String, String)> {
+    let name = name.into_string().ok()?;
+    let is_kept =
+        value.to_str().is_some() || extensions::flags().any(|it| is_variable_for(&name, it));
+    is_kept.then(|| (name, value.to_string_lossy().into_owned()))
 }
 
 /// Returns a flag's environment variable name, without the prefix.
@@ -76,22 +89,15 @@ pub(super) fn apply(
     for flag in FLAGS.iter().filter(|flag| !from_flags.is_set(flag.name)) {
         match value_of(environment, flag.name) {
             Ok(None) => {}
-            Ok(Some((name, value))) => match settings.set(flag, value) {
-                Ok(()) => notices.push(
-                    Notice::info("recognized and used environment variable")
-                        .with("variable-name", name)
-                        .with("variable-value", redact(name, value)),
-                ),
-                Err(reason) => {
-                    result = Err(EnvironmentError::Value(format!(
-                        "invalid value {value:?} for {name}: {reason}"
-                    )));
-                }
+            Ok(Some((name, value))) => match set(settings, flag, name, value) {
+                Ok(notice) => notices.push(notice),
+                Err(message) => result = Err(EnvironmentError::Value(message)),
             },
             Err(conflict) => result = Err(EnvironmentError::Value(conflict)),
         }
     }
     for (name, value) in environment {
+        record_mistake(settings, name, value);
         let Some(suffix) = PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)) else {
             continue;
         };
@@ -112,25 +118,79 @@ pub(super) fn apply(
             }
             continue;
         }
-        if flag.is_none() || value.is_empty() {
-            let text = format!("{name}={}", redact(name, value));
-            notices.push(
-                Notice::warn("unrecognized environment variable")
-                    .with("environment-variable", text),
-            );
+        if flag.is_none_or(|flag| value.is_empty() && !flag.is_extension()) {
+            notices.push(unrecognized(name, value));
         }
     }
     result
 }
 
-/// Returns the value to log for an environment variable. The value is hidden if the name contains
-/// `PASSWORD`. Container images use such variables to pass passwords to their scripts, and the
-/// server process inherits the variables.
-fn redact<'a>(name: &str, value: &'a str) -> &'a str {
-    if name.contains("PASSWORD") && !value.is_empty() {
-        return "***";
+/// Adds the variables of Quorate's own flags to the `settings` of a configuration file, unless they
+/// are already set. The variables of etcd's flags do not apply, as in etcd.
+pub(super) fn apply_extensions(
+    settings: &mut Settings,
+    environment: &[(String, String)],
+    notices: &mut Vec<Notice>,
+) -> Result<(), String> {
+    for (name, value) in environment {
+        record_mistake(settings, name, value);
+        if value.is_empty() || !name.starts_with("QUORATE_") {
+            continue;
+        }
+        match FLAGS.iter().find(|flag| is_variable_for(name, flag)) {
+            None => notices.push(unrecognized(name, value)),
+            Some(flag) if flag.section == Section::Meta => {}
+            Some(flag) if flag.is_extension() && !settings.is_set(flag.name) => {
+                notices.push(set(settings, flag, name, value)?);
+            }
+            Some(flag) if Value::parse(flag, value) == Ok(settings.value(flag.name)) => {}
+            Some(flag) if flag.is_extension() => {
+                settings.ignore(flag, Ignored::Overridden(name.clone()))
+            }
+            Some(flag) => settings.ignore(flag, Ignored::NotInFile),
+        }
     }
-    value
+    Ok(())
+}
+
+fn set(
+    settings: &mut Settings,
+    flag: &'static Flag,
+    name: &str,
+    value: &str,
+) -> Result<Notice, String> {
+    let shown = redact(name, value);
+    let invalid = |reason| format!("invalid value {shown:?} for {name}: {reason}");
+    settings.set(flag, value).map_err(invalid)?;
+    Ok(Notice::info("recognized and used environment variable")
+        .with("variable-name", name)
+        .with("variable-value", shown))
+}
+
+/// Records a variable that seems meant for one of Quorate's own flags, but does not set it.
+fn record_mistake(settings: &mut Settings, name: &str, value: &str) {
+    let uppercase = name.to_ascii_uppercase();
+    let suffix = PREFIXES.iter().find_map(|it| uppercase.strip_prefix(it));
+    let Some(flag) = suffix.and_then(extensions::resembling) else {
+        return;
+    };
+    let cause = match (is_variable_for(name, flag), value.is_empty()) {
+        (true, true) => Ignored::Empty,
+        (false, false) if uppercase.starts_with("ETCD_") => Ignored::EtcdPrefix(name.to_owned()),
+        (false, false) => Ignored::Misspelled(name.to_owned()),
+        (true, false) | (false, true) => return,
+    };
+    settings.ignore(flag, cause);
+}
+
+fn unrecognized(name: &str, value: &str) -> Notice {
+    // Any unknown `QUORATE_` variable could be a misnamed password.
+    let shown = match name.starts_with("QUORATE_") && !value.is_empty() {
+        true => HIDDEN.to_owned(),
+        false => redact(name, value),
+    };
+    Notice::warn("unrecognized environment variable")
+        .with("environment-variable", format!("{name}={shown}"))
 }
 
 #[cfg(test)]

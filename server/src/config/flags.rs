@@ -33,10 +33,12 @@ pub(crate) enum Kind {
     Unsigned(u64),
     Signed,
     Duration,
-    /// A duration that may use days. Only for Quorate's own flags.
+    /// A duration that may use days and weeks. Only for Quorate's own flags.
     ExtendedDuration,
     /// Bytes, with an optional unit. Only for Quorate's own flags.
     Size,
+    /// A list of `PREFIX=SIZE` items.
+    Quotas,
     /// Comma-separated URLs, sorted and deduplicated.
     Urls,
     /// Comma-separated strings, sorted and deduplicated.
@@ -76,6 +78,13 @@ pub(crate) struct Flag {
     pub(crate) default: &'static str,
     pub(crate) support: Support,
     pub(crate) help: &'static str,
+}
+
+impl Flag {
+    /// Whether this is one of Quorate's own flags, which etcd does not have.
+    pub(crate) fn is_extension(&self) -> bool {
+        matches!(self.section, Backup | Policies)
+    }
 }
 
 /// Looks up a flag by name.
@@ -269,13 +278,13 @@ pub(crate) const FLAGS: &[Flag] = &[
     flag(Policies, "adaptive-availability", Bool, "true", Works, "Work around a faulty member: replace a dead leader at once, retry lost proposals, serve despite a slow disk, move leadership to a healthier member, and divert clients while this member cannot serve."),
     flag(Policies, "auto-rejoin", Bool, "false", Works, "If this member's data is missing, diverged or damaged beyond repair, rejoin the cluster under a new ID and copy the data from the leader. A new cluster then forms only once all initial members have started."),
     flag(Policies, "value-cache-bytes", Size, "0", Works, "Memory for values; the others are read from disk (0 for up to 512 MiB, of which 32 MiB for values of 1 KiB or more)."),
-    flag(Policies, "prefix-quota-bytes", List, "", Works, "Storage quotas for key prefixes, including history, as in '/a/=1000000,/b/=5000000'. Puts under a full prefix fail, and no alarm is raised."),
+    flag(Policies, "prefix-quota-bytes", Kind::Quotas, "", Works, "Storage quotas for key prefixes, including history, as in '/a/=100MB,/b/=1GiB'. Puts under a full prefix fail, and no alarm is raised."),
     flag(Policies, "scrub-interval", ExtendedDuration, "10m0s", Works, "Longest pause between background verifications of the checkpoint and WAL (0 to disable)."),
 
     flag(Unsafe, "unsafe-no-fsync", Bool, "false", Works, "Disable fsync. A power loss can then lose acknowledged writes or all data."),
     flag(Unsafe, "force-new-cluster", Bool, "false", Works, "Start a new single-member cluster from this member's data, removing all other members."),
 
-    flag(Meta, "config-file", Text, "", Works, "Path to a YAML configuration file. If set, other flags and environment variables are ignored."),
+    flag(Meta, "config-file", Text, "", Works, "Path to a YAML configuration file. If set, etcd's flags and environment variables are ignored. Quorate's own apply unless the file sets them."),
     flag(Meta, "version", Bool, "false", Works, "Print the version and exit."),
 
     obsolete("cluster-active-size"),

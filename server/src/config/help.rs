@@ -18,8 +18,9 @@ pub(super) fn usage() -> String {
     List all flags.
 
   quorate --config-file PATH
-    Start a member from a YAML configuration file, ignoring other flags and environment variables.
-    Write durations in the file as strings such as 10m, or as integer nanoseconds.
+    Start a member from a YAML configuration file, ignoring etcd's flags and environment variables.
+    Quorate's own flags and variables apply unless the file sets them.
+    Write durations in the file with a unit, such as 10m.
 
   quorate gateway
     Run a TCP proxy that forwards client connections to the members.

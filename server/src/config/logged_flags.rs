@@ -8,8 +8,10 @@ use serde_json::Value as Json;
 
 use super::settings::{Settings, Value};
 
-const LOGGED_FLAGS: [&str; 18] = [
+const LOGGED_FLAGS: [&str; 20] = [
     "auto-compaction-mode",
+    "backup-image-interval",
+    "backup-retention",
     "discovery-cacert",
     "discovery-cert",
     "discovery-dial-timeout",

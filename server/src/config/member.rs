@@ -10,6 +10,7 @@ use quorate_etcd_cli::go::duration;
 use quorate_net::peer::limits;
 
 use super::checks::{self, Origin};
+use super::extensions::{self, prefix_quotas};
 use super::repair::Repair;
 use super::required_auth::RequiredAuth;
 use super::settings::Settings;
@@ -213,7 +214,7 @@ impl MemberConfig {
             memory_mlock: settings.bool("memory-mlock"),
             value_cache_bytes: Some(saturating_usize(settings.unsigned("value-cache-bytes")))
                 .filter(|&bytes| bytes > 0),
-            prefix_quotas: checks::prefix_quotas(settings)?,
+            prefix_quotas: prefix_quotas::parse(&settings.list("prefix-quota-bytes"))?,
             tuning: Tuning::default(),
             heartbeat_interval: Duration::from_millis(heartbeat_ms),
             election_ticks: u32::try_from(settings.unsigned("election-timeout") / heartbeat_ms)
@@ -275,6 +276,7 @@ impl MemberConfig {
         config
             .notices
             .extend(super::unenforced::in_settings(settings));
+        config.notices.extend(extensions::check(settings, &config)?);
         config.set_bcrypt_cost(settings.unsigned("bcrypt-cost"));
         config.advertise_default_host(default_host);
         config.prepare_discovery();
@@ -315,6 +317,19 @@ impl MemberConfig {
     /// leader.
     pub fn leader_loss_timeout(&self) -> Duration {
         3 * self.election_timeout()
+    }
+
+    /// Returns the effective `--replace-members-after`. `quorate_core::policy` waits for at least
+    /// three election timeouts.
+    pub(crate) fn replace_members_after(&self) -> Duration {
+        match self.policies.replace_members_after {
+            Duration::ZERO => Duration::ZERO,
+            given => given.max(3 * self.election_timeout()),
+        }
+    }
+
+    pub(crate) fn root_password(&self) -> Option<&str> {
+        self.required_auth.as_ref()?.root_password.as_deref()
     }
 
     /// Returns the URLs of all listeners.

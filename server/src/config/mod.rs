@@ -18,6 +18,7 @@ mod discovery;
 mod documentation;
 mod environment;
 mod error;
+mod extensions;
 mod file;
 mod flags;
 mod gates;
@@ -42,7 +43,10 @@ mod url;
 pub use self::backups::Backups;
 pub use self::bootstrap::{default_host, resolve};
 pub use self::discovery::{Discovery, SrvDiscovery};
+#[cfg(not(madsim))]
+pub(crate) use self::environment::decode_variable;
 pub use self::error::ConfigError;
+pub(crate) use self::extensions::secrets;
 pub use self::flags::Support;
 pub use self::gates::{FeatureGates, GATES, Gate, Stage};
 pub use self::help::version_text;

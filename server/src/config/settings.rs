@@ -10,7 +10,8 @@ use quorate_etcd_cli::go::number::{parse_bool, parse_int, parse_uint};
 use quorate_etcd_cli::go::{GoParseError, duration};
 use quorate_etcd_cli::units;
 
-use super::flags::{FLAGS, Flag, Kind, Section, find_setting};
+use super::extensions::{Ignored, prefix_quotas};
+use super::flags::{FLAGS, Flag, Kind, find_setting};
 use super::gates::FeatureGates;
 use super::legacy::LegacyFlag;
 use super::notice::Notice;
@@ -37,9 +38,12 @@ impl Value {
         let list = || text.split(',').map(str::to_owned).collect::<Vec<_>>();
         let brief = |error: GoParseError| error.short_reason();
         Ok(match flag.kind {
+            _ if flag.is_extension() && text.contains(char::REPLACEMENT_CHARACTER) => {
+                return Err("expected UTF-8 text".to_owned());
+            }
             Kind::Text => Self::Text(text.to_owned()),
-            Kind::Bool if flag.section == Section::Policies => {
-                Self::Bool(parse_bool(text).map_err(|_| "expected true or false")?)
+            Kind::Bool if flag.is_extension() => {
+                Self::Bool(parse_bool(text.trim()).map_err(|_| "expected true or false")?)
             }
             Kind::Bool => Self::Bool(parse_bool(text).map_err(brief)?),
             Kind::Unsigned(max) => match parse_uint(text, 0).map_err(brief)? {
@@ -48,8 +52,9 @@ impl Value {
             },
             Kind::Signed => Self::Signed(parse_int(text, 0).map_err(brief)?),
             Kind::Duration => Self::Duration(duration::parse(text).map_err(brief)?),
-            Kind::ExtendedDuration => Self::Duration(units::parse_duration(text)?),
-            Kind::Size => Self::Unsigned(units::parse_size(text)?),
+            Kind::ExtendedDuration => Self::Duration(units::parse_duration(text.trim())?),
+            Kind::Size => Self::Unsigned(units::parse_size(text.trim())?),
+            Kind::Quotas => Self::List(prefix_quotas::split(text)),
             Kind::Urls if text.is_empty() => Self::Urls(Vec::new()),
             // CORS origins are stored as strings, because the wildcard `*` is not a URL.
             Kind::Urls if flag.name == "cors" && text == "*" => Self::List(list()),
@@ -92,6 +97,8 @@ pub(super) struct Settings {
     /// The values of flags from older etcd versions, in the order given. [`Settings::apply_legacy`]
     /// later moves them to the flags that replace them.
     legacy_values: Vec<(&'static LegacyFlag, Value)>,
+    /// The attempts to set a flag that had no effect, which [`super::extensions`] reports.
+    ignored: Vec<(&'static Flag, Ignored)>,
 }
 
 impl Settings {
@@ -101,12 +108,35 @@ impl Settings {
         if let Some(Value::Gates(gates)) = self.values.get_mut(flag.name) {
             return gates.merge(text);
         }
-        self.set_value(flag, Value::parse(flag, text)?);
+        let value = Value::parse(flag, text)?;
+        if flag.is_extension() && self.values.get(flag.name).is_some_and(|it| *it != value) {
+            self.ignore(flag, Ignored::Repeated);
+        }
+        self.set_value(flag, value);
         Ok(())
     }
 
     pub(super) fn set_value(&mut self, flag: &'static Flag, value: Value) {
         self.values.insert(flag.name, value);
+    }
+
+    pub(super) fn ignore(&mut self, flag: &'static Flag, cause: Ignored) {
+        self.ignored.push((flag, cause));
+    }
+
+    pub(super) fn ignored(&self) -> &[(&'static Flag, Ignored)] {
+        &self.ignored
+    }
+
+    /// Adds Quorate's own flags from `command_line`, unless they are already set.
+    pub(super) fn add_extensions(&mut self, command_line: &Self) {
+        self.ignored.extend_from_slice(&command_line.ignored);
+        for flag in command_line.set_flags().filter(|it| it.is_extension()) {
+            let value = command_line.value(flag.name);
+            if !self.set_if_unset(flag, value.clone()) && self.value(flag.name) != value {
+                self.ignore(flag, Ignored::Overridden(format!("--{}", flag.name)));
+            }
+        }
     }
 
     /// Sets a flag unless it is already set, and returns whether it did so.

@@ -1,5 +1,5 @@
 //! The entry point of configuration parsing. Combines the command line with the environment, or
-//! reads a configuration file instead of both.
+//! reads a configuration file instead of both. Quorate's own settings can come from all three.
 
 use super::checks::{self, Origin};
 use super::command_line::{self, CommandLine};
@@ -98,7 +98,9 @@ fn build_config(
     if let Some(path) = config_file(&settings, environment).map_err(reject)? {
         let mut from_file = file::read(&path, notices).map_err(reject)?;
         from_file.apply_legacy(notices);
-        // The variables are read only to report them, so an invalid one is not an error.
+        from_file.add_extensions(&settings);
+        environment::apply_extensions(&mut from_file, environment, notices).map_err(reject)?;
+        // etcd's variables are read only to report them, so an invalid one is not an error.
         let _ = environment::apply(&mut settings, environment, &mut Vec::new());
         notices.extend(unenforced::replaced_by_file(&settings, &from_file));
         return MemberConfig::new(&from_file, Origin::File, default_host).map_err(reject);

@@ -547,8 +547,8 @@ fn only_quorate_flags_take_units() {
         2_000
     );
     for (line, reason) in [
-        ("--scrub-interval=7", "expected a duration such as"),
-        ("--value-cache-bytes=1G", "expected a size such as"),
+        ("--scrub-interval=7", "expected a duration with a unit"),
+        ("--value-cache-bytes=1X", "expected a size such as"),
         ("--auto-rejoin=on", "expected true or false"),
         ("--quota-backend-bytes=1GiB", "parse error"),
         ("--corrupt-check-time=7d", "parse error"),

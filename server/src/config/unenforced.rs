@@ -6,15 +6,12 @@ use super::flags::{Section, find_setting};
 use super::notice::Notice;
 use super::settings::Settings;
 
-/// Reports the security flags and variables in `given` that a configuration file overrides.
+/// Reports etcd's security flags and variables in `given` that a configuration file overrides.
 pub(super) fn replaced_by_file(given: &Settings, file: &Settings) -> Vec<Notice> {
-    let reason = "--config-file replaces all flags and environment variables; set it in the file";
+    let reason = "--config-file replaces etcd's flags and variables; set it in the file";
     given
         .set_flags()
-        .filter(|flag| {
-            matches!(flag.section, Section::Security | Section::Auth)
-                || matches!(flag.name, "require-auth" | "initial-root-password")
-        })
+        .filter(|flag| matches!(flag.section, Section::Security | Section::Auth))
         .filter(|flag| given.is_changed(flag) && given.value(flag.name) != file.value(flag.name))
         .map(|flag| Notice::unenforced(flag.name, reason))
         .collect()
@@ -117,7 +114,5 @@ mod tests {
         let given = flags("--name=a --client-cert-auth --client-crl-file=b");
         let notices = replaced_by_file(&given, &flags("--client-cert-auth"));
         assert_eq!(keys(&notices), "client-crl-file");
-        let notices = replaced_by_file(&flags("--require-auth"), &flags("--name=a"));
-        assert_eq!(keys(&notices), "require-auth");
     }
 }

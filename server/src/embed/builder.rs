@@ -109,6 +109,9 @@ impl Builder {
         if self.flags.contains_key("config-file") {
             return Err("config-file would replace all other settings; use flags instead".into());
         }
+        if self.flags.contains_key("initial-root-password") {
+            return Err("flags are logged; set initial-root-password with `root_password`".into());
+        }
         if self.root_password.as_deref() == Some("") {
             return Err("the root password must not be empty".into());
         }

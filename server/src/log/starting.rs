@@ -2,12 +2,13 @@
 //! names and order.
 //!
 //! The line reports configured values, even for flags that have no effect in Quorate. Only etcd's
-//! fields about its Go build and runtime are omitted.
+//! fields about its Go build and runtime are omitted. A second line lists the effective values of
+//! Quorate's own settings.
 
 use serde_json::Value;
 use tracing::info;
 
-use crate::config::{ETCD_VERSION, MemberConfig, duration_text, texts};
+use crate::config::{ETCD_VERSION, MemberConfig, duration_text, secrets, texts};
 use crate::retention::Retention;
 
 /// The v2 deprecation stage that etcd 3.7 reports, regardless of `--v2-deprecation`.
@@ -31,12 +32,10 @@ const DISCOVERY: &[&str] = &[
 
 /// Logs the whole configuration. Called once, before the member starts.
 pub(crate) fn starting_server(config: &MemberConfig, member_initialized: bool) {
-    let fields = fields(config, member_initialized).0.into_iter();
-    let pairs: Vec<_> = fields
-        .map(|(name, value)| format!("\"{name}\":{value}"))
-        .collect();
-    let more = format!("{{{}}}", pairs.join(","));
+    let more = fields(config, member_initialized).to_json();
     info!(more, "starting an etcd server");
+    let more = extension_fields(config).to_json();
+    info!(more, "effective Quorate settings");
 }
 
 /// Log fields, in the order in which they were added.
@@ -44,6 +43,14 @@ pub(crate) fn starting_server(config: &MemberConfig, member_initialized: bool) {
 struct Fields(Vec<(&'static str, Value)>);
 
 impl Fields {
+    fn to_json(&self) -> String {
+        let pairs = self
+            .0
+            .iter()
+            .map(|(name, value)| format!("\"{name}\":{value}"));
+        format!("{{{}}}", pairs.collect::<Vec<_>>().join(","))
+    }
+
     fn add(&mut self, name: &'static str, value: impl Into<Value>) {
         self.0.push((name, value.into()));
     }
@@ -153,6 +160,31 @@ fn add_checks_and_compaction(out: &mut Fields, config: &MemberConfig) {
     out.add_flags(config, &["auto-compaction-mode"]);
     out.add("auto-compaction-retention", retention.as_str());
     out.add("auto-compaction-interval", retention);
+}
+
+fn extension_fields(config: &MemberConfig) -> Fields {
+    let mut out = Fields::default();
+    let (policies, repair) = (&config.policies, &config.repair);
+    let target = config.backups.as_ref().map_or("", |it| &it.address);
+    out.add("backup-dir", target);
+    out.add_flags(config, &["backup-image-interval", "backup-retention"]);
+    out.add("require-auth", config.required_auth.is_some());
+    let password = config.root_password().map_or("", |_| secrets::HIDDEN);
+    out.add("initial-root-password", password);
+    for (name, duration) in [
+        ("promote-learners-after", policies.promote_learners_after),
+        ("replace-members-after", config.replace_members_after()),
+        ("leave-slow-disk-after", policies.leave_slow_disk_after),
+        ("scrub-interval", repair.scrub_interval.unwrap_or_default()),
+    ] {
+        out.add(name, duration_text(duration));
+    }
+    out.add("adaptive-availability", repair.adaptive_availability);
+    out.add("auto-rejoin", repair.auto_rejoin);
+    out.add("value-cache-bytes", config.value_cache_bytes.unwrap_or(0));
+    let quotas = Value::from_iter(config.prefix_quotas.clone());
+    out.add("prefix-quota-bytes", quotas);
+    out
 }
 
 #[cfg(test)]

@@ -74,3 +74,13 @@ fn an_unusable_or_exposed_password_stops_the_member() {
         .with_flag("--initial-root-password", "x")
         .assert_start_fails("set QUORATE_INITIAL_ROOT_PASSWORD");
 }
+
+#[test]
+fn a_rejected_password_prevents_startup_and_is_not_logged() {
+    let on_command_line = Member::single().with_flag("--initial-root-password", "hunter2");
+    let latin_1 = r#"export QUORATE_INITIAL_ROOT_PASSWORD="$(printf 'hunter2\351')""#;
+    for mut member in [on_command_line, Member::single().with_shell_setup(latin_1)] {
+        member.assert_start_fails("QUORATE_INITIAL_ROOT_PASSWORD");
+        assert!(!member.has_logged("hunter2"));
+    }
+}

@@ -4,7 +4,9 @@
 //! `client-transport-security.cert-file`. Each value is parsed by its flag's type, whether or not
 //! it is quoted. A duration is integer nanoseconds or a string like `10m`, and a list is a sequence
 //! or a comma-separated string. A key without a value keeps its default. If a key repeats, the last
-//! value wins.
+//! value wins. Quorate's own keys have stricter rules, in [`extensions`].
+
+mod extensions;
 
 use std::path::Path;
 
@@ -15,6 +17,7 @@ use quorate_etcd_cli::go::number::{parse_bool, parse_uint};
 use quorate_net::text::decode;
 
 use super::ConfigError;
+use super::extensions::{Ignored, PASSWORD, resembling};
 use super::flags::{Flag, Kind, Section, find, find_setting};
 use super::legacy::{LegacyFlag, find_legacy};
 use super::notice::Notice;
@@ -29,11 +32,11 @@ const NOT_IN_FILES: [&str; 5] = [
     "version",
 ];
 
-/// Reads the settings from the file at `path`. They replace all flags and environment variables.
+/// Reads the settings from the file at `path`.
 pub(super) fn read(path: &str, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError> {
     let bytes = std::fs::read(Path::new(path)).map_err(|error| format!("open {path}: {error}"))?;
     let text = decode(&bytes).map_err(|error| format!("{path}: {error}"))?;
-    let settings = parse(&text, notices)?;
+    let settings = parse(&text, notices).map_err(|error| with_foreign_syntax_hint(error, &text))?;
     let message = "loaded server configuration, other configuration command line flags and \
                    environment variables will be ignored if provided";
     notices.push(Notice::info(message).with("path", path));
@@ -56,6 +59,10 @@ fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError>
     let document = yaml::parse(text).map_err(syntax_error)?;
     if let Some(document) = document.filter(|document| !is_null(document)) {
         add_group("", &document, &mut settings, notices)?;
+        let repeated = document.discarded_keys().filter_map(find);
+        for flag in repeated.filter(|it| it.is_extension()) {
+            settings.ignore(flag, Ignored::Repeated);
+        }
         for finding in audit::findings(&document) {
             let (key, problem, remedy) = (finding.key, finding.problem, finding.remedy);
             if finding.is_fatal {
@@ -68,6 +75,23 @@ fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError>
         }
     }
     Ok(settings)
+}
+
+/// Adds the number of the first line that is a Markdown fence or a JavaScript comment.
+fn with_foreign_syntax_hint(error: ConfigError, text: &str) -> ConfigError {
+    let is_foreign = |line: &str| {
+        ["```", "// "]
+            .iter()
+            .any(|it| line.trim_start().starts_with(it))
+    };
+    match text.lines().position(is_foreign) {
+        Some(index) => format!(
+            "{error}; line {} is neither YAML nor JSON, remove it",
+            index + 1
+        )
+        .into(),
+        None => error,
+    }
 }
 
 /// Returns the number of the first line with a non-breaking space, which is common in text copied
@@ -107,6 +131,8 @@ fn add_group(
         let is_group = group_keys(&path).is_some();
         if is_group && !is_null(value) {
             add_group(&path, value, settings, notices)?;
+        } else if let Some(flag) = find(&path).filter(|it| is_empty_extension(it, value)) {
+            settings.ignore(flag, Ignored::Empty);
         } else if is_null(value) {
             // A null value keeps the default.
         } else if let Some(flag) = flag_for_key(group, &key) {
@@ -118,6 +144,9 @@ fn add_group(
         } else if let Some(legacy) = find_legacy(&key).filter(|_| group.is_empty()) {
             add_legacy_key(&path, legacy, value, settings, notices)?;
         } else if !is_group {
+            if let Some(flag) = resembling(&key) {
+                settings.ignore(flag, Ignored::Misspelled(path.clone()));
+            }
             notices.push(unknown_key_notice(path));
         }
     }
@@ -180,8 +209,20 @@ fn is_null(node: &Node) -> bool {
     matches!(node.data, Data::Null)
 }
 
+/// Whether `node` leaves one of Quorate's own flags unset. An empty password counts as unset, so
+/// that a placeholder in the file cannot override the variable and leave the cluster open.
+fn is_empty_extension(flag: &Flag, node: &Node) -> bool {
+    flag.is_extension() && (is_null(node) || (flag.name == PASSWORD && node.text() == Some("")))
+}
+
 /// Parses `node` as a value of `flag`. Returns `None` to keep the default.
 fn read_value(path: &str, flag: &'static Flag, node: &Node) -> Result<Option<Value>, String> {
+    let invalid = |reason: String| format!("configuration file: {path}: {reason}");
+    if flag.kind == Kind::Quotas {
+        return Ok(Some(Value::List(
+            extensions::quotas(node).map_err(invalid)?,
+        )));
+    }
     let texts = match &node.data {
         // As in etcd, a null item is an empty name. Dropping it could leave an empty allowlist,
         // which admits everyone.
@@ -221,7 +262,12 @@ fn read_value(path: &str, flag: &'static Flag, node: &Node) -> Result<Option<Val
     let text = texts.join(",");
     Ok(Some(match flag.kind {
         Kind::Bool => {
-            Value::Bool(parse_yaml_1_1_bool(&text).ok_or_else(|| mismatch("true or false"))?)
+            let word = if flag.is_extension() {
+                text.trim()
+            } else {
+                &text
+            };
+            Value::Bool(parse_yaml_1_1_bool(word).ok_or_else(|| mismatch("true or false"))?)
         }
         Kind::Unsigned(max) => {
             let number = parse_integer(&text).ok_or_else(|| mismatch("an integer"))?;
@@ -238,13 +284,8 @@ fn read_value(path: &str, flag: &'static Flag, node: &Node) -> Result<Option<Val
             let expected = "a duration such as 10m or an integer number of nanoseconds";
             Value::Duration(read.ok_or_else(|| mismatch(expected))?)
         }
-        Kind::ExtendedDuration | Kind::Size => {
-            let unit = if flag.kind == Kind::Size { "" } else { "ns" };
-            let integer = parse_integer(&text).map(|number| format!("{number}{unit}"));
-            Value::parse(flag, integer.as_ref().unwrap_or(&text)).map_err(|expected| {
-                format!("configuration file: {path}: {expected}, found {text:?}")
-            })?
-        }
+        Kind::ExtendedDuration | Kind::Size => extensions::quantity(flag, &text)
+            .map_err(|expected| invalid(format!("{expected}, found {text:?}")))?,
         _ => return read_text(path, flag, &text),
     }))
 }

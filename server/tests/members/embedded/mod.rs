@@ -67,6 +67,8 @@ fn invalid_configuration_is_rejected_before_anything_is_created() {
         (new().flag("election-timeout", 1), "--election-timeout[1ms]"),
         (new().flag("version", true), "not settings"),
         (new().flag("config-file", "file"), "would replace"),
+        (new().flag("initial-root-password", "a"), "`root_password`"),
+        (new().flag("backup-retention", 30), "with a unit"),
         (new().client_url("nonsense"), "nonsense"),
         (new().root_password(""), "must not be empty"),
         (new().initial_cluster([("a", &member.peer_url)]), "peer URL"),
