@@ -99,6 +99,41 @@ fn every_source_path_exists() {
     assert!(checked > 50, "found only {checked} paths");
 }
 
+/// A member that is restarted with another data directory has neither its data nor its users.
+#[test]
+fn guides_and_packages_use_one_data_directory() {
+    let files = [
+        "docs/systemd/quorate.yml",
+        "tools/release/debian/quorate.yml",
+    ];
+    let mut checked = 0;
+    for page in manual().into_iter().chain(files.map(PathBuf::from)) {
+        for rest in read(&page).split("data-dir").skip(1) {
+            let path = rest
+                .split([' ', ':', '=', '`', '\n'])
+                .find(|it| !it.is_empty());
+            if let Some(path) = path.filter(|it| it.starts_with("/var/lib/quorate")) {
+                assert_eq!(path, "/var/lib/quorate/data", "{}", page.display());
+                checked += 1;
+            }
+        }
+    }
+    assert!(checked > 4, "found only {checked} directories");
+}
+
+#[test]
+fn the_security_guide_only_adds_tls_to_the_deployed_member() {
+    let [deployed, secured] = ["deploy", "secure"].map(|guide| {
+        let page = read(format!("docs/guides/{guide}.md")).replace("\\\n", "");
+        let command = page.lines().find(|it| it.contains("$ quorate --name"));
+        let words: Vec<_> = command.unwrap().split_whitespace().collect();
+        words
+            .join(" ")
+            .replace("client-urls https:", "client-urls http:")
+    });
+    assert!(secured.starts_with(&deployed), "{deployed}\n{secured}");
+}
+
 /// Generated pages are exempt, because they must be complete.
 #[test]
 fn every_page_stays_short() {
