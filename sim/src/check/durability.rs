@@ -64,14 +64,14 @@ pub fn check_recovered(
     if base_term.is_some_and(|term| term != found.base_term) {
         return Ok(());
     }
-    // A write that was not synced can survive a crash. Such a write may have truncated synced
-    // entries and replaced them with entries of a newer term. Compare only the entries before the
-    // first replaced one.
-    let replaces = |it: &&Entry| durable.term(it.index).is_none_or(|term| term < it.term);
-    let first_replacement = found.entries.iter().find(replaces);
-    let truncated_at = first_replacement.map_or(u64::MAX, |entry| entry.index);
-    let lost = (found.base + 1..=durable.last().min(truncated_at - 1))
-        .find(|&index| found.entry(index) != durable.entry(index));
+    // A write that was not synced can survive a crash, and may have truncated synced entries.
+    let is_truncated = |index: &u64| {
+        let mut overwrites = shadow.pending_overwrites();
+        overwrites.any(|it| it.index <= *index && found.entry(it.index) == Some(it))
+    };
+    let lost = (found.base + 1..=durable.last())
+        .find(|&index| found.entry(index) != durable.entry(index))
+        .filter(|index| !is_truncated(index));
     facts.expect(property, lost.is_none(), || {
         format!(
             "{} {verb} a synced log entry: entry {} is missing or changed; the recovered log ends \

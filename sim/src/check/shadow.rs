@@ -127,6 +127,18 @@ impl Shadow {
         self.pending.iter().any(|(it, _)| it.hard_state.is_some())
     }
 
+    /// Returns the entries of unsynced writes, starting at the first that conflicts with a synced
+    /// entry. Terms do not show which entry replaces which: a new leader's log can hold entries of
+    /// an older term than the follower's uncommitted ones (figure 8 of the Raft paper).
+    pub(crate) fn pending_overwrites(&self) -> impl Iterator<Item = &Entry> {
+        let entries = self.pending.iter().flat_map(|(write, _)| &write.entries);
+        entries.skip_while(|it| {
+            self.durable
+                .term(it.index)
+                .is_none_or(|term| term == it.term)
+        })
+    }
+
     /// Marks all writes up to and including `number` as durable.
     pub fn written(&mut self, number: WriteNumber) {
         while let Some((write, restored)) = self.pending.pop_front_if(|it| it.0.number <= number) {

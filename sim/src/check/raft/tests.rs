@@ -208,14 +208,65 @@ fn detects_data_loss_on_restart() {
     };
     restart(synced, (1, B.0)).unwrap();
     restart(&[(1, 1), (2, 1), (3, 1)], (2, 0)).unwrap();
-    restart(&[(1, 2)], (2, 0)).unwrap();
     for (log, state) in [
         (&synced[..1], (1, B.0)),
         (synced, (1, C.0)),
         (synced, (0, 0)),
         (&[], (2, 0)),
+        (&[(1, 2)], (2, 0)),
     ] {
         assert_eq!(violated(restart(log, state)), "durable.recovered");
+    }
+}
+
+const BEFORE_OVERWRITE: &[(u64, u64)] = &[(1, 1), (2, 4), (3, 4), (4, 4)];
+
+/// Restarts a member that synced [`BEFORE_OVERWRITE`], then issued `writes`, and recovers `log`.
+fn restart_after(writes: &[&[(u64, u64)]], are_synced: bool, log: &[(u64, u64)]) -> Checked {
+    let mut run = Run::new();
+    run.write(A, BEFORE_OVERWRITE, (4, 0));
+    for entries in writes {
+        match are_synced {
+            true => run.write(A, entries, (7, 0)),
+            false => run.emit(A, entries, (7, 0)).unwrap(),
+        }
+    }
+    run.restart(A, log, (7, 0))
+}
+
+#[test]
+fn unsynced_overwrite_of_any_term_may_survive_a_crash() {
+    for term in [3, 5] {
+        let new = [(1, 1), (2, term), (3, 7)];
+        for log in [BEFORE_OVERWRITE, &new[..2], &new] {
+            restart_after(&[&new[1..]], false, log).unwrap();
+        }
+        // A further leader brings back the start of the truncated suffix.
+        restart_after(&[&[(2, term)], &[(2, 4)]], false, &[(1, 1), (2, 4)]).unwrap();
+    }
+}
+
+#[test]
+fn unsynced_overwrite_excuses_no_other_loss() {
+    for (write, log) in [
+        ((2, 3), &[(1, 1)][..]),     // Neither suffix is left.
+        ((2, 3), &[(1, 1), (2, 4)]), // The old suffix is cut short.
+        ((2, 3), &[(1, 1), (2, 5)]), // The member never wrote this entry.
+        ((2, 3), &[(1, 2), (2, 3)]), // An entry before the overwrite has changed.
+        ((2, 4), &[(1, 1), (2, 4)]), // The write had no conflict to truncate.
+    ] {
+        assert_eq!(
+            violated(restart_after(&[&[write]], false, log)),
+            "durable.recovered"
+        );
+    }
+}
+
+#[test]
+fn detects_loss_of_a_synced_overwrite_of_any_term() {
+    for term in [3, 5] {
+        let checked = restart_after(&[&[(2, term)]], true, BEFORE_OVERWRITE);
+        assert_eq!(violated(checked), "durable.recovered");
     }
 }
 
