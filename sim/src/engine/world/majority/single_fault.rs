@@ -118,6 +118,10 @@ impl Majority {
             Action::Partition(Shape::Isolate, Direction::Both) => (Failure::Isolated, target),
             _ => return None,
         };
+        // A scenario can name a machine that has been retired, whose faults affect no member.
+        if !members.contains(&member) {
+            return None;
+        }
         let awaits_leader = member == leader && failure != Failure::Disk;
         let outage_ns = match failure {
             _ if !awaits_leader => 0,
