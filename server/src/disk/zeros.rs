@@ -80,10 +80,11 @@ impl WriteMode {
 pub(super) fn write(file: &File, offset: u64, bytes: &[u8], zeros: Range<u64>) -> io::Result<()> {
     let padding = padding_bytes(offset + bytes.len() as u64, zeros);
     let mut written = 0;
-    if padding > 0 {
+    if padding > 0 && platform::has_vectored_writes() {
         let parts = [IoSlice::new(bytes), IoSlice::new(&ZEROS[..padding])];
         written = match rustix::io::pwritev(file, &parts, offset) {
-            Err(rustix::io::Errno::INTR) => 0,
+            // Nothing was written. A seccomp filter can be the source of `EINVAL`.
+            Err(rustix::io::Errno::INTR | rustix::io::Errno::INVAL) => 0,
             written => written?.min(bytes.len()),
         };
     }

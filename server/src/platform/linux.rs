@@ -10,6 +10,7 @@ use std::time::Duration;
 pub(crate) use crate::sys::linux::{
     is_cached, load_pages, lock_memory, lock_segment, set_time_slice, unlock_segment,
 };
+use crate::sys::seccomp::OptionalCall;
 
 /// `BTRFS_SUPER_MAGIC`.
 const BTRFS: u32 = 0x9123_683e;
@@ -57,8 +58,15 @@ pub(crate) fn has_reliable_leases(file: &File) -> bool {
     const XFS: u32 = 0x5846_5342;
     const F2FS: u32 = 0xf2f5_2010;
     const TMPFS: u32 = 0x0102_1994;
-    let kind = rustix::fs::fstatfs(file).map(|system| system.f_type as u32);
-    matches!(kind, Ok(EXT4 | XFS | BTRFS | F2FS | TMPFS))
+    matches!(
+        file_system_type(file),
+        Some(EXT4 | XFS | BTRFS | F2FS | TMPFS)
+    )
+}
+
+fn file_system_type(file: &File) -> Option<u32> {
+    OptionalCall::Fstatfs.check().ok()?;
+    Some(rustix::fs::fstatfs(file).ok()?.f_type as u32)
 }
 
 /// Returns `true` only if it is certain that no process has another descriptor or a mapping of
@@ -71,8 +79,14 @@ pub(crate) fn is_only_user(file: &File) -> bool {
 /// Returns whether `file` is on btrfs, without the `NOCOW` flag.
 pub(crate) fn is_copy_on_write(file: &File) -> bool {
     use rustix::fs::{IFlags, ioctl_getflags};
-    let is_btrfs = rustix::fs::fstatfs(file).is_ok_and(|system| system.f_type as u32 == BTRFS);
-    is_btrfs && ioctl_getflags(file).is_ok_and(|flags| !flags.contains(IFlags::NOCOW))
+    file_system_type(file) == Some(BTRFS)
+        && OptionalCall::Ioctl.is_usable()
+        && ioctl_getflags(file).is_ok_and(|flags| !flags.contains(IFlags::NOCOW))
+}
+
+/// Returns whether the process may call `pwritev`.
+pub(crate) fn has_vectored_writes() -> bool {
+    OptionalCall::Pwritev.is_usable()
 }
 
 /// Makes the kernel close a connection whose peer accepts no data for `timeout`. Returns the
@@ -90,9 +104,11 @@ pub(crate) fn open_proc(path: &str) -> io::Result<File> {
 
 /// Returns the nice value of the calling thread.
 pub(crate) fn thread_nice() -> io::Result<i32> {
+    OptionalCall::Getpriority.check()?;
     Ok(rustix::process::getpriority_process(None)?)
 }
 
 pub(crate) fn set_thread_nice(nice: i32) -> io::Result<()> {
+    OptionalCall::Setpriority.check()?;
     Ok(rustix::process::setpriority_process(None, nice)?)
 }

@@ -54,6 +54,10 @@ pub(crate) fn is_only_user(_: &File) -> bool {
     false
 }
 
+pub(crate) fn has_vectored_writes() -> bool {
+    true
+}
+
 pub(crate) fn set_user_timeout(_: &impl AsFd, timeout: Option<Duration>) -> Option<Duration> {
     timeout
 }

@@ -9,24 +9,32 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::IS_MEMORY_LOCKED;
+use super::seccomp::OptionalCall;
 
 /// Locks each page of the process into RAM when it is first accessed, except for files that
 /// [`super::map`] maps. Freed pages can still be returned to the kernel.
 pub(crate) fn lock_memory() -> io::Result<()> {
     use rustix::mm::{MlockAllFlags, mlockall};
 
+    OptionalCall::Mlockall.check()?;
+    // `map` and `madvise` make these calls once memory is locked.
+    OptionalCall::Munlock.check()?;
+    OptionalCall::Mlock2.check()?;
     mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?;
     IS_MEMORY_LOCKED.store(true, Ordering::Relaxed);
     Ok(())
 }
 
-/// Returns whether all of `part`, a slice of a mapped file, is in the page cache.
+/// Returns whether all of `part`, a slice of a mapped file, is in the page cache. If that is
+/// unknown, the pages count as cached.
 pub(crate) fn is_cached(part: &[u8]) -> bool {
     const PAGES_MAX: usize = 64;
+    if !OptionalCall::Mincore.is_usable() {
+        return true;
+    }
     part.chunks((PAGES_MAX - 1) * page_size()).all(|chunk| {
         let ((start, length), mut pages) = (page_range(chunk), [1_u8; PAGES_MAX]);
         // SAFETY: The call writes one byte for each page, and the chunk spans at most `PAGES_MAX`.
-        // If it fails, as under a seccomp filter, the pages count as cached.
         unsafe { libc::mincore(start, length, pages.as_mut_ptr()) };
         pages.iter().fold(1, |all, page| all & page) == 1
     })
@@ -46,7 +54,10 @@ pub(crate) fn load_pages(part: &[u8]) -> bool {
     static SCRATCH: OnceLock<OwnedFd> = OnceLock::new();
 
     // A failure may be temporary, as when the process is out of descriptors.
-    let create = || memfd_create("page-loader", MemfdFlags::CLOEXEC).ok();
+    let create = || {
+        let is_usable = OptionalCall::MemfdCreate.is_usable() && OptionalCall::Pwritev.is_usable();
+        is_usable.then(|| memfd_create("page-loader", MemfdFlags::CLOEXEC).ok())?
+    };
     let scratch = SCRATCH
         .get()
         .or_else(|| create().map(|it| SCRATCH.get_or_init(|| it)));
@@ -119,6 +130,8 @@ pub(crate) fn probe_write_lease(file: &File) -> io::Result<()> {
 
 /// Requests a scheduler time slice for the calling thread. Kernels before 6.12 ignore the request.
 pub(crate) fn set_time_slice(slice: Duration) -> io::Result<()> {
+    OptionalCall::Getpriority.check()?;
+    OptionalCall::SchedSetattr.check()?;
     let attributes = libc::sched_attr {
         size: size_of::<libc::sched_attr>() as u32,
         sched_policy: 0,

@@ -4,6 +4,8 @@
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 pub(crate) mod linux;
+#[cfg(target_os = "linux")]
+pub(crate) mod seccomp;
 
 use std::ffi::{c_char, c_int, c_long, c_void};
 use std::fs::File;
@@ -62,6 +64,23 @@ pub unsafe fn madvise(start: *mut c_void, length: usize, advice: c_int) -> c_int
         }
         result
     }
+}
+
+/// Replaces the C library's `sysinfo`, and fails if the seccomp filter forbids that call. mimalloc
+/// makes it before `main`, and tolerates a failure.
+///
+/// # Safety
+/// The same as for `sysinfo(2)`.
+#[cfg(target_os = "linux")]
+pub unsafe fn sysinfo(info: *mut c_void) -> c_int {
+    // SAFETY: The argument is the caller's, and every thread has its own `errno`.
+    unsafe {
+        if seccomp::OptionalCall::Sysinfo.is_allowed() {
+            return libc::syscall(libc::SYS_sysinfo, info) as c_int;
+        }
+        *libc::__errno_location() = libc::ENOSYS;
+    }
+    -1
 }
 
 /// Hints that the kernel can drop the resident pages of `map`.
@@ -156,7 +175,18 @@ macro_rules! define_allocator_hooks {
             // mimalloc reserves its first arena as soon as the Rust runtime allocates.
             #[used]
             #[unsafe(link_section = ".init_array")]
-            static BEFORE_MAIN: extern "C" fn() = $crate::sys::adapt_allocators_to_rlimits;
+            static BEFORE_MAIN: extern "C" fn() = adapt_allocators;
+
+            extern "C" fn adapt_allocators() {
+                $crate::sys::adapt_allocators_to_rlimits();
+                $crate::sys::adapt_allocator_to_seccomp();
+            }
+
+            #[unsafe(no_mangle)]
+            unsafe extern "C" fn sysinfo(info: *mut c_void) -> c_int {
+                // SAFETY: The argument is the caller's.
+                unsafe { $crate::sys::sysinfo(info) }
+            }
 
             #[unsafe(no_mangle)]
             unsafe extern "C" fn madvise(start: *mut c_void, bytes: usize, advice: c_int) -> c_int {
@@ -187,6 +217,17 @@ pub extern "C" fn adapt_allocators_to_rlimits() {
     if is_limited(Resource::As) {
         // SAFETY: The call takes only numbers.
         unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+    }
+}
+
+/// Keeps mimalloc from calling `getcpu` on a NUMA machine, if the seccomp filter forbids that call.
+#[cfg(target_os = "linux")]
+pub fn adapt_allocator_to_seccomp() {
+    /// `mi_option_use_numa_nodes`.
+    const OPTION_NUMA_NODES: c_int = 16;
+    if !seccomp::OptionalCall::Getcpu.is_allowed() {
+        // SAFETY: The call takes only numbers, and no other thread exists yet.
+        unsafe { mi_option_set_default(OPTION_NUMA_NODES, 1) };
     }
 }
 

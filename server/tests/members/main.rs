@@ -43,6 +43,8 @@ mod quota;
 mod raft_entries;
 mod rejoin;
 mod required_auth;
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+mod seccomp;
 mod slow_disk;
 mod slow_readers;
 mod snapshots;
