@@ -31,7 +31,7 @@ impl Bound {
             Ok(_) | Err(_) => {}
         }
         let listener = std::os::unix::net::UnixListener::bind(path)?;
-        listener.set_nonblocking(true)?;
+        set_nonblocking(&listener)?;
         Ok(Self::Unix(listener, SocketFile(path.to_owned())))
     }
 
@@ -97,14 +97,19 @@ pub fn detach(stream: Stream) -> io::Result<Detached> {
 pub fn attach(stream: Detached) -> io::Result<Stream> {
     Ok(match stream {
         Detached::Tcp(stream) => {
-            stream.set_nonblocking(true)?;
+            set_nonblocking(&stream)?;
             Stream::Tcp(TcpStream::from_std(stream)?)
         }
         Detached::Unix(stream) => {
-            stream.set_nonblocking(true)?;
+            set_nonblocking(&stream)?;
             Stream::Unix(UnixStream::from_std(stream)?)
         }
     })
+}
+
+/// Uses `fcntl`, as etcd does. The standard library uses `ioctl`, which a seccomp filter may forbid.
+fn set_nonblocking(socket: &impl AsFd) -> io::Result<()> {
+    socket2::SockRef::from(socket).set_nonblocking(true)
 }
 
 /// Binds `host:port` as [`listen`] does.

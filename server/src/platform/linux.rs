@@ -64,6 +64,12 @@ pub(crate) fn has_reliable_leases(file: &File) -> bool {
     )
 }
 
+/// Returns the size and free space of the file system that holds `file`, if they are known.
+pub(crate) fn volume_stats(file: impl AsFd) -> Option<rustix::fs::StatVfs> {
+    OptionalCall::Fstatfs.check().ok()?;
+    rustix::fs::fstatvfs(file).ok()
+}
+
 fn file_system_type(file: &File) -> Option<u32> {
     OptionalCall::Fstatfs.check().ok()?;
     Some(rustix::fs::fstatfs(file).ok()?.f_type as u32)

@@ -50,6 +50,10 @@ pub(crate) fn has_reliable_leases(_: &File) -> bool {
     false
 }
 
+pub(crate) fn volume_stats(file: impl AsFd) -> Option<rustix::fs::StatVfs> {
+    rustix::fs::fstatvfs(file).ok()
+}
+
 pub(crate) fn is_only_user(_: &File) -> bool {
     false
 }

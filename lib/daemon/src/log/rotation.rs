@@ -133,7 +133,11 @@ fn create_like(path: &Path, other: &Metadata) -> io::Result<File> {
         .mode(other.permissions().mode() & 0o777)
         .open(path)?;
     file.set_len(0)?;
-    let _ = std::os::unix::fs::fchown(&file, Some(other.uid()), Some(other.gid()));
+    // Avoid a needless `fchown`, which is fatal under `SystemCallFilter=~@privileged`.
+    let created = file.metadata()?;
+    if (created.uid(), created.gid()) != (other.uid(), other.gid()) {
+        let _ = std::os::unix::fs::fchown(&file, Some(other.uid()), Some(other.gid()));
+    }
     Ok(file)
 }
 

@@ -54,8 +54,6 @@ fn required_calls() -> Vec<c_long> {
           SYS_readlink, SYS_rename, SYS_renameat, SYS_rmdir, SYS_stat, SYS_unlink],
         // etcd also makes these calls, which are in no group.
         &[SYS_flock, SYS_madvise, SYS_uname],
-        // Log rotation, free space checks and non-blocking sockets.
-        &[SYS_fchown, SYS_fstatfs, SYS_ioctl],
     ];
     groups.concat()
 }
