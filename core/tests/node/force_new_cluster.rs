@@ -187,3 +187,16 @@ fn pending_removal_of_another_member_is_not_repeated() {
     assert_eq!(forced.removed, [MemberId(leader)]);
     cluster.run_until_sole_leader(survivor);
 }
+
+/// etcd's `--force-new-cluster` drops every entry after the stored commit index.
+#[test]
+fn idle_members_store_their_commit_index() {
+    let (mut cluster, leader) = Cluster::with_leader(3);
+    cluster.put(leader, "key", "value").unwrap();
+    let applied = cluster.status(leader).applied.0;
+    assert!(cluster.disks[&leader].hard_state.commit < applied);
+    cluster.run_steps(25);
+    for disk in cluster.disks.values() {
+        assert_eq!(disk.hard_state.commit, applied);
+    }
+}
