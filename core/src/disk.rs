@@ -58,6 +58,13 @@ pub trait Disk {
         None
     }
 
+    /// Fails if another program has deleted or replaced the member's data, so that the next start
+    /// would not find any further writes.
+    #[doc(hidden)] // Internal.
+    fn check_ownership(&self) -> Result<(), DiskError> {
+        Ok(())
+    }
+
     /// Opens a file for reading and writing.
     fn open(&mut self, path: &str) -> Result<Self::File, DiskError>;
 

@@ -6,13 +6,16 @@ pub use crate::mvcc::prefixes::{PrefixSet, PrefixSizes};
 pub use crate::mvcc::transaction::ListedTxn;
 pub use crate::mvcc::version_scan::{VersionScan, VersionSize};
 pub use crate::node::phases::PhaseStart;
+pub use crate::node::purges::PurgeDelay;
 pub use crate::node::space::{Shortage, SpaceStatus};
-pub use crate::policy::space::{DiskSpace, volume_bytes_min};
+pub use crate::policy::space::{DiskSpace, migration_bytes_min, volume_bytes_min};
 pub use crate::replica::checkpoints::run_repairing_checkpoint;
+pub use crate::replica::migration::{MissingSpace, check_migration_space};
 pub use crate::replica::open::OpenFailure;
 pub use crate::request::footprint::Footprint;
 pub use crate::request::value_reads::ValueReads;
 pub use crate::space::SpaceMonitor;
+pub use crate::wal::salvage::{last_intact_index, owner_of};
 pub use crate::watch::deliver::{ReplyBudget, WatchReply};
 
 /// The registry of injected bugs, and the switch that enables them.

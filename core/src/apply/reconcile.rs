@@ -202,17 +202,12 @@ impl UnverifiedMembership {
     /// - The file's `members` bucket agrees with its `confState` key.
     pub(crate) fn from_contents(contents: &Contents) -> Option<Self> {
         let removed = contents.members_removed.clone();
-        // A file from etcd 3.5 or older normally has no storage version. That test alone is not
-        // enough: if such an etcd started from a checkpoint that Quorate wrote, the file keeps
-        // Quorate's storage version. So check the cluster version too.
-        let cluster_version = contents.cluster_version.as_deref().and_then(major_minor);
         let stored = Self {
             bucket: Membership::restore(contents.members.clone(), removed),
             conf_state: sorted(&contents.conf_state),
             index: contents.consistent_index,
             term: contents.term,
-            is_legacy: contents.storage_version.is_none()
-                || matches!(cluster_version, Some((3, 4 | 5))),
+            is_legacy: is_legacy(contents),
         };
         let bucket = &stored.bucket;
         let is_consistent = bucket.conf_state() == stored.conf_state
@@ -485,6 +480,13 @@ fn with_removed(members: Vec<MemberRecord>, removed: impl Iterator<Item = Member
     let is_former_member = |id: &MemberId| members.iter().all(|member| member.id != *id);
     let removed = removed.filter(is_former_member).collect();
     Membership::restore(members, removed)
+}
+
+/// Returns whether etcd 3.5 or older could have written the file. Such a file normally has no
+/// storage version, but keeps one if etcd started from a checkpoint that Quorate wrote.
+pub(crate) fn is_legacy(contents: &Contents) -> bool {
+    let cluster_version = contents.cluster_version.as_deref().and_then(major_minor);
+    contents.storage_version.is_none() || matches!(cluster_version, Some((3, 4 | 5)))
 }
 
 /// Decodes the conf change in `entry`, or returns `None` if there is none.

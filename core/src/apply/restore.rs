@@ -91,22 +91,28 @@ impl ReceivedSnapshot {
         // The received `db` file is installed unchanged, even if the membership in it is wrong.
         // `Install` writes the corrected membership to the accompanying `.snap` file. After a
         // restart, recovery uses the `.snap` file to make the same correction again.
-        let contents = Contents {
-            consistent_index: state.index,
-            term: state.term,
-            conf_state: state.membership.conf_state(),
-            cluster_version: state.cluster_version.clone(),
-            members: state.membership.members().cloned().collect(),
-            members_removed: state.membership.removed().collect(),
-            ..Contents::default()
-        };
-        self.install = Install::new(self.path.clone(), &contents);
+        self.install = Install::new(self.path.clone(), &state.snap_contents());
         Ok(report)
     }
 
     /// Returns the snapshot's applied index.
     pub fn index(&self) -> Index {
         self.state.index
+    }
+}
+
+impl State {
+    /// Returns the part of the state that a `.snap` file holds.
+    pub(crate) fn snap_contents(&self) -> Contents {
+        Contents {
+            consistent_index: self.index,
+            term: self.term,
+            conf_state: self.membership.conf_state(),
+            cluster_version: self.cluster_version.clone(),
+            members: self.membership.members().cloned().collect(),
+            members_removed: self.membership.removed().collect(),
+            ..Contents::default()
+        }
     }
 }
 

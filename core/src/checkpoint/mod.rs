@@ -27,6 +27,7 @@ mod version;
 use bytes::Bytes;
 
 pub use error::DatabaseError;
+pub(crate) use install::read_snap_membership;
 pub use install::{
     Install, SnapshotFileWriter, SnapshotRecoveryError, has_no_pending_snapshot, open_snapshot,
     recover_snapshots, remove_received,
@@ -77,6 +78,11 @@ pub(crate) fn verify_checksum(
     on_read: impl FnMut(usize),
 ) -> Result<(), DatabaseError> {
     bolt::Database::open(bytes)?.verify_checksum_with_progress(on_read)
+}
+
+/// Returns whether a `db` file has a checksum, which means that Quorate was the last to write it.
+pub(crate) fn has_checksum(bytes: Bytes) -> bool {
+    bolt::Database::open(bytes).is_ok_and(|it| it.stored_sum().is_some())
 }
 
 /// Describes an error in the member's own checkpoint as damage to repair.

@@ -147,6 +147,7 @@ impl Node {
         }
         for to in sample.members.into_keys().filter(|id| *id != me) {
             if adaptive.monitor.wants_snapshot(to) {
+                self.checkpoints.purges.release_all(cx);
                 cx.consensus.prefer_snapshot(to);
             }
             let message = Extension::Report.wrap(Message {

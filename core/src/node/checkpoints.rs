@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::context::Context;
+use super::purges::Purges;
 use crate::apply::{Reconciliation, State};
 use crate::boundary::{Response, SnapshotRecord};
 use crate::checkpoint::SharedJob;
@@ -54,6 +55,9 @@ pub(super) struct Checkpoints {
     durable_index: Index,
     /// The index of the latest checkpoint that the WAL has a snapshot record for.
     recorded_index: Index,
+    /// The snapshot record for the `db` file that was found at startup, if its membership is known.
+    loaded: Option<SnapshotRecord>,
+    pub(super) purges: Purges,
     /// The estimated size of the latest checkpoint that was started, and of the latest one that
     /// this process has written.
     started_bytes: u64,
@@ -94,13 +98,14 @@ impl Checkpoints {
     /// Creates the checkpoint schedule at startup. `cx.state` must be either empty or freshly
     /// loaded from a checkpoint.
     pub(super) fn new(cx: &mut Context, reconciliation: Option<&Reconciliation>) -> Self {
-        // `reconciliation` is set if etcd wrote the `db` file. Such a `db` file has no matching
-        // `.snap` file with its Raft snapshot metadata, so it cannot be sent as a snapshot. A
-        // follower that needs a snapshot must wait until this member writes a new checkpoint.
+        // `reconciliation` is set if the membership in the `db` file is unreliable. A follower
+        // that needs a snapshot must then wait until this member writes a new checkpoint.
         let can_send = cx.state.index > Index(0) && reconciliation.is_none();
         let is_stale = reconciliation.is_some_and(|it| it.is_file_stale);
         let mut checkpoints = Self {
             recorded_index: cx.consensus.applied(),
+            loaded: (cx.state.membership_index() == cx.state.index)
+                .then(|| snapshot_record(&cx.state)),
             ..Self::default()
         };
         checkpoints.adopt(cx, can_send, is_stale);
@@ -200,14 +205,15 @@ impl Checkpoints {
         before.saturating_sub(data_bytes)
     }
 
-    /// Purges the WAL that is only kept for followers, or that an earlier process has left. Returns
-    /// whether there can be any. With a damaged file, that WAL could be the last correct copy.
+    /// Purges the WAL that is only kept for followers and copies, or that an earlier process has
+    /// left. Returns whether there can be any. With a damaged file, the newest part of that WAL
+    /// could be the last correct copy.
     pub(super) fn purge_covered_wal(&mut self, cx: &mut Context) -> bool {
         if !self.damage.is_empty() {
-            return false;
+            return self.purges.release_all(cx);
         }
-        // A crash can leave a checkpoint without its snapshot record, and no space for another one.
-        if let Some(record) = &self.record
+        // A crash or etcd can leave a `db` file without a snapshot record, and no space for another.
+        if let Some(record) = &self.loaded
             && (self.recorded_index.next()..=cx.consensus.applied()).contains(&record.index)
             && !cx.consensus.is_restoring()
         {
@@ -239,7 +245,9 @@ impl Checkpoints {
     }
 
     pub(super) fn on_entry_applied(&mut self, payload_bytes: usize) {
-        self.bytes_since = self.bytes_since.saturating_add(payload_bytes as u64 + 64);
+        let bytes = payload_bytes as u64 + 64;
+        self.bytes_since = self.bytes_since.saturating_add(bytes);
+        self.purges.on_applied(bytes);
         self.entries_left = self.entries_left.saturating_sub(1);
     }
 
@@ -355,7 +363,7 @@ impl Checkpoints {
             DamagedData::Segment(next_first) if next_first <= index => Some(next_first.next()),
             _ => None,
         });
-        let purge_before = segments.fold(purge_before, Index::max);
+        let purge_before = segments.fold(self.purges.schedule(cx.now, purge_before), Index::max);
         self.forget_repaired_damage();
         cx.consensus
             .write_snapshot_record(record, purge_before, &mut cx.out);
@@ -366,6 +374,8 @@ impl Checkpoints {
     /// Backs off after a failed checkpoint. The previous checkpoint is still intact.
     pub(super) fn on_failed(&mut self, cx: &mut Context, index: Index) {
         self.take_in_flight(index);
+        // The cause may be a file system quota, which the measurements do not show.
+        self.purges.release_all(cx);
         let delay = self.backoff.map_or(RETRY_DELAY_MIN, |(_, delay)| delay * 2);
         self.backoff = Some((cx.now, delay.min(RETRY_DELAY_MAX)));
         cx.consensus.offer_checkpoint(self.record.as_ref());

@@ -29,10 +29,10 @@ pub struct Recovered {
     pub(super) reconciliation: Option<Reconciliation>,
 }
 
-/// The WAL and the checkpoint are each intact, but together they lack entries.
+/// The WAL and the checkpoint are each intact, but they do not form one complete history.
 #[derive(Debug, thiserror::Error)]
 #[error("the WAL and snap/db are inconsistent: {0}. {REMEDY}")]
-pub struct MissingEntries(String);
+pub struct MissingEntries(pub(crate) String);
 
 impl From<MissingEntries> for RecoverError {
     fn from(MissingEntries(gap): MissingEntries) -> Self {
@@ -129,6 +129,10 @@ impl Recovered {
     /// did not need this check.
     pub fn reconciliation(&self) -> Option<&Reconciliation> {
         self.reconciliation.as_ref()
+    }
+
+    pub(crate) fn state(&self) -> &State {
+        &self.state
     }
 
     /// Returns the members in the recovered state, sorted by ID.

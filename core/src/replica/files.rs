@@ -1,8 +1,10 @@
-//! Keeps a member's files in place: reserves space for the WAL, and notices deleted files.
+//! Keeps a member's files in place: reserves space for the WAL, supplies a missing `.snap` file,
+//! and notices deleted files.
 
 use super::{Replica, Work};
-use crate::checkpoint::{DATABASE, DIRECTORY};
-use crate::disk::{Disk, DiskError, DiskFile as _, remove_on_error};
+use crate::boundary::Write;
+use crate::checkpoint::{self, Contents, DATABASE, DIRECTORY, snap};
+use crate::disk::{Disk, DiskError, DiskFile as _, remove_on_error, write_synced};
 use crate::repair::{DamagedData, FileDamage};
 use crate::wal::{self, SegmentRequest, WalError};
 
@@ -30,12 +32,44 @@ impl<D: Disk> Replica<D> {
         for work in work {
             if let Work::Append(write) = work {
                 wal_bytes += wal::encoded_bytes_max(write);
-                install_bytes += write.install.as_ref().map_or(0, |it| it.extra_bytes());
+                if let Some(install) = &write.install {
+                    // The term can need a write of its own.
+                    wal_bytes += wal::encoded_bytes_max(&Write::default());
+                    install_bytes += install.extra_bytes();
+                }
+                let missing = self.missing_snap_for(write);
+                install_bytes += missing.map_or(0, |it| snap::encode(&it).len() as u64);
             }
         }
         let lacks = |bytes| self.disk.free_bytes(DIRECTORY).is_some_and(|it| it < bytes);
         let can_install = || install_bytes == 0 || !lacks(install_bytes);
         Ok(self.wal.reserve(wal_bytes)? && can_install())
+    }
+
+    /// Returns the contents of the `.snap` file that the snapshot record in `write` still needs.
+    fn missing_snap_for(&mut self, write: &Write) -> Option<Contents> {
+        let (record, loaded) = (write.snapshot.as_ref()?, self.loaded.as_deref()?);
+        let is_needed = record.index == loaded.consistent_index
+            && checkpoint::read_snap_membership(&mut self.disk, record.index, record.term)
+                .is_none();
+        is_needed.then(|| Contents {
+            term: record.term,
+            conf_state: record.conf_state.clone(),
+            ..loaded.clone()
+        })
+    }
+
+    /// Gives every snapshot record its `.snap` file. etcd 3.6 and older ignore a record without
+    /// one, and then need the WAL that the record has allowed to be purged.
+    pub(super) fn write_missing_snap(&mut self, write: &Write) -> Result<(), DiskError> {
+        let Some(contents) = self.missing_snap_for(write) else {
+            return Ok(());
+        };
+        // etcd may have been killed before its last fsync.
+        self.disk.open(DATABASE)?.sync()?;
+        let path = format!("{DIRECTORY}/{}", snap::file_name(&contents));
+        write_synced(&mut self.disk, &path, &snap::encode(&contents))?;
+        self.disk.sync_directory(DIRECTORY)
     }
 
     /// Returns the size of the active segment's unused end.

@@ -3,6 +3,7 @@
 //! A member never silently starts empty. Unreadable or inconsistent data causes an error that names
 //! the problem, and the disk is left unchanged.
 
+use super::pairing::pair;
 use super::{Replica, preflight};
 use crate::apply::{self, State};
 use crate::boundary::SnapshotRecord;
@@ -79,7 +80,7 @@ pub fn preload_checkpoint<D: Disk>(
 /// Why a member cannot start from its data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenFailure {
-    /// Each file is intact, but together they lack entries.
+    /// Each file is intact, but they do not form one complete history.
     #[error(transparent)]
     MissingEntries(#[from] MissingEntries),
     /// A file cannot be read or used.
@@ -188,6 +189,7 @@ pub fn open_directory<D: Disk + Clone>(
     let (mut recovered, skipped) = wal::recover_skipping_covered_damage(disk.clone(), log)?;
     let skipped = skipped.map(|damage| recovered.wal.retire_segment(damage));
     let damage = Vec::from_iter(skipped.transpose()?);
+    pair(&mut disk, &mut recovered)?;
     let (log, _) = take_log(&mut recovered);
     checkpoint::recover_snapshots(&mut disk, log.snapshot_index)?;
     let checkpoint_file = read_checkpoint(&mut disk)?;
@@ -235,6 +237,7 @@ impl<D: Disk> ExistingData<D> {
             self.replica.disk.sync_directory(DIRECTORY)?;
         }
         let recovered = Recovered::from_state(state, self.log, self.replica.base.take())?;
+        self.replica.loaded = Some(Box::new(recovered.state().snap_contents()));
         let recovered = recovered.with_segments(self.replica.wal.mapped_segments());
         Ok((recovered, self.replica))
     }

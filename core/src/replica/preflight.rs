@@ -11,6 +11,7 @@ use quorate_proto::read::{ReadError, decode};
 
 use super::dry_run::DryRun;
 use super::open::{OpenError, OpenFailure, read_file, take_log};
+use super::pairing::pair;
 use crate::apply::reconcile::{BaseSnapshot, Reconciled, UnverifiedMembership, reconcile};
 use crate::apply::{RecoverError, entry};
 use crate::boundary::SnapshotRecord;
@@ -46,6 +47,7 @@ pub(crate) fn preflight<D: Disk + Clone>(
     }
     let dry_run = DryRun::new(disk.clone());
     let (mut recovered, _) = wal::recover_skipping_covered_damage(dry_run, options.clone())?;
+    pair(disk, &mut recovered)?;
     let (log, record) = take_log(&mut recovered);
     if log.is_incomplete_bootstrap() {
         return Ok(None);

@@ -46,7 +46,7 @@ pub(crate) mod log;
 mod read;
 mod record;
 mod recover;
-mod salvage;
+pub(crate) mod salvage;
 mod scan;
 pub(crate) mod segment;
 mod skip;

@@ -46,6 +46,27 @@ pub struct Recovered<D: Disk> {
     pub repair: Option<Repair>,
 }
 
+impl<D: Disk> Recovered<D> {
+    /// Makes replay start at the last snapshot record up to `index`, if the WAL still has every
+    /// entry after that record.
+    pub(crate) fn rewind_to(&mut self, index: Index) -> Result<(), WalError> {
+        let Some(at) = self.snapshots.iter().rposition(|it| it.index <= index) else {
+            return Ok(());
+        };
+        let (wal, begin) = (&mut self.wal, self.snapshots[at].index);
+        // A restore writes a record in term 1, for data that no entry holds.
+        let skips_restore = self.snapshots[at + 1..].iter().any(|it| it.term <= Term(1));
+        if skips_restore || wal.log.term(begin.next()).is_none() {
+            return Ok(());
+        }
+        self.entries = wal.read_entries(begin.next(), Index(u64::MAX), u64::MAX)?;
+        self.older = wal.log.terms_up_to(begin);
+        self.snapshots.truncate(at + 1);
+        (wal.snapshot_durable, wal.snapshot_appended) = (begin, begin);
+        Ok(())
+    }
+}
+
 /// A description of the partial write at the end of the WAL (a torn tail) that recovery truncated.
 /// The truncated data was never acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,6 +158,7 @@ fn recover_with<D: Disk>(
         snapshot_durable: begin,
         snapshot_appended: begin,
         log: scan.log,
+        last_marked: scan.last_marked,
         bytes_written: 0,
         sync_count: SyncCount::default(),
         header_bytes: 0,

@@ -68,7 +68,7 @@ impl IntactEntries {
 }
 
 /// Returns the IDs in the header of `segment`, if it is intact.
-pub(crate) fn owner_of(segment: &Bytes) -> Option<Metadata> {
+pub fn owner_of(segment: &Bytes) -> Option<Metadata> {
     let RecordBody::Metadata(bytes) = records(segment).map_while(|it| it).nth(1)? else {
         return None;
     };
@@ -77,6 +77,16 @@ pub(crate) fn owner_of(segment: &Bytes) -> Option<Metadata> {
         member: MemberId(ids.node_id),
         cluster: ClusterId(ids.cluster_id),
     })
+}
+
+/// Returns the highest entry index or commit index in the readable records of `segment`.
+pub fn last_intact_index(segment: &Bytes) -> Option<u64> {
+    let indexes = records(segment).filter_map(|record| match record? {
+        RecordBody::Entry(entry) => Some(entry.index),
+        RecordBody::State(state) => Some(state.commit),
+        _ => None,
+    });
+    indexes.max()
 }
 
 /// Iterates over the records, with `None` for unreadable data. Each record stores the running CRC,

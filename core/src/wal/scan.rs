@@ -43,6 +43,8 @@ pub(super) struct Scan {
     /// The offset of the last CRC record in the last segment. Such a record always exists, because
     /// every segment starts with one. All data before this offset was synced successfully.
     pub(super) crc_offset: u64,
+    /// The log's last index at the last CRC record within a segment, which only Quorate writes.
+    pub(super) last_marked: Option<Index>,
     /// The most recently scanned entries. They have consecutive indexes and follow the last
     /// snapshot record. Recovery usually needs only these entries, so keeping them avoids reading
     /// the segments a second time.
@@ -273,7 +275,12 @@ impl Scan {
             _ => {}
         }
         match content {
-            RecordBody::Crc(_) => self.crc_offset = position.offset,
+            RecordBody::Crc(_) => {
+                self.crc_offset = position.offset;
+                if frames > 0 {
+                    self.last_marked = Some(self.log.last());
+                }
+            }
             RecordBody::Metadata(metadata) => match &self.metadata {
                 Some(first) if *first != metadata => {
                     return Err(Mismatch::new(

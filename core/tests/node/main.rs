@@ -20,6 +20,7 @@ mod leases;
 mod members;
 mod migration;
 mod policies;
+mod purges;
 mod quota;
 mod reads;
 mod rejoin;

@@ -521,3 +521,34 @@ fn member_publishes_with_a_v2_request_in_a_3_4_cluster() {
         assert!(request.is_none_or(|request| request.cluster_member_attr_set.is_none()));
     }
 }
+
+#[test]
+fn the_wal_of_etcd_3_5_can_be_purged_before_the_first_checkpoint() {
+    let (mut disk, id) = (PROMOTED.disk(), PROMOTED.id("n1"));
+    let (recovered, mut replica) = open(&disk).unwrap();
+    let mut cluster = run_without_peers(&disk, id, recovered);
+    let space = quorate_core::internal::DiskSpace {
+        closed_segments: 1 << 20,
+        segment_max: 4096,
+        ..Default::default()
+    };
+    cluster.handle(id.0, Input::SpaceMeasured(space));
+    cluster.flush(id.0);
+    assert_eq!(cluster.checkpoints, []);
+    let snapshot = cluster.disks[&id.0].snapshot_record.clone();
+    assert_eq!(
+        snapshot.as_ref().unwrap().index,
+        contents(&mut disk).consistent_index
+    );
+
+    // The `db` file has the wrong members, so the next start depends on the new `.snap` file.
+    append(
+        &mut replica,
+        vec![Write {
+            snapshot,
+            must_sync: true,
+            ..Write::default()
+        }],
+    );
+    assert_runs_with_etcds_members(&PROMOTED, &disk);
+}

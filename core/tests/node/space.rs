@@ -8,7 +8,7 @@ use quorate_core::availability::Condition;
 use quorate_core::boundary::{MembersChange, Request};
 use quorate_core::checkpoint::DATABASE;
 use quorate_core::disk::Disk as _;
-use quorate_core::internal::{DiskSpace, Input, MemoryPressure, Shortage};
+use quorate_core::internal::{DiskSpace, Input, MemoryPressure, PurgeDelay, Shortage};
 use quorate_proto::etcdserverpb as pb;
 
 use super::availability::{CUT, cluster};
@@ -84,6 +84,13 @@ fn equal_volumes_raise_an_alarm_that_ends_after_a_deletion() {
 fn one_small_volume_stops_only_its_member_until_the_data_shrinks() {
     let mut cluster = cluster(3);
     cluster.volumes = [(1, SMALL), (2, 100 * SMALL), (3, 100 * SMALL)].into();
+    // The WAL that the leader keeps for copies must not hold back the snapshot.
+    for node in cluster.nodes.values_mut() {
+        node.set_purge_delay(PurgeDelay {
+            time: 600 * SECOND,
+            bytes: u64::MAX,
+        });
+    }
     for number in 0..150 {
         cluster.put(2, &format!("key{number}"), &value()).unwrap();
     }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use super::job::{DIRECTORY, PARENT, replace_database};
 use super::schema::Contents;
 use super::temporary::{is_received_snapshot, remove_temporary_files};
-use super::{DATABASE, DatabaseError, load_with_progress, snap};
+use super::{DATABASE, DatabaseError, load_membership, load_with_progress, snap};
 use crate::disk::{
     Content, Disk, DiskError, DiskErrorKind, DiskFile, remove_if_exists, remove_on_error,
 };
@@ -155,12 +155,28 @@ pub fn open_snapshot<D: Disk>(
     term: Term,
 ) -> Result<(Bytes, Bytes), DiskError> {
     let database = disk.open(DATABASE)?.read()?;
-    let snap = format!("{DIRECTORY}/{}", snap::name(term, index));
-    // If the `.snap` file is missing or corrupt, send an empty membership. Only a follower that
-    // runs etcd older than 3.7 needs the membership from that file.
-    let membership = disk.open(&snap).and_then(|file| file.read());
-    let membership = membership.ok().and_then(|file| snap::membership(&file));
-    Ok((database, membership.unwrap_or_default()))
+    if let Some(membership) = read_snap_membership(disk, index, term) {
+        return Ok((database, membership));
+    }
+    // etcd, a crash or a copy can leave a `db` file without a `.snap` file. A follower on etcd 3.6
+    // or older would store an empty membership, and then panic at every start.
+    let contents = load_membership(database.clone()).map_err(|error| DiskError {
+        operation: "read",
+        path: DATABASE.to_owned(),
+        kind: DiskErrorKind::Failed,
+        message: error.to_string(),
+    })?;
+    Ok((database, snap::encode_membership(&contents)))
+}
+
+/// Returns the membership in a `.snap` file, unless that file is missing or damaged.
+pub(crate) fn read_snap_membership(
+    disk: &mut impl Disk,
+    index: Index,
+    term: Term,
+) -> Option<Bytes> {
+    let path = format!("{DIRECTORY}/{}", snap::name(term, index));
+    snap::membership(&disk.open(&path).ok()?.read().ok()?)
 }
 
 /// Deletes the received snapshot file at `path`. Use this function if the snapshot never became

@@ -46,6 +46,13 @@ pub fn is_file_name(name: &str) -> bool {
     numbers.is_some_and(|(term, index)| is_hex_number(term) && is_hex_number(index))
 }
 
+/// Returns the index in the name of a `.snap` file.
+pub(crate) fn index_of(name: &str) -> Option<Index> {
+    let (_, index) = name.strip_suffix(".snap")?.split_once('-')?;
+    let index = u64::from_str_radix(index, 16).ok()?;
+    is_file_name(name).then_some(Index(index))
+}
+
 /// Whether `text` is a term or an index as file names spell it: 16 hexadecimal digits.
 pub(super) fn is_hex_number(text: &str) -> bool {
     text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
@@ -53,7 +60,7 @@ pub(super) fn is_hex_number(text: &str) -> bool {
 
 /// Encodes the complete `.snap` file for `contents`.
 pub fn encode(contents: &Contents) -> Vec<u8> {
-    let json = Bytes::from(to_go_json(&v2_store(contents)));
+    let json = encode_membership(contents);
     let (index, term) = (contents.consistent_index.0, contents.term.0);
     frame(&raftpb::Snapshot::new(
         index,
@@ -61,6 +68,11 @@ pub fn encode(contents: &Contents) -> Vec<u8> {
         contents.conf_state.clone(),
         json,
     ))
+}
+
+/// Encodes the membership in `contents` as the JSON of etcd's v2 store.
+pub(super) fn encode_membership(contents: &Contents) -> Bytes {
+    to_go_json(&v2_store(contents)).into()
 }
 
 /// Extracts the JSON of etcd's v2 store, which holds the membership, from a `.snap` file. The JSON

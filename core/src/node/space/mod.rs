@@ -16,6 +16,7 @@ use self::memory::MemoryRelief;
 use super::Node;
 use super::checkpoints::{Advice, Checkpoints};
 use super::context::Context;
+use super::purges::PurgeDelay;
 use crate::apply::{entry, quota_cost};
 use crate::interface::MemoryPressure;
 use crate::policy::health::{HealthMonitor, PeerSpace, SpaceReport};
@@ -99,6 +100,12 @@ impl Node {
         self.space.alarm.adopt(&self.cx);
     }
 
+    /// Sets how long the WAL stays after a checkpoint. Call this before the first input.
+    #[doc(hidden)] // Internal.
+    pub fn set_purge_delay(&mut self, delay: PurgeDelay) {
+        self.checkpoints.purges.delay = delay;
+    }
+
     pub(super) fn on_space_measured(&mut self, measured: DiskSpace) {
         let peers = self.peer_space();
         let cx = &mut self.cx;
@@ -115,6 +122,7 @@ impl Node {
         let plan = space
             .planner
             .plan(demand(cx, checkpoints, &measured, peers));
+        checkpoints.purges.is_space_short = plan.is_short;
         let purges =
             plan.is_short && measured.closed_segments > 0 && checkpoints.purge_covered_wal(cx);
         if purges {

@@ -79,7 +79,7 @@ pub(crate) struct Plan {
     pub(crate) room: i64,
     /// Whether a checkpoint would free enough space, and fits once pending deletions are done.
     pub(crate) wants_checkpoint: bool,
-    /// Whether to give up the optional files, and the WAL that is only kept for followers.
+    /// Whether to give up the optional files, and the WAL that a checkpoint covers.
     pub(crate) is_short: bool,
     /// Whether the next checkpoint needs the space of the preallocated segment.
     pub(crate) drops_spare: bool,
@@ -98,9 +98,33 @@ pub(crate) struct Planner {
 /// Returns the smallest volume on which a member can keep `data_bytes` up to date.
 pub fn volume_bytes_min(data_bytes: u64) -> u64 {
     let segment_max = wal::Options::default().segment_bytes;
-    let without_wal = data_bytes.div_ceil(5).saturating_mul(11) + reserve(segment_max) as u64;
+    let without_wal = checkpoint_bytes_min(data_bytes);
     // On a small volume, each of the two segments takes a sixteenth.
     without_wal + 2 * wal::segment_bytes(segment_max, without_wal.div_ceil(7).saturating_mul(8))
+}
+
+/// Returns the smallest volume on which a member can take over from etcd. etcd's `db` file, of
+/// `file_bytes`, and its last WAL segment stay until the first checkpoint has replaced them.
+pub fn migration_bytes_min(data_bytes: u64, file_bytes: u64, holds_wal: bool) -> u64 {
+    let segment_max = wal::Options::default().segment_bytes;
+    let files =
+        checkpoint_bytes_min(data_bytes).saturating_add(file_bytes.saturating_sub(data_bytes));
+    if !holds_wal {
+        return files;
+    }
+    let files = files.saturating_add(segment_max);
+    files.saturating_add(wal::segment_bytes(
+        segment_max,
+        files.div_ceil(15).saturating_mul(16),
+    ))
+}
+
+fn checkpoint_bytes_min(data_bytes: u64) -> u64 {
+    let reserve = reserve(wal::Options::default().segment_bytes) as u64;
+    data_bytes
+        .div_ceil(5)
+        .saturating_mul(11)
+        .saturating_add(reserve)
 }
 
 impl Planner {
@@ -181,7 +205,7 @@ impl Planner {
 impl DiskSpace {
     /// Returns the space that the member's files can use on the checkpoint's volume and on the
     /// WAL's.
-    fn capacity(&self) -> [i64; 2] {
+    pub(crate) fn capacity(&self) -> [i64; 2] {
         let wal = signed(self.closed_segments + self.active_segment + self.spare_segment);
         let rest = signed(self.free) + signed(self.checkpoint + self.unfinished + self.optional);
         match self.wal_free {

@@ -1,6 +1,6 @@
 //! Checks when a member releases WAL entries. A finished checkpoint releases all entries that it
 //! covers, except those that the receiver of a recent snapshot needs to catch up. A damaged segment
-//! is released in any case.
+//! is released in any case. With a purge delay, the release comes later, but within that delay.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,6 +29,12 @@ pub(crate) struct Retention {
     damaged_before: u64,
     /// Whether the member has so little disk space that it may keep no entries for a follower.
     pub(crate) is_short: bool,
+    /// The member's purge delay.
+    delay: Duration,
+    /// The delayed releases, each as its deadline and the index that it must reach.
+    owed: Vec<(Time, u64)>,
+    /// The index of the previous checkpoint, whose delay can end at any time.
+    previous: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +52,13 @@ struct SentSnapshot {
 }
 
 impl Retention {
+    pub(crate) fn new(delay: Duration) -> Self {
+        Self {
+            delay,
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn on_input(&mut self, input: &Input) {
         self.inbox.push(match *input {
             Input::Checkpointed { index, done: true } => Completion::Checkpoint { index: index.0 },
@@ -85,14 +98,25 @@ impl Retention {
                     let before = write.purge_before.map_or(0, |index| index.0);
                     self.released_before = self.released_before.max(before);
                 }
+                Output::Stop(_) => self.owed.clear(),
                 _ => {}
             }
         }
-        Ok(())
+        self.owed.retain(|it| it.1 > self.released_before);
+        let Some(&(deadline, before)) = self.owed.first() else {
+            return Ok(());
+        };
+        facts.check("timely.purge", step.now < deadline, || {
+            format!(
+                "{} kept WAL entries too long: the purge delay for the entries before index \
+                 {before} has ended",
+                show::member(step.member)
+            )
+        })
     }
 
     /// Checks the entries that the member releases because its checkpoint at `index` is durable.
-    fn check_release(&self, facts: &mut Facts, step: &NodeStep<'_>, index: u64) -> Checked {
+    fn check_release(&mut self, facts: &mut Facts, step: &NodeStep<'_>, index: u64) -> Checked {
         let released = step.outputs.iter().find_map(|output| match output {
             Output::Write(write) if write.snapshot.as_ref()?.index.0 == index => write.purge_before,
             _ => None,
@@ -105,8 +129,13 @@ impl Retention {
         let recent = self.sent.values().filter(is_recent);
         let is_owed = |it: &&SentSnapshot| step.after.leads && it.term == step.after.term;
         let first_kept = |first: u64, it: &SentSnapshot| first.min(it.index + 1);
-        let least = recent.clone().fold(index + 1, first_kept);
-        let most = recent.filter(is_owed).fold(index + 1, first_kept);
+        let mut least = recent.clone().fold(index + 1, first_kept);
+        let mut most = recent.filter(is_owed).fold(index + 1, first_kept);
+        if !self.delay.is_zero() {
+            self.owed.push((step.now.after(self.delay), least - 1));
+            (least, most) = (self.released_before, most.min(self.previous));
+        }
+        self.previous = index;
         let most = most.max(self.released_before);
         let most = most.max(self.damaged_before.min(index + 1));
         let most = if self.is_short { index + 1 } else { most };

@@ -108,24 +108,38 @@ fn a_checkpoint_is_due_after_thirty_seconds() {
     assert_eq!(violated(poll(35_000)), "timely.checkpoint");
 }
 
+/// Reports a checkpoint at index 10, whose snapshot record releases the entries up to `before`.
+fn record_checkpoint(retention: &mut Retention, before: u64) -> Checked {
+    let index = Index(10);
+    retention.on_input(&Input::Checkpointed { index, done: true });
+    let write = Write {
+        snapshot: Some(SnapshotRecord {
+            index,
+            term: Term(1),
+            conf_state: Default::default(),
+        }),
+        purge_before: Some(Index(before)),
+        ..Write::default()
+    };
+    retention.on_step(&mut Facts::new(), &step(0, true, &[Output::Write(write)]))
+}
+
 #[test]
 fn a_checkpoint_releases_exactly_the_entries_that_it_covers() {
-    let release = |before| {
-        let (index, mut retention) = (Index(10), Retention::default());
-        retention.on_input(&Input::Checkpointed { index, done: true });
-        let write = Write {
-            snapshot: Some(SnapshotRecord {
-                index,
-                term: Term(1),
-                conf_state: Default::default(),
-            }),
-            purge_before: Some(Index(before)),
-            ..Write::default()
-        };
-        retention.on_step(&mut Facts::new(), &step(0, true, &[Output::Write(write)]))
-    };
+    let release = |before| record_checkpoint(&mut Retention::default(), before);
     release(11).unwrap();
     assert_eq!([10, 12].map(release).map(violated), ["timely.purge"; 2]);
+}
+
+#[test]
+fn a_delayed_purge_is_neither_immediate_nor_late() {
+    let immediate = record_checkpoint(&mut Retention::new(SECOND), 11);
+    assert_eq!(violated(immediate), "timely.purge");
+    let mut retention = Retention::new(SECOND);
+    record_checkpoint(&mut retention, 0).unwrap();
+    let mut idle = |at_ms| retention.on_step(&mut Facts::new(), &step(at_ms, true, &[]));
+    idle(999).unwrap();
+    assert_eq!(violated(idle(1000)), "timely.purge");
 }
 
 #[test]

@@ -22,6 +22,7 @@ mod variation;
 
 use std::time::Duration;
 
+use quorate_core::internal::PurgeDelay;
 use quorate_core::rejoin::Joiner;
 use quorate_core::types::MemberId;
 use quorate_core::wal::{self, SegmentRequest};
@@ -185,6 +186,10 @@ impl<S, E> Machine<S, E> {
             snapshots_received: 0,
             snapshots: 0,
         }
+    }
+
+    pub(crate) fn purge_delay(&self) -> PurgeDelay {
+        self.variation.purge_delay
     }
 
     pub(crate) fn is_up(&self) -> bool {

@@ -166,6 +166,7 @@ impl<S, E> Machine<S, E> {
         });
         let now = self.clock.read(now_ns);
         let mut node = start_node(config, recovered, now, self.variation.advances_ticks);
+        node.set_purge_delay(self.purge_delay());
         // Computation takes no simulated time.
         node.set_stopwatch(|| Duration::ZERO);
         replica.set_stopwatch(|| Duration::ZERO);

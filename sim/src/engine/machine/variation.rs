@@ -1,5 +1,8 @@
 //! The server's configuration and thread timing, as far as they change how it calls the core.
 
+use std::time::Duration;
+
+use quorate_core::internal::PurgeDelay;
 use quorate_core::node::ProposalBatcher;
 
 use crate::runtime::random::Stream;
@@ -17,6 +20,9 @@ pub(super) struct Variation {
     pub(super) delays_watches: bool,
     /// Whether queries for the peers' versions fail.
     pub(super) misses_versions: bool,
+    /// How long the WAL stays after a checkpoint. The server's delay would outlast a run, and no
+    /// follower would need a snapshot, so most machines run as with `--max-wals=1`.
+    pub(super) purge_delay: PurgeDelay,
     /// A batching threshold that the simulator's few clients can reach.
     batching_threshold: Option<usize>,
 }
@@ -29,6 +35,13 @@ impl Variation {
             delays_watches: stream.chance(400_000),
             misses_versions: stream.chance(200_000),
             batching_threshold: stream.chance(450_000).then(|| *stream.pick(&[4, 6])),
+            purge_delay: match stream.chance(300_000) {
+                true => PurgeDelay {
+                    time: Duration::from_millis(*stream.pick(&[50, 500, 5000])),
+                    bytes: *stream.pick(&[2 << 10, 16 << 10, u64::MAX]),
+                },
+                false => PurgeDelay::default(),
+            },
         }
     }
 

@@ -173,7 +173,7 @@ impl Checkers {
             publication: Some(Pending::default()),
             removed_at: None,
             checkpoints: CheckpointSchedule::new(bytes_min, applied, bytes),
-            retention: Retention::default(),
+            retention: Retention::new(machine.purge_delay().time),
             hash_checks: HashCheckSchedule::new(options.comparisons, now),
             policies: PolicyTimers::new(policies, options.tick, options.election()),
             streams: BTreeMap::new(),

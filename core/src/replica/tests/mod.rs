@@ -1,5 +1,7 @@
 //! Tests of a replica's batching and crash consistency on a simulated disk.
 
+mod other_programs;
+
 use bytes::Bytes;
 use quorate_proto::raftpb::{ConfState, Entry, HardState};
 
@@ -88,7 +90,13 @@ fn record(index: u64) -> SnapshotRecord {
 /// Stores a snapshot at `index` on `disk`, as if a peer had sent it.
 fn received(disk: &TestDisk, index: u64) -> Result<Install, DiskError> {
     let source_disk = TestDisk::default();
-    checkpoint_at(&source_disk, index)?;
+    let mut stored = contents(index);
+    stored.conf_state.voters.push(2);
+    stored.members.push(crate::checkpoint::MemberRecord {
+        id: MemberId(2),
+        ..Default::default()
+    });
+    write_checkpoint::<_, DiskError>(&mut source_disk.clone(), &stored, std::iter::empty())?;
     let mut writer = SnapshotFileWriter::begin(disk.clone(), Index(index), index)?;
     writer.write(&source_disk.bytes(DATABASE))?;
     let (path, content) = writer.finish()?;

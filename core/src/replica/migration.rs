@@ -1,0 +1,70 @@
+//! Checks that a migration from etcd fits on the volume, before any file is changed.
+//!
+//! etcd updates its `db` file in place, so it runs on volumes that cannot hold two checkpoints. A
+//! member that has run on the directory before is never refused: it can still delete data.
+
+use super::DryRun;
+use super::open::read_file;
+use crate::checkpoint::{self, DATABASE};
+use crate::disk::Disk;
+use crate::policy::space::migration_bytes_min;
+use crate::space::SpaceMonitor;
+use crate::types::Index;
+use crate::{apply, lease, wal};
+
+/// The volume of etcd's data directory is too small for Quorate.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "not enough space to migrate from etcd: the member's files can use {} MB of their volume, but \
+     need {} MB. The data is unchanged. Enlarge the volume, or start etcd again and delete keys, \
+     compact and defragment",
+    .usable_bytes / 1_000_000,
+    .needed_bytes.div_ceil(1_000_000)
+)]
+pub struct MissingSpace {
+    usable_bytes: u64,
+    needed_bytes: u64,
+}
+
+/// Fails if etcd was the last to run on `disk`, and the member would be full from the start.
+/// Recovery reports any unreadable file.
+pub fn check_migration_space<D: Disk + Clone>(
+    disk: &D,
+    log: &wal::Options,
+) -> Result<(), MissingSpace> {
+    missing_space(disk.clone(), log).map_or(Ok(()), Err)
+}
+
+fn missing_space<D: Disk + Clone>(mut disk: D, log: &wal::Options) -> Option<MissingSpace> {
+    let space = SpaceMonitor::new(disk.clone(), log.clone()).measure(0)?;
+    let usable_bytes = space.capacity()[0] as u64;
+    let needed = |data| migration_bytes_min(data, space.checkpoint, space.wal_free.is_none());
+    let file = read_file(&mut disk, DATABASE).ok()??;
+    // Only a close case is worth loading the data twice.
+    if usable_bytes >= needed(space.checkpoint) || checkpoint::has_checksum(file.bytes().clone()) {
+        return None;
+    }
+    let state = apply::load_state(file, lease::Config::default()).ok()?;
+    let needed_bytes = needed(state.size_bytes());
+    let recovered = wal::recover(DryRun::new(disk), log.clone()).ok()?;
+    (usable_bytes < needed_bytes && !has_taken_over(&recovered, state.index)).then_some(
+        MissingSpace {
+            usable_bytes,
+            needed_bytes,
+        },
+    )
+}
+
+/// Returns whether Quorate has run with etcd's `db` file at `index`. It has either appended to the
+/// WAL since, or received the file from a leader.
+fn has_taken_over(recovered: &wal::Recovered<impl Disk>, index: Index) -> bool {
+    let is_received = index > recovered.wal.last_index()
+        || recovered
+            .snapshots
+            .last()
+            .is_some_and(|it| it.index == index);
+    recovered
+        .wal
+        .last_marked
+        .is_some_and(|it| it >= index || is_received)
+}
