@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use quorate_core::boundary::{self, RequestIds};
 use quorate_core::checkpoint;
-use quorate_core::internal::{Input, SpaceMonitor, StopReason};
+use quorate_core::internal::{Input, PurgeDelay, SpaceMonitor, StopReason};
 use quorate_core::lease;
 use quorate_core::lifecycle::start_node;
 use quorate_core::node::Node;
@@ -58,6 +58,9 @@ use crate::start_error::StartError;
 use crate::state::prefix_quotas::{self, PrefixQuotas};
 use crate::state::{Limits, ServerState};
 use crate::vitals::Vitals;
+
+/// How long the WAL stays after a checkpoint. Copying 20 GiB at 40 MB/s takes less than this.
+const PURGE_DELAY_MS: usize = 600_000;
 
 /// The configuration, command line and health monitoring state that a member starts with.
 pub(crate) struct LaunchContext<'a> {
@@ -171,6 +174,7 @@ impl Member {
         }
         let mut node = start_node(node_config, recovered, clock.now(), advances_ticks);
         node.set_policies(config.policies);
+        node.set_purge_delay(purge_delay(config));
         if config.repair.adaptive_availability {
             node.enable_adaptive_availability();
         }
@@ -492,6 +496,15 @@ fn start_peers(
         tasks,
         stop_sender: stop_sender.clone(),
     })?)
+}
+
+fn purge_delay(config: &MemberConfig) -> PurgeDelay {
+    // As in etcd, the active segment counts, and 0 means no limit.
+    let segments = config.max_wals.checked_sub(1).unwrap_or(u64::MAX);
+    PurgeDelay {
+        time: Duration::from_millis(tunable("purge delay", PURGE_DELAY_MS, 1) as u64),
+        bytes: segments.saturating_mul(config.tuning.segment_bytes),
+    }
 }
 
 fn limits(config: &MemberConfig) -> Limits {

@@ -221,18 +221,43 @@ async fn open<D: SharedDisk>(
             let member = existing.replica.metadata().member;
             let log = &existing.log;
             let has_voted = log.hard_state.term > 1;
+            let last_term = log.entries.last().map_or(log.snapshot_term.0, |it| it.term);
             let request_ids_start_ms = log.request_ids_begin_ms(member, unix_ms(), host::entropy());
             let prefetched = prefetched.recv().ok();
             let state = restart(config, existing, prefetched, request_ids_start_ms)?;
+            let has_data = state.recovered.view().revision().0 > 1;
             // Only a restore creates data without an election.
-            if !has_voted && !config.force_new_cluster && state.recovered.view().revision().0 > 1 {
+            if !has_voted && !config.force_new_cluster && has_data {
                 let (members, own) = (state.recovered.members(), state.replica.metadata());
                 peer_checks::check_restore_is_complete(transport, &members, own).await?;
+            }
+            if last_term == 1
+                && !has_data
+                && let Some(id) = find_mistaken_bootstrap(config, transport, &state).await
+            {
+                return match config.repair.auto_rejoin {
+                    true => Ok(Outcome::Rejoin(Journal::new(Cause::Missing))),
+                    false => Err(BootstrapError::AlreadyBootstrapped(id)),
+                };
             }
             Ok(state)
         }
     };
     Ok(Outcome::Ready(Box::new(state?)))
+}
+
+/// Checks a member that has no data and has never had a leader. Returns its real ID if it has
+/// bootstrapped from its flags while it could not reach the cluster that it belongs to.
+async fn find_mistaken_bootstrap<D: Disk>(
+    config: &MemberConfig,
+    transport: &TransportConfig,
+    state: &BootstrapState<D>,
+) -> Option<MemberId> {
+    let (members, own) = config.initial_members().ok()?;
+    if own != state.replica.metadata() || config.force_new_cluster {
+        return None;
+    }
+    peer_checks::find_id_in_other_cluster(transport, &members, own).await
 }
 
 /// Logs what was found in the data directory, including any WAL repair.

@@ -40,6 +40,18 @@ pub(super) async fn check_not_bootstrapped(
     Ok(())
 }
 
+/// Returns the ID that this member has in a cluster other than `own`. A restore or a
+/// recovery changes the IDs, so the flags of a member that then loses its disk yield the old ones.
+pub(super) async fn find_id_in_other_cluster(
+    transport: &TransportConfig,
+    members: &[MemberRecord],
+    own: Metadata,
+) -> Option<MemberId> {
+    let mut entries = own_entries(transport, members, own).await.into_iter();
+    let (_, entry) = entries.find(|(cluster, _)| *cluster != own.cluster)?;
+    Some(MemberId(entry.id))
+}
+
 /// Fails if a peer reports that this freshly restored member has run before. That peer was not
 /// restored, and its Raft log would overwrite or corrupt the restored data.
 pub(super) async fn check_restore_is_complete(
@@ -64,14 +76,17 @@ pub(crate) async fn find_successor(
     own: Metadata,
 ) -> Option<Cause> {
     let mut entries = own_entries(transport, members, own).await.into_iter();
-    let (_, successor) = entries.find(|(_, it)| it.id != own.member.0 && !it.name.is_empty())?;
+    let (_, successor) = entries.find(|(cluster, it)| {
+        *cluster == own.cluster && it.id != own.member.0 && !it.name.is_empty()
+    })?;
     Some(Cause::Damaged(format!(
         "this data directory is outdated: it belongs to member {:x}, which {:x} has replaced",
         own.member.0, successor.id
     )))
 }
 
-/// Returns each peer's cluster ID, and its entry with this member's ID or peer URLs.
+/// Returns each peer's cluster ID, and its entry with this member's ID or peer URLs. An entry in
+/// another cluster counts only if that member has run, or an operator has added it.
 async fn own_entries(
     transport: &TransportConfig,
     members: &[MemberRecord],
@@ -88,7 +103,8 @@ async fn own_entries(
     let find = |(cluster, listed): (ClusterId, Vec<pb::Member>)| {
         let is_own = |entry: &pb::Member| {
             let has_own_urls = local.iter().any(|it| it.peer_urls == entry.peer_urls);
-            entry.id == own.member.0 || cluster == own.cluster && has_own_urls
+            let is_in_use = !entry.client_urls.is_empty() || entry.name.is_empty();
+            (entry.id == own.member.0 || has_own_urls) && (cluster == own.cluster || is_in_use)
         };
         Some((cluster, listed.into_iter().find(is_own)?))
     };

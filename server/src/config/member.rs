@@ -88,6 +88,8 @@ pub struct MemberConfig {
     /// Whether to reject membership changes that would cause a loss of quorum
     /// (`--strict-reconfig-check`).
     pub strict_reconfig_check: bool,
+    /// The number of WAL segments that can follow a checkpoint before its purge (`--max-wals`).
+    pub max_wals: u64,
     /// The maximum number of learners (`--max-learners`).
     pub max_learners: usize,
     /// The interval between corruption checks (`--corrupt-check-time`). Zero disables them.
@@ -223,6 +225,7 @@ impl MemberConfig {
             pre_vote: settings.bool("pre-vote"),
             retention: checks::retention(settings)?,
             strict_reconfig_check: settings.bool("strict-reconfig-check"),
+            max_wals: settings.unsigned("max-wals"),
             max_learners: usize::try_from(settings.signed("max-learners")).unwrap_or(0),
             corrupt_check_interval: settings.duration_or_zero("corrupt-check-time"),
             compact_hash_check_interval: settings.duration_or_zero("compact-hash-check-time"),

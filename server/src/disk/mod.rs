@@ -9,8 +9,13 @@
 //!   replaced. This excludes etcd, which waits for this lock before it reads anything else.
 //! - Each open WAL segment holds an open file description (OFD) lock. etcd fails if it finds a
 //!   segment locked.
+//!
+//! Locks do not stop `mv`, `rm` or `cp`. A member therefore writes only to the directories that it
+//! opened (`handles`), and changes nothing once another program has replaced its data.
 
+mod database;
 mod directories;
+mod handles;
 mod mapped;
 mod mappings;
 mod pager;
@@ -20,24 +25,24 @@ mod truncation;
 mod uncached;
 mod zeros;
 
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use quorate_core::checkpoint::{self, DATABASE};
 use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
+use rustix::fs::OFlags;
 
+use self::database::Database;
+use self::handles::{Handles, Location};
 pub use self::mapped::Mapped;
 use self::mappings::Mapping;
 use self::zeros::WriteMode;
 use crate::platform;
 use crate::vitals::Activity;
-
-/// The same file mode as etcd's, which keeps other users from reading the data.
-const FILE_MODE: u32 = 0o600;
 
 /// A data directory that this process has locked. Clones share the directory and its locks.
 #[derive(Clone, Debug)]
@@ -57,18 +62,25 @@ struct DirectoryLocks {
     /// directory.
     wal_directory: OnceLock<File>,
     /// The lock on the database file (`member/snap/db`), if that file exists.
-    database: Mutex<Option<File>>,
+    database: Mutex<Option<Database>>,
+    handles: Handles,
+}
+
+impl DirectoryLocks {
+    fn database(&self) -> MutexGuard<'_, Option<Database>> {
+        self.database.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Drop for DirectoryLocks {
     /// Closing is not enough: a child process shares the locks from its `fork` until its `exec`, so
     /// an embedded member could fail to restart while its host runs a command.
     fn drop(&mut self) {
-        let database = self
-            .database
-            .get_mut()
-            .unwrap_or_else(PoisonError::into_inner);
-        let files = database.iter().chain(self.wal_directory.get());
+        let database = self.database();
+        let files = database
+            .iter()
+            .map(|it| &it.file)
+            .chain(self.wal_directory.get());
         for file in files.chain([&self.directory]) {
             let _ = file.unlock();
         }
@@ -84,10 +96,11 @@ impl MmapDisk {
             .map_err(|error| failed("make directory", &root.to_string_lossy(), &error))?;
         let directory = File::open(&root).map_err(|error| failed("open", "", &error))?;
         flock_exclusive(&directory, root.to_string_lossy().as_ref())?;
-        let database = match open_to_lock(&root.join(DATABASE)) {
+        let handles = Handles::default();
+        let database = match handles.locate(root.join(DATABASE)).open_to_lock() {
             Ok(file) => {
                 flock_exclusive(&file, DATABASE)?;
-                Some(file)
+                Some(Database::new(file))
             }
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(failed("open", DATABASE, &error)),
@@ -97,6 +110,7 @@ impl MmapDisk {
             directory,
             wal_directory: OnceLock::new(),
             database: Mutex::new(database),
+            handles,
         };
         Ok(Self {
             locks: Arc::new(locks),
@@ -140,6 +154,20 @@ impl MmapDisk {
         Ok(())
     }
 
+    /// Confines all further operations to the directories that are at the member's paths now.
+    pub(crate) fn pin_directories(&mut self, wal_directory: &str) -> Result<(), DiskError> {
+        self.make_directory(wal_directory)?;
+        for path in ["", "member", checkpoint::DIRECTORY, wal_directory] {
+            let opened = self.locks.handles.open(self.full_path(path));
+            opened.map_err(|error| failed("open", path, &error))?;
+        }
+        Ok(())
+    }
+
+    fn locate(&self, path: &str) -> Location {
+        self.locks.handles.locate(self.full_path(path))
+    }
+
     fn full_path(&self, path: &str) -> PathBuf {
         debug_assert!(
             path.starts_with('/') || path.split('/').all(|part| part != ".."),
@@ -159,19 +187,15 @@ impl MmapDisk {
         extend: impl FnOnce(&mut MmapFile) -> io::Result<()>,
     ) -> Result<MmapFile, DiskError> {
         let failed = |error: io::Error| failed("create", path, &error);
-        let full_path = self.full_path(path);
+        self.check_ownership()?;
+        let location = self.locate(path);
         // Unlink any existing file instead of truncating it, because it may still be mapped.
-        match std::fs::remove_file(&full_path) {
+        match location.remove_file() {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
             _ => {}
         }
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .mode(FILE_MODE)
-            .open(&full_path)
-            .map_err(failed)?;
+        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL;
+        let file = location.open(flags).map_err(failed)?;
         let mut file = MmapFile {
             write_mode: WriteMode::detect(&file),
             file,
@@ -184,7 +208,7 @@ impl MmapDisk {
         if let Err(error) = file.lock().and_then(|()| extend(&mut file).map_err(failed)) {
             // Try to remove the new file. If the disk ran out of space, the partly allocated file
             // would otherwise keep the disk full.
-            let _ = std::fs::remove_file(&full_path);
+            let _ = location.remove_file();
             return Err(error);
         }
         Ok(file)
@@ -193,11 +217,13 @@ impl MmapDisk {
     /// Takes an exclusive `flock` on the file at path `from`, which is about to be renamed over the
     /// database file. etcd locks its database file in the same way. After the rename, the caller
     /// releases the lock on the old database file.
-    fn lock_new_database(&self, from: &str) -> Result<File, DiskError> {
-        let file =
-            open_to_lock(&self.full_path(from)).map_err(|error| failed("open", from, &error))?;
+    fn lock_new_database(&self, from: &str) -> Result<Database, DiskError> {
+        let file = self
+            .locate(from)
+            .open_to_lock()
+            .map_err(|error| failed("open", from, &error))?;
         flock_exclusive(&file, from)?;
-        Ok(file)
+        Ok(Database::new(file))
     }
 }
 
@@ -205,23 +231,20 @@ impl Disk for MmapDisk {
     type File = MmapFile;
 
     fn list(&self, directory: &str) -> Result<Vec<String>, DiskError> {
-        let failed = |error: io::Error| failed("list", directory, &error);
-        let entries = match self.full_path(directory).read_dir() {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries.map_err(failed)?,
-        };
-        let mut names = Vec::new();
-        for entry in entries {
-            // Skip names that are not UTF-8, because Quorate never creates them.
-            names.extend(entry.map_err(failed)?.file_name().into_string().ok());
+        match self.locate(directory).list() {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            names => names.map_err(|error| failed("list", directory, &error)),
         }
-        names.sort_unstable();
-        Ok(names)
     }
 
     fn make_directory(&mut self, directory: &str) -> Result<(), DiskError> {
-        directories::create_all(&self.full_path(directory), self.fsync_enabled)
-            .map_err(|error| failed("make directory", directory, &error))
+        self.check_ownership()?;
+        let (handles, path) = (&self.locks.handles, self.full_path(directory));
+        let made = match handles.is_empty() {
+            true => directories::create_all(&path, self.fsync_enabled),
+            false => handles.recreate(&path),
+        };
+        made.map_err(|error| failed("make directory", directory, &error))
     }
 
     fn create(&mut self, path: &str, length: u64) -> Result<MmapFile, DiskError> {
@@ -239,25 +262,33 @@ impl Disk for MmapDisk {
     }
 
     fn free_bytes(&self, directory: &str) -> Option<u64> {
-        space::available(rustix::fs::statvfs(self.full_path(directory)).ok()?)
+        let directory = self.locate(directory).open(OFlags::RDONLY).ok()?;
+        space::available(platform::volume_stats(directory)?)
     }
 
     fn is_one_volume(&self, directory: &str, other: &str) -> bool {
-        let device = |path| self.full_path(path).metadata().map(|it| it.dev()).ok();
+        let device = |path| self.locate(path).stat().map(|it| it.st_dev).ok();
         device(directory) == device(other)
     }
 
     fn file_bytes(&self, path: &str) -> Option<u64> {
-        Some(self.full_path(path).metadata().ok()?.len())
+        self.locate(path).stat().ok()?.st_size.try_into().ok()
+    }
+
+    fn check_ownership(&self) -> Result<(), DiskError> {
+        let locks = &self.locks;
+        if locks.handles.is_empty() {
+            return Ok(());
+        }
+        let check_database =
+            |()| database::check(locks.database().as_ref(), &self.locate(DATABASE));
+        let checked = locks.handles.check().and_then(check_database);
+        checked.map_err(|error| failed("write", "member", &error))
     }
 
     fn open(&mut self, path: &str) -> Result<MmapFile, DiskError> {
         let failed = |error: io::Error| failed("open", path, &error);
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .open(self.full_path(path))
-            .map_err(failed)?;
+        let file = self.locate(path).open(OFlags::RDWR).map_err(failed)?;
         let length = file.metadata().map_err(failed)?.len();
         let file = MmapFile {
             write_mode: WriteMode::detect(&file),
@@ -276,7 +307,10 @@ impl Disk for MmapDisk {
     fn map(&mut self, path: &str) -> Result<Content, DiskError> {
         // Do not call `Self::open` here. If `path` is a WAL segment, `Self::open` would try to lock
         // the file, and the WAL already holds that lock.
-        let mapped = open_to_lock(&self.full_path(path)).and_then(Mapped::with_gradual_close);
+        let mapped = self
+            .locate(path)
+            .open_to_lock()
+            .and_then(Mapped::with_gradual_close);
         let mapped = mapped.map_err(|error| failed("map", path, &error))?;
         Ok(mapped.into_content(|| {}))
     }
@@ -287,35 +321,30 @@ impl Disk for MmapDisk {
         offset: u64,
         length: usize,
     ) -> Result<Bytes, DiskError> {
-        let file = platform::open_uncached(&self.full_path(path))
+        let file = platform::open_uncached(|flags| self.locate(path).open(flags))
             .map_err(|error| failed("open", path, &error))?;
         uncached::read(&file, offset, length).map_err(|error| failed("read", path, &error))
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
+        self.check_ownership()?;
         let database = (to == DATABASE)
             .then(|| self.lock_new_database(from))
             .transpose()?;
-        std::fs::rename(self.full_path(from), self.full_path(to))
-            .map_err(|error| failed("rename", from, &error))?;
         // A file that is set aside must not stay open, or deleting it would free no space.
-        if database.is_some() || from == DATABASE {
-            let locks = self.locks.database.lock();
-            let mut locks = locks.unwrap_or_else(PoisonError::into_inner);
-            if let Some(replaced) = std::mem::replace(&mut *locks, database) {
-                truncation::close_gradually(replaced);
-            }
+        let own = (database.is_some() || from == DATABASE).then(|| self.locks.database());
+        self.locate(from)
+            .rename(&self.locate(to))
+            .map_err(|error| failed("rename", from, &error))?;
+        if let Some(replaced) = own.and_then(|mut it| std::mem::replace(&mut *it, database)) {
+            truncation::close_gradually(replaced.file);
         }
         Ok(())
     }
 
     fn remove(&mut self, path: &str) -> Result<(), DiskError> {
-        let full_path = self.full_path(path);
-        let removed = match std::fs::symlink_metadata(&full_path) {
-            Ok(metadata) if metadata.is_dir() => std::fs::remove_dir(&full_path),
-            Ok(_) => std::fs::remove_file(&full_path),
-            Err(error) => Err(error),
-        };
+        self.check_ownership()?;
+        let removed = self.locate(path).remove();
         removed.map_err(|error| failed("remove", path, &error))
     }
 
@@ -323,7 +352,10 @@ impl Disk for MmapDisk {
         if !self.fsync_enabled {
             return Ok(());
         }
-        let synced = File::open(self.full_path(directory)).and_then(|file| file.sync_all());
+        let synced = self
+            .locate(directory)
+            .open(OFlags::RDONLY)
+            .and_then(|file| file.sync_all());
         synced.map_err(|error| failed("sync", directory, &error))
     }
 
@@ -451,16 +483,6 @@ impl MmapFile {
             }
             Err(error) => Err(failed("lock", &self.path, &error)),
         }
-    }
-}
-
-/// Opens a file in order to lock it. Tries read-write access first, because NFSv4 grants an
-/// exclusive lock only on a writable descriptor. Without write permission, falls back to read-only
-/// access, which is enough on other file systems.
-fn open_to_lock(path: &Path) -> io::Result<File> {
-    match OpenOptions::new().read(true).write(true).open(path) {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => File::open(path),
-        opened => opened,
     }
 }
 

@@ -582,7 +582,7 @@ fn replaced_checkpoint_is_not_truncated_while_a_value_uses_it() {
     let path = disk.root().join(DATABASE);
     std::fs::write(&path, [1; 100_000]).unwrap();
     let value = disk.map(DATABASE).unwrap().bytes().slice(99_000..);
-    let other = open_to_lock(&path).unwrap();
+    let other = disk.locate(DATABASE).open_to_lock().unwrap();
     disk.remove(DATABASE).unwrap();
     truncation::truncate_gradually(&other);
     assert_eq!(value, [1; 1_000][..]);

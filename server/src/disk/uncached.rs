@@ -47,7 +47,8 @@ mod tests {
         let content: Vec<u8> = (0..10_001_u32).map(|it| (it % 251) as u8).collect();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), &content).unwrap();
-        let file = crate::platform::open_uncached(file.path()).unwrap();
+        let location = crate::disk::Handles::default().locate(file.path().to_owned());
+        let file = crate::platform::open_uncached(|flags| location.open(flags)).unwrap();
         for offset in [0, 1, 4095, 4096, 10_000, 10_001, 20_000] {
             for length in [0, 1, 4096, 5000, usize::MAX] {
                 let rest = content.get(offset..).unwrap_or_default();

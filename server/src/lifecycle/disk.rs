@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate_core::disk::{Disk as _, DiskError, DiskErrorKind};
+use quorate_core::internal::check_migration_space;
 use quorate_core::{checkpoint, replica, wal};
 use tracing::warn;
 
@@ -29,12 +30,16 @@ pub(crate) fn open_disk(config: &MemberConfig, activity: Activity) -> Result<Mma
         );
         disk = disk.without_syncs();
     }
+    let options = wal_options(config)?;
+    check_migration_space(&disk, &options).map_err(|error| StartError::DataDirectory {
+        path: config.data_dir.clone(),
+        error: error.to_string(),
+    })?;
     // The next steps need free disk space, so first remove the temporary files that a crash has
     // left.
     checkpoint::remove_temporary_files(&mut disk).map_err(to_start_error)?;
     replica::prepare(&mut disk).map_err(to_start_error)?;
     if let Some(path) = &config.dedicated_wal_dir {
-        let options = wal_options(config)?;
         open_wal_directory(&mut disk, &options, config.repair.auto_rejoin).map_err(|error| {
             StartError::DataDirectory {
                 path: config.data_dir.clone(),
@@ -42,6 +47,8 @@ pub(crate) fn open_disk(config: &MemberConfig, activity: Activity) -> Result<Mma
             }
         })?;
     }
+    disk.pin_directories(&options.directory)
+        .map_err(to_start_error)?;
     Ok(disk)
 }
 

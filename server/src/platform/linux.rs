@@ -3,8 +3,6 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
 use std::time::Duration;
 
 pub(crate) use crate::sys::linux::{
@@ -16,13 +14,12 @@ use crate::sys::seccomp::OptionalCall;
 const BTRFS: u32 = 0x9123_683e;
 
 /// Opens a file for direct I/O, or for buffered I/O if its file system has nothing else.
-pub(crate) fn open_uncached(path: &Path) -> io::Result<File> {
-    let direct = File::options()
-        .read(true)
-        .custom_flags(libc::O_DIRECT)
-        .open(path);
-    match direct {
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => File::open(path),
+pub(crate) fn open_uncached(
+    open: impl Fn(rustix::fs::OFlags) -> io::Result<File>,
+) -> io::Result<File> {
+    use rustix::fs::OFlags;
+    match open(OFlags::RDONLY | OFlags::DIRECT) {
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => open(OFlags::RDONLY),
         opened => opened,
     }
 }

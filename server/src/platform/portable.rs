@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
-use std::path::Path;
 use std::time::Duration;
 
 /// Uses `flock`, as etcd does on these systems.
@@ -16,8 +15,10 @@ pub(crate) fn unlock_segment(file: &File) -> io::Result<()> {
 }
 
 /// Reads may still be served from pages that are already cached.
-pub(crate) fn open_uncached(path: &Path) -> io::Result<File> {
-    let file = File::open(path)?;
+pub(crate) fn open_uncached(
+    open: impl Fn(rustix::fs::OFlags) -> io::Result<File>,
+) -> io::Result<File> {
+    let file = open(rustix::fs::OFlags::RDONLY)?;
     #[cfg(target_vendor = "apple")]
     let _ = rustix::fs::fcntl_nocache(&file, true);
     Ok(file)

@@ -6,7 +6,9 @@ use std::process::Command;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_testkit::requests::physical_compaction;
-use quorate_testkit::{Cluster, Member, http, in_network_namespace, requests, retry, wait_until};
+use quorate_testkit::{
+    Cluster, Member, Signal, http, in_network_namespace, quorate, requests, retry, wait_until,
+};
 
 use crate::quota::NO_SPACE;
 
@@ -157,4 +159,68 @@ async fn a_member_outlasts_another_program_that_fills_its_volume() {
     member.start();
     std::fs::remove_file(other).unwrap();
     retry::until_accepted(NO_SPACE, async || put(&member, 3).await).await;
+}
+
+/// Returns whether `check migration` accepts the member, whose volume it must have measured.
+fn passes_migration_check(member: &Member) -> bool {
+    let mut check = Command::new(quorate().with_file_name("quoratectl"));
+    check.args(["--endpoints", &member.client_url, "check", "migration"]);
+    let output = check.output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(
+        text.contains("1 member") && !text.contains("--volume-bytes"),
+        "{text}"
+    );
+    !text.contains("but Quorate needs")
+}
+
+fn checksums(member: &Member) -> Vec<u8> {
+    let mut find = Command::new("find");
+    find.arg(&member.data_dir)
+        .args(["-type", "f", "-exec", "cksum", "{}", "+"]);
+    find.output().unwrap().stdout
+}
+
+#[tokio::test]
+#[ignore = "needs etcd and network namespaces"]
+async fn only_a_migration_that_fits_is_started() {
+    if !in_network_namespace() {
+        return;
+    }
+    let etcd = std::env::var("ETCD").unwrap();
+    let mut member = on_tmpfs(Member::single(), "size=210m");
+    // The check cannot resolve a relative path from the flags.
+    member.working_directory = Some(member.data_dir.clone());
+    member.args.push("--data-dir=.".to_owned());
+    member.binary = etcd.clone().into();
+    member.start();
+    for number in 0..=255 {
+        put(&member, number).await.unwrap();
+    }
+    // The second round follows a rollback.
+    for _ in 0..2 {
+        mount_tmpfs(&member.data_dir, "remount,size=190m");
+        assert!(!passes_migration_check(&member));
+        mount_tmpfs(&member.data_dir, "remount,size=240m");
+        assert!(passes_migration_check(&member));
+        member.signal(Signal::TERM);
+        member.wait_exit();
+        mount_tmpfs(&member.data_dir, "remount,size=190m");
+        let before = checksums(&member);
+        member.binary = quorate();
+        member.assert_start_fails("not enough space to migrate");
+        assert_eq!(checksums(&member), before);
+
+        mount_tmpfs(&member.data_dir, "remount,size=240m");
+        member.start();
+        put(&member, 0).await.unwrap();
+        member.kill();
+        // A member that has migrated must start, although it still has etcd's file.
+        mount_tmpfs(&member.data_dir, "remount,size=190m");
+        member.start();
+        member.kill();
+        member.binary = etcd.clone().into();
+        member.start();
+        assert!(member.has_key("k255").await);
+    }
 }

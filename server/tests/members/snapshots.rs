@@ -11,7 +11,7 @@ const VALUE_BYTES: usize = 1_400_000;
 
 #[tokio::test]
 async fn lagging_follower_installs_a_snapshot_despite_a_crash_during_transfer() {
-    let mut members = Cluster::temporary(3).started();
+    let mut members = Cluster::temporary(3).with_args(&["--max-wals=1"]).started();
     let leader = members.leader().await;
     let follower = (leader + 1) % 3;
     members[follower].kill();

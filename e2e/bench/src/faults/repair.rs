@@ -45,7 +45,12 @@ pub(crate) struct Options {
 
 /// Runs the test. Returns `true` if there was no violation.
 pub(crate) async fn run(options: Options) -> Result<bool, String> {
-    let flags = ["--auto-rejoin", "--quota-backend-bytes=8589934592"].map(String::from);
+    let flags = [
+        "--auto-rejoin",
+        "--max-wals=2",
+        "--quota-backend-bytes=8589934592",
+    ]
+    .map(String::from);
     let server = Server::new(&options.server, &[&flags[..], &options.extra].concat())?;
     let mut runner = StepRunner::start(&options.load, &server, 3, None).await?;
     let mut random = SmallRng::seed_from_u64(1);

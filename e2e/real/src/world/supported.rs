@@ -139,6 +139,8 @@ impl SupportedScenario {
             format!("--heartbeat-interval={}", tick.as_millis()),
             format!("--election-timeout={}", self.options.election().as_millis()),
             format!("--pre-vote={pre_vote}"),
+            // A scenario that needs a snapshot cannot wait for a delayed purge.
+            "--max-wals=1".to_owned(),
         ];
         flags.extend(corruption_check_flags(self.options.comparisons));
         flags

@@ -31,7 +31,7 @@ data:
 {{- $endpoints = append $endpoints (printf "https://%s.%s.svc.%s:%d" $name .Release.Namespace .Values.clusterDomain (int .Values.service.ports.client)) }}
 {{- end }}
 # Waits until authentication is enabled. Members enable it themselves, unless they ignore their environment
-# (--config-file, an older image) or have not restarted yet. The job then does it for them.
+# (an older image) or have not restarted yet. The job then does it for them.
 apiVersion: batch/v1
 kind: Job
 metadata:
