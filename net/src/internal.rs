@@ -1,5 +1,5 @@
 //! Internal: items for the other crates of this workspace. They can change in any release.
 
-pub use quorate_core::internal::volume_bytes_min;
+pub use quorate_core::internal::{migration_bytes_min, owner_of, volume_bytes_min};
 
 pub use crate::rt::runtime::{bind_tcp, shutdown_write};

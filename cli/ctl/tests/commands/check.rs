@@ -94,8 +94,8 @@ fn migration_plan_is_printed_as_text_and_json() {
         Notes:
           m1: its flags cannot be checked, because /debug/vars does not report its command line
             remedy: start quorate with the same flags, environment variables and configuration files as etcd
-          m1: needs a volume of at least 18 MB, which cannot be checked from here
-            remedy: run this command on the member's host, or pass --volume-bytes
+          m1: needs a volume of at least 103 MB, which cannot be checked from here
+            remedy: run this command as root on the member's host, or pass --volume-bytes
           with only 1 voting member(s), the cluster is unavailable while one restarts
             remedy: add members before migrating (`quoratectl member add --learner`, then `member promote`), or accept a few seconds of downtime
 

@@ -3,10 +3,9 @@
 //! member is restarted.
 
 /// Flags that Quorate accepts but ignores, as listed in `docs/reference/compatibility.md`.
-const IGNORED: [&str; 16] = [
+const IGNORED: [&str; 15] = [
     "snapshot-count",
     "max-snapshots",
-    "max-wals",
     "backend-bbolt-freelist-type",
     "backend-batch-interval",
     "backend-batch-limit",

@@ -31,6 +31,7 @@ use crate::health::{self, Member};
 use facts::Facts;
 use obstacles::Obstacle;
 use plan::{Planner, Step};
+use volume::Volume;
 
 /// A cluster member and the information collected from it.
 #[derive(Debug)]
@@ -41,8 +42,8 @@ struct InspectedMember {
     endpoint: String,
     /// The member's version and configuration, or `None` if it is unreachable.
     facts: Option<Facts>,
-    /// The space that the member's files can use, if it is known.
-    volume_bytes: Option<u64>,
+    /// The member's volume, if it is known.
+    volume: Option<Volume>,
     /// The problems that `check health` would report for this member.
     findings: Vec<Finding>,
 }
@@ -121,7 +122,9 @@ async fn inspect(member: &Member, now: i64, volume_bytes: Option<u64>) -> Inspec
         id: member.id,
         name: member.name.clone(),
         endpoint: member.endpoint(),
-        volume_bytes: volume_bytes.or_else(|| volume::local_bytes(facts.as_ref()?)),
+        volume: volume_bytes
+            .map(Volume::with_wal)
+            .or_else(|| volume::measure(facts.as_ref()?)),
         facts,
         findings,
     }

@@ -115,8 +115,8 @@ fn check_member(member: &InspectedMember, notes: &mut ObstacleMap) {
         let remedy = "check the host; `quorateutl sizing --from SNAPSHOT` measures the actual data";
         add(false, &problem, remedy);
     }
-    let needed = volume::bytes_needed(facts);
-    match member.volume_bytes {
+    let needed = volume::bytes_needed(facts, member.volume);
+    match member.volume.map(|it| it.bytes) {
         Some(bytes) if bytes >= needed => {}
         Some(bytes) => {
             let (bytes, needed) = (size(bytes), size(needed));
@@ -129,7 +129,7 @@ fn check_member(member: &InspectedMember, notes: &mut ObstacleMap) {
                 "needs a volume of at least {}, which cannot be checked from here",
                 size(needed)
             );
-            let remedy = "run this command on the member's host, or pass --volume-bytes";
+            let remedy = "run this command as root on the member's host, or pass --volume-bytes";
             add(false, &problem, remedy);
         }
     }

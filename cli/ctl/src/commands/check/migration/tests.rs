@@ -29,7 +29,7 @@ fn member(id: u64, version: &str, flags: &str) -> InspectedMember {
         name: format!("m{id}"),
         endpoint: format!("http://10.0.0.{id}:2379"),
         findings: diagnosis::diagnose_member(&state, 0, 0),
-        volume_bytes: Some(100_000_000_000),
+        volume: Some(Volume::with_wal(100_000_000_000)),
         facts: Some(Facts::parse(&state, &versions, &variables)),
     }
 }
@@ -119,25 +119,13 @@ fn a_large_store_is_accepted_with_an_estimate_of_its_needs() {
 #[test]
 fn a_volume_that_is_too_small_blocks_the_migration() {
     let mut members = cluster("3.7.4");
-    members[0].volume_bytes = Some(2_500_000_000);
-    members[1].volume_bytes = None;
-    members[2].volume_bytes = Some(2_800_000_000);
+    members[0].volume = Some(Volume::with_wal(2_500_000_000));
+    members[1].volume = None;
+    members[2].volume = Some(Volume::with_wal(2_900_000_000));
     let expected = expect!["m1: its volume has 2.5 GB for data, but Quorate needs 2.8 GB"];
     assert_blockers(&members, expected);
     let unknown = &obstacles::find(&members)[1];
     assert!(unknown.members == ["m2"] && unknown.problem.contains("at least 2.8 GB"));
-}
-
-#[test]
-fn a_local_volume_is_measured_only_if_it_holds_the_members_file() {
-    let directory = tempfile::tempdir().unwrap();
-    std::fs::create_dir_all(directory.path().join("member/snap")).unwrap();
-    std::fs::write(directory.path().join("member/snap/db"), [0; 4096]).unwrap();
-    let flags = format!("--data-dir {}", directory.path().display());
-    let mut facts = member(1, "3.7.4", &flags).facts.unwrap();
-    assert_eq!(volume::local_bytes(&facts), None);
-    facts.status.db_size = 4096;
-    assert!(volume::local_bytes(&facts) >= Some(4096));
 }
 
 #[test]
