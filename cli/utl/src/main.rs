@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 
 mod backup;
+mod bump;
 mod defrag;
 mod destination;
 mod failure;

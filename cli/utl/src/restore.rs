@@ -21,10 +21,13 @@ use quorate_server::disk::{Mapped, MmapDisk};
 use quorate_server::internal::load_config;
 use sha2::{Digest as _, Sha256};
 
+use crate::bump::{
+    self, BUMP_REVISION, BUMP_REVISION_TO, MARK_COMPACTED, bumped_revision, check_bump,
+};
 use crate::destination::Destination;
 use crate::failure::Failure;
 use crate::status::integrity_error;
-use crate::wal_replay::{self, Replayed};
+use crate::wal_replay::{self, Replayed, UnrelatedWal};
 use crate::{files, log};
 
 /// The length of the SHA-256 digest at the end of a snapshot.
@@ -40,13 +43,6 @@ const DIGEST_CHUNK_BYTES: usize = 256 << 10;
 /// To bound memory use, the pages of the memory-mapped snapshot are released each time this many
 /// bytes have been read.
 const RELEASE_BYTES: usize = 16 << 20;
-
-pub(crate) const BUMP_REVISION: Flag = Flag::new(
-    "bump-revision",
-    Kind::Uint,
-    "0",
-    "How much to increase the latest revision after restore",
-);
 
 pub(crate) const DATA_DIR: Flag = Flag::text("data-dir", "Path to the output data directory");
 
@@ -78,11 +74,6 @@ pub(crate) const INITIAL_MEMORY_MAP_SIZE: Flag = Flag::new(
     "Initial memory map size of the database in bytes. It uses the default value if not defined or defined to 0",
 );
 
-pub(crate) const MARK_COMPACTED: Flag = Flag::switch(
-    "mark-compacted",
-    "Mark the latest revision after restore as the point of scheduled compaction (required if --bump-revision > 0, disallowed otherwise)",
-);
-
 pub(crate) const NAME: Flag = Flag::new(
     "name",
     Kind::Text,
@@ -107,6 +98,7 @@ pub(crate) const WAL_DIR: Flag = Flag::text(
 
 pub(crate) const FLAGS: &[Flag] = &[
     BUMP_REVISION,
+    BUMP_REVISION_TO,
     DATA_DIR,
     INITIAL_ADVERTISE_PEER_URLS,
     INITIAL_CLUSTER,
@@ -165,17 +157,6 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Requires `--bump-revision` and `--mark-compacted` to be used together. Marking the new revision
-/// as compacted prevents clients from resuming at a revision that the bump skipped.
-pub(crate) fn check_bump(arguments: &Arguments) -> Result<(), Failure> {
-    if (arguments.uint("bump-revision") > 0) != arguments.is_set("mark-compacted") {
-        return Err(Failure::arguments(
-            "--mark-compacted required if --revision-bump > 0",
-        ));
-    }
-    Ok(())
-}
-
 /// Writes the data directory. Returns the revision of the restored data, before `--bump-revision`
 /// is added.
 fn restore(
@@ -200,13 +181,13 @@ fn restore(
         bumped,
     };
     match &replayed {
-        Some(replayed) => derive_ids_from_state(&mut plan, replayed.state.fingerprint()),
+        Some(replayed) => derive_ids_from_state(&mut plan, replayed.state.fingerprint(), arguments),
         // The other arms mix a hash of the restored state into the member IDs, so that members
         // restored from different states reject each other. That is unnecessary for a file with a
         // digest. Such a file was written by `snapshot save` and never changes, so every member
         // restores the same state. Keep the IDs that etcdutl would assign.
-        None if source.has_digest() => {}
-        None => derive_ids_from_state(&mut plan, backup.fingerprint(revision)),
+        None if source.has_digest() && bump::target(arguments) == 0 => {}
+        None => derive_ids_from_state(&mut plan, backup.fingerprint(revision), arguments),
     }
     let disk = MmapDisk::open(&destination.data).map_err(Failure::general)?;
     let restored = match replayed {
@@ -243,8 +224,8 @@ fn log_members(plan: &RestorePlan) {
 /// Replays the WAL on top of the database in `source`. The behavior depends on where that file came
 /// from:
 ///
-/// - A file without a trailing digest was copied from a data directory. If no usable WAL is found,
-///   this function warns that the database might lack recent writes.
+/// - A file without a trailing digest was copied from a data directory. This function fails if the
+///   WAL shows later writes that cannot be replayed. Without a WAL, it can only warn.
 /// - A file with a trailing digest comes from `snapshot save`. A WAL is replayed only if
 ///   `--source-wal-dir` is given.
 fn replay_wal(
@@ -281,10 +262,18 @@ fn replay_wal(
         }
         Err(error) => {
             let reason = format!("cannot replay the WAL in {path}: {error}");
-            if given.is_empty() {
+            if !given.is_empty() {
+                return Err(Failure::general(reason));
+            }
+            let (index, _) = backup.last_entry();
+            if error.is::<UnrelatedWal>() || !wal_replay::reaches_beyond(&directory, index) {
                 return warn_stale(reason);
             }
-            Err(Failure::general(reason))
+            Err(Failure::general(format!(
+                "{reason}. That WAL has writes that the database lacks. Use another copy, or \
+                 `quorateutl salvage`. To give up those writes, copy the db file to another \
+                 directory and restore it from there"
+            )))
         }
     }
 }
@@ -294,11 +283,16 @@ fn replay_wal(
 ///
 /// Members that were restored from different states would hold different data at the same Raft
 /// index, and would never converge. The fingerprint makes such members compute different member
-/// IDs, so they reject each other's messages.
-pub(crate) fn derive_ids_from_state(plan: &mut RestorePlan, fingerprint: u64) {
+/// IDs, so they reject each other's messages. The same holds for `--bump-revision-to`.
+pub(crate) fn derive_ids_from_state(
+    plan: &mut RestorePlan,
+    fingerprint: u64,
+    arguments: &Arguments,
+) {
     if plan.members.len() == 1 {
         return;
     }
+    let fingerprint = fingerprint ^ bump::target(arguments);
     let derive_id = |id: MemberId| member_id(&[], &format!("{:x}-{fingerprint:x}", id.0), None);
     for member in &mut plan.members {
         member.id = derive_id(member.id);
@@ -310,35 +304,6 @@ pub(crate) fn derive_ids_from_state(plan: &mut RestorePlan, fingerprint: u64) {
          join",
         &[("fingerprint", log::json_string(format!("{fingerprint:x}")))],
     );
-}
-
-/// Returns the initial revision of the restored cluster, which is the sum of `latest` and
-/// `--bump-revision`. Also logs the increase, as etcdutl does. Returns `None` if the flag is not
-/// set.
-pub(crate) fn bumped_revision(
-    latest: Revision,
-    arguments: &Arguments,
-) -> Result<Option<Revision>, Failure> {
-    let bump = arguments.uint("bump-revision");
-    if bump == 0 {
-        return Ok(None);
-    }
-    let latest = latest.0;
-    let sum = i64::try_from(bump).map(|bump| latest.checked_add(bump));
-    let Ok(Some(revision)) = sum else {
-        return Err(Failure::general(format!(
-            "--bump-revision {bump} would exceed the largest possible revision"
-        )));
-    };
-    let fields = [
-        ("latest-revision", latest.to_string()),
-        ("bump-amount", bump.to_string()),
-        ("new-latest-revision", revision.to_string()),
-    ];
-    log::line("info", "bumping latest revision", &fields);
-    let fields = [("revision", revision.to_string())];
-    log::line("info", "marking revision compacted", &fields);
-    Ok(Some(Revision(revision)))
 }
 
 /// Returns the new cluster's member list, and a `Metadata` that holds the restored member's ID and

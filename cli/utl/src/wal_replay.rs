@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use quorate_core::disk::{Content, DiskError, DiskErrorKind};
+use quorate_core::internal::last_intact_index;
 use quorate_core::lease;
 use quorate_core::offline::Replay;
 use quorate_core::replica::{DryRun, ReadDisk};
@@ -25,6 +26,18 @@ pub(crate) struct Replayed {
     /// The number of WAL entries that were applied on top of the checkpoint.
     pub(crate) entries: usize,
 }
+
+/// The WAL is from another history than the checkpoint, so it holds none of its later writes.
+#[derive(Debug)]
+pub(crate) struct UnrelatedWal(String);
+
+impl std::fmt::Display for UnrelatedWal {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for UnrelatedWal {}
 
 /// Finds the WAL directory for the checkpoint file at the path `checkpoint`. Returns `None` if the
 /// file is not named `db`.
@@ -77,10 +90,10 @@ pub(crate) fn replay(
     // Check that the WAL and the database agree on the term of entry `index`. Term 0 means unknown,
     // because etcd 3.4 does not record the term in its database.
     if term != Term(0) && terms.any(|found| found != term) {
-        return Err(format!(
+        return Err(UnrelatedWal(format!(
             "entry {} has different terms in the WAL and in the database",
             index.0
-        )
+        ))
         .into());
     }
     let entries = found
@@ -107,16 +120,25 @@ pub(crate) fn replay(
         state.apply(entry)?;
     }
     if !was_member && !has_owner(&state) {
-        return Err(format!(
+        return Err(UnrelatedWal(format!(
             "the WAL belongs to member {:x}, which is not in the database's cluster",
             owner.0
-        )
+        ))
         .into());
     }
     Ok(Some(Replayed {
         state,
         entries: entries.len(),
     }))
+}
+
+/// Returns whether the readable parts of the WAL in `directory` show any entry after `index`.
+pub(crate) fn reaches_beyond(directory: &Path, index: Index) -> bool {
+    let segments = files::segments(directory).unwrap_or_default();
+    segments.iter().rev().any(|path| {
+        let mapped = File::open(path).and_then(|file| Mapped::new(&file));
+        mapped.is_ok_and(|it| last_intact_index(&it.bytes()) > Some(index.0))
+    })
 }
 
 /// Opens WAL segments for reading only, and takes no lock.

@@ -14,21 +14,23 @@ use super::rebuild::rebuild;
 use super::{
     BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, plan, print_warnings, restore_point,
 };
+use crate::bump::{self, bumped_revision, check_bump};
 use crate::destination::Destination;
 use crate::failure::Failure;
 use crate::output;
 use crate::progress::{Progress, Unit};
-use crate::restore::{self, bumped_revision, check_bump, derive_ids_from_state, initial_members};
+use crate::restore::{self, derive_ids_from_state, initial_members};
 
 pub(crate) const FLAGS: &[Flag] = &[
-    restore::BUMP_REVISION,
+    bump::BUMP_REVISION,
+    bump::BUMP_REVISION_TO,
     CLUSTER,
     restore::DATA_DIR,
     restore::INITIAL_ADVERTISE_PEER_URLS,
     restore::INITIAL_CLUSTER,
     restore::INITIAL_CLUSTER_TOKEN,
     restore::INITIAL_MEMORY_MAP_SIZE,
-    restore::MARK_COMPACTED,
+    bump::MARK_COMPACTED,
     restore::NAME,
     REVISION,
     TIME,
@@ -59,7 +61,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             log: destination.wal_options(),
             bumped,
         };
-        derive_ids_from_state(&mut plan, rebuilt.replay.fingerprint());
+        derive_ids_from_state(&mut plan, rebuilt.replay.fingerprint(), arguments);
         write_data_dir(rebuilt, data, &plan)?;
         Ok(summary)
     });

@@ -22,7 +22,6 @@ use quorate_core::lease;
 use quorate_core::member::{cluster_id, member_id};
 use quorate_core::offline::{OfflineError, ProbeResult, RestorePlan, Survivor, check_recovery};
 use quorate_core::rejoin::{JOURNAL, OLD_SUFFIX};
-use quorate_core::types::Revision;
 use quorate_core::wal::Metadata;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 
@@ -31,7 +30,7 @@ use self::probe::Prober;
 use crate::destination::for_new_wal;
 use crate::failure::Failure;
 use crate::progress::{Progress, Unit};
-use crate::{files, output};
+use crate::{bump, files, output};
 
 /// The maximum number of learners to allow while replaying the WAL. This tool does not know the
 /// cluster's `--max-learners`, so it sets no limit. A limit that was too low would reject learners
@@ -52,6 +51,7 @@ pub(crate) const FLAGS: &[Flag] = &[
         "Amount to add to the latest revision, so that clients cannot resume from a revision that \
          was lost",
     ),
+    bump::BUMP_REVISION_TO,
     Flag::text(
         "cacert",
         "CA bundle for verifying the TLS certificates of the other members",
@@ -103,6 +103,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         error => Failure::general(error),
     })?;
     let disk_summary = survivor.summary();
+    let bumped = bump::new_revision(disk_summary.revision, arguments)?;
     let prober = Prober::new(arguments)?;
     let mut others = probe(&prober, &survivor, arguments)?;
     output::write(&report::table(&survivor, &others));
@@ -130,16 +131,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
 
     let (member, metadata) = new_identity(survivor.own());
-    let bump = i64::try_from(arguments.uint("bump-revision")).ok();
-    let bumped = bump.and_then(|bump| disk_summary.revision.0.checked_add(bump));
-    let bumped = bumped.ok_or_else(|| {
-        Failure::general("--bump-revision would exceed the largest possible revision")
-    })?;
     let plan = RestorePlan {
         members: vec![member],
         own: metadata,
         log: for_new_wal(wal_options),
-        bumped: (bumped > disk_summary.revision.0).then_some(Revision(bumped)),
+        bumped,
     };
     old_data.preserve()?;
     let bytes = old_data.checkpoint_bytes();

@@ -6,8 +6,10 @@ mod automatic;
 mod backup;
 mod copied_database;
 mod directories;
+mod live_directories;
 mod recover;
 mod repair;
+mod runbooks;
 mod skip_entry;
 
 use std::path::Path;
