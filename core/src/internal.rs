@@ -2,6 +2,7 @@
 
 pub use crate::error::core_error::CoreError;
 pub use crate::interface::{InFlight, Input, MemoryPressure, Output, StopReason};
+pub use crate::migration::{MissingSpace, check_migration_space};
 pub use crate::mvcc::prefixes::{PrefixSet, PrefixSizes};
 pub use crate::mvcc::transaction::ListedTxn;
 pub use crate::mvcc::version_scan::{VersionScan, VersionSize};
@@ -10,7 +11,6 @@ pub use crate::node::purges::PurgeDelay;
 pub use crate::node::space::{Shortage, SpaceStatus};
 pub use crate::policy::space::{DiskSpace, migration_bytes_min, volume_bytes_min};
 pub use crate::replica::checkpoints::run_repairing_checkpoint;
-pub use crate::replica::migration::{MissingSpace, check_migration_space};
 pub use crate::replica::open::OpenFailure;
 pub use crate::request::footprint::Footprint;
 pub use crate::request::value_reads::ValueReads;

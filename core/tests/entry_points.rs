@@ -21,6 +21,10 @@ use tokens::{
 /// The entry points that only the server uses, with the reason.
 const EXCEPTIONS: &[(&str, &[&str])] = &[
     (
+        "It only reads, and needs a WAL that a real etcd has written. `ci/lifecycle.sh` tests it.",
+        &["migration::check_migration_space"],
+    ),
+    (
         "They only report sizes for `check space`, and decide nothing.",
         &[
             "VersionScan::new",

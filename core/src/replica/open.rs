@@ -261,7 +261,7 @@ fn read_checkpoint<D: Disk>(disk: &mut D) -> Result<Option<Content>, DiskError> 
     read_file(disk, DATABASE)
 }
 
-pub(super) fn read_file<D: Disk>(disk: &mut D, path: &str) -> Result<Option<Content>, DiskError> {
+pub(crate) fn read_file<D: Disk>(disk: &mut D, path: &str) -> Result<Option<Content>, DiskError> {
     match disk.open(path) {
         Ok(file) => file.content().map(Some),
         Err(error) if error.kind == DiskErrorKind::NotFound => Ok(None),

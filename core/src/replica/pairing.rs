@@ -96,8 +96,11 @@ impl Evidence {
                 "it is from term {term}, and the WAL ends in term {wal_term}"
             ));
         }
+        if !is_reliable {
+            return None;
+        }
         match wal.entries.get((index - start - 1) as usize) {
-            Some(entry) if is_reliable && index <= state.commit && entry.term != term => {
+            Some(entry) if index <= state.commit && entry.term != term => {
                 Some(format!("the two have different entries at index {index}"))
             }
             // Any other member may have crashed while it installed a snapshot.

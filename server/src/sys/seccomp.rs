@@ -14,7 +14,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
 /// A system call that etcd does not make. Check [`Self::is_allowed`] before making one, and list it
-/// in `docs/reference/compatibility.md`.
+/// in `docs/reference/host.md`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum OptionalCall {
     Wait4,

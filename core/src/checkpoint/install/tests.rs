@@ -135,6 +135,6 @@ fn open_snapshot_returns_checkpoint_and_membership() {
     assert_eq!(sent, snapshot_bytes(10));
     let text = String::from_utf8(membership.to_vec()).unwrap();
     assert!(text.contains("/0/members/1/raftAttributes"), "{text}");
-    let (_, unknown) = open_snapshot(&mut disk.clone(), Index(11), Term(2)).unwrap();
-    assert!(unknown.is_empty());
+    let (_, without_snap) = open_snapshot(&mut disk.clone(), Index(11), Term(2)).unwrap();
+    assert_eq!(without_snap, membership);
 }

@@ -100,7 +100,7 @@ impl Node {
         self.space.alarm.adopt(&self.cx);
     }
 
-    /// Sets how long the WAL stays after a checkpoint. Call this before the first input.
+    /// Sets how long the WAL stays after each further checkpoint.
     #[doc(hidden)] // Internal.
     pub fn set_purge_delay(&mut self, delay: PurgeDelay) {
         self.checkpoints.purges.delay = delay;

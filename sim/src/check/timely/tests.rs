@@ -20,6 +20,7 @@ use crate::case::options::ComparisonOptions;
 use crate::check::Facts;
 use crate::check::fixtures::*;
 use crate::check::members::Members;
+use crate::check::outcome::Checked;
 use crate::check::raft::Position;
 
 const MS: u64 = 1_000_000;

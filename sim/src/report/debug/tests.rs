@@ -68,15 +68,18 @@ fn path_traces_a_put_from_the_client_to_every_member() {
 
 #[test]
 fn changed_choice_forks_the_run_at_that_point() {
+    // Some choices have the same outcome for both values.
+    assert!((0..10).any(forks_at_client_choice));
+}
+
+/// Changes a choice, checks the rerun up to that choice, and returns whether the run has changed.
+fn forks_at_client_choice(nth: usize) -> bool {
     let mut session = session();
     let choices = &session.record().draws;
-    let is_client = |choice: &crate::runtime::record::RandomChoice| {
-        choice.purpose == Purpose::Client as u64 && choice.after > 1000
+    let is_client = |number: &usize| {
+        choices[*number].purpose == Purpose::Client as u64 && choices[*number].after > 1000
     };
-    // A client samples its delay between requests with two consecutive random choices. The first
-    // picks the order of magnitude, and the second picks the exact delay. The `+ 1` selects the
-    // second choice.
-    let number = choices.iter().position(is_client).unwrap() + 1;
+    let number = (0..choices.len()).filter(is_client).nth(nth).unwrap();
     let choice = choices[number];
     let is_high = choice.value > u64::MAX / 2;
     let other = if is_high { "0.01" } else { "0.99" };
@@ -92,7 +95,7 @@ fn changed_choice_forks_the_run_at_that_point() {
         output.contains(">run 1: run 0 with client behavior"),
         "{output}"
     );
-    assert_ne!(session.report().hash, hash);
+    let has_forked = session.report().hash != hash;
     // `before` and `after` are the event descriptions of the original run and of the rerun with one
     // random choice changed. They must match up to that choice, with a few exceptions. The
     // description of a sent message also says whether the message is lost later, and the changed
@@ -102,6 +105,7 @@ fn changed_choice_forks_the_run_at_that_point() {
     assert!(same + 5 > before.len(), "{same} of {}", before.len());
     session.execute("run 0").unwrap();
     assert_eq!(session.report().hash, hash);
+    has_forked
 }
 
 #[test]

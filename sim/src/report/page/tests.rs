@@ -41,7 +41,8 @@ fn report_of_a_long_run_is_bounded_in_size() {
 #[test]
 fn report_includes_the_nearest_passing_run() {
     let run = |seed| record(|| run_options(seed, Options::sample_standard(seed), false)).1;
-    let (record, other) = (run(5), run(6));
+    let mut long_runs = (5..30).map(run).filter(|it| it.events.len() > 21_000);
+    let (record, other) = (long_runs.next().unwrap(), long_runs.next().unwrap());
     let findings = Findings {
         origin: None,
         faults: vec![Fault {

@@ -6,6 +6,7 @@
 //! on to administer the new cluster. Finally, a drill salvages damaged copies.
 
 mod administration;
+mod copies;
 mod damage;
 mod etcd_entries;
 mod etcd_files;
@@ -359,6 +360,9 @@ impl<'a> Drill<'a> {
     fn administer(&mut self, solo: &mut Solo) -> Checked {
         if self.stream.chance(PART_PPM) {
             self.downgrade(solo)?;
+        }
+        if self.stream.chance(PART_PPM) {
+            self.copy_while_running(solo)?;
         }
         if self.stream.chance(PART_PPM) {
             self.edit_permissions(solo)?;

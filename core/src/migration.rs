@@ -3,11 +3,11 @@
 //! etcd updates its `db` file in place, so it runs on volumes that cannot hold two checkpoints. A
 //! member that has run on the directory before is never refused: it can still delete data.
 
-use super::DryRun;
-use super::open::read_file;
 use crate::checkpoint::{self, DATABASE};
 use crate::disk::Disk;
 use crate::policy::space::migration_bytes_min;
+use crate::replica::DryRun;
+use crate::replica::open::read_file;
 use crate::space::SpaceMonitor;
 use crate::types::Index;
 use crate::{apply, lease, wal};
@@ -39,20 +39,25 @@ fn missing_space<D: Disk + Clone>(mut disk: D, log: &wal::Options) -> Option<Mis
     let space = SpaceMonitor::new(disk.clone(), log.clone()).measure(0)?;
     let usable_bytes = space.capacity()[0] as u64;
     let needed = |data| migration_bytes_min(data, space.checkpoint, space.wal_free.is_none());
+    // Only a close case is worth reading the files twice.
+    if usable_bytes >= needed(space.checkpoint) {
+        return None;
+    }
     let file = read_file(&mut disk, DATABASE).ok()??;
-    // Only a close case is worth loading the data twice.
-    if usable_bytes >= needed(space.checkpoint) || checkpoint::has_checksum(file.bytes().clone()) {
+    let stored = checkpoint::load_membership(file.bytes().clone()).ok()?;
+    let index = stored.consistent_index;
+    // `quorateutl defrag` adds a checksum to etcd's file too, but no `.snap` file.
+    let is_checkpoint = checkpoint::has_checksum(file.bytes().clone())
+        && checkpoint::read_snap_membership(&mut disk, index, stored.term).is_some();
+    if is_checkpoint || has_taken_over(&wal::recover(DryRun::new(disk), log.clone()).ok()?, index) {
         return None;
     }
     let state = apply::load_state(file, lease::Config::default()).ok()?;
     let needed_bytes = needed(state.size_bytes());
-    let recovered = wal::recover(DryRun::new(disk), log.clone()).ok()?;
-    (usable_bytes < needed_bytes && !has_taken_over(&recovered, state.index)).then_some(
-        MissingSpace {
-            usable_bytes,
-            needed_bytes,
-        },
-    )
+    (usable_bytes < needed_bytes).then_some(MissingSpace {
+        usable_bytes,
+        needed_bytes,
+    })
 }
 
 /// Returns whether Quorate has run with etcd's `db` file at `index`. It has either appended to the
