@@ -15,12 +15,7 @@ use quorate_testkit::Signal;
 pub use crate::compat::cluster::*;
 use crate::network::{Host, LinkQuality, Network};
 use crate::server::Server;
-
-/// The size of the tmpfs that holds a member's data directory, while no full-disk fault is active.
-const DISK_BYTES: u64 = 1 << 30;
-
-/// Maximum attempts to shrink a tmpfs, which can fail while the member is writing to it.
-const RESIZE_ATTEMPTS: usize = 20;
+use crate::volume;
 
 /// A cluster of server processes. Methods identify a member by the index of its machine.
 pub struct Cluster {
@@ -121,8 +116,7 @@ impl Cluster {
     pub fn limit_disks(&mut self) -> Result<(), String> {
         for (machine, member) in self.machines.iter_mut().zip(self.members.iter_mut()) {
             let disk = self.directory.join(format!("disk-{}", member.name));
-            std::fs::create_dir(&disk).map_err(|error| format!("{}: {error}", disk.display()))?;
-            mount(&disk, &format!("size={DISK_BYTES}"))?;
+            volume::create(&disk)?;
             member.data_dir = disk.join(&member.name);
             machine.disk = Some(disk);
         }
@@ -135,20 +129,7 @@ impl Cluster {
         let Some(disk) = &self.machines[index].disk else {
             return Ok(());
         };
-        let Some(free_bytes) = free_bytes else {
-            return mount(disk, &format!("remount,size={DISK_BYTES}"));
-        };
-        // A tmpfs cannot shrink below its current usage, and the member might write more data
-        // between `used_bytes` and the remount. The remount can therefore fail, so retry it.
-        let mut filled = Ok(());
-        for _ in 0..RESIZE_ATTEMPTS {
-            let size = used_bytes(disk)? + free_bytes;
-            filled = mount(disk, &format!("remount,size={size}"));
-            if filled.is_ok() {
-                break;
-            }
-        }
-        filled
+        volume::set_free_space(disk, free_bytes)
     }
 
     /// Installs `binary` on every machine as the old version. Call this before [`Self::bootstrap`].
@@ -409,29 +390,4 @@ impl Drop for Cluster {
             let _ = Command::new("umount").arg(disk).output();
         }
     }
-}
-
-fn mount(directory: &Path, options: &str) -> Result<(), String> {
-    let output = Command::new("mount")
-        .args(["-t", "tmpfs", "-o", options, "tmpfs"])
-        .arg(directory)
-        .output()
-        .map_err(|error| format!("mount: {error}"))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
-    }
-}
-
-/// Returns the bytes in use on the file system that contains `directory`.
-fn used_bytes(directory: &Path) -> Result<u64, String> {
-    let output = Command::new("df")
-        .args(["--block-size=1", "--output=used"])
-        .arg(directory)
-        .output()
-        .map_err(|error| format!("df: {error}"))?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let bytes = text.lines().nth(1).unwrap_or_default().trim().parse();
-    let directory = directory.display();
-    bytes.map_err(|_| format!("cannot parse the output of df for {directory}: {text:?}"))
 }

@@ -41,6 +41,8 @@ pub mod retry;
 #[cfg_attr(doc, doc(hidden))]
 pub mod server;
 #[cfg_attr(doc, doc(hidden))]
+pub mod volume;
+#[cfg_attr(doc, doc(hidden))]
 pub mod world;
 pub use self::compat::root::*;
 
