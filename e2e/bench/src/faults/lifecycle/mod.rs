@@ -101,6 +101,7 @@ pub(crate) fn server(binary: &Path, extra: &[String]) -> Result<Server, String> 
         format!("--quota-backend-bytes={QUOTA_BYTES}"),
         format!("--snapshot-count={}", steps::SNAPSHOT_COUNT),
         format!("--snapshot-catchup-entries={}", steps::CATCHUP_ENTRIES),
+        "--max-wals=1".to_owned(),
     ];
     flags.extend_from_slice(extra);
     Server::new(binary, &flags)
