@@ -43,6 +43,7 @@ check full processes   packages            packages
 check full processes   porcupine           with_test_build ci/porcupine.sh
 check full processes   kubernetes-storage  with_test_build ci/kubernetes.sh storage
 check full processes   rolling-migration   with_test_build ci/lifecycle.sh migration
+check full processes   seeded-migration    with_test_build ci/lifecycle.sh seeded
 check full simulations injected-bugs       ci/museum.sh
 check full simulations long-simulation     with_release_simulator ci/simulate.sh
 check full simulations server-simulation   ci/shell.sh

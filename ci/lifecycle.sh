@@ -5,6 +5,7 @@
 #   lifecycle   adds, replaces, restarts, partitions and removes members, and exhausts the quota
 #   repair      damages the files of a cluster, which must repair itself
 #   migration   moves etcd 3.5, 3.6 and 3.7 to Quorate and back, as `quoratectl check migration` plans
+#   seeded      does so with the faults that each of SEEDS (default: "1 2 3") chooses
 #
 # If ETCD names etcd's binary, it runs the same lifecycle as a baseline, and is migrated too. SEED
 # selects the load. QUORATE_BIN names a directory of built binaries.
@@ -12,7 +13,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source ci/tools.sh
 
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quorate-bench --bin quoratectl
+[ -n "${QUORATE_BIN:-}" ] ||
+    cargo build --release --quiet --bin quorate --bin quorate-bench --bin quoratectl --bin quorateutl
 bin=${QUORATE_BIN:-target/release}
 options=(--server "$bin/quorate" --seed "${SEED:-1}")
 
@@ -42,4 +44,18 @@ migration() {
     done
 }
 
-run_parts "lifecycle repair migration" "$@"
+seeded() {
+    require_network_namespaces
+    require_go
+    between=$(ci/etcd.sh 3.6.17)
+    for version in 3.5.36 3.6.17 "$REFERENCE_ETCD"; do
+        etcd=$(ci/etcd.sh "$version")
+        for seed in ${SEEDS:-1 2 3}; do
+            echo "etcd $version with the faults of seed $seed"
+            "$bin/quorate-bench" migrate --faults --server "$bin/quorate" --etcd "$etcd" \
+                --program "etcd-3.6=$between" --clients 1 --rest 100 --seed "$seed"
+        done
+    done
+}
+
+run_parts "lifecycle repair migration seeded" "$@"

@@ -77,7 +77,7 @@ pub(crate) fn archive(data: &Path) -> Result<(), String> {
 }
 
 /// Returns the first Raft index of each WAL segment of `data`, oldest segment first.
-pub(crate) fn segment_starts(data: &Path) -> Result<Vec<u64>, String> {
+pub fn segment_starts(data: &Path) -> Result<Vec<u64>, String> {
     let directory = wal_of(data);
     let parse = |name: &String| {
         let index = name.trim_end_matches(".wal").rsplit('-').next();

@@ -11,7 +11,6 @@ use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
-use quorate_proto::etcdserverpb::request_op::Request as Operation;
 use quorate_testkit::retry::{until, until_with_attempt_timeout};
 use quorate_testkit::{Cluster, requests};
 use tonic::transport::{Channel, Endpoint};
@@ -19,6 +18,8 @@ use tonic::{Response, Status};
 
 /// How long to wait for one member's response before trying the next member.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Versions take seconds to change, so faster polling would only waste CPU time.
+const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns a gRPC channel to `url` that connects on first use.
 pub fn channel(url: &str) -> Result<Channel, String> {
@@ -215,13 +216,8 @@ pub async fn put(url: &str, key: &str, value: &[u8]) -> Result<i64, String> {
 }
 
 /// Commits a Raft entry with `bytes` bytes of padding, and returns a commit index that includes it.
-/// The padding is in the branch of a transaction that never runs, so the store does not change.
-pub(crate) async fn pad_log(urls: &[String], bytes: usize) -> Result<u64, String> {
-    let put = requests::put("padding", vec![b'p'; bytes]);
-    let txn = pb::TxnRequest {
-        failure: vec![requests::operation(Operation::RequestPut(put))],
-        ..pb::TxnRequest::default()
-    };
+pub async fn pad_log(urls: &[String], bytes: usize) -> Result<u64, String> {
+    let txn = requests::padding(bytes);
     retry_on_any_member("padding the Raft log", urls, async |url| {
         let mut client = KvClient::new(channel(url)?);
         unwrap_response(url, client.txn(txn.clone()).await)?;
@@ -248,6 +244,42 @@ pub async fn defragment(url: &str) -> Result<(), String> {
         let done = client.defragment(pb::DefragmentRequest {}).await;
         unwrap_response(url, done).map(drop)
     })
+    .await
+}
+
+/// Enables a downgrade to `version`, such as `3.6.0`, and waits until every member has stored it.
+pub async fn downgrade(urls: &[String], version: &str) -> Result<(), String> {
+    retry_on_any_member("enabling a downgrade", urls, async |url| {
+        tokio::time::sleep(VERSION_POLL_INTERVAL).await;
+        if status(url).await?.storage_version == version {
+            return Ok(());
+        }
+        let mut client = MaintenanceClient::new(channel(url)?);
+        let request = pb::DowngradeRequest {
+            action: pb::downgrade_request::DowngradeAction::Enable as i32,
+            version: version.to_owned(),
+        };
+        unwrap_response(url, client.downgrade(request).await).map(drop)
+    })
+    .await?;
+    wait_for_storage_version(urls, version).await
+}
+
+/// Waits until every member reports `version` as its storage version.
+pub async fn wait_for_storage_version(urls: &[String], version: &str) -> Result<(), String> {
+    until(
+        &format!("waiting for storage version {version}"),
+        async || {
+            for url in urls {
+                let stored = status(url).await?.storage_version;
+                if stored != version {
+                    tokio::time::sleep(VERSION_POLL_INTERVAL).await;
+                    return Err(format!("{url} reports {stored:?}"));
+                }
+            }
+            Ok(())
+        },
+    )
     .await
 }
 

@@ -100,6 +100,16 @@ pub fn txn(requests: impl IntoIterator<Item = Operation>) -> pb::TxnRequest {
     }
 }
 
+/// Returns a transaction that adds `length` bytes to the Raft log. They are in the branch that never
+/// runs, so the store does not change.
+pub fn padding(length: usize) -> pb::TxnRequest {
+    let put = put("padding", vec![b'p'; length]);
+    pb::TxnRequest {
+        failure: vec![operation(Operation::RequestPut(put))],
+        ..Default::default()
+    }
+}
+
 /// Builds a request that compacts up to `revision`. The server responds only after the old
 /// revisions are removed.
 pub fn physical_compaction(revision: i64) -> pb::CompactionRequest {

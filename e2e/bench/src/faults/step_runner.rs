@@ -12,6 +12,7 @@ use quorate_sim_clients::history::Outcome;
 use quorate_sim_real::network::{Host, Network};
 use quorate_sim_real::operator as api;
 use quorate_sim_real::server::Server;
+use quorate_sim_real::volume;
 use quorate_testkit::retry::until;
 use quorate_testkit::{Cluster, Member};
 
@@ -19,6 +20,9 @@ use super::check::{Agreed, check, check_hashes_agree};
 use super::client_pool::{ClientPool, count_failures, write_downtime};
 use super::write_log::WriteLog;
 use crate::error::Context as _;
+
+/// The message that etcd and Quorate log when a snapshot has arrived.
+pub(super) const SNAPSHOT_RECEIVED: &str = "received and saved database snapshot";
 
 /// Options for the client workload and the output files.
 #[derive(Args, Clone)]
@@ -34,7 +38,7 @@ pub(super) struct LoadOptions {
     rest: u64,
     /// Seed for the workload.
     #[arg(long, default_value_t = 1)]
-    seed: u64,
+    pub(super) seed: u64,
     /// Write the client history to this file, one operation per line, for `quorate-sim judge`. The
     /// server's name is added to the file name.
     #[arg(long)]
@@ -71,7 +75,7 @@ pub(super) struct StepRunner {
     /// The time at which the last measurement of write downtime ended. Any later downtime counts
     /// toward the next step of the test.
     measured_since_ns: u64,
-    directory: PathBuf,
+    pub(super) directory: PathBuf,
     is_temporary: bool,
     history: Option<PathBuf>,
 }
@@ -80,17 +84,31 @@ pub(super) struct StepRunner {
 #[derive(Default)]
 pub(super) struct Hosts {
     network: Option<Rc<Network>>,
+    /// If set, each member gets its own resizable volume in this directory.
+    volumes: Option<PathBuf>,
     pub(super) by_member: BTreeMap<String, Option<Host>>,
 }
 
 impl Hosts {
+    pub(super) fn with_volumes(directory: &Path) -> Self {
+        Self {
+            volumes: Some(directory.to_owned()),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn next_number(&self) -> usize {
         self.by_member.len() + 1
     }
 
     fn new_member(&mut self, server: &Server, directory: &Path) -> Result<Member, String> {
         let host = self.network.as_deref().map(Network::add_host).transpose()?;
-        let member = server.member(directory, self.next_number(), host.as_ref());
+        let mut member = server.member(directory, self.next_number(), host.as_ref());
+        if let Some(volumes) = &self.volumes {
+            let disk = volumes.join(&member.name);
+            volume::create(&disk)?;
+            member.data_dir = disk.join("data");
+        }
         self.by_member.insert(member.name.clone(), host);
         Ok(member)
     }
@@ -104,15 +122,25 @@ impl StepRunner {
         size: usize,
         network: Option<Rc<Network>>,
     ) -> Result<Self, String> {
+        let hosts = Hosts {
+            network,
+            ..Hosts::default()
+        };
+        Self::start_on(load, server, size, hosts).await
+    }
+
+    /// Like [`Self::start`], but places the members on `hosts`.
+    pub(super) async fn start_on(
+        load: &LoadOptions,
+        server: &Server,
+        size: usize,
+        mut hosts: Hosts,
+    ) -> Result<Self, String> {
         let name = format!("quorate-trial-{}", std::process::id());
         let temporary = std::env::temp_dir().join(name);
         let directory = load.directory.clone().unwrap_or(temporary);
         let directory = directory.with_added_extension(&server.name);
         std::fs::create_dir(&directory).context(directory.display())?;
-        let mut hosts = Hosts {
-            network,
-            ..Hosts::default()
-        };
         let members = (0..size).map(|_| hosts.new_member(server, &directory));
         let members: Vec<_> = members.collect::<Result<_, _>>()?;
         let cluster = Cluster::from_members(members).serving().await;
@@ -158,7 +186,12 @@ impl StepRunner {
         member.initial_cluster = Some(api::initial_cluster(&listed, id, &name));
         member.initial_cluster_state = "existing";
         member.try_launch()?;
-        api::promote(&urls, id).await?;
+        tokio::select! {
+            promoted = api::promote(&urls, id) => promoted?,
+            Ok(status) = until("an exit", async || member.exit_status().ok_or(String::new())) => {
+                return Err(format!("{name} exited ({status}): {}", member.log().exit_reason()));
+            }
+        }
         self.cluster.push(member);
         self.cluster.start_member(&name).await?;
         self.snapshot_at = Instant::now();
@@ -182,6 +215,26 @@ impl StepRunner {
 
     /// Stops the workload clients that connect to the named member.
     pub(super) async fn detach_clients(&mut self, name: &str) -> Result<(), String> {
+        self.stop_clients(name).await?;
+        self.reset_downtime().await
+    }
+
+    /// Runs `work` on an idle cluster, and then resumes the workload.
+    pub(super) async fn while_idle(
+        &mut self,
+        work: impl AsyncFnOnce(&Cluster) -> Result<(), String>,
+    ) -> Result<(), String> {
+        for name in self.cluster.names() {
+            self.stop_clients(&name).await?;
+        }
+        work(&self.cluster).await?;
+        for url in self.cluster.client_urls() {
+            self.clients.attach(vec![url]);
+        }
+        Ok(())
+    }
+
+    async fn stop_clients(&mut self, name: &str) -> Result<(), String> {
         let url = &self.cluster.member(name).client_url;
         let have_stopped = self.clients.detach(std::slice::from_ref(url));
         until("stopping the member's clients", async || {
@@ -189,8 +242,7 @@ impl StepRunner {
                 .then_some(())
                 .ok_or_else(|| "a request is in flight".to_owned())
         })
-        .await?;
-        self.reset_downtime().await
+        .await
     }
 
     /// Returns the outcomes of the client requests that have failed so far, oldest first.

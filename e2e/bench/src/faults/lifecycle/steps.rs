@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::faults::filler::{fill_quota, fill_until};
-use crate::faults::step_runner::StepRunner;
+use crate::faults::step_runner::{SNAPSHOT_RECEIVED, StepRunner};
 use quorate_sim_real::operator as api;
 use quorate_sim_real::server::Server;
 use quorate_testkit::retry::{until, until_with_attempt_timeout};
@@ -17,7 +17,6 @@ pub(super) const CATCHUP_ENTRIES: u64 = 100;
 const ETCD_COMPACTION_BATCH: u64 = 100;
 /// After sending a snapshot, etcd suspends Raft log compaction for this long.
 const ETCD_LOG_RETENTION: Duration = Duration::from_secs(31);
-const SNAPSHOT_RECEIVED: &str = "received and saved database snapshot";
 /// A member that does not serve a linearizable read within this time is considered cut off from the
 /// quorum.
 const MINORITY_READ_TIMEOUT: Duration = Duration::from_secs(2);

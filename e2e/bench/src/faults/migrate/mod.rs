@@ -6,9 +6,11 @@
 //! history is checked at the end.
 //!
 //! With `--plan`, members are instead migrated in place, by running the commands that
-//! `quoratectl check migration` prints (see [`plan`]).
+//! `quoratectl check migration` prints (see [`plan`]). With `--faults`, a seed mixes an in-place
+//! migration with faults (see [`seeded`]).
 
 mod plan;
+mod seeded;
 
 use std::path::PathBuf;
 
@@ -39,8 +41,12 @@ pub(crate) struct Options {
     /// `quoratectl check migration` prints.
     #[arg(long, value_name = "QUORATECTL")]
     plan: Option<PathBuf>,
+    /// Migrate three members in place and roll back, with faults that --seed chooses. Needs network
+    /// namespaces, quorateutl next to --server, and for etcd 3.5, `--program etcd-3.6=PATH`.
+    #[arg(long, conflicts_with_all = ["plan", "members", "rounds"])]
+    faults: bool,
     /// Path to a binary that the plan refers to, such as `etcd-3.6=/usr/lib/etcd-3.6/etcd`. Used
-    /// with --plan. Can be repeated.
+    /// with --plan or --faults. Can be repeated.
     #[arg(long, value_name = "NAME=PATH", value_parser = plan::parse_binary_arg)]
     program: Vec<(String, PathBuf)>,
     #[command(flatten)]
@@ -54,6 +60,9 @@ pub(crate) struct Options {
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     if let Some(quoratectl) = &options.plan {
         return plan::follow(options, quoratectl).await;
+    }
+    if options.faults {
+        return seeded::run(options).await;
     }
     let etcd = server(&options.etcd, &options.extra)?;
     let ours = server(&options.server, &options.extra)?;
