@@ -7,6 +7,7 @@ RELEASES=(
     d44223abc297c97c10330005065ac43456d49e86
     e6b4df523912799e15f83d2b4e05678d71807223
     aeb04cbe182ea60dc473a4dea65fd4d6e48f9261
+    991e64a44c9bbb6033cafbd2e5cfd0727eb4a509
 )
 
 # The version of etcd that Quorate implements.
