@@ -15,11 +15,11 @@ use crate::{apply, lease, wal};
 /// The volume of etcd's data directory is too small for Quorate.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not enough space to migrate from etcd: the member's files can use {} MB of their volume, but \
-     need {} MB. The data is unchanged. Enlarge the volume, or start etcd again and delete keys, \
-     compact and defragment",
-    .usable_bytes / 1_000_000,
-    .needed_bytes.div_ceil(1_000_000)
+    "not enough space to migrate from etcd: the member's files need {} MB, and the volume is {} MB \
+     short. The data is unchanged. Enlarge the volume, or start etcd again and delete keys, compact \
+     and defragment",
+    .needed_bytes.div_ceil(1_000_000),
+    (.needed_bytes - .usable_bytes).div_ceil(1_000_000)
 )]
 pub struct MissingSpace {
     usable_bytes: u64,

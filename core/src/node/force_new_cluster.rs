@@ -49,6 +49,7 @@ impl Recovered {
         member_id: MemberId,
         learners_max: usize,
     ) -> Result<ForcedNewCluster, RecoverError> {
+        self.drop_superseded_entries();
         let (members, kept) = self.membership_at_log_end(member_id, learners_max);
         let Some(record) = members.member(member_id) else {
             return Err(RecoverError::NotAMember(member_id));
@@ -93,6 +94,19 @@ impl Recovered {
             return Vec::new();
         }
         self.append_committed(members, &[])
+    }
+
+    /// Drops the uncommitted entries if they conflict with the checkpoint, as they can after a crash
+    /// during a snapshot installation. The old cluster has replaced them.
+    fn drop_superseded_entries(&mut self) {
+        let (state, commit) = (&self.state, self.log.hard_state.commit);
+        let conflicts = |it: &Entry| it.index == state.index.0 && it.term != state.term.0;
+        if state.index.0 > commit
+            && state.membership_index() == state.index
+            && self.log.entries.iter().any(conflicts)
+        {
+            self.log.entries.retain(|it| it.index <= commit);
+        }
     }
 
     /// Applies the log's conf changes to a copy of the membership. Returns that copy, and the

@@ -13,6 +13,9 @@ impl<D: Disk> Replica<D> {
     /// full. The caller must then try again later, with the same work first.
     #[doc(hidden)] // Internal.
     pub fn reserve(&mut self, work: &[Work]) -> Result<bool, WalError> {
+        if std::mem::take(&mut self.has_etcd_segment) {
+            self.wal.close_oversized_segment()?;
+        }
         if self.allocate(work)? {
             return Ok(true);
         }

@@ -194,6 +194,8 @@ pub fn open_directory<D: Disk + Clone>(
     checkpoint::recover_snapshots(&mut disk, log.snapshot_index)?;
     let checkpoint_file = read_checkpoint(&mut disk)?;
     let is_unfinished = log.is_incomplete_bootstrap();
+    let is_from_etcd = |it: &Content| !checkpoint::has_checksum(it.bytes().clone());
+    let has_etcd_segment = checkpoint_file.as_ref().is_some_and(is_from_etcd);
     let found = ExistingData {
         log,
         image: checkpoint_file,
@@ -201,6 +203,7 @@ pub fn open_directory<D: Disk + Clone>(
         replica: Replica {
             base,
             damage,
+            has_etcd_segment,
             ..Replica::new(disk, recovered.metadata, recovered.wal)
         },
     };

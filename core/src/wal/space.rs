@@ -136,6 +136,16 @@ impl<D: Disk> Wal<D> {
         self.unless_full(Self::roll_over)
     }
 
+    /// Closes the active segment if the volume calls for smaller ones. Its space would otherwise
+    /// count against the data until it is full, which a full member cannot bring about.
+    pub(crate) fn close_oversized_segment(&mut self) -> Result<(), WalError> {
+        let bytes = next_segment_bytes(&self.disk, &self.options);
+        if bytes < self.active().file.length().min(self.options.segment_bytes) {
+            self.close_segment()?;
+        }
+        Ok(())
+    }
+
     /// Repeats `allocate` while the disk is full, for as long as [`Disk::wait_for_space`] allows.
     pub(super) fn wait_for(
         &mut self,

@@ -200,3 +200,24 @@ fn idle_members_store_their_commit_index() {
         assert_eq!(disk.hard_state.commit, applied);
     }
 }
+
+#[test]
+fn entries_that_an_installed_snapshot_has_superseded_are_not_applied() {
+    let (mut cluster, deposed) = Cluster::with_leader(3);
+    cluster.partitioned = vec![deposed];
+    for _ in 0..10 {
+        cluster.start_put(deposed, "key", "never committed");
+    }
+    cluster.step();
+    cluster.nodes.remove(&deposed);
+    let leader = cluster.wait_for_leader();
+    cluster.put(leader, "key", "acknowledged").unwrap();
+    cluster.checkpoint(leader);
+    cluster.disk(deposed).files = cluster.disks[&leader].files.copy();
+    cluster.force_new_cluster(deposed).unwrap();
+    cluster.run_until_sole_leader(deposed);
+    assert_eq!(
+        cluster.read(deposed, "key").as_deref(),
+        Some("acknowledged")
+    );
+}

@@ -154,3 +154,22 @@ fn member_adopts_the_term_of_an_entry_whose_hard_state_was_torn_off() {
     let saved = &cluster.disk(id).hard_state;
     assert_eq!((saved.term, saved.vote), (term, 0));
 }
+
+#[test]
+fn a_member_whose_db_file_missed_a_rollback_stops() {
+    let mut cluster = Cluster::new(3);
+    cluster.put(1, "key", "restored").unwrap();
+    cluster.run_for(SECOND);
+    // The clones share the `db` files, and only member 3 writes one.
+    let earlier = cluster.disks.clone();
+    cluster.put(3, "key", "mistake").unwrap();
+    cluster.checkpoint(3);
+    cluster.disks = earlier;
+    cluster.network.clear();
+    cluster.restart_all();
+    let reason = cluster.wait_for_exit(3).to_string();
+    assert!(reason.contains("this file was not"), "{reason}");
+    cluster.nodes.remove(&3);
+    cluster.run_for(5 * SECOND);
+    assert_eq!(cluster.read(1, "key").as_deref(), Some("restored"));
+}

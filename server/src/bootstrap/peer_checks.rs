@@ -60,9 +60,7 @@ pub(super) async fn check_restore_is_complete(
     own: Metadata,
 ) -> Result<(), ConfigError> {
     let mut entries = own_entries(transport, members, own).await.into_iter();
-    match entries.any(|(cluster, it)| {
-        cluster == own.cluster && it.id == own.member.0 && !it.client_urls.is_empty()
-    }) {
+    match entries.any(|(cluster, it)| cluster == own.cluster && !it.client_urls.is_empty()) {
         true => Err(ConfigError(PARTIAL_RESTORE.to_owned())),
         false => Ok(()),
     }
@@ -86,7 +84,7 @@ pub(crate) async fn find_successor(
 }
 
 /// Returns each peer's cluster ID, and its entry with this member's ID or peer URLs. An entry in
-/// another cluster counts only if that member has run, or an operator has added it.
+/// another cluster counts only if that cluster has had a leader.
 async fn own_entries(
     transport: &TransportConfig,
     members: &[MemberRecord],
@@ -101,9 +99,9 @@ async fn own_entries(
     let request = |endpoint| timeout(MEMBER_LIST_TIMEOUT, client.members(endpoint));
     let responses = join_all(endpoints.iter().map(request)).await;
     let find = |(cluster, listed): (ClusterId, Vec<pb::Member>)| {
+        let is_in_use = listed.iter().any(|it| !it.client_urls.is_empty());
         let is_own = |entry: &pb::Member| {
             let has_own_urls = local.iter().any(|it| it.peer_urls == entry.peer_urls);
-            let is_in_use = !entry.client_urls.is_empty() || entry.name.is_empty();
             (entry.id == own.member.0 || has_own_urls) && (cluster == own.cluster || is_in_use)
         };
         Some((cluster, listed.into_iter().find(is_own)?))

@@ -160,7 +160,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     flag(Member, "listen-client-urls", Urls, "http://localhost:2379", Works, "Comma-separated URLs to listen on for client gRPC and HTTP traffic."),
     flag(Member, "listen-client-http-urls", Urls, "", Works, "Comma-separated URLs to listen on for client HTTP traffic. If set, --listen-client-urls serves only gRPC."),
     flag(Member, "max-snapshots", U64, "5", NoEffect("only the newest checkpoint is kept"), "Maximum number of snapshot files to keep (deprecated)."),
-    flag(Member, "max-wals", U64, "5", Works, "A checkpoint purges the WAL after ten minutes, or once the writes since then span this many files (0 for no such limit, 1 to purge at once)."),
+    flag(Member, "max-wals", U64, "5", Works, "Keep the WAL that a checkpoint covers until later writes span this many files, or for ten minutes (1 to keep none, 0 for only the time limit)."),
     flag(Member, "memory-mlock", Bool, "false", Works, "Lock the process's memory in RAM so that it is never swapped out."),
     flag(Member, "quota-backend-bytes", Signed, "0", Works, "Reject writes and raise NOSPACE when the data exceeds this size (0 for 2 GiB, negative for no quota)."),
     flag(Member, "backend-bbolt-freelist-type", Text, "", NoEffect(NO_BOLT), "bbolt freelist type: 'map' or 'array'."),

@@ -7,7 +7,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 /// The same directory mode as etcd's, which keeps other users from reading the data.
-pub(super) const MODE: u32 = 0o700;
+const MODE: u32 = 0o700;
 
 /// Creates `path` and its missing parents. With `fsync`, each new directory entry is made durable.
 /// A directory that already exists is not modified or synced, so its parent does not have to be

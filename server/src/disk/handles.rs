@@ -3,10 +3,11 @@
 //! Operators and tools move, delete and restore the directories of a running member. A path can
 //! then lead to restored data, which the member must never change.
 
+use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd as _, BorrowedFd};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -22,7 +23,7 @@ const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
 
 /// The directories that a member has opened. Offline tools open none, and use paths.
 #[derive(Debug, Default)]
-pub(super) struct Handles(RwLock<Vec<Arc<Handle>>>);
+pub(super) struct Handles(RwLock<BTreeMap<PathBuf, Arc<Handle>>>);
 
 #[derive(Debug)]
 struct Handle {
@@ -54,8 +55,7 @@ impl Handles {
             is_move_logged: AtomicBool::new(false),
         });
         let mut handles = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        handles.retain(|it| it.path != handle.path);
-        handles.push(handle);
+        handles.insert(handle.path.clone(), handle);
         Ok(())
     }
 
@@ -78,19 +78,16 @@ impl Handles {
         })
     }
 
-    /// Fails if a directory has been deleted, unless [`Self::recreate`] can repair that. The loss of
-    /// one directory is an accident, but a restore replaces the checkpoint and the WAL together.
-    pub(super) fn check(&self) -> io::Result<()> {
-        let statuses = self.all().into_iter().map(|it| (it.status(), it));
-        let changed: Vec<_> = statuses.filter(|it| it.0 != Status::AtPath).collect();
-        for (status, handle) in &changed {
-            let path = handle.path.display();
-            if *status == Status::Deleted && (changed.len() > 1 || handle.path.exists()) {
-                return Err(io::Error::other(format!(
-                    "another program has deleted {path}"
-                )));
+    /// Fails if a directory has been deleted, and its path no longer belongs to the member.
+    pub(super) fn check(&self) -> Result<(), String> {
+        let mut is_any_moved = false;
+        for handle in self.all() {
+            let (status, path) = (handle.status(), handle.path.display());
+            if status == Status::Deleted && (is_any_moved || handle.path.exists()) {
+                return Err(format!("another program has replaced {path}"));
             }
-            if *status == Status::Moved && !handle.is_move_logged.swap(true, Ordering::Relaxed) {
+            is_any_moved |= status == Status::Moved;
+            if status == Status::Moved && !handle.is_move_logged.swap(true, Ordering::Relaxed) {
                 warn!(
                     %path,
                     "a directory was moved while in use; writes go to the moved directory, but the \
@@ -101,25 +98,27 @@ impl Handles {
         Ok(())
     }
 
-    /// Creates the open directory `path` again if it has been deleted.
-    pub(super) fn recreate(&self, path: &Path) -> io::Result<()> {
-        let is_deleted = |it: &Arc<Handle>| it.path == path && it.status() == Status::Deleted;
-        if self.all().iter().any(is_deleted) {
-            std::fs::DirBuilder::new()
-                .mode(directories::MODE)
-                .create(path)?;
-            File::open(path.join(".."))?.sync_all()?;
-            self.open(path.to_owned())?;
+    /// Creates the deleted directories again.
+    pub(super) fn recreate(&self, fsync: bool) -> io::Result<()> {
+        for handle in self
+            .all()
+            .iter()
+            .filter(|it| it.status() == Status::Deleted)
+        {
+            directories::create_all(&handle.path, fsync)?;
+            self.open(handle.path.clone())?;
         }
         Ok(())
     }
 
-    /// Returns a copy, so that no lock is held while a disk hangs.
+    /// Returns the handles, parents first. No lock stays held, because a disk can hang.
     fn all(&self) -> Vec<Arc<Handle>> {
         self.0
             .read()
             .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+            .values()
+            .cloned()
+            .collect()
     }
 }
 

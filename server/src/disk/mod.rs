@@ -11,13 +11,13 @@
 //!   segment locked.
 //!
 //! Locks do not stop `mv`, `rm` or `cp`. A member therefore writes only to the directories that it
-//! opened (`handles`), and changes nothing once another program has replaced its data.
+//! opened (`handles`), and changes nothing once its data has been replaced (`ownership`).
 
-mod database;
 mod directories;
 mod handles;
 mod mapped;
 mod mappings;
+mod ownership;
 mod pager;
 pub(crate) mod sigbus;
 pub(crate) mod space;
@@ -30,16 +30,17 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_core::checkpoint::{self, DATABASE};
 use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 use rustix::fs::OFlags;
 
-use self::database::Database;
 use self::handles::{Handles, Location};
 pub use self::mapped::Mapped;
 use self::mappings::Mapping;
+use self::ownership::{Database, LastWalWrite, OwnFiles};
 use self::zeros::WriteMode;
 use crate::platform;
 use crate::vitals::Activity;
@@ -61,22 +62,18 @@ struct DirectoryLocks {
     /// The lock on the WAL directory. Set only if `--wal-dir` names a directory other than the data
     /// directory.
     wal_directory: OnceLock<File>,
-    /// The lock on the database file (`member/snap/db`), if that file exists.
-    database: Mutex<Option<Database>>,
+    /// The member's files, with the lock on `member/snap/db`. Changing one of their names or a
+    /// directory holds this mutex, so that no other thread mistakes that for a restore.
+    files: Mutex<OwnFiles>,
+    last_wal_write: Arc<LastWalWrite>,
     handles: Handles,
-}
-
-impl DirectoryLocks {
-    fn database(&self) -> MutexGuard<'_, Option<Database>> {
-        self.database.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for DirectoryLocks {
     /// Closing is not enough: a child process shares the locks from its `fork` until its `exec`, so
     /// an embedded member could fail to restart while its host runs a command.
     fn drop(&mut self) {
-        let database = self.database();
+        let database = &lock(&self.files).database;
         let files = database
             .iter()
             .map(|it| &it.file)
@@ -97,7 +94,8 @@ impl MmapDisk {
         let directory = File::open(&root).map_err(|error| failed("open", "", &error))?;
         flock_exclusive(&directory, root.to_string_lossy().as_ref())?;
         let handles = Handles::default();
-        let database = match handles.locate(root.join(DATABASE)).open_to_lock() {
+        let mut files = OwnFiles::default();
+        files.database = match handles.locate(root.join(DATABASE)).open_to_lock() {
             Ok(file) => {
                 flock_exclusive(&file, DATABASE)?;
                 Some(Database::new(file))
@@ -109,7 +107,8 @@ impl MmapDisk {
             root,
             directory,
             wal_directory: OnceLock::new(),
-            database: Mutex::new(database),
+            files: Mutex::new(files),
+            last_wal_write: Arc::default(),
             handles,
         };
         Ok(Self {
@@ -196,15 +195,7 @@ impl MmapDisk {
         }
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL;
         let file = location.open(flags).map_err(failed)?;
-        let mut file = MmapFile {
-            write_mode: WriteMode::detect(&file),
-            file,
-            path: path.to_owned(),
-            length: 0,
-            zeros_from: 0,
-            fsync_enabled: self.fsync_enabled,
-            activity: self.activity.clone(),
-        };
+        let mut file = self.wrap(file, path).map_err(failed)?;
         if let Err(error) = file.lock().and_then(|()| extend(&mut file).map_err(failed)) {
             // Try to remove the new file. If the disk ran out of space, the partly allocated file
             // would otherwise keep the disk full.
@@ -212,6 +203,25 @@ impl MmapDisk {
             return Err(error);
         }
         Ok(file)
+    }
+
+    fn wrap(&self, file: File, path: &str) -> io::Result<MmapFile> {
+        let metadata = file.metadata()?;
+        // A new segment has a temporary name, and stays open when it is renamed.
+        let is_segment = [".wal", "/0.tmp", "/1.tmp"]
+            .iter()
+            .any(|it| path.ends_with(it));
+        lock(&self.locks.files).update(path, &self.locate(path));
+        Ok(MmapFile {
+            write_mode: WriteMode::detect(&file),
+            file,
+            path: path.to_owned(),
+            length: metadata.len(),
+            zeros_from: metadata.len(),
+            segment: is_segment.then(|| (metadata.ino(), Arc::clone(&self.locks.last_wal_write))),
+            fsync_enabled: self.fsync_enabled,
+            activity: self.activity.clone(),
+        })
     }
 
     /// Takes an exclusive `flock` on the file at path `from`, which is about to be renamed over the
@@ -240,9 +250,10 @@ impl Disk for MmapDisk {
     fn make_directory(&mut self, directory: &str) -> Result<(), DiskError> {
         self.check_ownership()?;
         let (handles, path) = (&self.locks.handles, self.full_path(directory));
+        let _files = lock(&self.locks.files);
         let made = match handles.is_empty() {
             true => directories::create_all(&path, self.fsync_enabled),
-            false => handles.recreate(&path),
+            false => handles.recreate(self.fsync_enabled),
         };
         made.map_err(|error| failed("make directory", directory, &error))
     }
@@ -280,25 +291,22 @@ impl Disk for MmapDisk {
         if locks.handles.is_empty() {
             return Ok(());
         }
-        let check_database =
-            |()| database::check(locks.database().as_ref(), &self.locate(DATABASE));
-        let checked = locks.handles.check().and_then(check_database);
-        checked.map_err(|error| failed("write", "member", &error))
+        let mut files = lock(&locks.files);
+        let check_files = |()| {
+            files.check(
+                |path| self.locate(path),
+                &locks.last_wal_write,
+                Instant::now(),
+            )
+        };
+        let checked = locks.handles.check().and_then(check_files);
+        checked.map_err(|reason| failed("write", "member", &io::Error::other(reason)))
     }
 
     fn open(&mut self, path: &str) -> Result<MmapFile, DiskError> {
         let failed = |error: io::Error| failed("open", path, &error);
         let file = self.locate(path).open(OFlags::RDWR).map_err(failed)?;
-        let length = file.metadata().map_err(failed)?.len();
-        let file = MmapFile {
-            write_mode: WriteMode::detect(&file),
-            file,
-            path: path.to_owned(),
-            length,
-            zeros_from: length,
-            fsync_enabled: self.fsync_enabled,
-            activity: self.activity.clone(),
-        };
+        let file = self.wrap(file, path).map_err(failed)?;
         self.activity.record();
         file.lock()?;
         Ok(file)
@@ -331,12 +339,17 @@ impl Disk for MmapDisk {
         let database = (to == DATABASE)
             .then(|| self.lock_new_database(from))
             .transpose()?;
-        // A file that is set aside must not stay open, or deleting it would free no space.
-        let own = (database.is_some() || from == DATABASE).then(|| self.locks.database());
-        self.locate(from)
-            .rename(&self.locate(to))
+        let (source, target) = (self.locate(from), self.locate(to));
+        let mut files = lock(&self.locks.files);
+        source
+            .rename(&target)
             .map_err(|error| failed("rename", from, &error))?;
-        if let Some(replaced) = own.and_then(|mut it| std::mem::replace(&mut *it, database)) {
+        files.update(from, &source);
+        files.update(to, &target);
+        // A file that is set aside must not stay open, or deleting it would free no space.
+        if (database.is_some() || from == DATABASE)
+            && let Some(replaced) = std::mem::replace(&mut files.database, database)
+        {
             truncation::close_gradually(replaced.file);
         }
         Ok(())
@@ -344,7 +357,9 @@ impl Disk for MmapDisk {
 
     fn remove(&mut self, path: &str) -> Result<(), DiskError> {
         self.check_ownership()?;
-        let removed = self.locate(path).remove();
+        let location = self.locate(path);
+        let removed = location.remove();
+        lock(&self.locks.files).update(path, &location);
         removed.map_err(|error| failed("remove", path, &error))
     }
 
@@ -377,6 +392,8 @@ pub struct MmapFile {
     /// because each file is written through only one handle.
     zeros_from: u64,
     write_mode: WriteMode,
+    /// For a WAL segment, its inode number and the record of its writes.
+    segment: Option<(u64, Arc<LastWalWrite>)>,
     /// Whether `sync` calls fsync. Copied from the [`MmapDisk`].
     fsync_enabled: bool,
     activity: Activity,
@@ -408,6 +425,9 @@ impl DiskFile for MmapFile {
             .and_then(|()| zeros::write(&self.file, offset, bytes, zeros))
             .map_err(|error| failed("write", &self.path, &error))?;
         self.length = self.length.max(end);
+        if let Some((inode, last_write)) = &self.segment {
+            last_write.record(*inode, offset, bytes);
+        }
         Ok(())
     }
 
@@ -463,12 +483,7 @@ impl MmapFile {
     /// If the file is a WAL segment, takes the same lock on it that etcd does. Closing the file
     /// releases the lock.
     fn lock(&self) -> Result<(), DiskError> {
-        // Also lock `0.tmp` and `1.tmp`. A new segment is created under one of these temporary
-        // names, and keeps its lock when it is renamed.
-        if ![".wal", "/0.tmp", "/1.tmp"]
-            .iter()
-            .any(|end| self.path.ends_with(end))
-        {
+        if self.segment.is_none() {
             return Ok(());
         }
         match platform::lock_segment(&self.file) {
@@ -493,6 +508,10 @@ fn flock_exclusive(file: &File, path: &str) -> Result<(), DiskError> {
         Err(TryLockError::WouldBlock) => Err(locked_error(path)),
         Err(TryLockError::Error(error)) => Err(failed("lock", path, &error)),
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn locked_error(path: &str) -> DiskError {

@@ -224,3 +224,20 @@ async fn only_a_migration_that_fits_is_started() {
         assert!(member.has_key("k255").await);
     }
 }
+
+#[tokio::test]
+#[ignore = "needs etcd and network namespaces"]
+async fn etcds_last_segment_does_not_limit_the_data_of_a_migrated_member() {
+    if !in_network_namespace() {
+        return;
+    }
+    let mut member = on_tmpfs(Member::single(), "size=160m");
+    member.binary = std::env::var("ETCD").unwrap().into();
+    member.start();
+    member.kill();
+    member.binary = quorate();
+    member.start();
+    for number in 0..230 {
+        put(&member, number).await.unwrap();
+    }
+}

@@ -58,6 +58,27 @@ async fn a_directory_that_is_restored_under_a_running_member_stays_unchanged() {
     }
 }
 
+/// `rsync` and `cp` can leave the `db` file as it is, because it changes only at a checkpoint.
+#[tokio::test]
+async fn a_rollback_of_only_the_wal_stays_unchanged() {
+    for script in [
+        "rm $1/member/wal/*; cp -r member/wal $1/member",
+        "cp -r member/wal $1/member",
+    ] {
+        let (mut member, copy) = (Member::single().started(), TempDir::new().unwrap());
+        member.defragment().await;
+        member.put("key", "").await;
+        shell(copy.path(), &member, "cp -r $1/member .");
+        member.put("mistake", "").await;
+        member.pause(true);
+        shell(copy.path(), &member, script);
+        member.pause(false);
+        member.wait_for_log("stores no more writes");
+        member.terminate();
+        shell(copy.path(), &member, "diff -r member/snap $1/member/snap");
+    }
+}
+
 #[tokio::test]
 async fn a_db_file_that_is_copied_over_the_members_own_stays_and_is_refused() {
     let (mut member, directory) = member_and_restore().await;
@@ -91,12 +112,18 @@ async fn the_files_from_before_and_after_a_restore_do_not_start_together() {
 }
 
 #[tokio::test]
-async fn a_member_repairs_the_loss_of_one_directory() {
-    for name in ["snap", "wal"] {
+async fn a_member_writes_deleted_directories_again() {
+    for name in ["member/snap", "member/wal", ""] {
         let mut member = Member::single().started();
         member.put("key", "").await;
         member.defragment().await;
-        std::fs::remove_dir_all(member.data_dir.join("member").join(name)).unwrap();
+        member.pause(true);
+        std::fs::remove_dir_all(member.data_dir.join(name)).unwrap();
+        member.pause(false);
+        if name.is_empty() {
+            member.wait_for_log("unless a restore begins");
+            assert!(member.try_put("held", "").await.is_err() && !member.data_dir.exists());
+        }
         wait_until("the repair", async || {
             member.times_logged("wrote a checkpoint") > 1
         })

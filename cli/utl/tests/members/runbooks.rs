@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quorate_testkit::{Cluster, Member, assert_contains};
+use quorate_testkit::{Cluster, Member, assert_contains, wait_until};
 
 use crate::backup::save_snapshot;
 use crate::copied_database::assert_only_third_is_excluded;
@@ -70,6 +70,15 @@ async fn restores_lost_disks_and_a_lost_quorum_follow_each_other() {
     restore_cluster(backups.path(), &mut members);
     verify(&members, &mut revision).await;
 
+    lose_disk(&mut members[2]);
+    restore(
+        backups.path(),
+        &members,
+        2,
+        &[&bump_to_now(), "--initial-cluster-token=restored"],
+    );
+    members[2].assert_start_fails(quorate_core::repair::PARTIAL_RESTORE);
+
     // The service starts the member with its usual flags before the operator arrives.
     lose_disk(&mut members[2]);
     members[2].assert_start_fails("--auto-rejoin");
@@ -102,6 +111,29 @@ async fn restores_lost_disks_and_a_lost_quorum_follow_each_other() {
 
     restore_cluster(backups.path(), &mut members);
     verify(&members, &mut revision).await;
+}
+
+#[tokio::test]
+async fn a_host_that_missed_the_restore_joins_with_an_empty_disk() {
+    let ((backups, _), mut members) = (save_snapshot().await, Cluster::temporary(3));
+    for index in 0..2 {
+        restore(
+            backups.path(),
+            &members,
+            index,
+            &["--initial-cluster-token=restored"],
+        );
+    }
+    members[0].launch();
+    members[1].start();
+    members[2].assert_start_fails("--auto-rejoin");
+    members[2].args.push("--auto-rejoin".to_owned());
+    members[2].start();
+    wait_until("it is a voter", async || {
+        !members[2].status().await.is_learner
+    })
+    .await;
+    verify(&members, &mut 0).await;
 }
 
 #[tokio::test]

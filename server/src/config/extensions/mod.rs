@@ -44,12 +44,15 @@ pub(super) fn flags() -> impl Iterator<Item = &'static Flag> {
     FLAGS.iter().filter(|flag| flag.is_extension())
 }
 
-/// Returns the flag that `name` resembles, ignoring case and punctuation.
+/// Returns the flag that `name` resembles, ignoring case, punctuation and a suffix such as `-days`.
 pub(super) fn resembling(name: &str) -> Option<&'static Flag> {
     let letters = |name: &str| name.replace(|it: char| !it.is_alphanumeric(), "");
     let name = letters(name).to_lowercase();
     let name = name.strip_prefix("quorate").unwrap_or(&name);
-    flags().find(|flag| edit_distance(name, &letters(flag.name)) <= MISSPELLING_DISTANCE_MAX)
+    flags().find(|flag| {
+        let known = letters(flag.name);
+        name.starts_with(&known) || edit_distance(name, &known) <= MISSPELLING_DISTANCE_MAX
+    })
 }
 
 /// Returns a notice for each setting that was ignored, was adjusted or looks like a mistake.

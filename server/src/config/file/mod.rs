@@ -147,6 +147,11 @@ fn add_group(
             if let Some(flag) = resembling(&key) {
                 settings.ignore(flag, Ignored::Misspelled(path.clone()));
             }
+            for (child, _) in value.entries() {
+                if let Some(flag) = resembling(&format!("{key}.{child}")) {
+                    settings.ignore(flag, Ignored::Misspelled(format!("{path}.{child}")));
+                }
+            }
             notices.push(unknown_key_notice(path));
         }
     }
