@@ -78,6 +78,6 @@ done
 
 echo "S3"
 # Without naming the package, whose dependencies would be built anew with fewer features.
-QUORATE_TEST_BUCKET=$directory/s3/backups cargo test --quiet --test members automatic
+QUORATE_TEST_BUCKET=$directory/s3/backups cargo test --quiet --test slow_members automatic
 refused=$(AWS_SECRET_ACCESS_KEY=wrong "$binaries/quorateutl" backup list s3://backups/none 2>&1 || true)
 grep SignatureDoesNotMatch <<<"$refused"

@@ -4,6 +4,6 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-cargo test --release --quiet --package quorate-sim --features museum --bins --test shrink --test disaster
+cargo test --release --quiet --package quorate-sim --features museum --test simulations -- shrink:: disaster::
 cargo test --release --quiet --package quorate-sim --features museum --lib museum::
 cargo run --release --quiet --package quorate-sim --features museum -- museum --trails "${TRAILS:-1}" --jobs "${JOBS:-$(nproc)}"

@@ -7,4 +7,4 @@ cd "$(dirname "$0")/.."
 run=(cargo test --quiet --package quorate-server --features portable)
 "${run[@]}" --lib
 # The suites that exercise files, locks and recovery.
-"${run[@]}" --test members -- directories:: embedded:: format_compatibility:: one_member:: three_members::
+"${run[@]}" --test slow_members -- directories:: embedded:: format_compatibility:: one_member:: three_members::

@@ -11,7 +11,7 @@ if [ "${1:-}" != --inside ]; then
     private=(unshare --mount)
     "${private[@]}" true 2>/dev/null || private+=(--user --map-root-user)
     "${private[@]}" mount -t tmpfs tmpfs /tmp 2>/dev/null || skip "no file system can be mounted here"
-    built=$(cargo test --no-run --lib --test members --message-format=json)
+    built=$(cargo test --no-run --lib --test slow_members --message-format=json)
     executable() { # source file
         grep -F "\"$(pwd -P)/$1\"" <<<"$built" | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'
     }

@@ -1,5 +1,5 @@
 //! Integration tests that drive `Node`s through their `Input`/`Output` contract in a scripted,
-//! in-memory cluster.
+//! in-memory cluster, and tests of the files that a node loads.
 //!
 //! The simulator tests the same contract with random fault injection.
 
@@ -13,7 +13,9 @@ mod damaged_values;
 mod downgrade;
 mod elections;
 mod entries;
+mod etcd_checkpoints;
 mod force_new_cluster;
+mod fuzz_seeds;
 mod large_requests;
 mod leader_moves;
 mod leases;

@@ -2,7 +2,7 @@
 //! requests.
 //!
 //! ```text
-//! ETCD=/usr/bin/etcd cargo test -p quorate-net --test peer etcd:: -- --ignored
+//! ETCD=/usr/bin/etcd cargo test -p quorate-net --test slow_peer etcd:: -- --ignored
 //! ```
 
 use std::net::SocketAddr;

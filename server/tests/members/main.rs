@@ -7,6 +7,7 @@ mod availability;
 mod client_metrics;
 mod client_security;
 mod concurrency;
+mod consumers;
 mod corruption;
 mod deadlines;
 mod diagnostics;

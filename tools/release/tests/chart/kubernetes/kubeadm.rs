@@ -1,7 +1,7 @@
 //! Tests the image's tags with the real `kubeadm upgrade`, whose dry run skips etcd.
 //!
 //! kubeadm checks the health of the control plane's store and rewrites the static pod manifest. The
-//! pod does not run here; `server/tests/consumers` starts members with its flags.
+//! pod does not run here; `server/tests/members/consumers` starts members with its flags.
 
 #[path = "../../../src/tag.rs"]
 mod tag;

@@ -20,7 +20,7 @@ use quorate_proto::read::{Fields, LEVELS_MAX, ReadError, decode};
 #[test]
 fn random_inputs_decode_as_in_go() {
     let mut mismatches = Vec::new();
-    for line in include_str!("go_reads.txt").lines() {
+    for line in include_str!("../go_reads.txt").lines() {
         let fields: Vec<&str> = line.split(' ').collect();
         let bytes = Bytes::from(unhex(fields[1]));
         let read = match fields[0] {
@@ -93,7 +93,7 @@ fn nested_transactions_are_read_up_to_the_limit() {
 
 #[test]
 fn encode_entry_is_equivalent_to_prost() {
-    for line in include_str!("go_reads.txt").lines() {
+    for line in include_str!("../go_reads.txt").lines() {
         let fields: Vec<&str> = line.split(' ').collect();
         if fields[2] == "refused" {
             continue;

@@ -5,8 +5,8 @@
 use quorate_net::tls::TlsInfo;
 use quorate_testkit::{CertificateAuthority, READY};
 
-use crate::node::Node;
-use crate::requests::{client, client_tls, has_key, http_get, put};
+use super::node::Node;
+use super::requests::{client, client_tls, has_key, http_get, put};
 
 const FLAGS: &str = "
     --logger=zap

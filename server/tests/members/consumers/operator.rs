@@ -1,8 +1,8 @@
 //! Compatibility with etcd-operator: a `StatefulSet` whose members join one at a time and read the
 //! cluster state from environment variables.
 
-use crate::node::Node;
-use crate::requests::{add_learner, has_key, retry_until_accepted};
+use super::node::Node;
+use super::requests::{add_learner, has_key, retry_until_accepted};
 
 const FLAGS: &str = "
     --name=NAME

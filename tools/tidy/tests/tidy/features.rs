@@ -1,21 +1,15 @@
 //! Checks that bug injection (the `museum` feature) is compiled only into simulator builds that
 //! request it.
 
-use std::path::Path;
-use std::process::Command;
+use crate::workspace::cargo_tree;
 
 /// Returns the features of `quorate-core` that `cargo tree` resolves for `arguments`, or an empty
 /// string if the build does not include that crate.
 fn features_of_core(arguments: &[&str]) -> String {
-    let cargo = Command::new(env!("CARGO"))
-        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))
-        .args(["tree", "--edges", "normal,build", "--prefix", "none"])
-        .args(["--format", "{p} [{f}]"])
-        .args(arguments)
-        .output()
-        .unwrap();
-    assert!(cargo.status.success(), "{cargo:?}");
-    let tree = String::from_utf8(cargo.stdout).unwrap();
+    let tree = cargo_tree(
+        "normal,build",
+        &[&["--format", "{p} [{f}]"], arguments].concat(),
+    );
     let core = tree.lines().find(|line| line.starts_with("quorate-core "));
     // Each line has the form `name version (path) [features]`.
     let features = core.and_then(|line| Some(line.rsplit_once('[')?.1));
@@ -43,14 +37,4 @@ fn no_shipped_binary_has_yield_points() {
         "quorate-sim-threads/interleave",
     ];
     assert!(features_of_core(&with_feature).contains("interleave"));
-}
-
-/// Without the `museum` feature, `planted` (which reports whether a bug is injected) is a constant
-/// `false`, so the compiler removes the code of the injected bugs.
-#[cfg(not(feature = "museum"))]
-#[test]
-fn bug_injection_is_compiled_out_without_the_feature() {
-    use quorate_core::museum::{Bug, planted};
-    const IS_INJECTED: bool = planted(Bug::ReadByLease);
-    const { assert!(!IS_INJECTED) }
 }

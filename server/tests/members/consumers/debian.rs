@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate_net::tls::TlsInfo;
 
-use crate::node::Node;
-use crate::requests::{client, has_key, put};
+use super::node::Node;
+use super::requests::{client, has_key, put};
 
 /// Variables that the systemd unit sets before it reads `/etc/default/etcd`.
 const UNIT: &str = "

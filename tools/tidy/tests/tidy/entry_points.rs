@@ -8,13 +8,12 @@
 //! neither does, the call counts for those of the types that the calling code names.
 //! `ci/coverage.sh` shows what really runs.
 
-mod tokens;
-
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use proc_macro2::{Delimiter, TokenTree};
-use tokens::{
+
+use crate::tokens::{
     collect, follows_path_separator, is_ident, is_punct, is_test_only, item_length, parse,
 };
 
@@ -105,7 +104,7 @@ const INPUT_ENUMS: [&str; 4] = ["Input", "Request", "MembersChange", "Work"];
 
 #[test]
 fn simulator_uses_every_entry_point_that_the_server_uses() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let root = crate::root();
     let [core, server, simulator] = ["core", "server", "sim"].map(|name| {
         let directory = root.join(name).join("src");
         load(&parse(&directory.join("lib.rs")), &directory)

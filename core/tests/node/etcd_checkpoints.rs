@@ -13,11 +13,11 @@ use quorate_core::checkpoint::bolt::{Database, MemoryFile, Written};
 use quorate_core::checkpoint::{self, Contents, load};
 use quorate_core::mvcc::Row;
 
-const SINGLE: &[u8] = include_bytes!("data/etcd-3.7.1-single.db.gz");
-const THREE_M1: &[u8] = include_bytes!("data/etcd-3.7.1-three-m1.db.gz");
-const THREE_M2: &[u8] = include_bytes!("data/etcd-3.7.1-three-m2.db.gz");
-const AUTH_ALARM: &[u8] = include_bytes!("data/etcd-3.7.1-auth-alarm.db.gz");
-const ETCD_3_5: &[u8] = include_bytes!("data/etcd-3.5.1.db.gz");
+const SINGLE: &[u8] = include_bytes!("../data/etcd-3.7.1-single.db.gz");
+const THREE_M1: &[u8] = include_bytes!("../data/etcd-3.7.1-three-m1.db.gz");
+const THREE_M2: &[u8] = include_bytes!("../data/etcd-3.7.1-three-m2.db.gz");
+const AUTH_ALARM: &[u8] = include_bytes!("../data/etcd-3.7.1-auth-alarm.db.gz");
+const ETCD_3_5: &[u8] = include_bytes!("../data/etcd-3.5.1.db.gz");
 
 fn gunzip(bytes: &[u8]) -> Bytes {
     let mut db_file = Vec::new();

@@ -4,8 +4,8 @@
 use quorate_net::tls::{TlsInfo, TlsVersion};
 use quorate_testkit::{CertificateAuthority, retry};
 
-use crate::node::Node;
-use crate::requests::{
+use super::node::Node;
+use super::requests::{
     add_learner, client, client_tls, has_key, http_get, put, retry_until_accepted, wait_until_ok,
 };
 

@@ -13,7 +13,7 @@ type Result = std::result::Result<(), Box<dyn std::error::Error>>;
 fn every_code_block_of_the_guide_is_tested() {
     let compact = |code: &str| code.split_whitespace().collect::<String>();
     let tested = compact(include_str!("guide.rs"));
-    let guide = include_str!("../../../docs/guides/rust.md");
+    let guide = include_str!("../../../../docs/guides/rust.md");
     for block in guide.split("```rust").skip(1) {
         let (code, _) = block.split_once("```").unwrap();
         assert!(tested.contains(&compact(code)), "not tested: {code}");

@@ -12,7 +12,7 @@ use quorate_net::tls::TlsInfo;
 use quorate_testkit::{CertificateAuthority, Process, free_port, quorate};
 use tempfile::TempDir;
 
-use crate::requests::client;
+use super::requests::client;
 
 /// The fixed ports that appear in the configurations under test. Each [`Node`] maps them to free
 /// ports.

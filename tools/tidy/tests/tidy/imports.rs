@@ -4,14 +4,13 @@
 //! The sources are parsed as token streams, so comments, strings and line breaks are ignored and
 //! paths inside macros are found. Test-only code is skipped.
 
-mod tokens;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use cargo_metadata::TargetKind;
 use proc_macro2::TokenTree;
-use tokens::{
+
+use crate::tokens::{
     collect, follows_path_separator, is_ident, is_punct, is_test_only, item_length, parse,
 };
 

@@ -376,7 +376,7 @@ fn a_lone_cluster_fails() {
 /// the test harness's closing summary.
 fn run_failing_test(test: &str, case: Option<&str>) -> Vec<String> {
     let mut binary = Command::new(std::env::current_exe().unwrap());
-    binary.args(["--exact", test, "--ignored"]);
+    binary.args(["--exact", &format!("embedded::{test}"), "--ignored"]);
     binary
         .env_remove("QUORATE_CASE")
         .env_remove("QUORATE_SEEDS")
@@ -400,7 +400,7 @@ fn text_after<'t>(lines: &'t [String], marker: &str) -> &'t str {
 /// Returns the part of a reproduce command that follows `QUORATE_CASE`.
 fn rerun_command(test: &str) -> String {
     let build = quorate_sim::version::current();
-    format!("QUORATE_FOUND_WITH={build} cargo test -p quorate-sim {test}")
+    format!("QUORATE_FOUND_WITH={build} cargo test -p quorate-sim embedded::{test}")
 }
 
 #[test]
@@ -438,7 +438,10 @@ fn failing_check_reports_a_minimized_reproducible_case() {
     assert!(value(1, "Evidence:").starts_with(message), "{headline:#?}");
     assert_eq!(value(2, "Faults needed:"), "no random faults");
     let hint = value(3, "Where to look:");
-    assert!(hint.starts_with("sim/tests/embedded.rs:"), "{headline:#?}");
+    assert!(
+        hint.starts_with("sim/tests/simulations/embedded.rs:"),
+        "{headline:#?}"
+    );
     assert_eq!(value(4, "Reproduce:"), last);
     let report = std::fs::read_to_string(text_after(&lines, "HTML report: ")).unwrap();
     assert!(report.contains("an addition was lost") && report.contains("put count = 1"));

@@ -3,8 +3,8 @@
 
 use quorate_testkit::CertificateAuthority;
 
-use crate::node::Node;
-use crate::requests::{client, client_tls, has_key, http_get, put, wait_until_ok};
+use super::node::Node;
+use super::requests::{client, client_tls, has_key, http_get, put, wait_until_ok};
 
 const DATA_DIR: &str = "/var/lib/rancher/rke2/server/db/etcd";
 

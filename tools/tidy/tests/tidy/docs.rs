@@ -6,9 +6,7 @@ use std::path::{Path, PathBuf};
 const MAX_WORDS_PER_PAGE: usize = 2_000;
 const MAX_COLUMNS: usize = 120;
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
+use crate::root;
 
 fn read(path: impl AsRef<Path>) -> String {
     let path = root().join(path);
@@ -192,10 +190,10 @@ fn every_listed_etcd_bug_has_a_regression_test() {
 
 #[test]
 fn the_architecture_diagram_shows_every_input_and_output() {
-    let page = include_str!("../../docs/architecture.md");
+    let page = read("docs/architecture.md");
     let diagram = page.split("```").nth(1).unwrap();
-    let input = include_str!("../src/interface/input.rs");
-    let output = include_str!("../src/interface/output.rs");
+    let input = read("core/src/interface/input.rs");
+    let output = read("core/src/interface/output.rs");
     for source in [input, output] {
         let body = source
             .split_once("pub enum ")

@@ -18,7 +18,7 @@ use prost_types::{
 
 #[test]
 fn field_numbers_and_names_match_etcd() {
-    expect_file!["wire_numbers.txt"].assert_eq(&render_all());
+    expect_file!["../wire_numbers.txt"].assert_eq(&render_all());
 }
 
 #[test]

@@ -1,14 +1,9 @@
 //! Workspace-wide checks of crate dependencies, build profiles and file lengths.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .unwrap()
-        .to_path_buf()
-}
+use crate::root;
 
 /// Enforces the crate layering. Below, `a -> b` means that `a` is allowed to depend on `b`, and on
 /// the layers below `b`.
@@ -47,6 +42,7 @@ fn dependencies_point_down() {
         ("ctl", "etcd-cli net client proto"),
         ("utl", "server backup etcd-cli net core proto"),
         ("release", ""),
+        ("tidy", ""),
         ("scheduler", "client"),
         ("sim-search", ""),
         ("sim", "client sim-search backup core proto"),
@@ -137,18 +133,24 @@ fn packages() -> Vec<cargo_metadata::Package> {
     metadata.unwrap().packages
 }
 
+/// `cargo test-slow` and the gate select the slow suites by their prefix.
 #[test]
-fn suites_that_cargo_test_skips_are_in_the_test_slow_alias() {
-    let config = std::fs::read_to_string(root().join(".cargo/config.toml")).unwrap();
-    let is_target = |word: &&str| word.starts_with("--test=") || word.starts_with("--bin=");
-    let in_alias: BTreeSet<_> = config.split('"').filter(is_target).collect();
+fn suites_that_cargo_test_skips_run_elsewhere() {
     let targets = packages().into_iter().flat_map(|package| package.targets);
-    let skipped = targets.filter(|it| !it.test && (it.is_test() || it.is_bin()));
-    // `ci/chart.sh` and `ci/threads.sh` test these two.
-    let skipped = skipped.filter(|it| !["chart", "quorate-sim-threads"].contains(&&*it.name));
-    let skipped = skipped.map(|it| format!("--{}={}", it.kind[0], it.name));
-    let skipped: BTreeSet<_> = skipped.collect();
-    assert_eq!(in_alias, skipped.iter().map(String::as_str).collect());
+    for suite in targets.filter(|it| it.is_test()) {
+        let has_own_check = ["chart", "simulations"].contains(&&*suite.name);
+        let is_slow = suite.name.starts_with("slow_") || has_own_check;
+        assert_eq!(suite.test, !is_slow, "`test` of the suite {}", suite.name);
+    }
+}
+
+/// Every test binary is compiled and linked separately, and Cargo runs one at a time.
+#[test]
+fn a_crate_has_at_most_two_test_binaries() {
+    for package in packages() {
+        let suites = package.targets.iter().filter(|it| it.is_test()).count();
+        assert!(suites <= 2, "add a module to a suite of {}", package.name);
+    }
 }
 
 /// Tests in other packages run these binaries. `cargo test` builds a package's binaries only if it
@@ -211,7 +213,7 @@ fn source_files_stay_within_the_line_limit() {
     assert!(checked > 50);
 }
 
-fn cargo_tree(edges: &str, arguments: &[&str]) -> String {
+pub(crate) fn cargo_tree(edges: &str, arguments: &[&str]) -> String {
     let cargo = std::process::Command::new(env!("CARGO"))
         .current_dir(root())
         .args(["tree", "--prefix", "none", "--color", "never"])

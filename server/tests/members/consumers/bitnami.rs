@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use quorate_testkit::{READY, assert_contains, http};
 
-use crate::node::Node;
-use crate::requests::{has_key, put, retry_until_accepted, wait_until_ok};
+use super::node::Node;
+use super::requests::{has_key, put, retry_until_accepted, wait_until_ok};
 
 /// The environment that the chart and the container's entrypoint scripts pass to etcd.
 const VARIABLES: &str = "

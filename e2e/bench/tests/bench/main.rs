@@ -1,0 +1,4 @@
+//! Tests of the `quorate-bench` command line.
+
+mod closed_output;
+mod manual;

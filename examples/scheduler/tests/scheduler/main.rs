@@ -1,0 +1,4 @@
+//! Tests of the scheduler and of the code in the Rust guide.
+
+mod guide;
+mod simulated;

@@ -1,0 +1,5 @@
+//! Tests of the simulator's Rust API.
+
+#[cfg(feature = "client")]
+mod client;
+mod released;

@@ -1,0 +1,4 @@
+//! Tests of the container image and the generated reference pages.
+
+mod image;
+mod reference;
