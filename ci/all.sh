@@ -10,17 +10,17 @@
 # takes most of that, so a check that needs another build of the workspace goes in the full tier.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source ci/tools.sh
-source ci/runner.sh
+source ci/lib/tools.sh
+source ci/lib/runner.sh
 
 target=${CARGO_TARGET_DIR:-target}
 
 check gate lints       format              format
-check gate lints       shellcheck          ci/scripts.sh
-check gate lints       runner              ci/runner-test.sh
+check gate lints       shellcheck          ci/lints/shellcheck.sh
+check gate lints       runner              ci/lints/runner.sh
 check gate lints       clippy              clippy
-check gate lints       licenses            ci/deny.sh licenses
-check gate lints       advisories          ci/deny.sh advisories
+check gate lints       licenses            ci/lints/dependencies.sh licenses
+check gate lints       advisories          ci/lints/dependencies.sh advisories
 check gate processes   slow-tests          slow_tests
 check gate processes   ignored-tests       ignored_tests
 check gate processes   ipv6-tests          ipv6_tests
@@ -28,39 +28,39 @@ check gate processes   differential        with_test_build OPERATIONS=5000 ci/ag
 check gate simulations simulation          short_simulation
 check gate processes   kill                with_test_build ci/kill.sh
 check gate processes   repair              with_test_build ci/lifecycle.sh repair
-check gate processes   storage             with_test_build ci/storage.sh
-check gate processes   chart               with_test_build ci/chart.sh
+check gate processes   storage             with_test_build ci/processes/storage.sh
+check gate processes   chart               with_test_build ci/processes/chart.sh
 
 check full processes   lifecycle           with_test_build ci/lifecycle.sh lifecycle
-check full processes   threads             ci/threads.sh
-check full processes   console             ci/console.sh
-check full processes   html-report         ci/page.sh
-check full processes   real-scenarios      with_test_build ci/real.sh
-check full processes   chaos               with_test_build ci/chaos.sh rust
-check full processes   upgrade             with_test_build ci/upgrade.sh
-check full processes   backup              with_test_build ci/backup.sh
+check full processes   threads             ci/simulations/threads.sh
+check full processes   console             ci/processes/console.sh
+check full processes   html-report         ci/simulations/html-report.sh
+check full processes   real-scenarios      with_test_build ci/processes/real-scenarios.sh
+check full processes   chaos               with_test_build ci/processes/chaos.sh rust
+check full processes   upgrade             with_test_build ci/compatibility/upgrade.sh
+check full processes   backup              with_test_build ci/processes/backup.sh
 check full processes   packages            packages
-check full processes   porcupine           with_test_build ci/porcupine.sh
+check full processes   porcupine           with_test_build ci/simulations/porcupine.sh
 check full processes   kubernetes-storage  with_test_build ci/kubernetes.sh storage
 check full processes   rolling-migration   with_test_build ci/lifecycle.sh migration
 check full processes   seeded-migration    with_test_build ci/lifecycle.sh seeded
-check full simulations injected-bugs       ci/museum.sh
-check full simulations long-simulation     with_release_simulator ci/simulate.sh
-check full simulations server-simulation   ci/shell.sh
-check full release     docs                with_release_simulator with_test_build ci/docs.sh
+check full simulations injected-bugs       ci/simulations/injected-bugs.sh
+check full simulations long-simulation     with_release_simulator ci/simulations/long-simulation.sh
+check full simulations server-simulation   ci/simulations/server-simulation.sh
+check full release     docs                with_release_simulator with_test_build ci/release/docs.sh
 check full release     reference           reference
 check full release     long-differential   ci/against-etcd.sh differential
 check full release     encodings           with_test_build ci/against-etcd.sh encodings
 check full release     benchmarks          ci/against-etcd.sh benchmarks
 check full release     survival            ci/survival.sh
-check full release     in-place-migration  with_test_build ci/migration.sh
-check full release     data-exchange       with_test_build OPERATIONS=3000 ci/hand-over.sh
+check full release     in-place-migration  with_test_build ci/compatibility/in-place-migration.sh
+check full release     data-exchange       with_test_build OPERATIONS=3000 ci/compatibility/data-exchange.sh
 check full release     kubernetes-objects  with_test_build ci/kubernetes.sh objects
 check full release     kubernetes-compare  ci/kubernetes.sh compare -period 5s
 check full release     kubernetes-life     ci/kubernetes.sh life-cycle
-check full release     coverage            ci/coverage.sh
-check full release     macos               ci/macos.sh
-check full release     portable            ci/portable.sh
+check full release     coverage            ci/simulations/coverage.sh
+check full release     macos               ci/release/macos.sh
+check full release     portable            ci/release/portable.sh
 check full release     semver              ci/semver.sh
 
 allow_skip "the advisory database is unreachable" "some CI machines reach only package registries"
@@ -93,7 +93,7 @@ with_test_build() {
     env QUORATE_BIN="$target/debug" "$@"
 }
 
-# Runs a command with the build of the simulator that ci/museum.sh uses.
+# Runs a command with the build of the simulator that ci/simulations/injected-bugs.sh uses.
 with_release_simulator() {
     cargo build --release --quiet --package quorate-sim --features museum
     SIM=$target/release/quorate-sim "$@"
@@ -119,7 +119,7 @@ ipv6_tests() {
 }
 
 short_simulation() {
-    with_test_build SIM="$target/debug/quorate-sim" SEEDS=120 SCENARIO_SEEDS=1 CRASH_POINT_STEP=7 ci/simulate.sh
+    with_test_build SIM="$target/debug/quorate-sim" SEEDS=120 SCENARIO_SEEDS=1 CRASH_POINT_STEP=7 ci/simulations/long-simulation.sh
 }
 
 reference() {
@@ -129,7 +129,7 @@ reference() {
 
 packages() {
     with_test_build ci/release.sh --binaries "$target/debug"
-    ci/packages.sh "$target/release-files"
+    ci/release/packages.sh "$target/release-files"
 }
 
 main "$@"

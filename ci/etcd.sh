@@ -3,7 +3,7 @@
 # Usage: ci/etcd.sh VERSION [etcdctl] [etcdutl]. The named tools are built into the same directory.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source ci/tools.sh
+source ci/lib/tools.sh
 
 version=${1:?usage: ci/etcd.sh VERSION [etcdctl] [etcdutl]}
 directory=$(realpath -m "${CARGO_TARGET_DIR:-target}/etcd/$version")

@@ -10,7 +10,7 @@
 # a directory of built binaries, and RELEASED the server to upgrade from.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source ci/tools.sh
+source ci/lib/tools.sh
 
 require_go
 [ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quorateutl
@@ -109,7 +109,7 @@ control_plane() {
 
 life_cycle() {
     [ -n "${RELEASED:-}" ] || require_releases
-    RELEASED=$(realpath "${RELEASED:-$(ci/released.sh "${RELEASES[-1]}")}")
+    RELEASED=$(realpath "${RELEASED:-$(ci/lib/released.sh "${RELEASES[-1]}")}")
     OLD_ETCD=$(ci/etcd.sh 3.6.17)
     export RELEASED OLD_ETCD
     control_plane TestLifeCycle "$@"

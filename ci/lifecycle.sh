@@ -11,7 +11,7 @@
 # selects the load. QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source ci/tools.sh
+source ci/lib/tools.sh
 
 [ -n "${QUORATE_BIN:-}" ] ||
     cargo build --release --quiet --bin quorate --bin quorate-bench --bin quoratectl --bin quorateutl

@@ -8,7 +8,7 @@
 # Needs Debian's tools for packages (dpkg); installs cargo-deb, cargo-auditable and cargo-cyclonedx where they are missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source ci/tools.sh
+source ci/lib/tools.sh
 
 output=
 binaries=
@@ -85,7 +85,7 @@ else
     export CARGO_PROFILE_DIST_DEBUG=false
     host=$(host_target)
     build=(cargo auditable build --profile dist --locked --target "$host")
-    [ -n "$profile" ] || ci/profile.sh "$work/quorate.profdata" "${build[@]}"
+    [ -n "$profile" ] || ci/lib/profile.sh "$work/quorate.profdata" "${build[@]}"
     cp "$work/quorate.profdata" "$output/quorate-v$version-linux-$architecture.profdata"
     trained=$(flags_of_profile "$work/quorate.profdata")
 

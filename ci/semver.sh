@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-source ci/tools.sh
+source ci/lib/tools.sh
 if [ $# = 0 ]; then
     require_releases
     set -- "${RELEASES[@]}"

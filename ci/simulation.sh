@@ -27,7 +27,7 @@ jq -c 'select(.cause)' "$new" | while read -r cause; do
     jq -r '.repro | sub("^.*? -- "; "")' <<<"$cause" | xargs "$sim" >"$folder/trace.txt" || true
 done
 
-summary=$(dirname "$0")/summary.sh
+summary=$(dirname "$0")/lib/summary.sh
 "$summary" "$out/results.jsonl" >"$out/summary.md"
 if [ -n "${GITHUB_STEP_SUMMARY:-}" ]; then
     "$summary" "$new" >"$GITHUB_STEP_SUMMARY" # Each step has its own.

@@ -4,7 +4,7 @@
 # ETCD names etcd's binary, which is otherwise built. QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source ci/tools.sh
+source ci/lib/tools.sh
 
 require_network_namespaces
 require_go

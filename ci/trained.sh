@@ -3,13 +3,13 @@
 # server twice.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source ci/tools.sh
+source ci/lib/tools.sh
 
 trained=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/trained")
 mkdir -p "$trained"
 host=$(host_target)
 build=(cargo build --profile dist --locked --target "$host")
-ci/profile.sh "$trained/quorate.profdata" "${build[@]}"
+ci/lib/profile.sh "$trained/quorate.profdata" "${build[@]}"
 
 echo "== the server"
 flags=$(flags_of_profile "$trained/quorate.profdata")

@@ -4,7 +4,7 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 cd "$here/../../.."
-source ci/tools.sh
+source ci/lib/tools.sh
 out=$PWD/target/chaos-programs
 
 usage() {

@@ -1,5 +1,5 @@
 //! Tests of `--data-dir` and `--wal-dir` with the kinds of paths that operators use in practice.
-//! Mount points are tested separately, by `ci/storage.sh`.
+//! Mount points are tested separately, by `ci/processes/storage.sh`.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};

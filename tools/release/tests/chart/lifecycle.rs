@@ -10,7 +10,7 @@ fn with_password() -> Value {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn either_the_job_or_a_restart_enables_auth_from_any_partial_state() {
     let steps = [
         "auth status",
@@ -42,7 +42,7 @@ fn either_the_job_or_a_restart_enables_auth_from_any_partial_state() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn the_job_can_run_again_and_keeps_a_changed_password() {
     let tls =
         json!({"secureTransport": true, "enableAuthentication": true, "existingSecret": "tls"});
@@ -63,7 +63,7 @@ fn the_job_can_run_again_and_keeps_a_changed_password() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn the_job_is_scheduled_and_confined_like_the_members() {
     let node_affinity = json!({"requiredDuringSchedulingIgnoredDuringExecution": {}});
     let values = json!({
@@ -108,14 +108,14 @@ fn the_job_is_scheduled_and_confined_like_the_members() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn a_single_member_without_a_volume_restarts_after_an_upgrade() {
     let values = json!({"persistence": {"enabled": false}, "autoRejoin": false});
     Pods::new(&values).start(&Release::upgrade(&values).unwrap());
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn an_upgrade_rendered_offline_may_form_a_cluster_only_with_auto_rejoin() {
     for (auto_rejoin, state) in [(true, "new"), (false, "existing")] {
         let release = Release::upgrade(&json!({"autoRejoin": auto_rejoin})).unwrap();
@@ -126,7 +126,7 @@ fn an_upgrade_rendered_offline_may_form_a_cluster_only_with_auto_rejoin() {
 /// `helm upgrade --reuse-values` does not add the defaults of a newer chart, so the templates must
 /// render without the values that were introduced after the first chart version.
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn values_that_the_first_release_lacked_may_be_missing() {
     let values = json!({
         "removedMembers": null,
@@ -139,7 +139,7 @@ fn values_that_the_first_release_lacked_may_be_missing() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn members_rejoin_automatically_unless_that_is_disabled() {
     for (values, expected) in [
         (json!({}), Some("true")),
@@ -151,7 +151,7 @@ fn members_rejoin_automatically_unless_that_is_disabled() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn values_that_would_never_become_ready_are_rejected() {
     let ordered = json!({"replicaCount": 3, "podManagementPolicy": "OrderedReady"});
     let as_root = json!({"containerSecurityContext": {"runAsUser": 0}});

@@ -1,7 +1,7 @@
 //! Tests of the Helm chart.
 //!
 //! The tests marked `#[ignore]` need helm, Kubernetes, curl and the workspace's binaries, and fail
-//! without them. `ci/chart.sh` installs the tools and runs those tests.
+//! without them. `ci/processes/chart.sh` installs the tools and runs those tests.
 
 mod kubernetes;
 mod lifecycle;
@@ -161,7 +161,7 @@ const VALUE_SETS: [&[&str]; 4] = [
 ];
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn helm_lints_and_renders_the_chart() {
     let helm = |command: &[&str], overrides: &[&str]| {
         let set_flags = overrides.iter().flat_map(|value| ["--set", value]);

@@ -6,7 +6,7 @@ use crate::pods::Pods;
 use crate::release::Release;
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn members_that_wait_for_a_quorum_pass_the_startup_and_liveness_probes() {
     let tls = json!({"secureTransport": true, "existingSecret": "tls"});
     let values = json!({"replicaCount": 3, "auth": {"client": tls}});
@@ -26,7 +26,7 @@ fn members_that_wait_for_a_quorum_pass_the_startup_and_liveness_probes() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn the_startup_probe_paces_a_rollout_if_there_is_no_readiness_probe() {
     let release = Release::install(&json!({"readinessProbe": {"enabled": false}})).unwrap();
     let container = &release.pod("StatefulSet")["containers"][0];
@@ -34,7 +34,7 @@ fn the_startup_probe_paces_a_rollout_if_there_is_no_readiness_probe() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn probes_use_the_client_port_if_the_user_configures_the_metrics_listener() {
     let url = "http://127.0.0.1:2381";
     let variable = |name, value| json!({"extraEnvVars": [{"name": name, "value": value}]});

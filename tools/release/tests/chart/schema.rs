@@ -103,7 +103,7 @@ fn list_example(path: &str) -> Value {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn every_value_of_the_schema_starts_a_member_or_is_rejected_by_name() {
     let schema = serde_json::from_str(&read("values.schema.json")).unwrap();
     let mut all = Vec::new();
@@ -139,7 +139,7 @@ fn every_value_of_the_schema_starts_a_member_or_is_rejected_by_name() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn every_combination_of_tls_values_forms_a_cluster() {
     for bits in 0..8 {
         let tls = json!({

@@ -7,7 +7,7 @@ use crate::pods::{Pods, root_password};
 use crate::release::{Release, items, text};
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn auth_is_enabled_without_the_job_and_after_a_volume_is_lost() {
     for replicas in [1, 3] {
         let values = json!({"replicaCount": replicas});
@@ -28,7 +28,7 @@ fn auth_is_enabled_without_the_job_and_after_a_volume_is_lost() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn the_job_connects_only_to_members_that_it_can_verify() {
     let values = json!({"auth": {"client": {"secureTransport": true, "existingSecret": "tls"}}});
     let release = Release::install(&values).unwrap();
@@ -58,7 +58,7 @@ fn the_job_connects_only_to_members_that_it_can_verify() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn external_services_publish_only_the_client_port_by_default() {
     let requested = json!({"peer": 30380, "metrics": 30090});
     for (kind, node_ports, is_mutual, expected) in [

@@ -1,5 +1,5 @@
 //! Checks the documentation: its links, the paths and tests that it mentions, and its size. The
-//! commands in the README and the tutorials are run separately, by `ci/docs.sh`.
+//! commands in the README and the tutorials are run separately, by `ci/release/docs.sh`.
 
 use std::path::{Path, PathBuf};
 

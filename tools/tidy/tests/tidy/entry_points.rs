@@ -6,7 +6,7 @@
 //! Tokens carry no types. A call is matched by its name and its number of arguments. If several
 //! functions match, the path or the receiver decides, as in `View::list` or `view.list(..)`. If
 //! neither does, the call counts for those of the types that the calling code names.
-//! `ci/coverage.sh` shows what really runs.
+//! `ci/simulations/coverage.sh` shows what really runs.
 
 use std::collections::BTreeSet;
 use std::path::Path;

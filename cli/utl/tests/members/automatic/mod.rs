@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use crate::{restore_member, run_failing, run_ok};
 
 /// A backup target for one test: a local directory, or a bucket prefix on the S3 server that
-/// `ci/backup.sh` starts. That server stores objects as files.
+/// `ci/processes/backup.sh` starts. That server stores objects as files.
 struct TestTarget {
     address: String,
     /// The directory in which the target's objects are stored as files.

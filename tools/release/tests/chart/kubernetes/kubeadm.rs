@@ -27,7 +27,7 @@ const REPOSITORY: &str = "registry.example/quorate";
 const SKIPPED: &str = "Skipping etcd upgrade";
 
 #[test]
-#[ignore = "needs kubeadm and user namespaces: run ci/chart.sh"]
+#[ignore = "needs kubeadm and user namespaces: run ci/all.sh chart"]
 fn kubeadm_upgrades_from_etcd_through_successive_releases_and_never_back() {
     let output = run(Command::new(quorate()).arg("--version")).unwrap();
     let (_, rest) = output.split_once("etcd Version: ").unwrap();

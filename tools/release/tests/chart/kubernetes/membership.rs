@@ -8,7 +8,7 @@ use crate::merged;
 use crate::release::{NAME, Release};
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn scaling_down_needs_every_stopped_member_to_be_removed() {
     let live = Namespace::with_three_members();
     let last = [format!("{NAME}-2")];
@@ -44,7 +44,7 @@ fn scaling_down_needs_every_stopped_member_to_be_removed() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn reinstalling_on_the_volumes_of_a_larger_cluster_is_rejected() {
     let live = Namespace::with_three_members();
     live.uninstall();
@@ -54,7 +54,7 @@ fn reinstalling_on_the_volumes_of_a_larger_cluster_is_rejected() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn upgrades_that_would_split_the_cluster_are_rejected() {
     let live = Namespace::with_three_members();
     let grown = json!({"replicaCount": 7, "initialClusterState": "new"});
@@ -75,7 +75,7 @@ fn upgrades_that_would_split_the_cluster_are_rejected() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn the_ca_is_used_unless_the_secret_has_none_or_the_values_set_it() {
     const VARIABLE: &str = "ETCD_PEER_TRUSTED_CA_FILE";
     let live = Namespace::new();

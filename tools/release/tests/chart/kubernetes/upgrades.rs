@@ -14,7 +14,7 @@ fn three(changes: &Value) -> Value {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn a_rollout_stops_no_ready_pod_while_another_is_down() {
     let live = Namespace::with_three_members();
     let values = three(&json!({"logLevel": "warn"}));
@@ -46,7 +46,7 @@ fn a_rollout_stops_no_ready_pod_while_another_is_down() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn an_upgrade_that_broke_its_first_pod_can_be_corrected() {
     let live = Namespace::with_three_members();
     let ready = [live.pod(0), live.pod(1)];
@@ -58,7 +58,7 @@ fn an_upgrade_that_broke_its_first_pod_can_be_corrected() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn a_corrected_first_install_forms_one_cluster() {
     let live = Namespace::new();
     live.apply(&three(&json!({"image": {"tag": "wrong"}})))
@@ -88,7 +88,7 @@ fn a_corrected_first_install_forms_one_cluster() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn a_first_install_that_kubernetes_rejected_can_be_corrected() {
     let live = Namespace::new();
     let values = three(&json!({"autoRejoin": false}));
@@ -98,7 +98,7 @@ fn a_first_install_that_kubernetes_rejected_can_be_corrected() {
 }
 
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn a_second_member_joins_although_the_first_has_no_quorum() {
     let live = Namespace::new();
     live.apply(&json!({})).unwrap();
@@ -109,7 +109,7 @@ fn a_second_member_joins_although_the_first_has_no_quorum() {
 
 /// Each archive holds the chart as released at the commit in its name. Never regenerate them.
 #[test]
-#[ignore = "needs helm: run ci/chart.sh"]
+#[ignore = "needs helm: run ci/all.sh chart"]
 fn installs_of_released_charts_upgrade_and_keep_their_data() {
     let values = three(&json!({"service": {"type": "LoadBalancer"}}));
     for (commit, live) in ["d44223a", "e6b4df5"].map(|commit| (commit, Namespace::new())) {

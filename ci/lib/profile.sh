@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Writes a profile of the server under quorate-bench's loads, for the compiler to optimize by (docs/reference/performance.md).
-#   ci/profile.sh FILE COMMAND...
+#   ci/lib/profile.sh FILE COMMAND...
 # The command is the one of cargo's that will build the server, with --profile dist and --target: the names of functions in the profile depend on it.
 # QUORATE_BENCH names the program of the loads, if it is built already. Needs rustup, which brings the tool that merges profiles.
 set -euo pipefail
-profile=$(realpath "${1:?usage: ci/profile.sh FILE COMMAND...}")
+profile=$(realpath "${1:?usage: ci/lib/profile.sh FILE COMMAND...}")
 shift
-cd "$(dirname "$0")/.."
-source ci/tools.sh
+cd "$(dirname "$0")/../.."
+source ci/lib/tools.sh
 
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 host=$(host_target)

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Prints the path of a debug build of the server at a Git revision. The first call for a commit builds it.
-# Usage: ci/released.sh REVISION
+# Usage: ci/lib/released.sh REVISION
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
-revision=${1:?usage: ci/released.sh REVISION}
+revision=${1:?usage: ci/lib/released.sh REVISION}
 if ! commit=$(git rev-parse --verify --quiet "$revision^{commit}" 2>/dev/null); then
     echo "cannot build $revision: this checkout lacks that commit. Fetch the full Git history." >&2
     exit 1

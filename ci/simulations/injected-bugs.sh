@@ -2,7 +2,7 @@
 # Plants forty known bugs, one at a time, and fails unless the simulator finds each. TRAILS=20 measures how many seeds that
 # takes; one trail a bug, which is what is done if nothing is said, takes less than a minute on two cores once it is built.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 cargo test --release --quiet --package quorate-sim --features museum --test simulations -- shrink:: disaster::
 cargo test --release --quiet --package quorate-sim --features museum --lib museum::

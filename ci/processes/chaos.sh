@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Tests `quorate-sim chaos` with published etcd clients. Each program with a known mistake must get its verdict, its
 # corrected twin and the other clients' workloads must pass, and the tutorial must print what it shows.
-# QUORATE_BIN names a directory of built binaries. `ci/chaos.sh rust` also builds, lints and runs the Rust client's
+# QUORATE_BIN names a directory of built binaries. `ci/processes/chaos.sh rust` also builds, lints and runs the Rust client's
 # workload, which takes several minutes.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-source ci/tools.sh
+cd "$(dirname "$0")/../.."
+source ci/lib/tools.sh
 
 require_go
 missing=()
@@ -70,4 +70,4 @@ wait
 ! compgen -G "$work/*.failed" >/dev/null || exit 1
 echo "$checks programs got the expected verdict"
 
-SIM=$QUORATE_BIN/quorate-sim ci/docs.sh docs/simulation/chaos.md
+SIM=$QUORATE_BIN/quorate-sim ci/release/docs.sh docs/simulation/chaos.md

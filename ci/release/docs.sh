@@ -6,9 +6,9 @@
 # in its own network namespace, because the pages use etcd's default ports. Any other code block whose first line is a
 # comment with a file name is saved to that file. The chaos tutorial installs packages, so it keeps the network.
 #
-# Usage: ci/docs.sh [PAGE...]. QUORATE_BIN names a directory of built binaries, and SIM a simulator with injected bugs.
+# Usage: ci/release/docs.sh [PAGE...]. QUORATE_BIN names a directory of built binaries, and SIM a simulator with injected bugs.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 root=$PWD
 online_page=docs/simulation/chaos.md
 
@@ -21,14 +21,14 @@ cargo() {
             return
             ;;
         run) shift ;;
-        *) echo "ci/docs.sh cannot run: cargo $*" && return 2 ;;
+        *) echo "ci/release/docs.sh cannot run: cargo $*" && return 2 ;;
     esac
     while [ $# -gt 0 ]; do
         case $1 in
             --release | --quiet | -q) ;;
             --bin) binary=$2 && shift ;;
             --) shift && break ;;
-            *) echo "ci/docs.sh does not know the option $1" && return 2 ;;
+            *) echo "ci/release/docs.sh does not know the option $1" && return 2 ;;
         esac
         shift
     done
@@ -102,7 +102,7 @@ if [ "${1:-}" = --inside ]; then
     exit
 fi
 
-source ci/tools.sh
+source ci/lib/tools.sh
 [ -n "${QUORATE_BIN:-}" ] || command cargo build --release --quiet --bin quorate --bin quoratectl
 [ -n "${SIM:-}" ] || command cargo build --release --quiet --package quorate-sim --features museum
 QUORATE_BIN=$(realpath "${QUORATE_BIN:-target/release}")
@@ -121,5 +121,5 @@ trap 'rm -rf "$work"' EXIT
 for page in "$@"; do
     network=(--net)
     [ "$page" != "$online_page" ] || network=()
-    timeout --signal=KILL 300 "${private[@]}" "${network[@]}" ci/docs.sh --inside "$(mktemp -d -p "$work")" "$page"
+    timeout --signal=KILL 300 "${private[@]}" "${network[@]}" ci/release/docs.sh --inside "$(mktemp -d -p "$work")" "$page"
 done

@@ -113,7 +113,7 @@ host_target() {
 # A process that is killed leaves no profile of values.
 NO_VALUE_PROFILES=-Cllvm-args=-disable-vp
 
-# What has rustc optimize by this file of ci/profile.sh. Cargo builds anew for other flags, not for another content of a file.
+# What has rustc optimize by this file of ci/lib/profile.sh. Cargo builds anew for other flags, not for another content of a file.
 flags_of_profile() {
     local kept
     kept=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")/profiles/$(sha256sum <"$1" | cut -c1-16).profdata

@@ -2,8 +2,8 @@
 # Runs a few scenarios on real processes in network namespaces. If ETCD names etcd's binary, it runs them too.
 # QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-source ci/tools.sh
+cd "$(dirname "$0")/../.."
+source ci/lib/tools.sh
 
 [ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quorate-sim --bin quorate-sim-real
 bin=${QUORATE_BIN:-target/release}

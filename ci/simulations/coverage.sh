@@ -12,8 +12,8 @@ if [ -n "${COVERAGE_WRAPPER:-}" ]; then
     esac
 fi
 
-cd "$(dirname "$0")/.."
-source ci/tools.sh
+cd "$(dirname "$0")/../.."
+source ci/lib/tools.sh
 seeds=${SEEDS:-200}
 floor=${FLOOR:-94}
 jobs=${JOBS:-$(nproc)}
@@ -22,7 +22,7 @@ simulator=$out/debug/quorate-sim
 
 llvm=$(llvm_tools)
 
-COVERAGE_WRAPPER=1 RUSTC_WORKSPACE_WRAPPER=$PWD/ci/coverage.sh \
+COVERAGE_WRAPPER=1 RUSTC_WORKSPACE_WRAPPER=$PWD/ci/simulations/coverage.sh \
     cargo build --quiet --target-dir "$out" --package quorate-sim --bin quorate-sim
 
 rm -rf "$out/profiles"

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Checks the dependencies against deny.toml. Usage: ci/deny.sh [licenses | advisories]...
+# Checks the dependencies against deny.toml. Usage: ci/lints/dependencies.sh [licenses | advisories]...
 # With DENY_ADVISORIES=must, an unreachable advisory database is a failure instead of a skip.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-source ci/tools.sh
+cd "$(dirname "$0")/../.."
+source ci/lib/tools.sh
 
 licenses() {
     cargo-deny --all-features check bans licenses sources

@@ -9,8 +9,8 @@ set -euo pipefail
 # ---- Outside: a copy of the system, without a network but for its own loopback.
 
 if [ "${1:-}" != --inside ]; then
-    cd "$(dirname "$0")/.."
-    source ci/tools.sh
+    cd "$(dirname "$0")/../.."
+    source ci/lib/tools.sh
     folder=$(realpath "${1:?the folder with the files of a release}")
     if [ "$(id -u)" != 0 ] || ! command -v dpkg >/dev/null; then
         skip "installing the packages needs root on Debian"

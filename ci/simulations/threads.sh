@@ -2,7 +2,7 @@
 # Explores thread interleavings: checks that the injected races are found, and then that a fixed set of seeds passes.
 # SEEDS sets the number of seeds. If FRESH is set, as many seeds from that number on run as well.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 seeds=${SEEDS:-2000}
 binary=${CARGO_TARGET_DIR:-target}/debug/quorate-sim-threads

@@ -2,8 +2,8 @@
 # Tests automatic backups on a full disk, and runs their slow tests against a real S3 server (versitygw).
 # Needs Go and mount namespaces. QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-source ci/tools.sh
+cd "$(dirname "$0")/../.."
+source ci/lib/tools.sh
 
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 binaries=${QUORATE_BIN:-$target/debug}

@@ -2,9 +2,9 @@
 # Lints the web console, checks that its compiled JavaScript is current, and tests it in headless Chromium.
 # If ETCD names etcd's binary, the console is also tested against etcd.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
-source ci/browser.sh
+source ci/lib/browser.sh
 # The test of a hung disk delays fsync with strace.
 command -v strace >/dev/null || { apt-get update -qq && apt-get install -y -qq strace >/dev/null; }
 # As for the tests before: another choice of features would build half of all crates anew.

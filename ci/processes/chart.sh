@@ -2,10 +2,10 @@
 # Tests the Helm chart: renders it for every value of its schema, runs its pods as local processes, and installs and
 # upgrades it on a Kubernetes control plane on loopback. Also tests the image's tags with kubeadm, which needs root or
 # user namespaces. Installs missing tools, and fails if it cannot.
-# Uses the binaries that `cargo test` has built, if any. Usage: ci/chart.sh [TEST FILTER | --skip TEST FILTER]...
+# Uses the binaries that `cargo test` has built, if any. Usage: ci/processes/chart.sh [TEST FILTER | --skip TEST FILTER]...
 set -euo pipefail
-cd "$(dirname "$0")/.."
-source ci/tools.sh
+cd "$(dirname "$0")/../.."
+source ci/lib/tools.sh
 
 require() {
     if ! conda_tool "$1" "$2"; then

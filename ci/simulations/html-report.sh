@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Lints the simulator's HTML report, checks that its compiled JavaScript is current, and tests it in headless Chromium.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
-source ci/browser.sh
+source ci/lib/browser.sh
 # As for the tests before: another choice of features would build half of all crates anew.
 cargo test --quiet --no-run
 TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}/debug

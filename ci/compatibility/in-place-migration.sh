@@ -9,8 +9,8 @@
 # directory that receives the files for core/tests/data/migration. Arguments restrict the run to
 # those histories.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-source ci/tools.sh
+cd "$(dirname "$0")/../.."
+source ci/lib/tools.sh
 
 if [ -z "${ETCD_3_4:-}${ETCD_3_5:-}" ]; then
     ETCD_3_4=$(conda_package etcd=3.4.16) || skip "cannot install etcd 3.4; install micromamba or set ETCD_3_4"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the server's tests on the fallbacks that macOS uses in place of Linux-only calls.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 # Cargo replaces the `quorate` binary, so later checks must rebuild it, as with_test_build does.
 run=(cargo test --quiet --package quorate-server --features portable)

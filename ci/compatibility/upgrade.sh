@@ -3,8 +3,8 @@
 # are built from the Git history, unless RELEASED names a binary to test instead. QUORATE_BIN names
 # a directory of built binaries.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-source ci/tools.sh
+cd "$(dirname "$0")/../.."
+source ci/lib/tools.sh
 
 require_network_namespaces
 [ -n "${RELEASED:-}" ] || require_releases
@@ -22,7 +22,7 @@ if [ -n "${RELEASED:-}" ]; then
     upgrade_from "$RELEASED"
 else
     for release in "${RELEASES[@]}"; do
-        released=$(ci/released.sh "$release")
+        released=$(ci/lib/released.sh "$release")
         upgrade_from "$released"
     done
 fi

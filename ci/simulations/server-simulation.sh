@@ -2,7 +2,7 @@
 # Simulates whole members with their own async code: a fixed set of seeds, some of them twice. SEEDS sets how many.
 # With FRESH set, as many seeds from there on as well.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 seeds=${SEEDS:-180}
 jobs=$(nproc)

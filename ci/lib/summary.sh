@@ -2,7 +2,7 @@
 # Summarizes the output of `quorate-sim run --json` in Markdown: the five-line report of each cause, the required cases
 # that were never tested, and a table of what ran. Requires jq.
 #
-# Usage: ci/summary.sh RESULTS
+# Usage: ci/lib/summary.sh RESULTS
 set -euo pipefail
 results=$1
 

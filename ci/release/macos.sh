@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Type-checks the workspace for macOS, on Linux. Nothing is linked or run.
-# Usage: ci/macos.sh [CARGO_ARGUMENT...]. The default is every target of every crate.
+# Usage: ci/release/macos.sh [CARGO_ARGUMENT...]. The default is every target of every crate.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-source ci/tools.sh
+cd "$(dirname "$0")/../.."
+source ci/lib/tools.sh
 
 triple=aarch64-apple-darwin
 if [ ! -d "$(rustc --print target-libdir --target $triple)" ]; then

@@ -4,7 +4,7 @@
 # history, leases, users, roles and members, before the stop and after the start. The way back to the last hop is by
 # backup files: saved from one server, restored with the other's tool, served by both.
 #
-#   ci/hand-over.sh [ETCD_BIN_DIRECTORY [OPERATIONS [SEED]]]
+#   ci/compatibility/data-exchange.sh [ETCD_BIN_DIRECTORY [OPERATIONS [SEED]]]
 #
 # That directory holds etcd, etcdctl and etcdutl 3.7, which are otherwise built. QUORATE_BIN names a
 # directory of built binaries (default: target/release).
@@ -13,9 +13,9 @@ set -euo pipefail
 etcd_bin=${1:+$(realpath "$1")}
 operations=${2:-${OPERATIONS:-100000}}
 seed=${3:-1}
-ours_bin=$(realpath "${QUORATE_BIN:-$(dirname "$0")/../target/release}")
-cd "$(dirname "$0")/.."
-source ci/tools.sh
+ours_bin=$(realpath "${QUORATE_BIN:-$(dirname "$0")/../../target/release}")
+cd "$(dirname "$0")/../.."
+source ci/lib/tools.sh
 if [ -z "$etcd_bin" ]; then
     require_go
     etcd=$(ci/etcd.sh "$REFERENCE_ETCD" etcdctl etcdutl)

@@ -4,7 +4,7 @@
 # such as FRESH=$(date +%s)000 each night. SIM names a simulator that is built already.
 # SCENARIO_SEEDS sets the number of seeds per scenario. CRASH_POINT_STEP=N tests every Nth crash point.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 seeds=${SEEDS:-2000}
 scenario_seeds=${SCENARIO_SEEDS:-20}

@@ -2,8 +2,8 @@
 # Checks that Porcupine accepts a simulated history, and rejects it once a response is falsified. Needs Go.
 # QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-source ci/tools.sh
+cd "$(dirname "$0")/../.."
+source ci/lib/tools.sh
 
 require_go
 [ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate-sim

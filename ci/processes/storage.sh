@@ -2,8 +2,8 @@
 # The storage tests on ext4, tmpfs and overlayfs, then members on mount points.
 # Run it after `cargo test-slow`, whose binaries it reuses. Mounts are made in a private namespace.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-source ci/tools.sh
+cd "$(dirname "$0")/../.."
+source ci/lib/tools.sh
 
 binaries=${QUORATE_BIN:-${CARGO_TARGET_DIR:-target}/debug}
 
@@ -17,7 +17,7 @@ if [ "${1:-}" != --inside ]; then
     }
     scratch=$(mktemp -d)
     trap 'rm -rf "$scratch"' EXIT
-    "${private[@]}" ci/storage.sh --inside "$scratch" \
+    "${private[@]}" ci/processes/storage.sh --inside "$scratch" \
         "$(executable server/src/lib.rs)" "$(executable server/tests/members/main.rs)"
     exit
 fi

@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Tests ci/runner.sh with fake checks, and tests that ci/all.sh leaves out no script.
+# Tests ci/lib/runner.sh with fake checks, and tests that ci/all.sh leaves out no script.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 if [ "${1:-}" = --fake ]; then
-    source ci/tools.sh
-    source ci/runner.sh
+    source ci/lib/tools.sh
+    source ci/lib/runner.sh
     check gate good passes true
     check gate bad fails-midway eval 'false; true'
     check gate good excused skip "no database"
-    check full bad skips bash -c 'source ci/tools.sh; skip "no helm"; false'
+    check full bad skips bash -c 'source ci/lib/tools.sh; skip "no helm"; false'
     check full bad skips-two eval 'report_skip "no ext4"; report_skip "no database"'
     check full bad skips-and-fails eval 'report_skip "no database"; exit 3'
     allow_skip "no database" "it is remote"
@@ -31,8 +31,8 @@ expect() {
         fail "${*:3}: expected status $1 and \"$2\", but got status $status and:"$'\n'"$output"
 }
 
-in_ci() { CI=true ci/runner-test.sh --fake "$@"; }
-locally() { CI='' ci/runner-test.sh --fake "$@"; }
+in_ci() { CI=true ci/lints/runner.sh --fake "$@"; }
+locally() { CI='' ci/lints/runner.sh --fake "$@"; }
 
 # Selection by name, group and tier.
 expect 0 '1 passed, 0 failed, 0 skipped' in_ci passes
@@ -66,10 +66,10 @@ expect 1 '0 passed, 1 failed, 0 skipped' advisories check try
 expect 0 '0 passed, 0 failed, 1 skipped' advisories fetch try
 expect 1 '0 passed, 1 failed, 0 skipped' advisories fetch must
 
-for script in ci/*.sh; do
-    case $(basename "$script" .sh) in
+for script in ci/*.sh ci/*/*.sh; do
+    case $script in
         # These scripts are libraries, or they build or report something.
-        all | browser | etcd | profile | released | runner | simulation | summary | tools | trained) ;;
+        ci/lib/* | ci/all.sh | ci/etcd.sh | ci/simulation.sh | ci/trained.sh) ;;
         *) grep -q "^[^#]*$script" ci/all.sh || fail "no check in ci/all.sh runs $script" ;;
     esac
 done

@@ -71,7 +71,7 @@ run_check() {
 run_checks() {
     local name started result detail rows=(CHECK RESULT TIME '')
     local -A count=([passed]=0 [FAILED]=0 [skipped]=0)
-    # `report_skip` in ci/tools.sh appends to this file.
+    # `report_skip` in ci/lib/tools.sh appends to this file.
     SKIP_LOG=$(mktemp)
     export SKIP_LOG
     trap 'rm -f "$SKIP_LOG"' EXIT
