@@ -1,8 +1,8 @@
 # shellcheck shell=bash
-# Selects and runs checks, and reports their results. ci/all.sh declares the checks.
+# Selects and runs checks, and records and reports their results. ci/all.sh declares the checks.
 
 declare -a check_names=()
-declare -A tier_of=() group_of=() command_of=() allowed_skips=()
+declare -A tier_of=() group_of=() command_of=() allowed_skips=() is_background=()
 
 # check TIER GROUP NAME COMMAND...
 check() {
@@ -16,8 +16,14 @@ allow_skip() {
     allowed_skips[$1]=$2
 }
 
+# background NAME...: these checks only compute, so they run at a low priority, concurrently with the rest of the gate.
+background() {
+    local name
+    for name; do is_background[$name]=1; done
+}
+
 list_checks() {
-    local name message format='%-19s %-5s %-12s %s\n'
+    local name message format='%-19s %-5s %-13s %s\n'
     # shellcheck disable=SC2059 # The format is a constant.
     {
         printf "$format" CHECK TIER GROUP COMMAND
@@ -41,56 +47,115 @@ select_checks() {
     done
 }
 
-# Runs a check, and sets the caller's `result` and `detail`.
+# Prints what a result holds for: the commit, followed by a hash of any uncommitted changes and of the variables, such
+# as SEEDS, that make the scripts test something else. Outside Git, results hold only for this run.
+subject() {
+    local commit changes
+    commit=$(git rev-parse --verify --quiet --short=12 HEAD 2>/dev/null) || { echo "run-$started_at-$$" && return; }
+    changes=$(
+        git diff --binary --no-ext-diff HEAD
+        git ls-files -z --others --exclude-standard | xargs -0 --no-run-if-empty sha256sum -- 2>&1
+        for variable in $(grep -rhoP '\$\{\K[A-Z0-9_]+(?=:[-+])' --include='*.sh' ci | LC_ALL=C sort -u); do
+            [[ $variable =~ ^(CI|JOBS|GOFLAGS|CARGO_TARGET_DIR|GITHUB_.*)$ ]] || env | grep "^$variable=" || true
+        done
+    )
+    echo "$commit${changes:++$(sha256sum <<<"$changes" | cut -c1-8)}"
+}
+
+# Runs a check, and records its result, wall time, CPU time and details in one line.
 run_check() {
-    local status message
-    TIMEFORMAT="== $1: %0R s (CPU: %0U s user, %0S s system)"
+    local record=$records/$1 status message result=passed detail='' wall user system TIMEFORMAT='%0R %0U %0S'
     printf '\n== %s\n' "$1"
-    : >"$SKIP_LOG"
+    rm -f "$record"
+    : >"$record.skips"
     # `|| status=$?` would disable errexit inside the check, so only its last command could fail.
     set +e
-    time (
-        set -e
-        eval "${command_of[$1]}"
-    ) </dev/null
+    (
+        # `report_skip` in ci/lib/tools.sh appends to this file.
+        export SKIP_LOG=$record.skips
+        time { (set -e && eval "${command_of[$1]}") 2>&3 3>&-; }
+    ) </dev/null 3>&2 2>"$record.time"
     status=$?
     set -e
 
-    result=passed detail=
     [ "$status" = 0 ] || result=FAILED detail="exit status $status"
+    [ "$(subject)" = "${records##*/}" ] || result=FAILED detail+="${detail:+; }the sources changed during the run"
     while read -r message; do
         if [ "${CI:-false}" != false ] && [ -z "${allowed_skips[$message]:-}" ]; then
             result=FAILED message="cannot skip in CI: $message"
         fi
         [ "$result" = FAILED ] || result=skipped
         detail+=${detail:+; }$message
-    done <"$SKIP_LOG"
+    done <"$record.skips"
+    read -r wall user system < <(tail -1 "$record.time")
+    rm "$record.skips" "$record.time"
+    echo "$result $wall $((user + system)) $detail" >"$record"
+    echo "== $1: $result in $wall s"
 }
 
-# Runs every given check, even after a failure, and prints the table of results.
-run_checks() {
-    local name started result detail rows=(CHECK RESULT TIME '')
-    local -A count=([passed]=0 [FAILED]=0 [skipped]=0)
-    # `report_skip` in ci/lib/tools.sh appends to this file.
-    SKIP_LOG=$(mktemp)
-    export SKIP_LOG
-    trap 'rm -f "$SKIP_LOG"' EXIT
-    trap 'exit 130' INT
+start_in_background() {
+    # A process group lets the runner stop the check together with its children.
+    set -m
+    (
+        set +m
+        renice -n 10 -p "$BASHPID" >/dev/null || true
+        run_check "$1"
+    ) >"$records/$1.log" 2>&1 &
+    set +m
+    logs+=("$records/$1.log")
+}
+
+finish_background() {
+    wait
+    cat /dev/null "${logs[@]}"
+    logs=()
+}
+
+# Prints the recorded results of these checks. Fails if one has failed or has not run.
+print_table() {
+    local name result wall cpu detail total=0 rows=(CHECK RESULT TIME CPU '')
+    local -A count=([passed]=0 [FAILED]=0 [skipped]=0 [pending]=0)
     for name; do
-        started=$SECONDS
-        run_check "$name"
-        count[$result]=$((count[$result] + 1))
-        rows+=("$name" "$result" "$((SECONDS - started)) s" "${detail:+  $detail}")
+        result=pending wall=0 cpu=0 detail=
+        [ ! -s "$records/$name" ] || read -r result wall cpu detail <"$records/$name"
+        [ -z "${is_resumed[$name]:-}" ] || detail="in an earlier run"
+        count[$result]=$((count[$result] + 1)) total=$((total + cpu))
+        rows+=("$name" "$result" "$wall s" "$cpu s" "${detail:+  $detail}")
     done
-    echo
-    printf '%-19s %-7s %7s%s\n' "${rows[@]}" total '' "$SECONDS s" ''
+    printf '\nResults for %s, after %s s:\n' "${records##*/}" "$SECONDS"
+    printf '%-19s %-7s %7s %7s%s\n' "${rows[@]}" total '' '' "$total s" ''
     echo "${count[passed]} passed, ${count[FAILED]} failed, ${count[skipped]} skipped"
-    [ "${count[FAILED]}" = 0 ]
+    [ "${count[pending]}" = 0 ] || echo "${count[pending]} pending; run the same command again to resume"
+    [ $((count[FAILED] + count[pending])) = 0 ]
+}
+
+# Runs every given check, even after a failure, unless it has already passed and the caller's `is_named` lacks it.
+run_checks() {
+    local name records logs=() checks=("$@") started_at=$EPOCHSECONDS
+    local -A is_resumed=()
+    records=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/checks/$(subject)")
+    mkdir -p "$records"
+    trap 'for job in $(jobs -pr); do kill -- "-$job"; done' EXIT
+    trap 'print_table "${checks[@]}" || true; exit 130' INT
+    for name; do
+        if [ -z "${is_named[$name]:-}" ] && grep -qs '^passed ' "$records/$name"; then
+            is_resumed[$name]=1
+        elif [ -n "${is_background[$name]:-}" ] && [ $# -gt 1 ]; then
+            start_in_background "$name"
+        else
+            # The full tier replaces binaries and measures time.
+            [ "${tier_of[$name]}" = gate ] || finish_background
+            run_check "$name"
+        fi
+    done
+    finish_background
+    print_table "$@"
 }
 
 # Exits with 1 if a check fails, and with 2 on a usage error.
 main() {
     local selector matches selected=() usage="usage: $0 list | [gate | full | GROUP | CHECK]..."
+    local -A is_named=()
     for selector in "${@:-full}"; do
         case $selector in
             list | --list) list_checks && exit ;;
@@ -102,6 +167,7 @@ main() {
             exit 2
         fi
         selected+=("$matches")
+        is_named[$selector]=1
     done
     mapfile -t selected < <(printf '%s\n' "${selected[@]}" | awk '!seen[$0]++')
     run_checks "${selected[@]}"

@@ -6,16 +6,28 @@ cd "$(dirname "$0")/../.."
 if [ "${1:-}" = --fake ]; then
     source ci/lib/tools.sh
     source ci/lib/runner.sh
+    cd "$SANDBOX"
     check gate good passes true
     check gate bad fails-midway eval 'false; true'
     check gate good excused skip "no database"
     check full bad skips bash -c 'source ci/lib/tools.sh; skip "no helm"; false'
     check full bad skips-two eval 'report_skip "no ext4"; report_skip "no database"'
     check full bad skips-and-fails eval 'report_skip "no database"; exit 3'
+    if [ -n "${STEPS:-}" ]; then
+        check_names=()
+        for step in a b c; do check gate steps $step source "$STEPS/$step"; done
+        background a
+    fi
     allow_skip "no database" "it is remote"
     main "${@:2}"
     exit
 fi
+
+fakes=$(mktemp -d)
+trap 'rm -rf "$fakes"' EXIT
+export CARGO_TARGET_DIR=$fakes/target SANDBOX=$fakes/repository
+mkdir -p "$SANDBOX/ci"
+cp -r ci/kill.sh ci/lib "$SANDBOX/ci"
 
 fail() {
     printf 'FAILED: %s\n' "$1" >&2
@@ -52,9 +64,44 @@ expect 1 'cannot skip in CI: no helm .*' in_ci skips
 expect 1 'cannot skip in CI: no ext4; no database .*' in_ci skips-two
 expect 1 'exit status 3; no database .*' in_ci skips-and-fails
 
+# steps A B C [SELECTOR...]: runs three checks with these commands. The first runs in the background.
+steps() {
+    echo "$1" >"$fakes/a" && echo "$2" >"$fakes/b" && echo "$3" >"$fakes/c"
+    STEPS=$fakes timeout 300 env --default-signal=INT ci/lints/runner.sh --fake "${@:4}"
+}
+commit() {
+    git -C "$SANDBOX" add --all
+    git -C "$SANDBOX" -c user.name=test -c user.email=test -c commit.gpgsign=false commit --quiet --allow-empty -m test
+}
+none_resumed() { expect 1 '0 passed, 3 failed, 0 skipped' steps false false false; }
+
+# A background check runs concurrently, and its output and failure count. Outside Git, nothing is resumed.
+mkfifo "$fakes/pipe"
+expect 1 'greeting .* a FAILED .* 2 passed, 1 failed, 0 skipped' \
+    steps "cat $fakes/pipe; false; true" "echo greeting >$fakes/pipe" true
+none_resumed
+
+# An interrupt stops the background check, and the next run repeats only what has not passed.
+git init --quiet "$SANDBOX" && commit
+expect 130 'a pending .* b passed .* c pending .* to resume' \
+    steps "flock $fakes/lock sh -c 'echo >$fakes/pipe; sleep 600'" "cat $fakes/pipe" 'kill -INT $$'
+flock --wait 300 "$fakes/lock" true || fail "a background check outlived the runner"
+expect 1 'b passed [0-9 s]+ in an earlier run c FAILED .*' steps true false false
+expect 0 '3 passed, 0 failed, 0 skipped' steps false false true
+expect 1 '2 passed, 1 failed, 0 skipped' steps false false false gate b
+
+# A pass holds for one commit, working tree and workload.
+FAULTS=1 none_resumed
+for file in ci/kill.sh untracked untracked; do
+    echo >>"$SANDBOX/$file"
+    none_resumed
+    expect 0 '3 passed, 0 failed, 0 skipped' steps true true true
+done
+commit
+none_resumed
+expect 1 'b FAILED .* the sources changed during the run .*' steps true 'touch edited' true b
+
 # Only an unreachable database excuses the advisories. This fake cargo-deny fails one subcommand.
-fakes=$(mktemp -d)
-trap 'rm -rf "$fakes"' EXIT
 cat >"$fakes/cargo-deny" <<'END'
 #!/usr/bin/env bash
 [[ " $* " != *" $FAILING "* ]]
@@ -72,5 +119,8 @@ for script in ci/*.sh ci/*/*.sh; do
         ci/lib/* | ci/all.sh | ci/etcd.sh | ci/simulation.sh | ci/trained.sh) ;;
         *) grep -q "^[^#]*$script" ci/all.sh || fail "no check in ci/all.sh runs $script" ;;
     esac
+done
+for group in $(awk '$1 == "check" { print $3 }' ci/all.sh | sort -u); do
+    grep -q "\"$group\"" .github/workflows/ci.yml || fail "no hosted job runs the group $group"
 done
 echo "the runner's tests passed"
