@@ -14,16 +14,25 @@ permissions:
   contents: read
 
 jobs:
-  all:
+  checks:
+    strategy:
+      fail-fast: false
+      matrix:
+        # A change gets the gate and semver. Otherwise, each group of `ci/all.sh list` is one job.
+        checks: >-
+          ${{ fromJSON((github.event_name == 'pull_request' || (github.event_name == 'push' && github.ref_type == 'branch'))
+          && '["gate", "semver"]'
+          || '["lints", "processes", "simulations", "compatibility", "load", "release"]') }}
     runs-on: ubuntu-latest
-    timeout-minutes: 360
+    timeout-minutes: ${{ matrix.checks == 'gate' && 60 || 240 }}
     # The checks install Debian packages, and create mount and network namespaces.
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
     env:
       DENY_ADVISORIES: must
-      IS_CHANGE: ${{ github.event_name == 'pull_request' || (github.event_name == 'push' && github.ref_type == 'branch') }}
+      # Incremental state would overflow the cache.
+      CARGO_INCREMENTAL: 0
     steps:
       - uses: actions/checkout@v4
         with:
@@ -39,13 +48,19 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: git config --global --add safe.directory "$PWD"
-      - name: gate
-        if: env.IS_CHANGE == 'true'
-        timeout-minutes: 60
-        run: .ci/run
-      - name: full tier
-        if: env.IS_CHANGE != 'true'
-        run: .ci/run full
+      # Compiled dependencies. The results in target/checks are not cached, so every job runs all its checks.
+      - uses: actions/cache@v4
+        with:
+          path: |
+            /usr/local/cargo/registry
+            /usr/local/cargo/bin/cargo-*
+            target/*
+            !target/checks
+          key: ${{ matrix.checks }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'ci/lib/tools.sh') }}
+      - if: github.event_name == 'schedule'
+        run: echo "FRESH=$(date +%s)000" >>"$GITHUB_ENV"
+      # Only these two jobs start with `cargo test`.
+      - run: ${{ (matrix.checks == 'gate' || matrix.checks == 'processes') && '.ci/run' || 'ci/all.sh' }} ${{ matrix.checks }}
 
   # The README's commands on the portable fallbacks. The other checks need Linux.
   macos:
@@ -64,16 +79,3 @@ jobs:
       - run: sudo ifconfig lo0 alias 127.0.0.2
       - run: cargo build --locked
       - run: cargo test --locked --no-fail-fast
-
-  # This check is too slow for the gate, but a parallel job does not delay it.
-  semver:
-    if: github.event_name == 'pull_request' || github.event_name == 'push'
-    runs-on: ubuntu-latest
-    timeout-minutes: 45
-    container: rust:1.95-bookworm
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0
-      - run: git config --global --add safe.directory "$PWD"
-      - run: ci/all.sh semver

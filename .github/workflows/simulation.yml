@@ -51,7 +51,7 @@ jobs:
   fresh-seeds:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-latest
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
       - run: cargo build --release --package quorate-sim
@@ -64,6 +64,11 @@ jobs:
         run: |
           first=$(($(date +%s) * 1000))
           ci/simulation.sh --seeds "$first..$((first + 200000))" --jobs "$(nproc)" --time-limit 60m
+      - name: guided search
+        if: success() || failure()
+        run: |
+          first=$(($(date +%s) * 1000))
+          ci/simulation.sh --guided --seeds "$first..$((first + 200000))" --jobs "$(nproc)" --time-limit 60m
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
