@@ -12,8 +12,7 @@ cd "$(dirname "$0")/.."
 source ci/lib/tools.sh
 
 require_etcd
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quorate-bench
-bin=${QUORATE_BIN:-${CARGO_TARGET_DIR:-target}/release}
+require_binaries quorate quorate-bench
 
 start() { # name binary client-port peer-port
     local log=$directory/$1.log deadline=$((SECONDS + 60))

@@ -3,7 +3,7 @@
 # FAULTS sets how many faults, SEED which ones. QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source ci/lib/tools.sh
 
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quorate-bench
-bin=${QUORATE_BIN:-target/release}
+require_binaries quorate quorate-bench
 "$bin/quorate-bench" kill --binary "$bin/quorate" --faults "${FAULTS:-15}" --seed "${SEED:-1}" -- --log-level warn

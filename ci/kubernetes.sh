@@ -13,8 +13,8 @@ cd "$(dirname "$0")/.."
 source ci/lib/tools.sh
 
 require_go
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quorateutl
-quorate=$(realpath "${QUORATE_BIN:-target/release}")/quorate
+require_binaries quorate quorateutl
+quorate=$bin/quorate
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 export LOGS=${LOGS:-$work/logs}

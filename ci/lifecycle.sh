@@ -13,9 +13,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source ci/lib/tools.sh
 
-[ -n "${QUORATE_BIN:-}" ] ||
-    cargo build --release --quiet --bin quorate --bin quorate-bench --bin quoratectl --bin quorateutl
-bin=${QUORATE_BIN:-target/release}
+require_binaries quorate quorate-bench quoratectl quorateutl
 options=(--server "$bin/quorate" --seed "${SEED:-1}")
 
 lifecycle() {

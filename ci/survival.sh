@@ -11,9 +11,8 @@ require_go
 require_etcd
 debian_tool strace strace
 debian_tool ss iproute2
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quorate-bench
+require_binaries quorate quorate-bench
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
-bin=${QUORATE_BIN:-$target/release}
 clients=$target/go-client
 
 (

@@ -18,8 +18,7 @@ if [ -z "${ETCD_3_4:-}${ETCD_3_5:-}" ]; then
     etcd=$(ci/etcd.sh 3.5.16 etcdutl)
     ETCD_3_5=${etcd%/*}
 fi
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quoratectl --bin quorateutl
-bin=$(realpath "${QUORATE_BIN:-target/release}")
+require_binaries quorate quoratectl quorateutl
 work=$(mktemp -d)
 declare -A pids peer_port
 trap 'stop KILL "${!pids[@]}"; rm -rf "$work"' EXIT

@@ -8,8 +8,7 @@ source ci/lib/tools.sh
 
 require_network_namespaces
 [ -n "${RELEASED:-}" ] || require_releases
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quorate-sim --bin quorate-sim-real
-bin=${QUORATE_BIN:-${CARGO_TARGET_DIR:-target}/release}
+require_binaries quorate quorate-sim quorate-sim-real
 
 upgrade_from() {
     echo "upgrade from $1"

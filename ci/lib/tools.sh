@@ -38,6 +38,20 @@ run_parts() {
     done
 }
 
+# require_binaries NAME...: sets `bin` to QUORATE_BIN, or else to a release build of these binaries. Selecting
+# packages instead would give each script other features, and so its own build of the dependencies.
+require_binaries() {
+    [ -n "${QUORATE_BIN:-}" ] || command cargo build --release --quiet "${@/#/--bin=}"
+    # shellcheck disable=SC2034 # The caller reads it.
+    bin=$(realpath "${QUORATE_BIN:-${CARGO_TARGET_DIR:-target}/release}")
+}
+
+# test_binary SOURCE CARGO_ARGUMENT...: builds tests, and prints the binary whose crate root is that file.
+test_binary() {
+    cargo test --quiet --no-run --message-format=json-render-diagnostics "${@:2}" |
+        grep -F "\"$(pwd -P)/$1\"" | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'
+}
+
 has_network_namespaces() {
     unshare --net --mount true 2>/dev/null || unshare --map-root-user --net --mount true
 }

@@ -14,8 +14,8 @@ command -v npm >/dev/null || missing+=(nodejs npm)
 python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
 [ ${#missing[@]} = 0 ] || { apt-get update -qq && apt-get install -y -qq "${missing[@]}" >/dev/null; }
 
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quorate-sim --bin quorate-sim-chaos
-QUORATE_BIN=$(realpath "${QUORATE_BIN:-target/release}")
+require_binaries quorate quorate-sim quorate-sim-chaos
+QUORATE_BIN=$bin
 export QUORATE_BIN
 programs=target/chaos-programs/bin
 work=$(mktemp -d)

@@ -5,8 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 source ci/lib/tools.sh
 
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quorate-sim --bin quorate-sim-real
-bin=${QUORATE_BIN:-target/release}
+require_binaries quorate quorate-sim quorate-sim-real
 require_network_namespaces
 "$bin/quorate-sim" run --real leader-one-way-cut heavy-loss lock-across-leaders working-member-replaced \
     --cut 5s --jobs "$(nproc)" --binary "$bin/quorate" ${ETCD:+--binary "$ETCD"}

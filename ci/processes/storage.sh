@@ -11,14 +11,11 @@ if [ "${1:-}" != --inside ]; then
     private=(unshare --mount)
     "${private[@]}" true 2>/dev/null || private+=(--user --map-root-user)
     "${private[@]}" mount -t tmpfs tmpfs /tmp 2>/dev/null || skip "no file system can be mounted here"
-    built=$(cargo test --no-run --lib --test slow_members --message-format=json)
-    executable() { # source file
-        grep -F "\"$(pwd -P)/$1\"" <<<"$built" | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'
-    }
+    unit_tests=$(test_binary server/src/lib.rs --lib)
+    member_tests=$(test_binary server/tests/members/main.rs --test slow_members)
     scratch=$(mktemp -d)
     trap 'rm -rf "$scratch"' EXIT
-    "${private[@]}" ci/processes/storage.sh --inside "$scratch" \
-        "$(executable server/src/lib.rs)" "$(executable server/tests/members/main.rs)"
+    "${private[@]}" ci/processes/storage.sh --inside "$scratch" "$unit_tests" "$member_tests"
     exit
 fi
 

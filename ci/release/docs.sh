@@ -103,9 +103,9 @@ if [ "${1:-}" = --inside ]; then
 fi
 
 source ci/lib/tools.sh
-[ -n "${QUORATE_BIN:-}" ] || command cargo build --release --quiet --bin quorate --bin quoratectl
+require_binaries quorate quoratectl
 [ -n "${SIM:-}" ] || command cargo build --release --quiet --package quorate-sim --features museum
-QUORATE_BIN=$(realpath "${QUORATE_BIN:-target/release}")
+QUORATE_BIN=$bin
 SIM=$(realpath "${SIM:-target/release/quorate-sim}")
 export QUORATE_BIN SIM
 

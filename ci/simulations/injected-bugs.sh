@@ -4,6 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-cargo test --release --quiet --package quorate-sim --features museum --test simulations -- shrink:: disaster::
-cargo test --release --quiet --package quorate-sim --features museum --lib museum::
-cargo run --release --quiet --package quorate-sim --features museum -- museum --trails "${TRAILS:-1}" --jobs "${JOBS:-$(nproc)}"
+build=(--release --quiet --package quorate-sim --features museum)
+cargo test "${build[@]}" --bins
+cargo test "${build[@]}" --lib --test simulations -- museum:: shrink:: disaster::
+cargo run "${build[@]}" -- museum --trails "${TRAILS:-1}" --jobs "${JOBS:-$(nproc)}"

@@ -6,8 +6,8 @@ cd "$(dirname "$0")/../.."
 source ci/lib/tools.sh
 
 require_go
-[ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate-sim
-sim=$(realpath "${QUORATE_BIN:-target/release}")/quorate-sim
+require_binaries quorate-sim
+sim=$bin/quorate-sim
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
