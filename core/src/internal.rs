@@ -1,7 +1,6 @@
 //! Internal: the items that only this workspace uses. They can change in any release.
 
 pub use crate::error::core_error::CoreError;
-pub use crate::interface::{InFlight, Input, MemoryPressure, Output, StopReason};
 pub use crate::migration::{MissingSpace, check_migration_space};
 pub use crate::mvcc::prefixes::{PrefixSet, PrefixSizes};
 pub use crate::mvcc::transaction::ListedTxn;
@@ -17,6 +16,11 @@ pub use crate::request::value_reads::ValueReads;
 pub use crate::space::SpaceMonitor;
 pub use crate::wal::salvage::{last_intact_index, owner_of};
 pub use crate::watch::deliver::{ReplyBudget, WatchReply};
+
+/// Everything that a node exchanges with its driver.
+pub mod interface {
+    pub use crate::interface::*;
+}
 
 /// The registry of injected bugs, and the switch that enables them.
 #[cfg(feature = "museum")]

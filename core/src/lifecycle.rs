@@ -1,8 +1,8 @@
 //! The decisions that a host makes when it starts or stops a member. The server and the simulator
 //! both call these functions, so that the simulator tests the server's policy and not a copy.
 
-use crate::boundary::Config;
 pub use crate::compat::lifecycle::*;
+use crate::interface::Config;
 use crate::node::{Node, Recovered, Status};
 use crate::repair::Cause;
 use crate::types::{Term, Time};

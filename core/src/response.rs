@@ -5,7 +5,7 @@ use quorate_proto::etcdserverpb as pb;
 use crate::checkpoint::SharedJob;
 use crate::types::{Index, MemberId};
 
-/// The response to a [`Request`](crate::boundary::Request).
+/// The response to a [`Request`](crate::interface::Request).
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
     /// The result of a put.

@@ -204,7 +204,7 @@ fn version_required_by_wal(
 #[cfg(test)]
 mod tests {
     use prost::Message as _;
-    use quorate_core::boundary::{SnapshotRecord, Write};
+    use quorate_core::internal::interface::{SnapshotRecord, Write};
     use quorate_core::wal::{Metadata, Wal};
     use quorate_core::{ClusterId, Index, MemberId, Term};
     use quorate_proto::etcdserverpb::{DowngradeVersionTestRequest, InternalRaftRequest};

@@ -1,28 +1,31 @@
-//! The released `Input` and `Output`, which cannot gain variants, and their conversions.
+//! The released form of `interface`. Its `Input` and `Output` are adapters that cannot grow.
 
 use quorate_proto::raftpb::{Entry, Message};
 
 use crate::apply::ReceivedSnapshot;
 use crate::auth::TokenChange;
-use crate::boundary::{GatheredHashes, Peer, Request, Response, Write};
 use crate::checkpoint::{Install, Job};
 use crate::corruption::Finding;
-use crate::error::RequestError;
-use crate::internal;
+use crate::error::{RequestError, core_error::CoreError};
+use crate::interface;
+pub use crate::interface::{
+    APPEND_BYTES_MAX, Config, GatheredHashes, MembersChange, Peer, Request, RequestIds, Response,
+    SnapshotRecord, Write,
+};
 use crate::types::{Index, MemberId, Revision, Ticket, WriteNumber};
 
 #[doc(hidden)]
 #[deprecated = "use `GatheredHashes`"]
 pub type Gathered = GatheredHashes;
 
-/// Declares `Input` from the variants that it shares with [`internal::Input`].
+/// Declares `Input` from the variants that it shares with [`interface::Input`].
 macro_rules! inputs {
     ($($name:ident $(($one:ident: $type:ty))? $({ $($field:ident: $types:ty),+ })?,)+) => {
         #[doc(hidden)]
         #[derive(Debug)]
         pub enum Input { $($name $(($type))? $({ $($field: $types),+ })?,)+ }
 
-        impl From<Input> for internal::Input {
+        impl From<Input> for interface::Input {
             fn from(input: Input) -> Self {
                 match input {
                     $(Input::$name $(($one))? $({ $($field),+ })? =>
@@ -34,21 +37,21 @@ macro_rules! inputs {
         impl Input {
             /// Shows `input` to a released observer.
             #[doc(hidden)] // Internal.
-            pub fn show(input: &mut internal::Input, observe: impl FnOnce(&Self)) {
-                if !matches!(input, $(internal::Input::$name { .. })|+) {
+            pub fn show(input: &mut interface::Input, observe: impl FnOnce(&Self)) {
+                if !matches!(input, $(interface::Input::$name { .. })|+) {
                     return observe(&Self::Wake);
                 }
-                let released = std::mem::replace(input, internal::Input::Wake).into();
+                let released = std::mem::replace(input, interface::Input::Wake).into();
                 observe(&released);
                 *input = released.into();
             }
         }
 
         /// Earlier releases signaled every other event with a wakeup.
-        impl From<internal::Input> for Input {
-            fn from(input: internal::Input) -> Self {
+        impl From<interface::Input> for Input {
+            fn from(input: interface::Input) -> Self {
                 match input {
-                    $(internal::Input::$name $(($one))? $({ $($field),+ })? =>
+                    $(interface::Input::$name $(($one))? $({ $($field),+ })? =>
                         Self::$name $(($one))? $({ $($field),+ })?,)+
                     _ => Self::Wake,
                 }
@@ -93,8 +96,8 @@ pub enum Output {
 
 #[rustfmt::skip]
 impl Output {
-    pub(crate) fn from_internal(output: internal::Output) -> Option<Self> {
-        use internal::Output as New;
+    pub(crate) fn from_internal(output: interface::Output) -> Option<Self> {
+        use interface::Output as New;
         Some(match output {
             New::Send { to, message } => Self::Send { to, message },
             New::SendSnapshot { to, message } => Self::SendSnapshot { to, message },
@@ -102,7 +105,7 @@ impl Output {
             New::Write(write) => Self::Write(write),
             New::ReadEntries { first, last, bytes_max } => Self::ReadEntries { first, last, bytes_max },
             New::Checkpoint(job) => Self::Checkpoint(job),
-            New::Reply { ticket, result } => Self::Reply { ticket, result: result.map_err(internal::CoreError::into_client_error) },
+            New::Reply { ticket, result } => Self::Reply { ticket, result: result.map_err(CoreError::into_client_error) },
             New::StoreAdvanced => Self::StoreAdvanced,
             New::Token(change) => Self::Token(change),
             New::GatherHashes { number, revision, peers } => Self::GatherHashes { number, revision, peers },
@@ -115,7 +118,7 @@ impl Output {
 
     /// Copies `outputs` for a released observer.
     #[doc(hidden)] // Internal.
-    pub fn copies_of(outputs: &[internal::Output]) -> Vec<Self> {
+    pub fn copies_of(outputs: &[interface::Output]) -> Vec<Self> {
         outputs.iter().cloned().filter_map(Self::from_internal).collect()
     }
 }

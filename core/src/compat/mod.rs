@@ -1,7 +1,7 @@
 //! Aliases and adapters that keep the public items of earlier releases working.
 //!
-//! Each module here is glob-imported by the public module of the same name. Code in this workspace
-//! uses only the current names. `ci/semver.sh` checks that no released name is missing.
+//! The crate root re-exports `boundary`, and each other module is glob-imported by its namesake.
+//! The workspace uses only the current names. `ci/semver.sh` checks for missing released names.
 //!
 //! Rust ignores `#[deprecated]` on a `pub use`. The aliases that remain in that form need it: a
 //! type alias cannot name a trait or a module, call a tuple constructor, or import enum variants.
@@ -23,7 +23,7 @@ pub(crate) mod apply_kv {
     #[doc(hidden)] pub use crate::apply::kv::ResponseMode as Answer;
 }
 
-pub(crate) mod boundary;
+pub mod boundary;
 
 #[rustfmt::skip]
 pub(crate) mod checkpoint {
@@ -183,7 +183,7 @@ impl crate::mvcc::View {
 
 #[rustfmt::skip]
 impl crate::node::Node {
-    #[doc(hidden)] #[deprecated = "use `without_tick_advance`"] pub fn patient(config: crate::boundary::Config, recovered: crate::node::Recovered, now: crate::types::Time) -> Self { Self::without_tick_advance(config, recovered, now) }
+    #[doc(hidden)] #[deprecated = "use `without_tick_advance`"] pub fn patient(config: crate::interface::Config, recovered: crate::node::Recovered, now: crate::types::Time) -> Self { Self::without_tick_advance(config, recovered, now) }
     #[doc(hidden)] #[deprecated = "use `campaign_on_restart`"] pub fn stand_again(&mut self) { self.campaign_on_restart() }
 }
 
@@ -200,7 +200,7 @@ impl crate::offline::Survivor {
 
 #[rustfmt::skip]
 impl<D: crate::disk::Disk> crate::replica::Replica<D> {
-    #[doc(hidden)] #[deprecated = "use `finish_batch`"] pub fn finish(&mut self, results: &mut Vec<crate::boundary::Input>) -> Result<(), crate::wal::WalError> { with_internal(results, |results| self.finish_batch(results)) }
+    #[doc(hidden)] #[deprecated = "use `finish_batch`"] pub fn finish(&mut self, results: &mut Vec<boundary::Input>) -> Result<(), crate::wal::WalError> { with_internal(results, |results| self.finish_batch(results)) }
     #[doc(hidden)] #[deprecated = "use `defer_purges`"] pub fn purge_aside(&mut self) { self.defer_purges() }
 }
 
@@ -256,7 +256,7 @@ impl crate::error::RequestError {
 
 #[rustfmt::skip]
 impl crate::node::ProposalBatcher {
-    #[doc(hidden)] #[deprecated = "use `batch`"] pub fn hold_or_release(&mut self, now: crate::types::Time, in_flight: usize, inputs: &mut Vec<crate::boundary::Input>) { with_internal(inputs, |inputs| self.batch(now, in_flight, inputs)) }
+    #[doc(hidden)] #[deprecated = "use `batch`"] pub fn hold_or_release(&mut self, now: crate::types::Time, in_flight: usize, inputs: &mut Vec<boundary::Input>) { with_internal(inputs, |inputs| self.batch(now, in_flight, inputs)) }
 }
 
 #[rustfmt::skip]
@@ -283,8 +283,8 @@ pub(crate) fn open_error(failure: crate::internal::OpenFailure) -> crate::replic
 }
 
 fn with_internal<T>(
-    inputs: &mut Vec<crate::boundary::Input>,
-    call: impl FnOnce(&mut Vec<crate::internal::Input>) -> T,
+    inputs: &mut Vec<boundary::Input>,
+    call: impl FnOnce(&mut Vec<crate::interface::Input>) -> T,
 ) -> T {
     let mut converted = inputs.drain(..).map(Into::into).collect();
     let result = call(&mut converted);

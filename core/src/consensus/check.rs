@@ -4,8 +4,7 @@
 use quorate_proto::raftpb::HardState;
 
 use super::Consensus;
-use crate::config::Config;
-use crate::interface::InFlight;
+use crate::interface::{Config, InFlight};
 use crate::types::{Index, MemberId};
 use crate::wal::log::EntryIndex;
 

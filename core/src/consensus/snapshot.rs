@@ -14,9 +14,8 @@ use quorate_proto::raftpb;
 use raft::eraftpb;
 
 use super::{Consensus, convert};
-use crate::boundary::{SnapshotRecord, Write};
 use crate::checkpoint::Install;
-use crate::interface::InFlight;
+use crate::interface::{InFlight, SnapshotRecord, Write};
 use crate::types::{Index, MemberId, WriteNumber};
 
 /// A snapshot that raft-rs has accepted. The node has not yet requested the WAL write that records

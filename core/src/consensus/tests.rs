@@ -6,8 +6,7 @@ use quorate_proto::raftpb::{ConfState, Entry, Message, MessageType};
 use raft::ProgressState;
 
 use super::*;
-use crate::boundary::RequestIds;
-use crate::interface::InFlight;
+use crate::interface::{InFlight, RequestIds};
 use crate::types::{ClusterId, Time, WriteNumber};
 
 /// Creates member 1 of a three-member cluster. Its log starts with `entries` entries, all durable

@@ -4,8 +4,10 @@ use quorate_proto::raftpb;
 
 #[cfg(doc)]
 use super::Output;
+use super::Request;
 use crate::apply::ReceivedSnapshot;
-use crate::boundary::{GatheredHashes, Request};
+use crate::corruption::{MemberHash, PeerHash};
+use crate::error::RequestError;
 use crate::policy::space::DiskSpace;
 use crate::repair::{FileDamage, RejoinRequest, ValueCopy, ValueId};
 use crate::types::{Index, MemberId, Ticket, WriteNumber};
@@ -114,6 +116,17 @@ pub enum Input {
         /// URLs. Only a leader needs it.
         is_at_address: bool,
     },
+}
+
+/// The `HashKV` results that were collected from this member and its peers for a corruption check.
+#[derive(Clone, Debug, PartialEq)]
+pub struct GatheredHashes {
+    /// The sequence number of the `Output::GatherHashes` request.
+    pub number: u64,
+    /// This member's hash, or `None` if the request was only for the peers' hashes.
+    pub own: Option<Result<MemberHash, RequestError>>,
+    /// One response for each peer that was queried.
+    pub peers: Vec<PeerHash>,
 }
 
 /// How close a member is to its memory limit.

@@ -7,12 +7,23 @@
 //! for a WAL write once that write and all earlier writes are on disk.
 //!
 //! The enums are exhaustive on purpose, so that a new output fails to compile until both drivers
-//! handle it.
+//! handle it. They can grow because drivers import this module as `internal::interface`, which is
+//! exempt from the compatibility promise. The types that `compat` re-exports are released.
 
+mod config;
 mod in_flight;
 mod input;
 mod output;
+mod request;
 
+pub use config::{APPEND_BYTES_MAX, Config};
 pub use in_flight::InFlight;
-pub use input::{Input, MemoryPressure};
+pub use input::{GatheredHashes, Input, MemoryPressure};
 pub use output::{Applied, Output, REMOVED, StopReason};
+pub use request::Request;
+
+// Lower layers use these payloads too, and must not depend on this module.
+pub use crate::member::{MembersChange, Peer};
+pub use crate::request_ids::RequestIds;
+pub use crate::response::Response;
+pub use crate::wal::append::{SnapshotRecord, Write};

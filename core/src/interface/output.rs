@@ -6,9 +6,9 @@ use quorate_proto::raftpb;
 
 #[cfg(doc)]
 use super::Input;
+use super::{Peer, Response, Write};
 use crate::apply::ApplyError;
 use crate::auth::TokenChange;
-use crate::boundary::{Peer, Response, Write};
 use crate::checkpoint::{Install, Job};
 use crate::corruption::Finding;
 use crate::error::core_error::CoreError;

@@ -9,8 +9,7 @@
 use std::time::Duration;
 
 use super::Status;
-use crate::boundary::Request;
-use crate::interface::Input;
+use crate::interface::{Input, Request};
 use crate::types::Time;
 
 /// New proposals are held back for batching only while at least this many earlier proposals are in

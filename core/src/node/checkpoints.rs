@@ -7,11 +7,9 @@ use std::time::Duration;
 use super::context::Context;
 use super::purges::Purges;
 use crate::apply::{Reconciliation, State};
-use crate::boundary::{Response, SnapshotRecord};
 use crate::checkpoint::SharedJob;
 use crate::error::RequestError;
-use crate::interface::InFlight;
-use crate::interface::Output;
+use crate::interface::{InFlight, Output, Response, SnapshotRecord};
 use crate::repair::{DamagedData, FileDamage};
 use crate::types::{Index, Ticket, Time};
 

@@ -1,4 +1,4 @@
-//! The methods of `Node` that predate `internal::Input` and `internal::Output`. Code in this
+//! The methods of `Node` that predate `interface::Input` and `interface::Output`. Code in this
 //! workspace uses none of them.
 
 use super::phases::{self, Observer};

@@ -11,11 +11,10 @@ use super::proposals::Proposals;
 use super::reads::Reads;
 use super::recover::Recovered;
 use crate::apply::State;
-use crate::boundary::{Config, RequestIds, Response};
 use crate::consensus::{Consensus, Proposal};
 use crate::error::RequestError;
 use crate::error::core_error::CoreError;
-use crate::interface::Output;
+use crate::interface::{Config, Output, RequestIds, Response};
 use crate::types::{Index, MemberId, Term, Ticket, Time};
 
 /// The data that the node passes to each of its components: the Raft instance, the replicated

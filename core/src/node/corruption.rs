@@ -23,13 +23,11 @@ use quorate_proto::etcdserverpb as pb;
 use super::agreement::Agreement;
 use super::context::Context;
 use super::reads::ReadPurpose;
-use crate::boundary::GatheredHashes;
 use crate::corruption::{
     CompactionAgreement, Finding, InitialHash, MemberHash, PeerHash, PeerHashError,
     compare_compaction, compare_with_leader, find_divergence,
 };
-use crate::interface::InFlight;
-use crate::interface::{Output, StopReason};
+use crate::interface::{GatheredHashes, InFlight, Output, StopReason};
 use crate::mvcc::HashKv;
 use crate::types::{MemberId, Revision, Term, Ticket, Time};
 

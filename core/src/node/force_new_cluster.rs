@@ -17,7 +17,7 @@ use quorate_proto::raftpb::{Entry, HardState};
 
 use super::{RecoverError, Recovered};
 use crate::apply::reconcile::conf_change as change_in;
-use crate::boundary::{MembersChange, SnapshotRecord, Write};
+use crate::interface::{MembersChange, SnapshotRecord, Write};
 use crate::member::{Membership, conf_change, is_removal_of};
 use crate::types::{MemberId, Term};
 

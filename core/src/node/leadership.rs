@@ -3,8 +3,8 @@
 
 use super::context::Context;
 use super::nanos;
-use crate::boundary::Response;
 use crate::error::RequestError;
+use crate::interface::Response;
 use crate::types::{MemberId, Ticket, Time};
 
 /// A member that is the only voter does not start an election while more than this many committed

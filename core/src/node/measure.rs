@@ -9,8 +9,7 @@ use std::time::Duration;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::apply;
-use crate::boundary::Response;
-use crate::interface::Applied;
+use crate::interface::{Applied, Response};
 use crate::mvcc;
 
 /// The number of buckets in [`Counts::lease_ttls`], not counting the final overflow bucket. Each

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::context::Context;
-use crate::boundary::MembersChange;
 use crate::consensus::Proposal;
 use crate::error::RequestError;
+use crate::interface::MembersChange;
 use crate::member::{self, quorum, url::Url};
 use crate::types::{Index, MemberId, Ticket, Time};
 

@@ -5,7 +5,7 @@
 use super::context::Context;
 use super::membership::Reconfiguration;
 use crate::availability::Condition;
-use crate::boundary::{Config, MembersChange};
+use crate::interface::{Config, MembersChange};
 use crate::policy::health::HealthMonitor;
 use crate::policy::{Decision, MemberSample, Policies, PolicyMonitor, Step};
 use crate::types::{Index, MemberId};

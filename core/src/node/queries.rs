@@ -16,8 +16,8 @@ use quorate_proto::etcdserverpb as pb;
 use super::context::Context;
 use super::membership::Reconfiguration;
 use super::reads::ReadPurpose;
-use crate::boundary::{MembersChange, Response};
 use crate::error::RequestError;
+use crate::interface::{MembersChange, Response};
 use crate::types::{LeaseId, MemberId, Ticket};
 
 /// A request that is served once this member has applied every entry that was committed when the

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::nanos;
-use crate::boundary::{Config, RequestIds};
 use crate::consensus::Consensus;
+use crate::interface::{Config, RequestIds};
 use crate::museum::failpoint;
 use crate::types::{Index, Term, Ticket, Time};
 

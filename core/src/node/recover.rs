@@ -145,7 +145,7 @@ impl Recovered {
     /// ones. Earlier IDs include those in the member's log, and those of requests that were in
     /// flight when the member stopped.
     ///
-    /// [`RequestIds::new`]: crate::boundary::RequestIds::new
+    /// [`RequestIds::new`]: crate::interface::RequestIds::new
     pub fn request_ids_begin_ms(&self, member: MemberId, unix_ms: u64, entropy: u64) -> u64 {
         self.log.request_ids_begin_ms(member, unix_ms, entropy)
     }

@@ -10,9 +10,9 @@ use quorate_proto::membershippb;
 use super::context::Context;
 use super::versions::cluster_version;
 use crate::apply::v2;
-use crate::boundary::Response;
 use crate::checkpoint::MemberRecord;
 use crate::consensus::Proposal;
+use crate::interface::Response;
 use crate::sizes::Size;
 use crate::types::{Revision, Ticket, Time};
 

@@ -29,11 +29,11 @@ use quorate_proto::raftpb::{ConfState, HardState};
 use sha1::{Digest as _, Sha1};
 
 use crate::apply::{self, ApplyError, Reconciliation, RecoverError};
-use crate::boundary::{SnapshotRecord, Write};
 use crate::checkpoint::bolt::{Bucket, Database, Item, Writer};
 use crate::checkpoint::{self, Contents, DATABASE, DIRECTORY, DatabaseError, Loaded, MemberRecord};
 use crate::compat::open_error;
 use crate::disk::{Disk, DiskError, DiskFile, remove_on_error};
+use crate::interface::{SnapshotRecord, Write};
 use crate::member::bootstrap_change;
 use crate::mvcc::{self, Row};
 use crate::replica::{self, OpenError};

@@ -39,7 +39,7 @@ pub enum ValueCopy {
     Unavailable,
 }
 
-/// A value that the driver must request; see [`crate::internal::Output::FetchValue`].
+/// A value that the driver must request; see [`crate::interface::Output::FetchValue`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ValueQuery {

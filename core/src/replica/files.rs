@@ -2,9 +2,9 @@
 //! and notices deleted files.
 
 use super::{Replica, Work};
-use crate::boundary::Write;
 use crate::checkpoint::{self, Contents, DATABASE, DIRECTORY, snap};
 use crate::disk::{Disk, DiskError, DiskFile as _, remove_on_error, write_synced};
+use crate::interface::Write;
 use crate::repair::{DamagedData, FileDamage};
 use crate::wal::{self, SegmentRequest, WalError};
 

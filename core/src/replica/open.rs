@@ -6,9 +6,9 @@
 use super::pairing::pair;
 use super::{Replica, preflight};
 use crate::apply::{self, State};
-use crate::boundary::SnapshotRecord;
 use crate::checkpoint::{self, DATABASE, DIRECTORY, DatabaseError, SnapshotRecoveryError};
 use crate::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile as _};
+use crate::interface::SnapshotRecord;
 use crate::lease;
 use crate::node::{LogContents, MissingEntries, RecoverError, Recovered};
 use crate::repair::Cause;

@@ -14,9 +14,9 @@ use super::open::{OpenError, OpenFailure, read_file, take_log};
 use super::pairing::pair;
 use crate::apply::reconcile::{BaseSnapshot, Reconciled, UnverifiedMembership, reconcile};
 use crate::apply::{RecoverError, entry};
-use crate::boundary::SnapshotRecord;
 use crate::checkpoint::{self, Contents, DATABASE, DIRECTORY, DatabaseError, snap};
 use crate::disk::{Disk, DiskError};
+use crate::interface::SnapshotRecord;
 use crate::types::Index;
 use crate::wal;
 

@@ -3,8 +3,8 @@
 use quorate_proto::raftpb::{Entry, HardState};
 
 use super::*;
-use crate::boundary::Write;
 use crate::checkpoint::write_checkpoint;
+use crate::interface::Write;
 use crate::repair::DamagedData;
 use crate::testing::{TestDisk, contents};
 use crate::types::{ClusterId, Index, MemberId};

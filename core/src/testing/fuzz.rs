@@ -11,9 +11,9 @@ use quorate_proto::walpb::Record;
 use quorate_proto::{etcdserverpb, raftpb};
 
 use super::TestDisk;
-use crate::boundary::Write;
 use crate::checkpoint::bolt::{Bucket, Database, Item, MemoryFile, fix_meta_checksums};
 use crate::checkpoint::{DatabaseError, load, write_database};
+use crate::interface::Write;
 use crate::wal::{Options, WalError, recover};
 
 /// A fuzz target that recovers a WAL from arbitrary segment files. If recovery succeeds, the WAL

@@ -38,6 +38,7 @@
 //! lose it in a power failure. Recovery therefore rewrites and syncs everything from the last CRC
 //! record on before it returns.
 
+pub(crate) mod append;
 mod chain;
 mod closed;
 mod error;

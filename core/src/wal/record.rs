@@ -27,9 +27,9 @@ use prost::encoding::encode_varint;
 use quorate_proto::raftpb::{Entry, EntryType, HardState};
 use quorate_proto::walpb;
 
+use super::append::SnapshotRecord;
 use super::error::{Damage, WalError};
 use super::frame::{self, LENGTH_BYTES};
-use crate::boundary::SnapshotRecord;
 use crate::museum::failpoint;
 
 /// The maximum length of a protobuf varint.

@@ -8,6 +8,7 @@ use prost::Message;
 use quorate_proto::etcdserverpb;
 use quorate_proto::raftpb::{Entry, HardState};
 
+use super::append::SnapshotRecord;
 use super::error::{Damage, WalError};
 use super::frame::{self, ZEROS};
 use super::record::{Encoder, Mismatch};
@@ -16,7 +17,6 @@ use super::segment::{self, Segment};
 use super::space::{Spare, SyncCount, is_temporary, next_segment_bytes};
 use super::write::Wal;
 use super::{Metadata, Options};
-use crate::boundary::SnapshotRecord;
 use crate::disk::{Disk, DiskErrorKind, DiskFile, remove_on_error, write_synced};
 use crate::types::{ClusterId, Index, MemberId, Term};
 

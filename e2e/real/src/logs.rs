@@ -119,7 +119,7 @@ fn length_without_zeros(mut bytes: &[u8]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::boundary::Write;
+    use quorate_core::internal::interface::Write;
     use quorate_core::types::{ClusterId, MemberId, WriteNumber};
     use quorate_core::wal::{Metadata, Wal};
     use quorate_proto::raftpb::HardState;

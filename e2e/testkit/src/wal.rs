@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_core::boundary::Write;
 use quorate_core::disk::Disk;
+use quorate_core::internal::interface::Write;
 use quorate_core::types::WriteNumber;
 use quorate_core::wal;
 use quorate_proto::raftpb::{Entry, HardState};

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue};
-use quorate_core::boundary::Peer;
+use quorate_core::internal::interface::Peer;
 use quorate_core::{LeaseId, MemberId};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;

@@ -10,7 +10,7 @@
 //! Dropping a comparison can hide a violation, but cannot cause a false report. A separate checker,
 //! which reads the Raft log, still verifies the comparison.
 
-use quorate_core::boundary::Response;
+use quorate_core::internal::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_sim::check::history::{operation, read, with_read_response, with_response};

@@ -86,7 +86,7 @@ pub(crate) mod workload {
 
 #[rustfmt::skip]
 impl crate::member_log::MemberLog {
-    #[doc(hidden)] pub fn note(&mut self, write: &quorate_core::boundary::Write) { self.record_write(write) }
+    #[doc(hidden)] pub fn note(&mut self, write: &quorate_core::internal::interface::Write) { self.record_write(write) }
     #[doc(hidden)] pub fn of_log(entries: impl IntoIterator<Item = quorate_proto::raftpb::Entry>) -> Self { Self::from_entries(entries) }
 }
 
@@ -102,7 +102,7 @@ impl crate::workload::RequestMix {
 
 #[rustfmt::skip]
 impl crate::history::CallResponse {
-    #[doc(hidden)] pub fn response(self) -> Option<quorate_core::boundary::Response> { self.into_applied_response() }
+    #[doc(hidden)] pub fn response(self) -> Option<quorate_core::internal::interface::Response> { self.into_applied_response() }
 }
 
 #[rustfmt::skip]

@@ -1,7 +1,7 @@
 //! The client history: every request and response, with its invocation and completion time.
 
 pub use crate::compat::history::*;
-use quorate_core::boundary::Response;
+use quorate_core::internal::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::v3lockpb;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 pub use crate::compat::member_log::*;
-use quorate_core::boundary::Write;
+use quorate_core::internal::interface::Write;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Entry;
 use quorate_sim::internal::{Checked, DiagnosedViolation, Symptom};

@@ -66,7 +66,7 @@ fn recover(disk: SimDisk, segment_bytes: u64, promises: &Promises) -> Result<(),
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::boundary::Write;
+    use quorate_core::internal::interface::Write;
     use quorate_core::replica::Work;
     use quorate_core::types::{ClusterId, MemberId, WriteNumber};
     use quorate_proto::raftpb::{Entry, HardState};

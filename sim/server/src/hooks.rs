@@ -5,8 +5,7 @@ use std::collections::btree_map::Entry;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_core::boundary::Write;
-use quorate_core::internal::{Input, Output};
+use quorate_core::internal::interface::{Input, Output, Write};
 use quorate_core::node::{LogContents, Status};
 use quorate_core::types::MemberId;
 use quorate_net::rt::simulated::{End, Events, Observed};

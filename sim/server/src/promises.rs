@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_core::boundary::Write;
+use quorate_core::internal::interface::Write;
 use quorate_core::node::LogContents;
 use quorate_core::types::WriteNumber;
 

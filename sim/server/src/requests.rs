@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_core::availability::Extension;
-use quorate_core::boundary;
+use quorate_core::internal::interface;
 use quorate_net::client::ClientError;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::{Entry, Message, MessageType};
@@ -38,11 +38,11 @@ impl RequestTracker {
         &mut self,
         machine: usize,
         now: Duration,
-        request: &boundary::Request,
+        request: &interface::Request,
     ) {
         match request {
-            boundary::Request::Propose(data) => _ = self.origins.insert(data.clone(), machine),
-            boundary::Request::LeaseRenew(id) => self.renewals.entry(id.0).or_default().push(now),
+            interface::Request::Propose(data) => _ = self.origins.insert(data.clone(), machine),
+            interface::Request::LeaseRenew(id) => self.renewals.entry(id.0).or_default().push(now),
             _ => {}
         }
     }
@@ -131,7 +131,7 @@ mod tests {
             outcome: Outcome::Answered(CallResponse::KeepAlive(5)),
         };
         for (at, holds) in [(9, false), (15, true)] {
-            let renewal = boundary::Request::LeaseRenew(LeaseId(7));
+            let renewal = interface::Request::LeaseRenew(LeaseId(7));
             tracker.on_request(0, Duration::from_nanos(at), &renewal);
             assert_eq!(
                 tracker.check(&call, Duration::ZERO).unwrap().1.is_ok(),

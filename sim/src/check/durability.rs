@@ -176,7 +176,7 @@ pub fn check_power_loss(
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::boundary::Write;
+    use quorate_core::internal::interface::Write;
     use quorate_core::types::{ClusterId, Index};
 
     use super::*;

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::boundary::Write;
+use quorate_core::internal::interface::Write;
 use quorate_core::mvcc::Store;
 use quorate_core::types::{LeaseId, MemberId, WriteNumber};
 use quorate_proto::etcdserverpb::InternalRaftRequest as Request;

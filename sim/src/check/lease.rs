@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_core::boundary::Response;
+use quorate_core::internal::interface::Response;
 use quorate_core::mvcc::View;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::boundary::Response;
 use quorate_core::internal::CoreError;
+use quorate_core::internal::interface::Response;
 use quorate_core::mvcc::View;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;

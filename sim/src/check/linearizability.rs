@@ -1,8 +1,8 @@
 //! White-box linearizability checker. It can see the committed Raft log, which defines the order of
 //! operations, so it does not have to search for a valid order.
 
-use quorate_core::boundary::Response;
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 

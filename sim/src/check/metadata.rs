@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use quorate_core::boundary::Response;
+use quorate_core::internal::interface::Response;
 use quorate_core::node::Status;
 use quorate_core::types::MemberId;
 use quorate_proto::leasepb::Lease;

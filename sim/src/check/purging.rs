@@ -4,7 +4,7 @@
 //! purged from the WAL, and must contain only applied entries. The WAL must never refer to a
 //! checkpoint that is not on disk.
 
-use quorate_core::boundary::Write;
+use quorate_core::internal::interface::Write;
 use quorate_core::types::MemberId;
 
 use super::outcome::Checked;
@@ -148,7 +148,7 @@ fn check_covered(
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::boundary::SnapshotRecord;
+    use quorate_core::internal::interface::SnapshotRecord;
     use quorate_core::types::{Index, Term};
     use quorate_proto::raftpb::ConfState;
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::boundary::Response;
+use quorate_core::internal::interface::Response;
 use quorate_core::lease;
 use quorate_core::mvcc::View;
 use quorate_core::offline::Replay;

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_core::boundary::Write;
+use quorate_core::internal::interface::Write;
 use quorate_core::types::WriteNumber;
 use quorate_proto::raftpb::{Entry, HardState};
 

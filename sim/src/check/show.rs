@@ -11,8 +11,8 @@
 
 use std::fmt::{Debug, Display};
 
-use quorate_core::boundary::Response;
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::Response;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;

@@ -1,8 +1,8 @@
 //! Reference model of etcd's `--strict-reconfig-check`. A membership change is rejected if the
 //! started members, or the connected members, would not form a quorum after it.
 
-use quorate_core::boundary::MembersChange;
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::MembersChange;
 use quorate_core::types::MemberId;
 
 use super::{Facts, Violation, show};

@@ -4,7 +4,7 @@
 use std::ops::RangeInclusive;
 
 use quorate_core::auth::TokenChange;
-use quorate_core::boundary::Response;
+use quorate_core::internal::interface::Response;
 use quorate_core::types::MemberId;
 
 use super::ledger::Ledger;

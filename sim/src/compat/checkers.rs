@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_core::boundary::{Response, Write};
+use quorate_core::internal::interface::{Response, Write};
 use quorate_core::mvcc::{HashKv, View};
 use quorate_core::{error::RequestError, types::MemberId};
 use quorate_proto::etcdserverpb as pb;

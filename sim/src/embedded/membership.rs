@@ -1,9 +1,9 @@
 //! Membership changes in a simulated cluster: methods of `Cluster` that add machines or shut them
 //! down for good, and methods of `Client` that add, promote and remove members.
 
-use quorate_core::boundary::{MembersChange, Response};
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::{MembersChange, Response};
 
 use super::Cluster;
 use super::client::{Client, Error};

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::APPEND_BYTES_MAX;
+use quorate_core::internal::interface::APPEND_BYTES_MAX;
 use quorate_core::policy::Policies;
 
 use super::sampler::{Choice, Sampler};

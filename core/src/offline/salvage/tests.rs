@@ -6,8 +6,8 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::{ConfState, HardState};
 
 use super::*;
-use crate::boundary::{SnapshotRecord, Write};
 use crate::checkpoint::{DATABASE, DIRECTORY};
+use crate::interface::{SnapshotRecord, Write};
 use crate::testing::TestDisk;
 use crate::types::{ClusterId, Index, MemberId, Term};
 use crate::wal::{Metadata, Wal};

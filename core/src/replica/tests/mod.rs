@@ -7,9 +7,9 @@ use quorate_proto::raftpb::{ConfState, Entry, HardState};
 
 use super::*;
 use crate::apply;
-use crate::boundary::SnapshotRecord;
 use crate::checkpoint::{DATABASE, DIRECTORY, SnapshotFileWriter, load, write_checkpoint};
 use crate::disk::DiskFile as _;
+use crate::interface::SnapshotRecord;
 use crate::lease;
 use crate::replica::open::OpenFailure;
 use crate::testing::{Loss, Random, TestDisk, contents};

@@ -14,8 +14,8 @@ use quorate_proto::raftpb::{ConfState, Entry, HardState};
 use super::frame::{self, ParsedFrame};
 use super::record::{self, Mismatch, RecordBody};
 use super::{Damage, Metadata, Options, Recovered, Wal, WalError, recover};
-use crate::boundary::{SnapshotRecord, Write};
 use crate::disk::{Disk, DiskFile};
+use crate::interface::{SnapshotRecord, Write};
 use crate::testing::{Random, TestDisk};
 use crate::types::{ClusterId, Index, MemberId, Term, WriteNumber};
 

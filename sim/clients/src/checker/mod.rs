@@ -20,8 +20,8 @@
 use std::collections::BTreeMap;
 
 use prost::Message as _;
-use quorate_core::boundary::Response;
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::{Entry, EntryType};
 use quorate_sim::check::Facts;

@@ -15,7 +15,7 @@ mod themes;
 
 use std::time::Duration;
 
-use quorate_core::boundary::APPEND_BYTES_MAX;
+use quorate_core::internal::interface::APPEND_BYTES_MAX;
 use quorate_core::policy::Policies;
 
 use crate::case::load::Load;

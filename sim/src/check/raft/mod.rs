@@ -5,7 +5,7 @@ mod position;
 
 use std::collections::BTreeMap;
 
-use quorate_core::boundary::Write;
+use quorate_core::internal::interface::Write;
 use quorate_core::types::{MemberId, WriteNumber};
 use quorate_proto::raftpb::{Entry, HardState, Message, MessageType};
 

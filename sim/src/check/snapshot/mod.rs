@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use quorate_core::boundary::Response;
 use quorate_core::checkpoint::{self, Contents, DatabaseError, Loaded};
+use quorate_core::internal::interface::Response;
 use quorate_core::mvcc::{Row, Store};
 use quorate_core::types::MemberId;
 

@@ -5,8 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::Request;
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, Request};
 use quorate_core::types::Time;
 
 use super::NodeStep;

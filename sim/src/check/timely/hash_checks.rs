@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use quorate_core::corruption::PeerHash;
-use quorate_core::internal::{Input, Output};
+use quorate_core::internal::interface::{Input, Output};
 use quorate_core::mvcc::HashKv;
 use quorate_core::types::{Revision, Time};
 

@@ -18,7 +18,7 @@ pub(crate) mod purges;
 mod tests;
 pub(crate) mod watches;
 
-use quorate_core::internal::Output;
+use quorate_core::internal::interface::Output;
 use quorate_core::types::{MemberId, Time};
 
 use super::raft::Position;

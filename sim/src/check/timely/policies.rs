@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::availability::Extension;
-use quorate_core::boundary::Request;
-use quorate_core::internal::{Input, Output};
+use quorate_core::internal::interface::{Input, Output, Request};
 use quorate_core::policy::{Policies, Step};
 use quorate_core::types::{MemberId, Time};
 use quorate_proto::raftpb::{EntryType, MessageType};

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::internal::{Input, Output};
+use quorate_core::internal::interface::{Input, Output};
 use quorate_core::repair::{DamagedData, FileDamage};
 use quorate_core::types::{MemberId, Time};
 

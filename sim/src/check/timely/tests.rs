@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::{GatheredHashes, SnapshotRecord, Write};
-use quorate_core::internal::{Input, Output};
+use quorate_core::internal::interface::{GatheredHashes, Input, Output, SnapshotRecord, Write};
 use quorate_core::policy::{Policies, Step};
 use quorate_core::types::{Index, Term, Time};
 use quorate_proto::etcdserverpb as pb;

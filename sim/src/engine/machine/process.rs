@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Deref, DerefMut, Range};
 use std::time::Duration;
 
-use quorate_core::boundary::{RequestIds, Response};
 use quorate_core::checkpoint::Job;
 use quorate_core::disk::Disk;
 use quorate_core::error::RequestError;
-use quorate_core::internal::InFlight;
-use quorate_core::internal::{Input, Output, StopReason};
+use quorate_core::internal::interface::{
+    InFlight, Input, Output, RequestIds, Response, StopReason,
+};
 use quorate_core::lease;
 use quorate_core::node::{Node, ProposalBatcher};
 use quorate_core::replica::{Replica, Work};

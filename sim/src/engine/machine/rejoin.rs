@@ -1,10 +1,10 @@
 //! The startup of a member that runs with `--auto-rejoin`. A member without usable data runs a
 //! [`Joiner`] in place of a node, and the host carries its requests.
 
-use quorate_core::boundary::Config;
 use quorate_core::checkpoint::{self, DATABASE, MemberRecord};
 use quorate_core::disk::{Disk as _, DiskError};
 use quorate_core::internal::OpenFailure;
+use quorate_core::internal::interface::Config;
 use quorate_core::lifecycle::may_delete_old_files;
 use quorate_core::rejoin::{self, Joiner, Journal, Step};
 use quorate_core::repair::{Cause, PeerState};

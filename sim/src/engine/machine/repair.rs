@@ -3,8 +3,8 @@
 //! The scrubber runs during node steps. It therefore adds no events and consumes no random values,
 //! and a run without damage is the same with or without it.
 
-use quorate_core::internal::InFlight;
-use quorate_core::internal::{CoreError, Input};
+use quorate_core::internal::CoreError;
+use quorate_core::internal::interface::{InFlight, Input};
 use quorate_core::node::Node;
 use quorate_core::repair::{FileDamage, ValueCopy, ValueId, ValueQuery};
 use quorate_core::scrub::Scrubber;

@@ -1,8 +1,7 @@
 //! The requests that a member's own background tasks make, such as its backup writer.
 
-use quorate_core::boundary::{Request, Response};
 use quorate_core::error::RequestError;
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, Request, Response};
 use quorate_core::replica::Work;
 use quorate_core::types::{Index, Ticket};
 use quorate_proto::raftpb::Entry;

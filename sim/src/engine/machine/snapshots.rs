@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quorate_core::checkpoint::SnapshotFileWriter;
 use quorate_core::disk::DiskError;
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::Input;
 use quorate_core::node::RecoverError;
 use quorate_core::replica;
 use quorate_core::types::{Index, MemberId};

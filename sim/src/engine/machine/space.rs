@@ -3,7 +3,8 @@
 //! The disk is measured during node steps, so measuring adds no events and consumes no random
 //! values.
 
-use quorate_core::internal::{DiskSpace, Input, MemoryPressure, SpaceMonitor};
+use quorate_core::internal::interface::{Input, MemoryPressure};
+use quorate_core::internal::{DiskSpace, SpaceMonitor};
 use quorate_core::node::Node;
 use quorate_core::replica::Work;
 use quorate_core::types::Time;

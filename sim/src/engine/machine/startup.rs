@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use quorate_core::boundary::{Config, RequestIds, Write};
 use quorate_core::checkpoint::{self, MemberRecord};
-use quorate_core::internal::InFlight;
 use quorate_core::internal::OpenFailure;
+use quorate_core::internal::interface::{Config, InFlight, RequestIds, Write};
 use quorate_core::lease;
 use quorate_core::lifecycle::start_node;
 use quorate_core::node::{LogContents, Recovered};

@@ -3,9 +3,9 @@
 //! A *node step* mirrors one iteration of the server's consensus thread. The host calls
 //! [`Machine::step`], then [`Machine::execute`] for each output, then [`Machine::finish_step`].
 
-use quorate_core::boundary::{Peer, Response};
 use quorate_core::corruption::Finding;
-use quorate_core::internal::{CoreError, Input, Output, StopReason};
+use quorate_core::internal::CoreError;
+use quorate_core::internal::interface::{Input, Output, Peer, Response, StopReason};
 use quorate_core::node::{ETCD_VERSION, Node, ProposalBatcher};
 use quorate_core::repair::PeerState;
 use quorate_core::replica::Work;

@@ -6,7 +6,8 @@
 
 use quorate_core::checkpoint::Job;
 use quorate_core::disk::Disk as _;
-use quorate_core::internal::{Input, run_repairing_checkpoint};
+use quorate_core::internal::interface::Input;
+use quorate_core::internal::run_repairing_checkpoint;
 use quorate_core::mvcc::View;
 use quorate_core::repair::ValueId;
 use quorate_core::replica::Work;

@@ -1,7 +1,7 @@
 //! Drives the core's adaptive availability: reports dead peers as the transport would, delays
 //! forwarded proposals, and counts the members' adaptive actions.
 
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::Input;
 use quorate_core::policy::Decision;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::Request;
+use quorate_core::internal::interface::Request;
 use quorate_core::types::{MemberId, Ticket, Time};
 
 use super::Context;

@@ -1,6 +1,6 @@
 //! Cancels the writes of clients that give up, and checks that no member proposes them again.
 
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::Input;
 use quorate_core::types::{MemberId, Ticket};
 use quorate_proto::raftpb::{Message, MessageType};
 

@@ -3,8 +3,7 @@
 //! Starting or ending a process affects clients, watchers and checkers alike, and a request passes
 //! through all of them, so no component does either by itself.
 
-use quorate_core::boundary::Request;
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, Request};
 use quorate_core::repair::Cause;
 use quorate_core::types::MemberId;
 

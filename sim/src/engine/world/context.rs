@@ -1,6 +1,6 @@
 //! The parts of a run that all components share.
 
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::Input;
 use quorate_core::types::{MemberId, Time};
 
 use super::checks::Checkers;

@@ -10,12 +10,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::boundary::GatheredHashes;
 use quorate_core::corruption::{
     MemberHash, PeerHash, PeerHashError, compare_at_start, find_divergence,
 };
 use quorate_core::error::RequestError;
-use quorate_core::internal::{CoreError, Input};
+use quorate_core::internal::CoreError;
+use quorate_core::internal::interface::{GatheredHashes, Input};
 use quorate_core::mvcc::View;
 use quorate_core::types::{MemberId, Revision};
 

@@ -4,9 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_core::boundary::MembersChange;
 use quorate_core::error::RequestError;
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, MembersChange};
 use quorate_core::node::Node;
 use quorate_core::types::{MemberId, Time};
 

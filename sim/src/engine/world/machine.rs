@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use quorate_core::auth::Identity;
 use quorate_core::availability::Availability;
-use quorate_core::boundary::{MembersChange, Request};
 use quorate_core::error::RequestError;
-use quorate_core::internal::{Input, Output, SpaceStatus};
+use quorate_core::internal::SpaceStatus;
+use quorate_core::internal::interface::{Input, MembersChange, Output, Request};
 use quorate_core::node::Node;
 use quorate_core::repair::is_rejoining_voter;
 use quorate_core::types::{Index, MemberId, Revision, Ticket, Time};

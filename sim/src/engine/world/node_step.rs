@@ -3,7 +3,7 @@
 
 use quorate_core::availability::Extension;
 use quorate_core::checkpoint::DATABASE;
-use quorate_core::internal::{Input, Output, StopReason};
+use quorate_core::internal::interface::{Input, Output, StopReason};
 use quorate_core::policy::Step;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;

@@ -5,7 +5,7 @@
 //! - The [`Record`] is a structured history for reports and the debugger. It exists only if
 //!   recording is enabled.
 
-use quorate_core::boundary::Write;
+use quorate_core::internal::interface::Write;
 use quorate_core::types::{MemberId, Ticket};
 use quorate_proto::raftpb::Message;
 

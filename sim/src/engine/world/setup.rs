@@ -2,8 +2,8 @@
 
 use std::num::NonZeroUsize;
 
-use quorate_core::boundary::{Config, RequestIds};
 use quorate_core::checkpoint::MemberRecord;
+use quorate_core::internal::interface::{Config, RequestIds};
 use quorate_core::member::cluster_id;
 use quorate_core::mvcc::Store;
 use quorate_core::offline::RestorePlan;

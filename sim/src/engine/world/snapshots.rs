@@ -17,7 +17,7 @@ use quorate_core::checkpoint::{
     self, CheckpointError, Contents, DATABASE, SharedJob, StreamHeader,
 };
 use quorate_core::disk::Disk as _;
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::Input;
 use quorate_core::replica::Work;
 use quorate_core::types::{Index, MemberId, Revision, Term};
 use quorate_proto::raftpb::Message;

@@ -4,8 +4,7 @@
 use std::error::Error;
 
 use prost::Message as _;
-use quorate_core::boundary::{Peer, Request};
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, Peer, Request};
 use quorate_core::node::{ETCD_VERSION, Node, Status};
 use quorate_core::types::Ticket;
 use quorate_proto::etcdserverpb as pb;

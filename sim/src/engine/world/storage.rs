@@ -2,7 +2,7 @@
 
 use quorate_core::checkpoint;
 use quorate_core::disk::DiskErrorKind;
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::Input;
 use quorate_core::types::MemberId;
 use quorate_core::wal::{SegmentRequest, WalError};
 

@@ -4,8 +4,8 @@
 
 use prost::Message as _;
 use quorate_core::availability::Extension;
-use quorate_core::boundary::{Response, Write};
 use quorate_core::corruption::Finding;
+use quorate_core::internal::interface::{Response, Write};
 use quorate_core::mvcc::HashKv;
 use quorate_core::types::{MemberId, Ticket};
 use quorate_proto::etcdserverpb as pb;

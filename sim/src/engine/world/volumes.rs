@@ -4,7 +4,8 @@
 //! `small-disks`, the workload fills the volumes, and the operator must free space. The sizes come
 //! from the documented limits, and never from the node's own plan.
 
-use quorate_core::internal::{MemoryPressure, Shortage};
+use quorate_core::internal::Shortage;
+use quorate_core::internal::interface::MemoryPressure;
 use quorate_core::mvcc::Store;
 use quorate_core::types::MemberId;
 

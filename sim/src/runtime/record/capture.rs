@@ -1,7 +1,7 @@
 //! Converts Raft messages, WAL writes and store contents to their recorded form, for the debugger
 //! and for failure reports. All simulators share these helpers.
 
-use quorate_core::boundary;
+use quorate_core::internal::interface;
 use quorate_core::node::Node;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb::{RangeRequest, WatchResponse};
@@ -86,7 +86,7 @@ impl Record {
 
     /// Records that a member queued a WAL write. Also stores a description of each Raft entry that
     /// appears for the first time in this write.
-    pub(crate) fn record_write(&mut self, write: &boundary::Write, event: Event) {
+    pub(crate) fn record_write(&mut self, write: &interface::Write, event: Event) {
         let recorded = Write {
             number: write.number.0,
             entries: Entries::from_entries(&write.entries),

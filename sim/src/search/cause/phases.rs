@@ -8,7 +8,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use quorate_core::error::RequestError;
-use quorate_core::internal::{CoreError, Output, PhaseStart};
+use quorate_core::internal::interface::Output;
+use quorate_core::internal::{CoreError, PhaseStart};
 use quorate_core::node::{Node, Phase};
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Entry, EntryType};

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
-use quorate_core::boundary::Response;
 use quorate_core::checkpoint::Contents;
+use quorate_core::internal::interface::Response;
 use quorate_core::node::Node;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;

@@ -9,8 +9,8 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::raftpb::Entry;
 
 use super::*;
-use crate::boundary::Write;
 use crate::checkpoint::{DATABASE, Job};
+use crate::interface::Write;
 use crate::mvcc::{Row, Store};
 use crate::testing::{Random, TestDisk, contents};
 use crate::types::{ClusterId, Index, LeaseId, MemberId, Revision};

@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 use std::task::{Poll, Waker};
 
-use quorate_core::boundary::Response;
 use quorate_core::error::RequestError;
 use quorate_core::internal::CoreError;
+use quorate_core::internal::interface::Response;
 use quorate_core::types::MemberId;
 use quorate_core::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;

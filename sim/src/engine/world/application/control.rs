@@ -1,7 +1,6 @@
 //! The actions that an application's test takes on the machines and the network.
 
-use quorate_core::boundary::Peer;
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, Peer};
 use quorate_core::types::MemberId;
 
 use crate::engine::world::World;

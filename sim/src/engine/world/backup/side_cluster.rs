@@ -1,6 +1,6 @@
 //! The machines of a clone: a second cluster that writes to the same object store.
 
-use quorate_core::boundary::{Config, Request};
+use quorate_core::internal::interface::{Config, Request};
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 

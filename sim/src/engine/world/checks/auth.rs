@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_core::auth::Identity;
-use quorate_core::internal::Output;
+use quorate_core::internal::interface::Output;
 
 use super::Checkers;
 use crate::check::outcome::{Checked, Diagnose};

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasherDefault;
 
-use quorate_core::boundary::Response;
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::Response;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
 

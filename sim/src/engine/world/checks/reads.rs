@@ -5,8 +5,8 @@
 //! independently of the server code. They can therefore detect a bug in which the server code
 //! treats a linearizable read as serializable.
 
-use quorate_core::boundary::Response;
 use quorate_core::internal::CoreError;
+use quorate_core::internal::interface::Response;
 
 use super::Checkers;
 use crate::check::linearizability::{self, Reading, may_be_stale};

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::{MembersChange, Response};
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::{MembersChange, Response};
 use quorate_core::types::{MemberId, Ticket, Time};
 use quorate_proto::etcdserverpb as pb;
 

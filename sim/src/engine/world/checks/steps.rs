@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::internal::Output;
+use quorate_core::internal::interface::Output;
 use quorate_core::mvcc::View;
 use quorate_core::types::{MemberId, Revision, Time};
 use quorate_proto::{decode, etcdserverpb as pb};

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::boundary::{Request, Response};
-use quorate_core::internal::{Input, Output};
+use quorate_core::internal::interface::{Input, Output, Request, Response};
 use quorate_core::policy::{Decision, Policies};
 use quorate_core::types::{MemberId, Time};
 use quorate_core::watch::StreamId;

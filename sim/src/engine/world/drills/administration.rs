@@ -4,9 +4,9 @@
 //! Each change is validated as in the server's services, and must survive a restart.
 
 use quorate_core::auth::Identity;
-use quorate_core::boundary::{MembersChange, Request, Response};
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::{MembersChange, Request, Response};
 use quorate_core::member::version::{check_downgrade, downgrade_target, major_minor};
 use quorate_core::node::{ETCD_VERSION, Status};
 use quorate_core::offline;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::Request;
 use quorate_core::checkpoint::DIRECTORY;
 use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::internal::PurgeDelay;
+use quorate_core::internal::interface::Request;
 
 use super::administration::succeed;
 use super::tampering::NO_FAULTS;

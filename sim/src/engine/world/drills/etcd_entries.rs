@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_core::apply::entry;
-use quorate_core::boundary::{Request, Write};
+use quorate_core::internal::interface::{Request, Write};
 use quorate_core::types::Term;
 use quorate_core::wal;
 use quorate_proto::etcdserverpb as pb;

@@ -1,8 +1,8 @@
 //! Gives a member the files that other versions of etcd leave behind or send as a snapshot.
 
-use quorate_core::boundary::{Request, SnapshotRecord, Write};
 use quorate_core::checkpoint::{self, Contents, DIRECTORY, SnapshotFileWriter, snap};
 use quorate_core::disk::Disk as _;
+use quorate_core::internal::interface::{Request, SnapshotRecord, Write};
 use quorate_core::replica;
 use quorate_core::types::Term;
 use quorate_proto::raftpb::{ConfState, Entry, HardState, Message, Snapshot};

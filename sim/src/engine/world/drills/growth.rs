@@ -1,8 +1,8 @@
 //! Restores a backup as a cluster of one member, and adds a second member to it. The new cluster's
 //! Raft log lacks the restored data, so the new member must get that data from a snapshot.
 
-use quorate_core::boundary::{MembersChange, Request};
 use quorate_core::checkpoint::MemberRecord;
+use quorate_core::internal::interface::{MembersChange, Request};
 use quorate_core::offline::{Backup, RestorePlan};
 use quorate_core::types::MemberId;
 

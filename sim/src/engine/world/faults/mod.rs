@@ -14,7 +14,7 @@ mod triggers;
 mod unplanned;
 
 use quorate_core::checkpoint::{self, DATABASE, Loaded};
-use quorate_core::internal::{Input, MemoryPressure};
+use quorate_core::internal::interface::{Input, MemoryPressure};
 use quorate_core::types::MemberId;
 
 use super::event::Event;

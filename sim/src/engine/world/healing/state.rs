@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::boundary::Response;
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::Response;
 use quorate_core::types::{MemberId, Revision, Ticket};
 
 use crate::check::show;

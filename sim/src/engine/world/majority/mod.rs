@@ -10,7 +10,7 @@ mod single_fault;
 
 use std::collections::BTreeMap;
 
-use quorate_core::boundary::{MembersChange, Request};
+use quorate_core::internal::interface::{MembersChange, Request};
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
 

@@ -7,8 +7,8 @@
 //! Machines follow the committed membership, whether the operator or a leader's policy changed it.
 //! A new member starts soon after it is added. A removed member keeps running for a random time.
 
-use quorate_core::boundary::MembersChange;
 use quorate_core::checkpoint::MemberRecord;
+use quorate_core::internal::interface::MembersChange;
 use quorate_core::member::member_id;
 use quorate_core::types::MemberId;
 

@@ -1,8 +1,8 @@
 //! Checks the data that a recovery reads from a member's disk, and the cluster that it creates.
 
-use quorate_core::boundary::Config;
 use quorate_core::checkpoint::{self, DATABASE, MemberRecord, SharedJob};
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::Config;
 use quorate_core::member::{cluster_id, member_id};
 use quorate_core::offline::{OfflineError, RestorePlan, Survivor};
 use quorate_core::replica::{self, Opened};

@@ -1,6 +1,6 @@
 //! Carries a joiner's requests and their responses over the simulated links.
 
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::Input;
 use quorate_core::repair::{PeerState, RejoinRequest};
 use quorate_core::types::{MemberId, Ticket};
 

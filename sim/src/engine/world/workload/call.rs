@@ -4,8 +4,8 @@ use std::fmt;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::boundary::{MembersChange, Response};
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::{MembersChange, Response};
 use quorate_core::request::is_serializable;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;

@@ -12,9 +12,9 @@
 //! `Granting` whenever it finds that its lease or its key is gone.
 
 use bytes::Bytes;
-use quorate_core::boundary::Response;
 #[cfg(feature = "museum")]
 use quorate_core::internal::bugs::{Bug, strikes};
+use quorate_core::internal::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};

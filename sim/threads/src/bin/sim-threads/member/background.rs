@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use quorate_core::checkpoint::{self, DATABASE, Job};
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::Input;
 use quorate_core::mvcc::View;
 use quorate_core::replica::{self, CacheBudget, Offloader};
 use quorate_core::testing::{Random, TestDisk};

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::boundary::{APPEND_BYTES_MAX, Config, Request, RequestIds};
 use quorate_core::checkpoint::{Job, MemberRecord, SnapshotFileWriter};
-use quorate_core::internal::{Input, Output};
+use quorate_core::internal::interface::{
+    APPEND_BYTES_MAX, Config, Input, Output, Request, RequestIds,
+};
 use quorate_core::node::{Node, Recovered};
 use quorate_core::replica::{self, Opened, Replica, Work};
 use quorate_core::testing::TestDisk;
