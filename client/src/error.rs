@@ -2,13 +2,9 @@
 
 use std::str::Utf8Error;
 
+use quorate_proto::internal::errors;
 use tonic::{Code, Status};
 
-/// A learner's rejection. Its status code differs between etcd versions.
-pub(crate) const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
-/// The status code of this rejection also varies.
-pub(crate) const OVERLOADED: &str = "etcdserver: too many requests";
-pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// The text of the [`Error::LeaseKeepAliveError`] for a missing lease, as in `etcd-client`.
 pub(crate) const NO_LEASE_TO_RENEW: &str = "lease not found";
 
@@ -101,9 +97,10 @@ impl Error {
         match self {
             Self::OutcomeUnknown(cause) => cause.is_transient(),
             Self::Unreachable { .. } | Self::Timeout => true,
-            Self::GRpcStatus(status) if status.message() == OVERLOADED => true,
+            Self::GRpcStatus(status) if status.message() == errors::TOO_MANY_REQUESTS => true,
             Self::GRpcStatus(status) => {
-                status.code() == Code::Unavailable && status.message() != NOT_FOR_LEARNER
+                status.code() == Code::Unavailable
+                    && status.message() != errors::NOT_SUPPORTED_FOR_LEARNER
             }
             _ => false,
         }
@@ -111,12 +108,12 @@ impl Error {
 
     /// Returns whether the requested revision has been compacted.
     pub fn is_compacted(&self) -> bool {
-        matches!(self, Self::GRpcStatus(status) if status.message() == COMPACTED)
+        matches!(self, Self::GRpcStatus(status) if status.message() == errors::COMPACTED)
     }
 
     /// Returns whether the requested revision does not exist yet.
     pub fn is_future_revision(&self) -> bool {
-        self.has_message("etcdserver: mvcc: required revision is a future revision")
+        self.has_message(errors::FUTURE_REV)
     }
 
     /// Returns whether a lease has expired, was revoked or never existed.
@@ -124,7 +121,7 @@ impl Error {
         match self {
             Self::SessionLost(Loss::LeaseGone) => true,
             Self::LeaseKeepAliveError(reason) => reason == NO_LEASE_TO_RENEW,
-            _ => self.has_message("etcdserver: requested lease not found"),
+            _ => self.has_message(errors::LEASE_NOT_FOUND),
         }
     }
 
@@ -133,40 +130,40 @@ impl Error {
     /// Most calls wait for a leader, and fail with [`Error::Timeout`] if none is elected. Use
     /// [`Self::is_transient`] to decide whether to retry.
     pub fn is_no_leader(&self) -> bool {
-        self.has_message("etcdserver: no leader")
+        self.has_message(errors::NO_LEADER)
     }
 
     /// Returns whether [`Client::leader`](crate::Client::leader) found no candidate.
     pub fn is_no_election_leader(&self) -> bool {
-        self.has_message("election: no leader")
+        self.has_message(errors::ELECTION_NO_LEADER)
     }
 
     /// Returns whether the caller of [`Client::proclaim`](crate::Client::proclaim) does not lead
     /// the election.
     pub fn is_not_election_leader(&self) -> bool {
-        self.has_message("election: not leader")
+        self.has_message(errors::ELECTION_NOT_LEADER)
     }
 
     /// Returns whether a quota or the member's memory is exhausted, or a NOSPACE alarm is active.
     ///
     /// etcd can apply a write and then report this error, so the outcome is unknown.
     pub fn is_no_space(&self) -> bool {
-        self.has_message("etcdserver: mvcc: database space exceeded")
+        self.has_message(errors::NO_SPACE)
     }
 
     /// Returns whether the member rejected the request to shed load. Retry after a delay.
     pub fn is_overloaded(&self) -> bool {
-        self.has_message(OVERLOADED)
+        self.has_message(errors::TOO_MANY_REQUESTS)
     }
 
     /// Returns whether the user's roles do not allow the request.
     pub fn is_permission_denied(&self) -> bool {
-        self.has_message("etcdserver: permission denied")
+        self.has_message(errors::PERMISSION_DENIED)
     }
 
     /// Returns whether a login failed because the user name or the password is wrong.
     pub fn is_auth_failed(&self) -> bool {
-        self.has_message("etcdserver: authentication failed, invalid user ID or password")
+        self.has_message(errors::AUTH_FAILED)
     }
 
     /// Returns the gRPC status code that describes the cause.

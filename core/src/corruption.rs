@@ -10,6 +10,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use quorate_proto::internal::errors;
+
 pub use crate::compat::corruption::*;
 use crate::member::quorum;
 use crate::mvcc::HashKv;
@@ -41,9 +43,9 @@ pub enum PeerHashError {
 impl fmt::Display for PeerHashError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Compacted => "etcdserver: mvcc: required revision has been compacted",
-            Self::FutureRevision => "etcdserver: mvcc: required revision is a future revision",
-            Self::OtherCluster => "etcdserver: cluster ID mismatch",
+            Self::Compacted => errors::COMPACTED,
+            Self::FutureRevision => errors::FUTURE_REV,
+            Self::OtherCluster => errors::CLUSTER_ID_MISMATCH,
             Self::NoAnswer(reason) => reason,
         })
     }
@@ -151,7 +153,7 @@ impl fmt::Display for FindingKind {
             Self::Refused(PeerHashError::Compacted) => {
                 f.write_str("cannot fetch hash from remote peer; local member is behind")
             }
-            Self::Refused(PeerHashError::OtherCluster) => f.write_str("cluster ID mismatch"),
+            Self::Refused(PeerHashError::OtherCluster) => f.write_str(errors::PEER_CLUSTER_ID_MISMATCH),
             Self::Refused(PeerHashError::NoAnswer(_)) => f.write_str("failed hash kv request"),
             Self::OwnHashChanged { .. } => f.write_str("found hash mismatch"),
             Self::AheadOfLeader { .. } => {

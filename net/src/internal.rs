@@ -1,5 +1,6 @@
 //! Internal: items for the other crates of this workspace. They can change in any release.
 
+pub use quorate_core::RequestError;
 pub use quorate_core::internal::{migration_bytes_min, owner_of, volume_bytes_min};
 
 pub use crate::rt::runtime::{bind_tcp, shutdown_write};

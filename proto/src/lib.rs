@@ -46,6 +46,13 @@ pub use read::decode;
 #[cfg_attr(doc, doc(hidden))]
 pub use write::encode_entry;
 
+/// Internal: the items that only this workspace uses. They can change in any release.
+#[doc(hidden)] // Internal.
+pub mod internal {
+    #[rustfmt::skip]
+    pub mod errors;
+}
+
 /// The etcd version that Quorate reports to clients, peers and tools.
 pub const ETCD_VERSION: &str = "3.7.4";
 

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use quorate_client::Error;
 use quorate_net::client::ClientError;
+use quorate_proto::internal::errors;
 use tonic::Code;
 
 use crate::json::Json;
@@ -148,7 +149,7 @@ pub(crate) fn describe_error(error: &ClientError) -> String {
         ClientError::Status(status) if status.code() == Code::DeadlineExceeded => {
             "context deadline exceeded".to_string()
         }
-        ClientError::Status(status) if status.message().starts_with("etcdserver: ") => {
+        ClientError::Status(status) if status.message().starts_with(errors::PREFIX) => {
             status.message().to_string()
         }
         ClientError::Status(status) => format!(

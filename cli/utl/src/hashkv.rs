@@ -5,6 +5,7 @@ use quorate_core::checkpoint;
 use quorate_core::mvcc::{HashKv, Store};
 use quorate_core::types::Revision;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
+use quorate_proto::internal::errors;
 
 use crate::failure::Failure;
 use crate::files;
@@ -49,9 +50,8 @@ pub(crate) fn hash_database(database: Bytes, revision: Revision) -> Result<HashK
     while store.is_compacting() {
         store.compact_step(usize::MAX);
     }
-    store.view().compute_hash_kv(revision).map_err(|error| {
-        let text = error.to_string();
-        let reason = text.strip_prefix("etcdserver: ").unwrap_or(&text);
-        Failure::general(reason)
-    })
+    store
+        .view()
+        .compute_hash_kv(revision)
+        .map_err(|error| Failure::general(errors::without_prefix(&error.to_string())))
 }

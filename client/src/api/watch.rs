@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use futures_util::{Stream, StreamExt as _};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::internal::errors;
 use tokio::sync::mpsc;
 
 use super::key_range::KeyRange;
@@ -19,7 +20,6 @@ use crate::raw::{Watches, with_deadline};
 const QUEUED_MAX: usize = 8;
 /// The watch ID of a response that is not addressed to one watch.
 const NO_WATCH_ID: i64 = -1;
-const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
 impl Client {
     /// Watches a key or a range. Returns once the member has created the watch, so the stream
@@ -245,7 +245,7 @@ impl Driver {
         } else if self.indexes.contains_key(&id) {
             return self.pending.push_back(pb::WatchResponse {
                 created: true,
-                cancel_reason: DUPLICATE_ID.to_owned(),
+                cancel_reason: errors::DUPLICATE_WATCH_ID.to_owned(),
                 ..self.canceled(NO_WATCH_ID)
             });
         }

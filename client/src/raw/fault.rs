@@ -2,11 +2,12 @@
 
 use std::error::Error as _;
 
+use quorate_proto::internal::errors;
 use tonic::{Code, Status};
 
 use super::login::is_token_error;
 use super::policy::Fault;
-use crate::error::{Error, NOT_FOR_LEARNER, OVERLOADED};
+use crate::error::Error;
 use crate::transport::Endpoint;
 
 /// Maps every transport error to `Unavailable`, as Go's gRPC client does. tonic reports some
@@ -35,10 +36,15 @@ impl Error {
         match self {
             Self::Unreachable { .. } => Fault::Unreachable,
             Self::Tls { .. } => Fault::Tls,
-            Self::GRpcStatus(status) if status.message() == NOT_FOR_LEARNER => Fault::Learner,
+            // The codes of these rejections differ between etcd versions.
+            Self::GRpcStatus(status) if status.message() == errors::NOT_SUPPORTED_FOR_LEARNER => {
+                Fault::Learner
+            }
             Self::GRpcStatus(status) if is_token_error(status.message()) => Fault::Token,
             // An immediate retry would only add to the load.
-            Self::GRpcStatus(status) if status.message() == OVERLOADED => Fault::Permanent,
+            Self::GRpcStatus(status) if status.message() == errors::TOO_MANY_REQUESTS => {
+                Fault::Permanent
+            }
             _ if self.is_transient() => Fault::Unavailable,
             _ => Fault::Permanent,
         }
@@ -74,7 +80,10 @@ fn is_rejection(status: &Status) -> bool {
         | Code::NotFound
         | Code::FailedPrecondition
         | Code::PermissionDenied
-        | Code::OutOfRange => message.starts_with("etcdserver: "),
-        _ => matches!(message, OVERLOADED | "election: not leader"),
+        | Code::OutOfRange => message.starts_with(errors::PREFIX),
+        _ => matches!(
+            message,
+            errors::TOO_MANY_REQUESTS | errors::ELECTION_NOT_LEADER
+        ),
     }
 }

@@ -6,11 +6,8 @@
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::internal::errors;
 use tonic::Status;
-
-use crate::error::COMPACTED;
-
-const FUTURE_REVISION: &str = "etcdserver: mvcc: required revision is a future revision";
 
 /// The cluster that a watch follows, and the highest revision that it has reported.
 #[derive(Clone, Copy, Debug, Default)]
@@ -52,9 +49,9 @@ impl History {
             Ok(read) => Ok(read
                 .header
                 .is_some_and(|it| it.cluster_id != self.cluster_id)),
-            Err(status) if status.message() == FUTURE_REVISION => Ok(true),
+            Err(status) if status.message() == errors::FUTURE_REV => Ok(true),
             // The member cancels the watch itself, as a restore with `--mark-compacted` intends.
-            Err(status) if status.message() == COMPACTED => Ok(false),
+            Err(status) if status.message() == errors::COMPACTED => Ok(false),
             Err(status) => Err(status),
         }
     }

@@ -7,6 +7,7 @@
 use std::fmt;
 
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::internal::errors;
 use tokio::time::Instant;
 use tonic::Request;
 use tonic::metadata::AsciiMetadataValue;
@@ -16,15 +17,12 @@ use super::rpc::{Rpc as _, decode, encode, with_timeout_header};
 use super::{Client, MemberChannel, with_deadline};
 use crate::error::{Error, Result};
 
-/// etcd's error message when authentication is disabled.
-const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
-
 /// The etcd errors that logging in again for a new token may fix. etcd returns "user name is empty"
 /// for a call without a token.
 const TOKEN_ERRORS: [&str; 3] = [
-    "etcdserver: invalid auth token",
-    "etcdserver: revision of auth store is old",
-    "etcdserver: user name is empty",
+    errors::INVALID_AUTH_TOKEN,
+    errors::AUTH_OLD_REVISION,
+    errors::USER_EMPTY,
 ];
 
 /// Credentials for a cluster with authentication enabled.
@@ -84,7 +82,7 @@ impl Client {
         let mut policy = self.policy(CallKind::Idempotent, deadline);
         let token = match self.execute(&mut policy, deadline, authenticate).await {
             Ok(response) => Some(decode::<pb::AuthenticateResponse>(response)?.token),
-            Err((error, _)) if error.to_string() == AUTH_NOT_ENABLED => None,
+            Err((error, _)) if error.to_string() == errors::AUTH_NOT_ENABLED => None,
             Err((error, _)) => return Err(error),
         };
         self.set_token(token.as_deref())

@@ -9,6 +9,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::internal::errors;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 use tokio::time::{Instant, timeout};
@@ -95,7 +96,7 @@ impl Pool {
     /// so that an election causes no burst of handshakes. A lone endpoint is always dialed again,
     /// because it may be a load balancer.
     pub(super) fn avoid_after(&self, index: usize, error: &Error) {
-        if self.slots.len() == 1 || !error.to_string().starts_with("etcdserver: ") {
+        if self.slots.len() == 1 || !error.to_string().starts_with(errors::PREFIX) {
             return self.avoid(index);
         }
         *lock(&self.slots[index].healthy_at) = None;

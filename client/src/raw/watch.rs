@@ -23,6 +23,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::poll_fn;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::internal::errors;
 use quorate_proto::mvccpb::Event;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -39,8 +40,6 @@ const PATH: &str = "/etcdserverpb.Watch/Watch";
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// The watch ID that marks a progress response as addressed to all watchers on the stream.
 const BROADCAST_WATCH_ID: i64 = -1;
-/// etcd's error message for a member without a leader.
-const NO_LEADER: &str = "etcdserver: no leader";
 
 /// A set of watchers multiplexed over one watch stream.
 #[derive(Debug)]
@@ -292,7 +291,7 @@ impl Watches {
     }
 
     fn retries_open_after(&self, error: &Error) -> bool {
-        error.is_recoverable() && (self.waits_for_leader || error.to_string() != NO_LEADER)
+        error.is_recoverable() && (self.waits_for_leader || error.to_string() != errors::NO_LEADER)
     }
 
     fn reset_stream(&mut self) {

@@ -13,17 +13,13 @@ use bytes::Bytes;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::authpb::{Permission, Role, User, UserAddOptions};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::internal::errors;
 
 use super::rules::has_role;
 use super::{Auth, ROOT, Rules, TokenChange, ranges};
 use crate::error::RequestError;
 use crate::response::Response;
 use crate::types::Index;
-
-/// etcd's error text when a client tries to log in as a user who has no password. etcd also returns
-/// this text when a request contains a password hash that is not valid base64.
-const NO_PASSWORD_USER: &str =
-    "auth: authentication failed, password was given for no password user";
 
 /// Standard base64, except that it ignores unused bits in the last character, as Go does.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -409,7 +405,8 @@ fn decode_password_hash(base64: &str) -> Result<Bytes, RequestError> {
     BASE64
         .decode(chars)
         .map(Bytes::from)
-        .map_err(|_| RequestError::Other(NO_PASSWORD_USER.into()))
+        // etcd reports a malformed hash with this unrelated text.
+        .map_err(|_| RequestError::Other(errors::NO_PASSWORD_USER.into()))
 }
 
 /// Returns the permissions that `RoleGet` reports. The `root` role always reports read-write access

@@ -1,6 +1,8 @@
 //! Tracks leader changes and handles leadership transfers. This module also lets a restarted member
 //! campaign without waiting for its first election timeout.
 
+use quorate_proto::internal::errors;
+
 use super::context::Context;
 use super::nanos;
 use crate::error::RequestError;
@@ -87,7 +89,7 @@ impl Leadership {
             if leader == Some(target) {
                 cx.reply(ticket, Ok(Response::LeaderTransferred(target)));
             } else if deadline <= cx.now {
-                let text = "etcdserver: request timed out, leader transfer took too long";
+                let text = errors::TIMEOUT_LEADER_TRANSFER;
                 cx.reply(ticket, Err(RequestError::Other(text.into())));
             } else {
                 self.transfers.push((ticket, target, deadline));

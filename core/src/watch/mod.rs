@@ -47,6 +47,7 @@ use std::time::Duration;
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::internal::errors;
 
 use crate::error::RequestError;
 use crate::museum::failpoint;
@@ -91,10 +92,6 @@ const ADVANCE_ROWS_MAX: Size =
 /// of a watch stream ([`Hub::next_reply`]). At this limit, the call returns so that other work can
 /// run.
 const PULL_ROWS_MAX: Size = Size::new("watch pull rows", if SMALL_SIZES { 3 } else { 2048 });
-
-const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
-const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
-const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
 /// Identifies a watch stream within one watch server ([`Hub`]). IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -243,7 +240,7 @@ impl Hub {
             return;
         }
         if request.start_revision < 0 {
-            return self.reject(id, COMPACTED, view);
+            return self.reject(id, errors::COMPACTED, view);
         }
         let (code, message) = (error.code(), error.message());
         let reason = format!("rpc error: code = {code:?} desc = {message}");
@@ -398,14 +395,14 @@ impl Hub {
 
     fn create(&mut self, now: Time, id: StreamId, request: &pb::WatchCreateRequest, view: &View) {
         if request.start_revision < 0 {
-            return self.reject(id, COMPACTED, view);
+            return self.reject(id, errors::COMPACTED, view);
         }
         let Some(keys) = KeyRange::parse(&request.key, &request.range_end) else {
-            return self.reject(id, EMPTY_RANGE, view);
+            return self.reject(id, errors::EMPTY_WATCH_RANGE, view);
         };
         let stream = self.stream_mut(id);
         let Some(watch_id) = stream.allocate_id(request.watch_id) else {
-            return self.reject(id, DUPLICATE_ID, view);
+            return self.reject(id, errors::DUPLICATE_WATCH_ID, view);
         };
         if self.index.is_empty() {
             // No existing watcher is synced (caught up with the store), and only synced watchers

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_proto::internal::errors;
 use tonic::Status;
 
 /// The timeout for waits in tests. Its only purpose is to end a test that would otherwise hang. A
@@ -18,10 +19,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// The error that a membership change returns until the peer connections have been up for five
 /// seconds.
-pub const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
+pub const UNHEALTHY: &str = errors::UNHEALTHY;
 /// The error that promoting a learner returns until the learner has caught up with the leader.
-pub const NOT_IN_SYNC: &str =
-    "etcdserver: can only promote a learner member which is in sync with leader";
+pub const NOT_IN_SYNC: &str = errors::LEARNER_NOT_READY;
 
 /// Polls `attempt` until it returns a value. Panics with `description` after [`TIMEOUT`].
 pub async fn wait_for<T>(description: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
@@ -49,7 +49,7 @@ pub async fn until_accepted<T>(
     request: impl AsyncFn() -> Result<T, Status>,
 ) -> T {
     // A newly promoted member may still consider itself a learner, so retry that error too.
-    let retryable = [transient_error, "etcdserver: rpc not supported for learner"];
+    let retryable = [transient_error, errors::NOT_SUPPORTED_FOR_LEARNER];
     let check = |error: &Status| assert!(retryable.contains(&error.message()), "{error:?}");
     let description = format!("the error {transient_error:?} stops");
     wait_for(&description, async || {

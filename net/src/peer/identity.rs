@@ -11,6 +11,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use quorate_core::{ClusterId, MemberId};
+use quorate_proto::internal::errors;
 
 /// The etcd version that this member reports. Peers reject versions that are too old for them.
 pub const SERVER_VERSION: &str = quorate_proto::ETCD_VERSION;
@@ -56,7 +57,7 @@ pub enum Refusal {
     #[error("incompatible version")]
     IncompatibleVersion,
     /// The peer belongs to another cluster.
-    #[error("cluster ID mismatch")]
+    #[error("{}", errors::PEER_CLUSTER_ID_MISMATCH)]
     ClusterIdMismatch,
 }
 

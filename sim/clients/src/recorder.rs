@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use quorate_net::client::{Client, ClientError, Config, Endpoint, User};
+use quorate_proto::internal::errors;
 use quorate_sim::random::{Purpose, Stream};
 
 pub use crate::compat::recorder::*;
@@ -157,10 +158,10 @@ impl HistoryRecorder {
 /// Returns whether this server error guarantees that the request had no effect and never will.
 fn is_definite_failure(message: &str) -> bool {
     [
-        "etcdserver: mvcc: required revision has been compacted",
-        "etcdserver: mvcc: required revision is a future revision",
-        "etcdserver: requested lease not found",
-        "etcdserver: lease already exists",
+        errors::COMPACTED,
+        errors::FUTURE_REV,
+        errors::LEASE_NOT_FOUND,
+        errors::LEASE_EXIST,
     ]
     .contains(&message)
 }

@@ -6,6 +6,7 @@ use clap::Subcommand;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::internal::errors;
 
 use super::HiddenArgs;
 use crate::failure::Failure;
@@ -82,15 +83,15 @@ async fn enable(client: &Client) -> Result<(), ClientError> {
     loop {
         match client.auth_enable(pb::AuthEnableRequest {}).await {
             Ok(_) => return Ok(()),
-            Err(ClientError::Status(status))
-                if status.message() == "etcdserver: root user does not have root role" => {}
+            Err(ClientError::Status(status)) if status.message() == errors::ROOT_ROLE_NOT_EXIST => {
+            }
             Err(error) => return Err(error),
         }
         let name = ROOT.to_string();
         match client.role_add(pb::AuthRoleAddRequest { name }).await {
             // Ignore the error that the role already exists. An earlier `auth enable` command might
             // have been interrupted after it created the role, but before it granted the role.
-            Err(error) if error.to_string() != "etcdserver: role name already exists" => {
+            Err(error) if error.to_string() != errors::ROLE_ALREADY_EXIST => {
                 return Err(error);
             }
             _ => {}
@@ -106,9 +107,9 @@ async fn enable(client: &Client) -> Result<(), ClientError> {
 /// `AuthStatus` request only when authentication is enabled, so a rejection counts as `true`.
 async fn is_enabled(client: &Client) -> Result<bool, ClientError> {
     const REJECTIONS: [&str; 3] = [
-        "etcdserver: user name is empty",
-        "etcdserver: user name not found",
-        "etcdserver: permission denied",
+        errors::USER_EMPTY,
+        errors::USER_NOT_FOUND,
+        errors::PERMISSION_DENIED,
     ];
     match client.auth_status(pb::AuthStatusRequest {}).await {
         Ok(status) => Ok(status.enabled),
@@ -127,7 +128,7 @@ async fn set_up_root(client: &Client, password: String) -> Result<(), ClientErro
         ..pb::AuthUserAddRequest::default()
     };
     match client.user_add(add).await {
-        Err(error) if error.to_string() == "etcdserver: user name already exists" => {}
+        Err(error) if error.to_string() == errors::USER_ALREADY_EXIST => {}
         result => return result.map(drop),
     }
     let change = pb::AuthUserChangePasswordRequest {

@@ -8,6 +8,7 @@ use clap::Subcommand;
 use quorate_etcd_cli::go::number::parse_int;
 use quorate_net::client::ClientError;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::internal::errors;
 
 use super::HiddenArgs;
 use crate::failure::{Exit, Failure, describe_error, log_line};
@@ -153,8 +154,7 @@ async fn keep_alive_once(session: &Session, id: i64) -> Result<(), Failure> {
     let result = session.client.lease_renew(id).await;
     let response = result.map_err(connection_failure)?;
     if response.ttl <= 0 {
-        let message = "etcdserver: requested lease not found";
-        return Err(Failure::new(Exit::Connection, message));
+        return Err(Failure::new(Exit::Connection, errors::LEASE_NOT_FOUND));
     }
     session.printer.print(Output::KeepAlive(&response))
 }

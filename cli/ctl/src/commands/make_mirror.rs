@@ -14,6 +14,7 @@ use quorate_etcd_cli::go::number::parse_bool;
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::internal::errors;
 use quorate_proto::mvccpb::event::EventType;
 use tokio::time::Instant;
 
@@ -25,7 +26,6 @@ use crate::range::{continue_after, prefix_range, prefix_request};
 const PAGE_KEYS: i64 = 1000;
 /// Interval at which the number of mirrored changes is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
-const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
 /// Arguments of `make-mirror`.
 #[derive(Debug, Args)]
@@ -179,7 +179,7 @@ impl Mirror {
             };
             let (_, response) = response?;
             if response.compact_revision != 0 {
-                return Err(Failure::general(COMPACTED));
+                return Err(Failure::general(errors::COMPACTED));
             }
             if response.canceled {
                 return Err(Failure::general(response.cancel_reason));

@@ -13,6 +13,7 @@ use clap::{Args, Command, FromArgMatches};
 use quorate_etcd_cli::go::quote::quote;
 use quorate_net::client::{ClientError, Watches};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::internal::errors;
 use quorate_proto::mvccpb::Event;
 use tokio::sync::mpsc;
 
@@ -200,10 +201,10 @@ async fn next_response(watches: &mut Watches<'_>) -> (Vec<usize>, pb::WatchRespo
 
 fn cancel_reason(response: &pb::WatchResponse) -> String {
     if response.compact_revision != 0 {
-        return "etcdserver: mvcc: required revision has been compacted".to_string();
+        return errors::COMPACTED.to_string();
     }
     if response.cancel_reason.is_empty() {
-        return "etcdserver: mvcc: required revision is a future revision".to_string();
+        return errors::FUTURE_REV.to_string();
     }
     if response.cancel_reason.starts_with("rpc error: ") {
         return response.cancel_reason.clone();

@@ -8,6 +8,7 @@ use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::internal::errors;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
 use serde::{Deserialize, Serialize};
@@ -15,8 +16,6 @@ use serde::{Deserialize, Serialize};
 use super::octets::Octets;
 use super::response::ApiError;
 
-/// etcd's error message for a read at a compacted revision.
-const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// Page size of a key's version history, in versions.
 const VERSIONS_MAX: usize = 50;
 /// Limits the search for the versions that a key had before it was deleted. That search is
@@ -265,7 +264,7 @@ pub(crate) async fn oldest_revision(client: &Client, key: &[u8]) -> Result<i64, 
     while compacted + 1 < readable {
         match read(client, key, middle).await {
             Ok(_) => readable = middle,
-            Err(error) if error.to_string() == COMPACTED => compacted = middle,
+            Err(error) if error.to_string() == errors::COMPACTED => compacted = middle,
             Err(error) => return Err(error),
         }
         middle = compacted + (readable - compacted) / 2;

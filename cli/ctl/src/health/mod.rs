@@ -14,6 +14,7 @@ use futures_util::future::join_all;
 use quorate_client::raw::with_deadline;
 use quorate_net::client::{Client, ClientError, is_rejoining};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::internal::errors;
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -102,7 +103,7 @@ pub(crate) async fn list_members(client: &Client) -> Result<(Vec<Member>, Vec<Me
     // Use a serializable read, so that a cluster without a leader can be diagnosed.
     let list = client.member_list(false).await.map_err(|error| {
         let error = describe_cause(&error);
-        let hint = if error.ends_with("user name is empty") {
+        let hint = if error.ends_with(errors::without_prefix(errors::USER_EMPTY)) {
             " (authentication is enabled: pass --user root)"
         } else {
             ""

@@ -346,19 +346,17 @@ impl Messages {
 /// Returns the response of an overloaded member, or `None` for a status or health request. The proxy
 /// has to produce it, because a member rejects only the client that overloads it.
 fn reject(request: &Request<Body>) -> Option<Response<Body>> {
-    const MESSAGE: &str = "etcdserver: too many requests";
+    let error = quorate_core::RequestError::RequestTooManyRequests;
+    let (code, message) = (error.code() as i32, error.message());
     let path = request.uri().path();
     if path.to_ascii_lowercase().ends_with("maintenance/status") {
         return None;
     }
     if Codec::new(path, request.headers()).is_grpc {
-        return Some(
-            tonic::Status::unknown(MESSAGE)
-                .into_http()
-                .map(|()| empty()),
-        );
+        let status = tonic::Status::new(code.into(), message);
+        return Some(status.into_http().map(|()| empty()));
     }
-    let error = serde_json::json!({"code": tonic::Code::Unknown as i32, "message": MESSAGE});
+    let error = serde_json::json!({"code": code, "message": message});
     let response = Response::builder()
         .status(StatusCode::INTERNAL_SERVER_ERROR)
         .header(http::header::CONTENT_TYPE, "application/json");

@@ -12,11 +12,12 @@ use quorate_net::grpc::messages::{FRAME_HEADER_BYTES, descriptors, frame_header}
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::internal::errors;
 use quorate_proto::{v3electionpb, v3lockpb};
 use quorate_sim::record::summary;
 use serde_json::Value;
 
-use crate::trace::exchange::{LEASE_NOT_FOUND, Received, Sent};
+use crate::trace::exchange::{Received, Sent};
 use crate::trace::{Reply, Request};
 
 /// The largest message that the proxy buffers.
@@ -252,7 +253,7 @@ impl Codec {
                 }
             }
             Method::KeepAlive => match decode!(etcdserverpb, LeaseKeepAliveResponse).ttl {
-                ..=0 => Reply::error(LEASE_NOT_FOUND),
+                ..=0 => Reply::error(errors::LEASE_NOT_FOUND),
                 ttl => Reply::ok(0, format!("renewed, TTL {ttl} s")),
             },
             Method::Lock => reply(&decode!(v3lockpb, LockResponse).header, "acquired"),
@@ -377,6 +378,6 @@ mod tests {
         let Received::Reply(reply) = response else {
             panic!("{response:?}")
         };
-        assert_eq!(reply.error.as_deref(), Some(LEASE_NOT_FOUND));
+        assert_eq!(reply.error.as_deref(), Some(errors::LEASE_NOT_FOUND));
     }
 }

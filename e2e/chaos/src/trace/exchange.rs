@@ -3,12 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::internal::errors;
 use quorate_sim::record::summary;
 
 use super::{Call, Reply, Request, Time, Trace, Watch, WatchEnd};
-
-pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
-pub(crate) const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
 
 /// A decoded message from the client.
 #[derive(Clone, Debug, PartialEq)]
@@ -180,7 +178,7 @@ impl Exchange {
                 if let Some(reply) = &mut trace.calls[watch.call].reply
                     && watch.deliveries.is_empty()
                 {
-                    reply.error = Some(COMPACTED.to_owned());
+                    reply.error = Some(errors::COMPACTED.to_owned());
                 }
             }
         }

@@ -8,16 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_proto::internal::errors::{COMPACTED, INVALID_AUTH_TOKEN, LEASE_NOT_FOUND};
 use quorate_sim::scenario::chaos::Kind;
 
 use super::finding::{Finding, Verdict};
 use super::watch::{changes_from, interrupted_at};
-use crate::trace::exchange::{COMPACTED, LEASE_NOT_FOUND};
 use crate::trace::{
     Call, Injection, Keys, Request, Revision, Time, Trace, Watch, WatchEnd, directory,
 };
 
-const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 /// A client is stuck if it repeats a hopeless request this often, over at least `STUCK_TIME`.
 const STUCK_ATTEMPTS: usize = 3;
 const STUCK_TIME: Duration = Duration::from_secs(1);
@@ -82,7 +81,7 @@ pub(super) fn is_exercised(trace: &Trace) -> bool {
 fn loss<'t>(trace: &Trace, call: &'t Call) -> Option<Loss<'t>> {
     let (error, request) = (call.error()?, &call.request);
     match request {
-        _ if error.ends_with(INVALID_TOKEN) => {
+        _ if error.ends_with(INVALID_AUTH_TOKEN) => {
             let expiries = trace
                 .injected()
                 .filter(|it| it.fault.kind == Kind::TokenExpiry);
@@ -287,7 +286,7 @@ mod tests {
     fn repeating_a_hopeless_request_is_an_error_unless_the_client_moves_on() {
         for (request, error, remedy) in [
             (Request::KeepAlive(7), LEASE_NOT_FOUND, Request::LeaseGrant),
-            (put("k", "v"), INVALID_TOKEN, Request::Login),
+            (put("k", "v"), INVALID_AUTH_TOKEN, Request::Login),
         ] {
             for (interval_ms, recovers, expected) in [
                 (600, false, vec![Error]),

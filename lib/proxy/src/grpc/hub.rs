@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_net::client::{History, RetryLog};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::internal::errors;
 use tokio::sync::{Notify, mpsc, watch};
 use tonic::{Code, Response, Status};
 
@@ -27,8 +28,6 @@ use super::upstream::{Caller, Upstream};
 const WATCHER_QUEUE_MAX: usize = 256;
 /// The delay before reopening a broken upstream watch.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// etcd's error message for a member that has no leader.
-const NO_LEADER: &str = "etcdserver: no leader";
 
 /// Identifies a broadcast. Watchers share one if they have the same key range and credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -531,5 +530,5 @@ pub(super) fn is_retryable(status: &Status) -> bool {
         status.code(),
         Code::Unavailable | Code::Internal | Code::Unknown | Code::Cancelled
     );
-    is_transient && status.message() != NO_LEADER
+    is_transient && status.message() != errors::NO_LEADER
 }

@@ -33,7 +33,8 @@ impl KvProxy {
     /// empty.
     fn check_key(&self, key: &[u8]) -> Result<(), Status> {
         if key.is_empty() && !self.namespace.is_root() {
-            return Err(Status::invalid_argument("etcdserver: key is not provided"));
+            let error = quorate_net::internal::RequestError::EmptyKey;
+            return Err(Status::new((error.code() as i32).into(), error.message()));
         }
         Ok(())
     }

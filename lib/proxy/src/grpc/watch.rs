@@ -10,6 +10,7 @@ use quorate_net::grpc::etcdserverpb::watch_server::Watch;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::internal::errors;
 use quorate_proto::mvccpb::Event;
 use quorate_proto::mvccpb::event::EventType;
 use tokio::sync::mpsc;
@@ -124,9 +125,7 @@ impl ClientStream {
             known.is_some_and(|watcher| !watcher.is_finished())
         };
         if create_request.watch_id != 0 && is_taken(&create_request.watch_id) {
-            return self
-                .reject("mvcc: duplicate watch ID provided on the WatchStream")
-                .await;
+            return self.reject(errors::DUPLICATE_WATCH_ID).await;
         }
         let id = match create_request.watch_id {
             0 => (self.next_id..)
@@ -372,8 +371,7 @@ fn is_token_outdated(error: &SubscribeError) -> bool {
         SubscribeError::Rejected(response) => &response.cancel_reason,
         SubscribeError::Failed(status) => status.message(),
     };
-    reason.ends_with("etcdserver: invalid auth token")
-        || reason.ends_with("etcdserver: revision of auth store is old")
+    reason.ends_with(errors::INVALID_AUTH_TOKEN) || reason.ends_with(errors::AUTH_OLD_REVISION)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use http::{Method, Response, StatusCode};
 use hyper::body::Body;
 use quorate_core::repair::ValueCopy;
 use quorate_core::{MemberId, RequestError, Revision};
+use quorate_proto::internal::errors;
 use tracing::warn;
 
 use super::responses::{error_response, full_response, json_response, require_method};
@@ -51,7 +52,10 @@ impl<N: LocalNode> Service<N> {
         if cluster
             .is_some_and(|id| !id.is_empty() && id != self.transport.identity().cluster_header())
         {
-            return error_response(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
+            return error_response(
+                StatusCode::PRECONDITION_FAILED,
+                errors::PEER_CLUSTER_ID_MISMATCH,
+            );
         }
         let Ok(body) = collect(body, LEASE_REQUEST_BYTES_MAX).await else {
             return error_response(StatusCode::BAD_REQUEST, "error reading body");
@@ -64,11 +68,8 @@ impl<N: LocalNode> Service<N> {
                 self.with_cluster_id(json_response(json::write_hash_response(&response)))
             }
             Err(error) => {
-                let message = error.message();
-                error_response(
-                    StatusCode::BAD_REQUEST,
-                    message.strip_prefix("etcdserver: ").unwrap_or(message),
-                )
+                let message = errors::without_prefix(error.message());
+                error_response(StatusCode::BAD_REQUEST, message)
             }
         }
     }
@@ -82,7 +83,10 @@ impl<N: LocalNode> Service<N> {
             return refusal;
         }
         if parts.headers.get(&X_CLUSTER_ID) != Some(&self.transport.identity().cluster_header()) {
-            return error_response(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
+            return error_response(
+                StatusCode::PRECONDITION_FAILED,
+                errors::PEER_CLUSTER_ID_MISMATCH,
+            );
         }
         let body = collect(body, LEASE_REQUEST_BYTES_MAX).await;
         let Ok(id) = serde_json::from_slice(&body.unwrap_or_default()) else {

@@ -15,6 +15,7 @@ use quorate_client::proto::Rpc;
 use quorate_core::error::RequestError;
 use quorate_net::client::{ClientError, User};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::internal::errors;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
@@ -144,7 +145,7 @@ impl Client {
             Err(status) if retry::is(&status, &RequestError::AuthNotEnabled) => None,
             // The client converts etcd's errors to a type that has no gRPC status, so that no
             // stream is retried after them.
-            Err(status) if status.message().starts_with("etcdserver: ") => {
+            Err(status) if status.message().starts_with(errors::PREFIX) => {
                 return Err(Status::unknown(status.message()));
             }
             result => Some(result?.token),

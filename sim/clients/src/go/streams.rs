@@ -7,6 +7,7 @@ use quorate_core::error::RequestError;
 use quorate_net::client::ClientError;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::internal::errors;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
@@ -70,7 +71,7 @@ impl Client {
                     // The client retries only the errors that it does not know as etcd's.
                     Err(status)
                         if retry::reopens_stream(&status)
-                            && !status.message().starts_with("etcdserver: ") => {}
+                            && !status.message().starts_with(errors::PREFIX) => {}
                     result => return result.map(|it| it.ttl),
                 }
             }

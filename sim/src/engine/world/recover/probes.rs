@@ -7,6 +7,7 @@ use quorate_core::node::Status;
 use quorate_core::offline::{AddressKind, PeerStatus, PortState, ProbeResult};
 use quorate_core::types::{ClusterId, Index, MemberId, Revision, Term};
 use quorate_core::wal::Metadata;
+use quorate_proto::internal::errors;
 
 use crate::runtime::random::Stream;
 
@@ -40,8 +41,8 @@ pub(super) enum Access {
 }
 
 pub(super) const OBSTACLES: &[Access] = &[
-    Access::StatusFails("etcdserver: user name is empty"),
-    Access::StatusFails("etcdserver: no leader"),
+    Access::StatusFails(errors::USER_EMPTY),
+    Access::StatusFails(errors::NO_LEADER),
     Access::StatusFails("invalid peer certificate: UnknownIssuer"),
     Access::StatusFails("context deadline exceeded"),
     Access::PeerPortOnly,
