@@ -1,10 +1,14 @@
 //! Reads the CPU time and memory use of a process from `/proc`.
 
 use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 /// Clock ticks per second in `/proc/PID/stat`. The value is 100 on every Linux platform that etcd
 /// runs on.
 const TICKS_PER_SECOND: f64 = 100.0;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the user and system CPU time of a process, in seconds.
 pub(crate) fn cpu_seconds(pid: u32) -> f64 {
@@ -48,4 +52,26 @@ fn status_bytes(pid: u32, field: &str) -> u64 {
     let line = status.lines().find(|line| line.starts_with(field));
     let kilobytes = line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
     kilobytes.unwrap_or(0) * 1024
+}
+
+/// Samples a process's anonymous memory on a background thread until this value is dropped. The
+/// kernel's own peak (`VmHWM`) includes mapped files, whose memory is reclaimable.
+pub(crate) struct PeakSampler(Arc<AtomicU64>);
+
+impl PeakSampler {
+    pub(crate) fn start(pid: u32) -> Self {
+        let peak = Arc::new(AtomicU64::new(0));
+        let weak = Arc::downgrade(&peak);
+        std::thread::spawn(move || {
+            while let Some(peak) = weak.upgrade() {
+                peak.fetch_max(anonymous_bytes(pid), Ordering::Relaxed);
+                std::thread::sleep(SAMPLE_INTERVAL);
+            }
+        });
+        Self(peak)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
 }

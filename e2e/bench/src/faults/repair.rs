@@ -38,9 +38,6 @@ pub(crate) struct Options {
     data_mib: usize,
     #[command(flatten)]
     load: LoadOptions,
-    /// Extra arguments for every member.
-    #[arg(last = true)]
-    extra: Vec<String>,
 }
 
 /// Runs the test. Returns `true` if there was no violation.
@@ -51,7 +48,7 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
         "--quota-backend-bytes=8589934592",
     ]
     .map(String::from);
-    let server = Server::new(&options.server, &[&flags[..], &options.extra].concat())?;
+    let server = Server::new(&options.server, &[&flags[..], &options.load.extra].concat())?;
     let mut runner = StepRunner::start(&options.load, &server, 3, None).await?;
     let mut random = SmallRng::seed_from_u64(1);
     runner

@@ -24,7 +24,7 @@ use crate::error::Context as _;
 /// The message that etcd and Quorate log when a snapshot has arrived.
 pub(super) const SNAPSHOT_RECEIVED: &str = "received and saved database snapshot";
 
-/// Options for the client workload and the output files.
+/// Options for the members, the client workload and the output files.
 #[derive(Args, Clone)]
 pub(super) struct LoadOptions {
     /// Directory for the members' data. It must not exist yet. Defaults to a temporary directory.
@@ -43,6 +43,9 @@ pub(super) struct LoadOptions {
     /// server's name is added to the file name.
     #[arg(long)]
     history: Option<PathBuf>,
+    /// Extra arguments for every member.
+    #[arg(last = true)]
+    pub(super) extra: Vec<String>,
 }
 
 /// The result of one test step, such as adding or restarting a member.

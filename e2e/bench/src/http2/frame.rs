@@ -52,3 +52,8 @@ pub(crate) fn preface(settings: &[(u16, u32)]) -> Vec<u8> {
     put_frame(&mut bytes, SETTINGS, 0, 0, &payload);
     bytes
 }
+
+/// Adds the gRPC length prefix to an uncompressed message.
+pub(crate) fn grpc_message(bytes: &[u8]) -> Vec<u8> {
+    [&[0][..], &(bytes.len() as u32).to_be_bytes(), bytes].concat()
+}

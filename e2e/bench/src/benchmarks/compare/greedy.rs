@@ -8,7 +8,6 @@
 //! from the server. If two servers are compared, they take turns, and each is paused while the
 //! other is measured.
 
-use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -20,7 +19,7 @@ use super::load::Load;
 use super::workload::Workload;
 use crate::benchmarks::threads::{concurrently, in_parallel};
 use crate::error::Context as _;
-use crate::flags::positive;
+use crate::flags::{Binaries, positive};
 use crate::http2::{Connection, EventKind};
 use crate::scheduling::{pin_to_core, raise_priority, set_realtime_priority};
 use crate::server::Server;
@@ -50,12 +49,8 @@ const BURSTS_IN_FLIGHT_MAX: usize = 20;
 /// Options of the `greedy` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Server binary to measure.
-    #[arg(long)]
-    server: PathBuf,
-    /// Baseline server binary, such as etcd, to measure under the same load.
-    #[arg(long)]
-    beside: Option<PathBuf>,
+    #[command(flatten)]
+    binaries: Binaries,
     /// Number of concurrent requests that the greedy client sends for each request of a normal
     /// client.
     #[arg(long, default_value_t = 50)]
@@ -98,7 +93,7 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
     // affinity.
     pin_to_core(options.server_core)?;
     let mut servers = Vec::new();
-    for binary in std::iter::once(&options.server).chain(&options.beside) {
+    for binary in options.binaries.iter() {
         let mut server = Server::single(binary, None, &options.extra)?;
         server.start()?;
         Load::fill(&server.address, KEYS, 1).context(&server.name)?;

@@ -19,13 +19,13 @@ pub(crate) mod upkeep;
 mod workload;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 
 use crate::error::Context as _;
-use crate::flags::positive;
+use crate::flags::{ComparisonPaths, positive};
 use crate::server::{BENCHMARK_FLAGS, Server};
 use crate::stats::Latencies;
 use crate::usage;
@@ -36,12 +36,8 @@ use workload::Workload;
 /// Options of the `compare` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Path to the quorate binary.
-    #[arg(long, default_value = "target/release/quorate")]
-    ours: PathBuf,
-    /// Path to the etcd binary.
-    #[arg(long)]
-    etcd: PathBuf,
+    #[command(flatten)]
+    paths: ComparisonPaths,
     /// Number of members in each cluster.
     #[arg(long, default_value_t = 1, value_parser = positive::<usize>())]
     members: usize,
@@ -63,12 +59,6 @@ pub(crate) struct Options {
     /// Number of connections that the low-overhead load generator opens.
     #[arg(long, default_value_t = 4, value_parser = positive::<u64>())]
     connections: u64,
-    /// Directory for the results: a Markdown table, JSON and an SVG chart.
-    #[arg(long, default_value = "target/bench")]
-    output: PathBuf,
-    /// Parent directory for the servers' data. Put it on the disk that you want to measure.
-    #[arg(long)]
-    directory: Option<PathBuf>,
 }
 
 /// The results of one benchmark round: throughput, latency, and the server's CPU time per request.
@@ -103,7 +93,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     if options.sustained {
         sustained::measure(&mut run).await?;
         let name = format!("sustained-{}", options.members);
-        return report::write_report(&options.output, &name, &run.rows).map(|()| true);
+        return report::write_report(&options.paths.output, &name, &run.rows).map(|()| true);
     }
     run.measure_load(Workload::LinearizableGet, 256)?;
     run.measure_load(Workload::SerializableGet, 256)?;
@@ -119,7 +109,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let handshakes = async |_: &str, tls| handshakes::run(tls, options.duration()).await;
     run.measure_async("TLS handshakes", handshakes).await?;
     let name = format!("compare-{}", options.members);
-    report::write_report(&options.output, &name, &run.rows)?;
+    report::write_report(&options.paths.output, &name, &run.rows)?;
     Ok(true)
 }
 
@@ -162,13 +152,13 @@ struct Comparison<'a> {
 impl<'a> Comparison<'a> {
     fn start(options: &'a Options, members: usize) -> Result<Self, String> {
         let start = |name, binary: &Path| {
-            let parent = options.directory.as_deref();
+            let parent = options.paths.directory.as_deref();
             let mut server = Server::new(name, binary, parent, members, &BENCHMARK_FLAGS)?;
             let tls_address = server.add_tls()?;
             server.start().map(|()| (server, tls_address))
         };
-        let (ours, ours_tls) = start("quorate", &options.ours)?;
-        let (etcd, etcd_tls) = start("etcd", &options.etcd)?;
+        let (ours, ours_tls) = start("quorate", &options.paths.ours)?;
+        let (etcd, etcd_tls) = start("etcd", &options.paths.etcd)?;
         Ok(Self {
             options,
             servers: [ours, etcd],

@@ -95,7 +95,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     }
     let label = "new member, start to first read";
     run.rows.extend(cost_rows(label, "new member", &joins));
-    report::write_report(&common.output, "upkeep", &run.rows)?;
+    report::write_report(&common.paths.output, "upkeep", &run.rows)?;
     Ok(true)
 }
 

@@ -18,7 +18,6 @@ mod watch_latency;
 mod watcher;
 mod writer;
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
@@ -27,6 +26,7 @@ use crate::benchmarks::memory;
 use crate::benchmarks::memory::objects::Objects;
 use crate::benchmarks::output::write_report;
 use crate::error::Context as _;
+use crate::flags::ComparisonPaths;
 use crate::server::{BENCHMARK_FLAGS, Server};
 use crate::usage::cpu_seconds;
 pub(crate) use report::Spread;
@@ -35,12 +35,8 @@ use report::{Metric, Row, Target, format_number, table};
 /// Options of the `kubernetes` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Path to the quorate binary.
-    #[arg(long, default_value = "target/release/quorate")]
-    ours: PathBuf,
-    /// Path to the etcd binary.
-    #[arg(long)]
-    etcd: PathBuf,
+    #[command(flatten)]
+    paths: ComparisonPaths,
     /// Run only these workloads (comma-separated).
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Workload>,
@@ -59,12 +55,6 @@ pub(crate) struct Options {
     /// Number of 15 KB pods in the `memory` workload. Each pod is updated five times.
     #[arg(long, default_value_t = 6_000, value_parser = clap::value_parser!(u64).range(1..))]
     pods: u64,
-    /// Directory for the results: a Markdown table and JSON.
-    #[arg(long, default_value = "target/bench")]
-    output: PathBuf,
-    /// Parent directory for the servers' data. Put it on the disk that you want to measure.
-    #[arg(long)]
-    directory: Option<PathBuf>,
 }
 
 /// The available workloads.
@@ -154,7 +144,13 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
             Err(error) => failures.push(format!("{workload:?}: {error}")),
         }
     }
-    write_report(&options.output, "kubernetes", &table(&rows), &rows, None)?;
+    write_report(
+        &options.paths.output,
+        "kubernetes",
+        &table(&rows),
+        &rows,
+        None,
+    )?;
     if !failures.is_empty() {
         return Err(failures.join("\n"));
     }
@@ -181,9 +177,12 @@ async fn measure(options: &Options, workload: Workload, scale: Scale) -> Result<
 fn alternate<B: Benchmark>(options: &Options, scale: Scale) -> Result<Vec<Row>, String> {
     let mut sides = Vec::new();
     let members = options.members as usize;
-    for (name, binary) in [("quorate", &options.ours), ("etcd", &options.etcd)] {
+    for (name, binary) in [
+        ("quorate", &options.paths.ours),
+        ("etcd", &options.paths.etcd),
+    ] {
         eprintln!("{}: loading data into {name}", B::NAME);
-        let parent = options.directory.as_deref();
+        let parent = options.paths.directory.as_deref();
         let mut server = Server::new(name, binary, parent, members, &BENCHMARK_FLAGS)?;
         for member in server.cluster.iter_mut() {
             member.wrapper = B::wrapper();
@@ -225,10 +224,10 @@ fn alternate<B: Benchmark>(options: &Options, scale: Scale) -> Result<Vec<Row>, 
 /// Measures memory and disk use in a single round, because sizes do not vary between rounds.
 async fn measure_memory(options: &Options) -> Result<Vec<Row>, String> {
     let [ours, etcd] = memory::cost_per_byte(
-        &options.ours,
-        &options.etcd,
+        &options.paths.ours,
+        &options.paths.etcd,
         options.pods,
-        options.directory.clone(),
+        options.paths.directory.clone(),
     )
     .await?;
     let figure = |label, limit| Metric::new(label, "bytes", Target::AtMost(limit));

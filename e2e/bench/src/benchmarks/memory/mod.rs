@@ -11,7 +11,6 @@
 mod disk;
 pub(crate) mod objects;
 mod parts;
-pub(super) mod peak;
 mod plot;
 mod wire;
 
@@ -31,9 +30,9 @@ use tonic::transport::Channel;
 use crate::error::Context as _;
 use crate::server::Server;
 use crate::stats::Latencies;
+use crate::usage::PeakSampler;
 use crate::usage::{anonymous_bytes, resident_bytes};
 use objects::{Objects, PODS_PER_NODE};
-use peak::PeakSampler;
 
 /// Options of the `memory` subcommand.
 #[derive(Args)]

@@ -1,7 +1,8 @@
 //! Reads the WAL fsync latency histogram from the server's Prometheus metrics.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use quorate_testkit::http;
+
+use crate::error::Context as _;
 
 const BUCKET: &str = "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"";
 
@@ -10,14 +11,8 @@ pub(super) struct FsyncHistogram(Vec<(String, u64)>);
 
 impl FsyncHistogram {
     pub(super) fn scrape(address: &str) -> Result<Self, String> {
-        let fail = |error: std::io::Error| format!("/metrics: {error}");
-        let mut socket = TcpStream::connect(address).map_err(fail)?;
-        let request =
-            format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-        socket.write_all(request.as_bytes()).map_err(fail)?;
-        let mut metrics = String::new();
-        socket.read_to_string(&mut metrics).map_err(fail)?;
-        Ok(Self::parse(&metrics))
+        let metrics = http::send(address, &http::get_request("/metrics")).context("/metrics")?;
+        Ok(Self::parse(&metrics.text))
     }
 
     fn parse(metrics: &str) -> Self {

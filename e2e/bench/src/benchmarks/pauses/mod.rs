@@ -27,6 +27,7 @@ use clap::Args;
 use crate::benchmarks::stalls::Stalls;
 use crate::benchmarks::threads::concurrently;
 use crate::error::Context as _;
+use crate::flags::Binaries;
 use crate::server::Server;
 use background::BackgroundWork;
 use fsyncs::FsyncHistogram;
@@ -39,12 +40,8 @@ const WARM_UP: Duration = Duration::from_millis(500);
 /// Options of the `pauses` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Server binary to measure.
-    #[arg(long)]
-    server: PathBuf,
-    /// Baseline server binary, such as etcd, to measure under the same load.
-    #[arg(long)]
-    beside: Option<PathBuf>,
+    #[command(flatten)]
+    binaries: Binaries,
     /// Amount of data to load, half of it history. It must fit in memory.
     #[arg(long, default_value_t = 1.0, value_parser = gigabytes)]
     gigabytes: f64,
@@ -80,7 +77,7 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
         "  server     background work            max put ms  puts > 20 ms  rejected      max fsync ms    \
          client lag ms    took s  machine stalls s  max excl. stalls ms"
     );
-    for binary in std::iter::once(&options.server).chain(&options.beside) {
+    for binary in options.binaries.iter() {
         let mut server = Server::single(binary, options.directory.as_deref(), &flags)?;
         server.start()?;
         measure(options, &server).context(&server.name)?;

@@ -15,7 +15,7 @@ mod probe;
 mod report;
 mod watch_stream;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -24,7 +24,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::benchmarks::output::write_report;
 use crate::error::Context as _;
-use crate::flags::positive;
+use crate::flags::{ComparisonPaths, positive};
 use crate::server::{BENCHMARK_FLAGS, Server};
 use cases::{DIMENSIONS, Dimension};
 use fixture::Fixture;
@@ -50,12 +50,8 @@ const SERVER_FLAGS: [&str; 5] = [
 /// Options of the `scaling` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Path to the quorate binary.
-    #[arg(long, default_value = "target/release/quorate")]
-    ours: PathBuf,
-    /// Path to the etcd binary.
-    #[arg(long)]
-    etcd: PathBuf,
+    #[command(flatten)]
+    paths: ComparisonPaths,
     /// Run only these dimensions (comma-separated).
     #[arg(
         long,
@@ -75,12 +71,6 @@ pub(crate) struct Options {
     /// Disable fsync, to measure only the put latency that the server itself adds.
     #[arg(long)]
     no_sync: bool,
-    /// Directory for the results: a Markdown table and JSON.
-    #[arg(long, default_value = "target/bench")]
-    output: PathBuf,
-    /// Parent directory for the servers' data. Put it on the disk that you want to measure.
-    #[arg(long)]
-    directory: Option<PathBuf>,
 }
 
 fn scale(text: &str) -> Result<f64, String> {
@@ -104,7 +94,7 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
         }
     }
     let markdown = report::markdown(&rows);
-    write_report(&options.output, "scaling", &markdown, &rows, None)?;
+    write_report(&options.paths.output, "scaling", &markdown, &rows, None)?;
     Ok(!rows.iter().any(Row::has_error))
 }
 
@@ -117,8 +107,8 @@ impl Options {
         let mut samples = vec![[Vec::new(), Vec::new()]; dimension.cases.len()];
         for _ in 0..self.rounds {
             for (index, size) in sizes.into_iter().enumerate() {
-                let ours = self.run_cases("quorate", &self.ours, dimension, base, size)?;
-                let etcd = self.run_cases("etcd", &self.etcd, dimension, base, size)?;
+                let ours = self.run_cases("quorate", &self.paths.ours, dimension, base, size)?;
+                let etcd = self.run_cases("etcd", &self.paths.etcd, dimension, base, size)?;
                 for (samples, (ours, etcd)) in samples.iter_mut().zip(ours.into_iter().zip(etcd)) {
                     samples[index].push(Pair { ours, etcd });
                 }
@@ -169,7 +159,7 @@ impl Options {
     fn start_server(&self, name: &str, binary: &Path) -> Result<Server, String> {
         let mut flags = [&BENCHMARK_FLAGS[..], &SERVER_FLAGS].concat();
         flags.extend(self.no_sync.then_some("--unsafe-no-fsync"));
-        let mut server = Server::new(name, binary, self.directory.as_deref(), 1, &flags)?;
+        let mut server = Server::new(name, binary, self.paths.directory.as_deref(), 1, &flags)?;
         server.start()?;
         Ok(server)
     }

@@ -18,16 +18,16 @@ mod victims;
 mod wire;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
 
 use crate::error::Context as _;
-use crate::flags::positive;
+use crate::flags::{Binaries, positive};
 use crate::scheduling::{pin_to_core, raise_priority, set_realtime_priority};
 use crate::server::Server;
-use crate::usage::anonymous_bytes;
+use crate::usage::{PeakSampler, anonymous_bytes};
 use attacker::AttackerProcess;
 use attacks::Attack;
 use quorate_testkit::retry::until;
@@ -37,12 +37,8 @@ use victims::Victims;
 /// Options of the `hostile` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Server binary to start and attack. It must accept etcd's flags.
-    #[arg(long)]
-    server: PathBuf,
-    /// Baseline server binary, such as etcd, to put through the same attacks.
-    #[arg(long)]
-    beside: Option<PathBuf>,
+    #[command(flatten)]
+    binaries: Binaries,
     /// Duration of each attack, and of the quiet period before it.
     #[arg(long, default_value_t = 2_000)]
     milliseconds: u64,
@@ -67,9 +63,6 @@ pub(crate) struct Options {
     extra: Vec<String>,
 }
 
-/// The interval between samples of the server's memory use.
-const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
-
 /// A server under attack, and the well-behaved clients (`victims`) whose latency is measured.
 struct Target {
     server: Server,
@@ -87,15 +80,13 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     // affinity.
     pin_to_core(options.server_core)?;
     let mut targets = Vec::new();
-    for server in std::iter::once(&options.server).chain(&options.beside) {
+    for server in options.binaries.iter() {
         targets.push(Target::start(options, server).await?);
     }
     raise_priority();
     set_realtime_priority();
-    let chosen = attacks::all();
-    let chosen = chosen
-        .into_iter()
-        .filter(|attack| attack.name.contains(&options.only));
+    let mut chosen = attacks::all();
+    chosen.retain(|attack| attack.name.contains(&options.only));
     println!("{}", Row::HEADER);
     for attack in chosen {
         match run_attack(options, &mut targets, attack).await {
@@ -177,15 +168,11 @@ impl Target {
         let attackers =
             AttackerProcess::prepare(attack, address, time, options.attacker_core).await?;
         self.wait_until_ready(attack).await?;
-        let baseline = self.victims.measure(time, || {}).await;
+        let baseline = self.victims.measure(time).await;
         let before = anonymous_bytes(pid);
-        let mut peak = before;
-        let sample_memory = || peak = peak.max(anonymous_bytes(pid));
-        let (counts, attacked) = tokio::join!(
-            attackers.launch(),
-            self.victims.measure(time, sample_memory)
-        );
-        let counts = counts?;
+        let peak = PeakSampler::start(pid);
+        let (counts, attacked) = tokio::join!(attackers.launch(), self.victims.measure(time));
+        let (counts, peak) = (counts?, peak.bytes().max(before));
         self.wait_until_ready(attack).await?;
         self.server.cluster.check_alive().context(attack.name)?;
         Ok(Round {

@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use quorate_net::client::{Client, Config, Endpoint};
 use quorate_testkit::requests::{get, put};
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::MEMORY_SAMPLE_INTERVAL;
 use crate::error::Context as _;
 use crate::stats::Latencies;
 
@@ -77,25 +76,16 @@ impl Victims {
         Ok(())
     }
 
-    /// Keeps sending requests until `time` has elapsed, and returns their latencies. Meanwhile,
-    /// calls `sample` every [`MEMORY_SAMPLE_INTERVAL`], so that the caller can record the server's
-    /// memory use.
-    pub(super) async fn measure(&self, time: Duration, mut sample: impl FnMut()) -> Measurement {
+    /// Keeps sending requests until `time` has elapsed, and returns their latencies.
+    pub(super) async fn measure(&self, time: Duration) -> Measurement {
         let measurement = RefCell::new(Measurement {
             succeeded: Latencies::new(),
             failed: 0,
         });
         let end = Instant::now() + time;
-        let sampling = async {
-            while Instant::now() < end {
-                sample();
-                sleep(MEMORY_SAMPLE_INTERVAL).await;
-            }
-        };
         let callers = self.clients.iter();
         let callers = callers.flat_map(|client| vec![client; self.in_flight.max(1)]);
-        let calling = join_all(callers.map(|client| self.call_until(client, end, &measurement)));
-        tokio::join!(sampling, calling);
+        join_all(callers.map(|client| self.call_until(client, end, &measurement))).await;
         measurement.into_inner()
     }
 

@@ -7,7 +7,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 pub(super) use crate::http2::frame::{
-    CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RST_STREAM, SETTINGS, WINDOW_UPDATE,
+    CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RST_STREAM, SETTINGS,
+    WINDOW_UPDATE, grpc_message,
 };
 use crate::http2::frame::{preface, put_data, put_frame, put_header};
 
@@ -57,14 +58,6 @@ pub(super) fn request_headers(path: &str) -> Vec<u8> {
         header("te", b"trailers"),
     ]
     .concat()
-}
-
-/// Adds the gRPC length prefix to an uncompressed message.
-pub(super) fn grpc_message(bytes: &[u8]) -> Vec<u8> {
-    let mut framed = vec![0];
-    framed.extend((bytes.len() as u32).to_be_bytes());
-    framed.extend_from_slice(bytes);
-    framed
 }
 
 /// Encodes all frames of a unary gRPC call.

@@ -7,24 +7,21 @@
 
 mod steps;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 
 use clap::{Args, ValueEnum};
 
 use crate::faults::step_runner::{LoadOptions, StepResult, StepRunner, table};
+use crate::flags::Binaries;
 use quorate_sim_real::network::{self, Network};
 use quorate_sim_real::server::Server;
 
 /// Options of the `lifecycle` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Server binary to test. It must accept etcd's flags.
-    #[arg(long)]
-    server: PathBuf,
-    /// Baseline server binary, such as etcd, to put through the same steps afterward.
-    #[arg(long)]
-    beside: Option<PathBuf>,
+    #[command(flatten)]
+    binaries: Binaries,
     /// Number of members that the cluster grows to.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(3..=9))]
     members: u8,
@@ -34,9 +31,6 @@ pub(crate) struct Options {
     network: NetworkMode,
     #[command(flatten)]
     load: LoadOptions,
-    /// Extra arguments for every member.
-    #[arg(last = true)]
-    extra: Vec<String>,
 }
 
 /// The network that connects the members.
@@ -57,19 +51,19 @@ const QUOTA_BYTES: u64 = 160 << 20;
 /// Runs the test. Returns `true` if there was no violation.
 pub(crate) async fn run(options: Options) -> Result<bool, String> {
     let network = set_up_network(options.network)?;
-    let extra = &options.extra;
-    let ours = server(&options.server, extra)?;
+    let extra = &options.load.extra;
+    let ours = server(&options.binaries.server, extra)?;
     let Some(ours) = run_steps(&options, &ours, network.clone()).await? else {
         return Ok(false);
     };
-    let Some(baseline) = &options.beside else {
+    let Some(baseline) = &options.binaries.beside else {
         return Ok(true);
     };
     let theirs = server(baseline, extra)?;
     let Some(theirs) = run_steps(&options, &theirs, network).await? else {
         return Ok(false);
     };
-    let names = [&options.server, baseline].map(|path| file_name(path));
+    let names = [&options.binaries.server, baseline].map(|path| file_name(path));
     print!("{}", table(&ours, &theirs, [&names[0], &names[1]]));
     Ok(true)
 }

@@ -51,9 +51,6 @@ pub(crate) struct Options {
     program: Vec<(String, PathBuf)>,
     #[command(flatten)]
     load: LoadOptions,
-    /// Extra arguments for every member.
-    #[arg(last = true)]
-    extra: Vec<String>,
 }
 
 /// Migrates to Quorate and back. Returns `true` if there was no violation.
@@ -64,8 +61,8 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     if options.faults {
         return seeded::run(options).await;
     }
-    let etcd = server(&options.etcd, &options.extra)?;
-    let ours = server(&options.server, &options.extra)?;
+    let etcd = server(&options.etcd, &options.load.extra)?;
+    let ours = server(&options.server, &options.load.extra)?;
     let mut runner = StepRunner::start(&options.load, &etcd, options.members, None).await?;
     for round in 1..=options.rounds {
         replace_all(&mut runner, &ours, round).await?;

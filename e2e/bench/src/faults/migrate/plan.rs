@@ -65,7 +65,7 @@ pub(super) async fn follow(options: &Options, quoratectl: &Path) -> Result<bool,
         binaries: known,
         directory,
     };
-    let etcd = Server::new(&options.etcd, &options.extra)?;
+    let etcd = Server::new(&options.etcd, &options.load.extra)?;
     let mut runner = StepRunner::start(&options.load, &etcd, options.members, None).await?;
     let report = commands.plan(&runner).await?;
     if !report.ready || report.there.is_empty() {

@@ -21,6 +21,7 @@ use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
 
 use crate::error::Context as _;
+use crate::http2::frame::grpc_message;
 
 pub(super) const PREFIX: &str = "/noisy/";
 const PREFIX_END: &str = "/noisy0";
@@ -226,10 +227,7 @@ impl Volume {
 
 impl Call {
     fn new(method: &'static str, message: &impl Message) -> Self {
-        let length = (message.encoded_len() as u32).to_be_bytes();
-        let frame = [&[0][..], &length, &message.encode_to_vec()]
-            .concat()
-            .into();
+        let frame = grpc_message(&message.encode_to_vec()).into();
         Self { method, frame }
     }
 

@@ -18,9 +18,9 @@ use super::super::fault::Fault;
 use super::super::injector::Injector;
 use super::super::trial::{WARM_UP, send_requests};
 use super::noise::Overload;
-use crate::benchmarks::memory::peak::PeakSampler;
 use crate::error::Context as _;
 use crate::stats::quantile_ms;
+use crate::usage::PeakSampler;
 
 const LEASE_TTL: Duration = Duration::from_secs(5);
 /// The bystander stops waiting for an abandoned lease this long after it should have expired.

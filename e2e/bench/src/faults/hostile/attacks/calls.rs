@@ -4,11 +4,12 @@ use std::io;
 
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::requests;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::super::wire::{self, DATA, END_HEADERS, HEADERS, frame, unary_call};
-use super::Attack;
+use super::{Attack, attacks};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -21,33 +22,17 @@ const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const INITIAL_WINDOW: u16 = 4;
 const WINDOW_MAX: u32 = (1 << 31) - 1;
 
-pub(super) const ATTACKS: &[Attack] = &[
-    Attack::new("a message said to have 4 GB", 8, |stream| {
-        Box::pin(once(stream, prefixed(0, u32::MAX)))
-    }),
-    Attack::new("a message said to be compressed", 8, |stream| {
-        Box::pin(once(stream, prefixed(1, 100)))
-    }),
-    Attack::new("transactions nested 10,000 deep", 8, |stream| {
-        Box::pin(once(stream, unary_call(1, TXN, &nested(10_000))))
-    }),
-    Attack::new("transactions of 50,000 operations", 8, |stream| {
-        Box::pin(once(stream, unary_call(1, TXN, &wide(50_000))))
-    }),
-    Attack::new("values beyond the limit", 8, |stream| {
-        Box::pin(once(stream, unary_call(1, PUT, &put(3 << 20))))
-    }),
-    Attack::new("ranges over everything", 4, |stream| {
-        Box::pin(ranges(stream))
-    }),
-    Attack::new("answers that nobody takes", 2, |stream| {
-        Box::pin(stuck_ranges(stream))
-    }),
-    Attack::new("watches that nobody listens to", 4, |stream| {
-        Box::pin(watches(stream))
-    }),
-    Attack::new("leases without end", 4, |stream| Box::pin(grants(stream))),
-];
+pub(super) const ATTACKS: &[Attack] = attacks! {
+    "a message said to have 4 GB", 8 => once(prefixed(0, u32::MAX));
+    "a message said to be compressed", 8 => once(prefixed(1, 100));
+    "transactions nested 10,000 deep", 8 => once(unary_call(1, TXN, &nested(10_000)));
+    "transactions of 50,000 operations", 8 => once(unary_call(1, TXN, &wide(50_000)));
+    "values beyond the limit", 8 => once(unary_call(1, PUT, &put(3 << 20)));
+    "ranges over everything", 4 => ranges();
+    "answers that nobody takes", 2 => stuck_ranges();
+    "watches that nobody listens to", 4 => watches();
+    "leases without end", 4 => grants();
+};
 
 /// Sends the frames of one call and waits for the call to end.
 async fn once(mut stream: TcpStream, bytes: Vec<u8>) -> io::Result<()> {
@@ -91,35 +76,18 @@ fn nested(depth: usize) -> Vec<u8> {
 }
 
 fn wide(operations: usize) -> Vec<u8> {
-    let get = pb::RangeRequest {
-        key: "a".into(),
-        ..pb::RangeRequest::default()
-    };
-    let operation = pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestRange(get)),
-    };
-    let txn = pb::TxnRequest {
-        success: vec![operation; operations],
-        ..pb::TxnRequest::default()
-    };
-    txn.encode_to_vec()
+    let get = pb::request_op::Request::RequestRange(requests::get("a"));
+    requests::txn(vec![get; operations]).encode_to_vec()
 }
 
 fn put(bytes: usize) -> Vec<u8> {
-    let put = pb::PutRequest {
-        key: "hostile".into(),
-        value: vec![b'v'; bytes].into(),
-        ..pb::PutRequest::default()
-    };
-    put.encode_to_vec()
+    requests::put("hostile", vec![b'v'; bytes]).encode_to_vec()
 }
 
 fn everything() -> Vec<u8> {
     let range = pb::RangeRequest {
-        key: vec![0].into(),
-        range_end: vec![0].into(),
         serializable: true,
-        ..pb::RangeRequest::default()
+        ..requests::range("\0", "\0")
     };
     range.encode_to_vec()
 }
@@ -154,24 +122,9 @@ async fn stuck_ranges(mut stream: TcpStream) -> io::Result<()> {
 /// Creates 20,000 watches from revision 1 on one stream, and never reads their events.
 async fn watches(mut stream: TcpStream) -> io::Result<()> {
     wire::send_preface(&mut stream, &[(INITIAL_WINDOW, 0)]).await?;
-    let create = pb::WatchCreateRequest {
-        key: vec![0].into(),
-        range_end: vec![0].into(),
-        start_revision: 1,
-        ..pb::WatchCreateRequest::default()
-    };
-    let request = pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-    };
-    let request = wire::grpc_message(&request.encode_to_vec());
-    stream
-        .write_all(&frame(
-            HEADERS,
-            END_HEADERS,
-            1,
-            &wire::request_headers(WATCH),
-        ))
-        .await?;
+    let request = wire::grpc_message(&requests::watch("\0", "\0", 1).encode_to_vec());
+    let headers = frame(HEADERS, END_HEADERS, 1, &wire::request_headers(WATCH));
+    stream.write_all(&headers).await?;
     for _ in 0..20 {
         for piece in request.repeat(1_000).chunks(16 * 1024) {
             stream.write_all(&frame(DATA, 0, 1, piece)).await?;

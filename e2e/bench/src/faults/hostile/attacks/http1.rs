@@ -7,50 +7,25 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-use super::Attack;
+use super::{Attack, attacks};
 
 /// The delay between the writes of a deliberately slow client.
 const DRIP_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) const ATTACKS: &[Attack] = &[
-    Attack::new("connections that say nothing", 500, |stream| {
-        Box::pin(read_until_closed(stream))
-    }),
-    Attack::new("connections that come and go", 50, |_stream| {
-        Box::pin(async { Ok(()) })
-    }),
-    Attack::new("noise", 20, |stream| Box::pin(noise(stream))),
-    Attack::new("headers a few bytes at a time", 500, |stream| {
-        Box::pin(drip(
-            stream,
-            "GET /health HTTP/1.1\r\nHost: a\r\n",
-            b"B: c\r\n",
-        ))
-    }),
-    Attack::new("a body a byte at a time", 500, |stream| {
-        Box::pin(drip(stream, LONG_BODY, b" "))
-    }),
-    Attack::new("a header without end", 8, |stream| {
-        Box::pin(flood(stream, "GET /health HTTP/1.1\r\nA: ", &[b'a'; 16384]))
-    }),
-    Attack::new("headers without end", 8, |stream| {
-        Box::pin(flood(
-            stream,
-            "GET /health HTTP/1.1\r\n",
-            b"A: b\r\nC: d\r\n",
-        ))
-    }),
-    Attack::new("a body without end", 8, |stream| {
-        Box::pin(flood(stream, CHUNKED, b"8\r\n        \r\n"))
-    }),
-    Attack::new("requests whose answers nobody reads", 8, |stream| {
-        let request = b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n";
-        Box::pin(flood(stream, "", request))
-    }),
-    Attack::new("JSON nested 100,000 deep", 8, |stream| {
-        Box::pin(nested(stream))
-    }),
-];
+pub(super) const ATTACKS: &[Attack] = attacks! {
+    "connections that say nothing", 500 => read_until_closed();
+    "connections that come and go", 50 => disconnect();
+    "noise", 20 => noise();
+    "headers a few bytes at a time", 500 =>
+        drip("GET /health HTTP/1.1\r\nHost: a\r\n", b"B: c\r\n");
+    "a body a byte at a time", 500 => drip(LONG_BODY, b" ");
+    "a header without end", 8 => flood("GET /health HTTP/1.1\r\nA: ", &[b'a'; 16384]);
+    "headers without end", 8 => flood("GET /health HTTP/1.1\r\n", b"A: b\r\nC: d\r\n");
+    "a body without end", 8 => flood(CHUNKED, b"8\r\n        \r\n");
+    "requests whose answers nobody reads", 8 =>
+        flood("", b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n");
+    "JSON nested 100,000 deep", 8 => nested();
+};
 
 const LONG_BODY: &str = "POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\nContent-Length: 1000000\r\n\r\n";
 
@@ -61,6 +36,10 @@ pub(super) async fn read_until_closed(mut stream: TcpStream) -> io::Result<()> {
     let mut buffer = [0; 4096];
     while stream.read(&mut buffer).await? > 0 {}
     Err(io::ErrorKind::ConnectionReset.into())
+}
+
+async fn disconnect(_stream: TcpStream) -> io::Result<()> {
+    Ok(())
 }
 
 async fn noise(mut stream: TcpStream) -> io::Result<()> {

@@ -9,55 +9,27 @@ use super::super::wire::{
     self, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RST_STREAM, SETTINGS,
     UNKNOWN, WINDOW_UPDATE, frame,
 };
-use super::Attack;
+use super::{Attack, attacks};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
 /// The number of frames that a flood attack sends in each write to the socket.
 const BATCH: usize = 2_000;
 
-pub(super) const ATTACKS: &[Attack] = &[
-    Attack::new("HTTP/2 that goes on with nothing", 500, |stream| {
-        Box::pin(silent(stream))
-    }),
-    Attack::new("rapid reset", 4, |stream| Box::pin(rapid_reset(stream))),
-    Attack::new("CONTINUATION without end", 4, |stream| {
-        Box::pin(continuations(stream))
-    }),
-    Attack::new("SETTINGS without end", 4, |stream| {
-        Box::pin(flood(
-            stream,
-            frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 255, 255]),
-        ))
-    }),
-    Attack::new("PING without end", 4, |stream| {
-        Box::pin(flood(stream, frame(PING, 0, 0, &[7; 8])))
-    }),
-    Attack::new("unknown frames without end", 4, |stream| {
-        Box::pin(flood(stream, frame(UNKNOWN, 0, 0, &[7; 64])))
-    }),
-    Attack::new("empty DATA without end", 4, |stream| {
-        Box::pin(empty_data(stream))
-    }),
-    Attack::new("windows beyond their limit", 4, |stream| {
-        Box::pin(flood(
-            stream,
-            frame(WINDOW_UPDATE, 0, 0, &[127, 255, 255, 255]),
-        ))
-    }),
-    Attack::new("a frame of 16 MiB", 4, |stream| {
-        Box::pin(huge_frame(stream))
-    }),
-    Attack::new("a megabyte of headers", 4, |stream| {
-        Box::pin(many_headers(stream))
-    }),
-    Attack::new("headers that unpack to 64 MB", 4, |stream| {
-        Box::pin(header_bomb(stream))
-    }),
-    Attack::new("calls that are begun only", 4, |stream| {
-        Box::pin(unfinished_calls(stream))
-    }),
-];
+pub(super) const ATTACKS: &[Attack] = attacks! {
+    "HTTP/2 that goes on with nothing", 500 => silent();
+    "rapid reset", 4 => rapid_reset();
+    "CONTINUATION without end", 4 => continuations();
+    "SETTINGS without end", 4 => flood(frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 255, 255]));
+    "PING without end", 4 => flood(frame(PING, 0, 0, &[7; 8]));
+    "unknown frames without end", 4 => flood(frame(UNKNOWN, 0, 0, &[7; 64]));
+    "empty DATA without end", 4 => empty_data();
+    "windows beyond their limit", 4 => flood(frame(WINDOW_UPDATE, 0, 0, &[127, 255, 255, 255]));
+    "a frame of 16 MiB", 4 => huge_frame();
+    "a megabyte of headers", 4 => many_headers();
+    "headers that unpack to 64 MB", 4 => header_bomb();
+    "calls that are begun only", 4 => unfinished_calls();
+};
 
 async fn silent(mut stream: TcpStream) -> io::Result<()> {
     wire::send_preface(&mut stream, &[]).await?;

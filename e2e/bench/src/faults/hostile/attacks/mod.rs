@@ -35,6 +35,18 @@ pub(super) struct Attack {
     per_connection: AttackFn,
 }
 
+/// Builds attacks from rows of `name, connections => function(arguments after the connection)`.
+macro_rules! attacks {
+    ($($name:literal, $connections:literal => $function:ident($($argument:expr),*);)+) => {
+        &[$(Attack {
+            name: $name,
+            connections: $connections,
+            per_connection: |stream| Box::pin($function(stream, $($argument),*)),
+        }),+]
+    };
+}
+use attacks;
+
 /// The number of connections that an attack opened, and how many of them the server closed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ConnectionCounts {
@@ -57,14 +69,6 @@ pub(super) fn all() -> Vec<Attack> {
 }
 
 impl Attack {
-    const fn new(name: &'static str, connections: usize, per_connection: AttackFn) -> Self {
-        Self {
-            name,
-            connections,
-            per_connection,
-        }
-    }
-
     /// Whether the attack targets the server's TLS port.
     pub(super) fn uses_tls(self) -> bool {
         tls::ATTACKS.iter().any(|attack| attack.name == self.name)

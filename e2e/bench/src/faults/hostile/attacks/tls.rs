@@ -8,24 +8,22 @@ use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
-use super::{Attack, http1};
+use super::{Attack, attacks, http1};
 use crate::tls::handshake;
 
-pub(super) const ATTACKS: &[Attack] = &[
-    Attack::new("TLS handshakes that come and go", 50, |stream| {
-        Box::pin(async { handshake(stream).await.map(|_| ()) })
-    }),
-    Attack::new("TLS handshakes that are begun only", 500, |stream| {
-        Box::pin(stall_handshake(stream))
-    }),
-    Attack::new("TLS handshakes cut off", 50, |stream| {
-        Box::pin(abort_handshake(stream))
-    }),
-];
+pub(super) const ATTACKS: &[Attack] = attacks! {
+    "TLS handshakes that come and go", 50 => complete_handshake();
+    "TLS handshakes that are begun only", 500 => stall_handshake();
+    "TLS handshakes cut off", 50 => abort_handshake();
+};
 
 /// A recorded `ClientHello`. Replaying it costs the attacker no computation, but the server must
 /// compute a response each time.
 static CLIENT_HELLO: OnceCell<Vec<u8>> = OnceCell::const_new();
+
+async fn complete_handshake(stream: TcpStream) -> io::Result<()> {
+    handshake(stream).await.map(drop)
+}
 
 async fn stall_handshake(mut stream: TcpStream) -> io::Result<()> {
     stream

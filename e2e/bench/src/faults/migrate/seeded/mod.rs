@@ -53,7 +53,7 @@ pub(super) async fn run(options: &Options) -> Result<bool, String> {
         // With its default flags, etcd writes no `.snap` file in a run this short.
         flags.push(lag::snapshot_flag());
     }
-    flags.extend_from_slice(&options.extra);
+    flags.extend_from_slice(&options.load.extra);
     let minor = minor_version(&options.etcd)?;
     let mut etcds = BTreeMap::from([(minor, Server::new(&options.etcd, &flags)?)]);
     for between in minor + 1..QUORATE_MINOR {
