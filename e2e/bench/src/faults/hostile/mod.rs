@@ -9,7 +9,7 @@
 //!
 //! A second server can be given for comparison. The test then attacks the two servers in
 //! alternating rounds. The test fails if either server exits, or does not serve requests after an
-//! attack.
+//! attack. The first server must also stay within the bounds of [`Row::violation`].
 
 pub(crate) mod attacker;
 mod attacks;
@@ -74,8 +74,13 @@ struct Target {
     rows: Vec<Row>,
 }
 
-/// Runs the selected attacks. Returns `true` if the servers survive all of them.
+/// Runs the selected attacks. Returns `true` if the test passes.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
+    let mut chosen = attacks::all();
+    chosen.retain(|attack| attack.name.contains(&options.only));
+    if chosen.is_empty() {
+        return Err(format!("--only {:?} matches no attack", options.only));
+    }
     // Pin this thread to the server core before starting the servers, so that they inherit its CPU
     // affinity.
     pin_to_core(options.server_core)?;
@@ -85,8 +90,6 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     }
     raise_priority();
     set_realtime_priority();
-    let mut chosen = attacks::all();
-    chosen.retain(|attack| attack.name.contains(&options.only));
     println!("{}", Row::HEADER);
     for attack in chosen {
         match run_attack(options, &mut targets, attack).await {
@@ -100,7 +103,9 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     for target in &targets {
         println!("{}", row::summary(&target.server.name, &target.rows));
     }
-    Ok(true)
+    let violations = Vec::from_iter(targets[0].rows.iter().filter_map(Row::violation));
+    violations.iter().for_each(|it| println!("FAILED: {it}"));
+    Ok(violations.is_empty())
 }
 
 /// Runs all rounds of one attack, alternating between the servers under test. Returns one row of

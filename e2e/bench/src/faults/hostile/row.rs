@@ -10,6 +10,11 @@ use crate::stats::median;
 /// A slowdown factor. The final summary counts the attacks that raised the p99 latency of
 /// well-behaved clients by more than this factor.
 const SLOWDOWN_MAX: f64 = 2.0;
+/// The p99 latency that an attack may add: half of its default duration. Starved requests would not
+/// fail, because the attack ends before they time out.
+const ADDED_LATENCY_MAX_MS: f64 = 1_000.0;
+/// The memory that an attack may add: 128 MiB of unread requests for each of eight connections.
+const ADDED_MEMORY_MAX_BYTES: u64 = 1 << 30;
 
 /// The results of running an attack once. `baseline` is measured just before the attack, and
 /// `attacked` during it.
@@ -24,6 +29,7 @@ pub(super) struct Round {
 /// One row of the results table, which combines all repetitions of one attack. It holds the median
 /// of their p99 latencies, the sum of their connection and request counts, and the maximum of their
 /// memory usage.
+#[derive(Default)]
 pub(super) struct Row {
     attack: &'static str,
     counts: ConnectionCounts,
@@ -53,6 +59,22 @@ impl Row {
             calls: rounds.iter().map(|round| round.attacked.calls()).sum(),
             memory: [0, 1, 2].map(|at| peak(at).unwrap_or(0)),
         }
+    }
+
+    /// Returns the reason why this row fails the test, if it does.
+    pub(super) fn violation(&self) -> Option<String> {
+        let reason = if self.counts.opened == 0 {
+            "the attacker opened no connection"
+        } else if self.failed > 0 {
+            "requests of well-behaved clients failed"
+        } else if self.attacked_ms > self.baseline_ms + ADDED_LATENCY_MAX_MS {
+            "well-behaved clients were starved"
+        } else if self.memory[1] > self.memory[0] + ADDED_MEMORY_MAX_BYTES {
+            "the member's memory grew beyond its bound"
+        } else {
+            return None;
+        };
+        Some(format!("{}: {reason}", self.attack))
     }
 
     /// Returns the p99 latency during the attack, divided by the baseline p99 latency.
@@ -90,4 +112,19 @@ pub(super) fn summary(server: &str, rows: &[Row]) -> String {
         slowdowns.fold(0.0, f64::max),
         median(rows.iter().map(|row| row.baseline_ms))
     )
+}
+
+#[test]
+fn each_exceeded_bound_is_a_violation() {
+    let fails = |change: fn(&mut Row)| {
+        let mut row = Row::default();
+        row.counts.opened = 1;
+        change(&mut row);
+        row.violation().is_some()
+    };
+    assert!(!fails(|row| row.attacked_ms = 999.0));
+    assert!(fails(|row| row.attacked_ms = 1_001.0));
+    assert!(fails(|row| row.counts.opened = 0));
+    assert!(fails(|row| row.failed = 1));
+    assert!(fails(|row| row.memory[1] = 2 << 30));
 }
