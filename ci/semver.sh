@@ -17,12 +17,12 @@ export CARGO_TARGET_DIR
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-# Unpacks the sources on stdin into $work/NAME, and leaves their rustdoc JSON there.
+# Unpacks the sources on stdin, and creates the directory $1 with their rustdoc JSON.
 document() (
-    mkdir "$work/$1"
-    cd "$work/$1"
+    cd "$(mktemp -d -p "$work")"
     tar --extract --touch
-    # The tool ignores hidden items, but they must keep working too, unless they are marked as internal.
+    # The tool ignores hidden items, but they must keep working too, so they are revealed. These
+    # patterns do not match doc(hidden, alias = "unstable"), for which release 991e64a has a comment.
     find . -name '*.rs' -exec sed -i -e '\|// Internal\.$|b' \
         -e 's/#\[doc(hidden)\]//' -e 's/#\[cfg_attr(doc, doc(hidden))\]//' {} +
     rm -f "$CARGO_TARGET_DIR"/doc/quorate_*.json
@@ -32,17 +32,32 @@ document() (
     features=$(sed -n 's|^museum = .*|quorate-sim/museum|p' sim/Cargo.toml)
     RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS="-Zunstable-options --output-format=json --document-private-items --cap-lints=allow" \
         cargo doc --quiet --locked --workspace --lib --no-deps --features "$features"
-    cp "$CARGO_TARGET_DIR"/doc/quorate_*.json .
+    # An interrupted run must not leave an incomplete cache entry.
+    install -D --mode=644 --target-directory="$1.partial" "$CARGO_TARGET_DIR"/doc/quorate_*.json
+    mv "$1.partial" "$1"
 )
 
-git ls-files -z --cached --others --exclude-standard | tar --create --null --ignore-failed-read --files-from=- |
-    document current
+digest() {
+    sha256sum | cut -c1-16
+}
+
+archive_worktree() {
+    git ls-files -z --cached --others --exclude-standard -- "$@" |
+        tar --create --null --ignore-failed-read --mtime=@0 --files-from=-
+}
+
+cache=$CARGO_TARGET_DIR/cache/$({ rustc -vV && declare -f document && echo "${RUSTFLAGS:-}"; } | digest)
+current=$cache/worktree/$(archive_worktree '*.rs' '*.proto' '*Cargo.*' .cargo | digest)
+if [ ! -d "$current" ]; then
+    rm -rf "$cache/worktree"
+    archive_worktree | document "$current"
+fi
 
 # Fails on any finding, except those that ci/semver-exceptions.txt lists for the first release.
 compare() {
     local findings
     cargo semver-checks --color never --release-type minor \
-        --baseline-rustdoc "$1" --current-rustdoc "$work/current/${1##*/}" >"$work/report" && return
+        --baseline-rustdoc "$1" --current-rustdoc "$current/${1##*/}" >"$work/report" && return
     findings=$(sed -En '/^Failed in:/,/^$/{ s/(, previously|,)? in (file )?[^ ]+$//; s/^  //p }' "$work/report")
     if [[ ${RELEASES[0]} != "$2"* || -z $findings ]]; then
         cat "$work/report"
@@ -52,13 +67,16 @@ compare() {
         echo "every finding is a listed exception"
 }
 
+# A comparison that passed is repeated only if one of its inputs has changed.
+rules=$({ cargo semver-checks --version && declare -f compare && cat ci/semver-exceptions.txt; } | digest)
 status=0
 for release; do
-    rm -rf "$work/release"
-    git archive "$release" | document release
-    for baseline in "$work"/release/quorate_*.json; do
+    commit=$(git rev-parse --verify "$release^{commit}")
+    [ -d "$cache/$commit" ] || git archive "$commit" | document "$cache/$commit"
+    for baseline in "$cache/$commit"/quorate_*.json; do
         echo "$(basename "$baseline" .json) against $release"
-        compare "$baseline" "$release" || status=1
+        passed=$baseline.passed-$rules-$(digest <"$current/${baseline##*/}")
+        [ -e "$passed" ] || { compare "$baseline" "$commit" && touch "$passed"; } || status=1
     done
 done
 exit "$status"
