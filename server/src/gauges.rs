@@ -1,16 +1,13 @@
 //! Gives the HTTP endpoints access to the member: its current gauges, and linearizable reads.
 
-use bytes::Bytes;
 use quorate_core::availability::Condition;
 use quorate_core::boundary::Request;
 use quorate_core::types::MemberId;
 use quorate_net::peer::PeerStatus;
-use quorate_proto::etcdserverpb as pb;
 
 use crate::event_loop::EventLoop;
 use crate::http::Member;
 use crate::metrics::{Counter, Gauges, Metrics};
-use crate::state::ServerState;
 
 /// The implementation of [`Member`] through which the HTTP endpoints access the local member. It
 /// reads the shared server state, and sends requests through the current thread's event loop.
@@ -57,7 +54,7 @@ impl Member for LocalMember<'_> {
             revision: state.view.revision().0,
             compact_revision,
             auth_revision: state.guard.rules.rules().revision(),
-            keys: key_count(state),
+            keys: state.key_count(),
             watch_streams: Some(watches.streams),
             watchers: Some(watches.watchers),
             slow_watchers: Some(watches.behind),
@@ -94,19 +91,6 @@ impl Member for LocalMember<'_> {
             Err(error) => Err(error.to_string()),
         }
     }
-}
-
-/// Returns the number of live keys. The count is cheap, because the store computes it from its key
-/// index without visiting every key.
-pub(crate) fn key_count(state: &ServerState) -> Option<u64> {
-    let everything = pb::RangeRequest {
-        key: Bytes::from_static(b"\0"),
-        range_end: Bytes::from_static(b"\0"),
-        count_only: true,
-        ..pb::RangeRequest::default()
-    };
-    let counted = state.view.read_range(&everything).ok()?;
-    u64::try_from(counted.count).ok()
 }
 
 /// Updates a peer's metrics from the transport's counters.

@@ -52,7 +52,7 @@ impl RejoinRequests {
 }
 
 fn report_verdict(request: &RejoinRequest, verdict: &Verdict, state: &ServerState) {
-    let vitals = &state.metrics.vitals.repair;
+    let vitals = &state.vitals.repair;
     if *verdict == Verdict::NotLeader || !vitals.on_verdict(request, verdict) {
         return;
     }

@@ -89,7 +89,7 @@ impl Worker for Consensus {
     const STACK_BYTES: usize = 64 << 20;
 
     fn on_start(&self) {
-        self.state.metrics.vitals.waits.watch("consensus");
+        self.state.vitals.waits.watch("consensus");
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -150,7 +150,7 @@ impl Consensus {
         events::log_alarms(&[], &published.alarms);
         node.set_stopwatch(stopwatch);
         let space = node.space();
-        state.metrics.vitals.space.publish(space);
+        state.vitals.space.publish(space);
         Self {
             node,
             clock,

@@ -63,7 +63,7 @@ impl<D: SharedDisk> Worker for EvictionWorker<D> {
     }
 
     fn work(&mut self, _: &mut Vec<Infallible>) {
-        let (now, memory) = (Instant::now(), &self.state.metrics.vitals.memory);
+        let (now, memory) = (Instant::now(), &self.state.vitals.memory);
         let budget = budget(
             self.configured_bytes,
             memory.threshold_bytes(),

@@ -10,7 +10,7 @@ use crate::state::ServerState;
 
 /// Logs the damage that the node has learned of or repaired since it was `known`.
 pub(super) fn report_damage(node: &Node, known: &mut Vec<FileDamage>, state: &ServerState) {
-    let vitals = &state.metrics.vitals.repair;
+    let vitals = &state.vitals.repair;
     vitals
         .has_damaged_value
         .store(node.damaged_values() > 0, Relaxed);

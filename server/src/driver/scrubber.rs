@@ -44,7 +44,7 @@ impl<D: SharedDisk> ScrubWorker<D> {
         let (scrubber, due) = self.schedule.as_mut().filter(|it| it.1 <= Instant::now())?;
         let progress = scrubber.step();
         *due = Instant::now() + progress.delay;
-        let vitals = &self.state.metrics.vitals.repair;
+        let vitals = &self.state.vitals.repair;
         vitals.scrubbed_bytes.fetch_add(progress.bytes, Relaxed);
         vitals
             .scrub_passes

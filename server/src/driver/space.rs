@@ -48,7 +48,7 @@ impl<D: SharedDisk> SpaceWorker<D> {
 
     /// Returns whether the disk reports its free space.
     fn measure(&self) -> bool {
-        let shared = &self.state.metrics.vitals.space;
+        let shared = &self.state.vitals.space;
         let Some(mut space) = self.monitor.measure(shared.wal_tail_bytes()) else {
             return false;
         };
@@ -67,7 +67,7 @@ impl<D: SharedDisk> Worker for SpaceWorker<D> {
 
     fn work(&mut self, wakeups: &mut Vec<()>) {
         wakeups.clear();
-        let shared = &self.state.metrics.vitals.space;
+        let shared = &self.state.vitals.space;
         let status = shared.status();
         if status.is_short && shared.spools.revoke_all() {
             warn!(
@@ -100,9 +100,7 @@ impl<D: SharedDisk> Worker for SpaceWorker<D> {
 
     fn on_close(mut self) {
         // If this fails, the alarm may wait for an operator after the next start.
-        let _ = self
-            .monitor
-            .execute(&self.state.metrics.vitals.space.status());
+        let _ = self.monitor.execute(&self.state.vitals.space.status());
     }
 }
 
@@ -112,7 +110,7 @@ pub(super) fn publish(status: SpaceStatus, published: &mut SpaceStatus, state: &
     if status == before {
         return;
     }
-    state.metrics.vitals.space.publish(status);
+    state.vitals.space.publish(status);
     if (status.owns_alarm, status.is_short) != (before.owns_alarm, before.is_short) {
         state.space_wakeups.push(());
     }

@@ -14,7 +14,6 @@ use tracing::info;
 use super::limits::Limits;
 use super::policy::{Policy, Sample};
 use crate::allocator;
-use crate::gauges::key_count;
 use crate::host;
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
@@ -63,7 +62,7 @@ impl Sampler {
         let value_bytes = cached_bytes + values.file_backed_bytes() as u64;
         let rows = state.view.row_count().max(1) as u64;
         let (keys, key_bytes) = (
-            key_count(state).unwrap_or(0),
+            state.key_count().unwrap_or(0),
             data_bytes.saturating_sub(value_bytes) / rows,
         );
         let sample = match &self.limits {
@@ -75,7 +74,7 @@ impl Sampler {
         let interval = self.policy.observe(sample, data_bytes);
         let pressure = self.policy.pressure();
         let (used, threshold) = sample.map_or((0, 0), |it| (it.used_bytes, it.threshold_bytes()));
-        let memory = &state.metrics.vitals.memory;
+        let memory = &state.vitals.memory;
         memory.set_cache_space(sample.map_or(0, |it| it.cache_space_bytes(cached_bytes)));
         memory.set(used, threshold, pressure == MemoryPressure::Exhausted);
         if pressure != before {

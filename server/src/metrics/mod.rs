@@ -72,7 +72,7 @@ pub struct Metrics {
     threads: ThreadShards,
     /// Metrics of background work: applying entries, compaction, snapshots and backups.
     pub work: WorkMetrics,
-    /// Health indicators, such as startup phases, fsync stalls, memory use and CPU wait time.
+    /// The member's health, for scrapes only. All other code uses `ServerState::vitals`.
     pub vitals: Arc<Vitals>,
 
     /// The latency of WAL fsyncs.

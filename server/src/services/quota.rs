@@ -31,7 +31,7 @@ pub(super) async fn check(caller: &Caller, cost_bytes: u64) -> Result<(), Status
         let _ = raise_alarm(caller.event_loop()).await;
         return Err(status(&RequestError::NoSpace));
     }
-    if cost_bytes > 0 && state.metrics.vitals.memory.is_full() {
+    if cost_bytes > 0 && state.vitals.memory.is_full() {
         return Err(status(&RequestError::NoSpace));
     }
     Ok(())

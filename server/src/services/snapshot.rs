@@ -134,6 +134,7 @@ pub(crate) async fn start_snapshot(event_loop: &EventLoop) -> Result<StreamedSna
         job,
         state.database.with_file_name(SPILL_FILE_NAME),
         SPILL_TIMEOUT,
+        Arc::clone(&state.vitals),
         Arc::clone(&state.metrics),
     );
     let started = host::start_background("backup", move || {

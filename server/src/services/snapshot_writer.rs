@@ -24,7 +24,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
 use crate::metrics::Metrics;
-use crate::vitals::{SharedSpace, Spool};
+use crate::vitals::{SharedSpace, Spool, Vitals};
 
 /// The total time that the writer waits for a slow client. After that, it writes the rest of the
 /// snapshot to a temporary file. The timeout is zero in the madsim simulator, where threads cannot
@@ -108,6 +108,7 @@ pub(super) struct SnapshotWriter {
     wait_budget: Duration,
     /// The temporary file that receives the rest of the snapshot once `wait_budget` is used up.
     spill: SpillFile,
+    vitals: Arc<Vitals>,
     metrics: Arc<Metrics>,
 }
 
@@ -138,6 +139,7 @@ pub(super) fn snapshot_channel(
     job: SharedJob,
     spill: PathBuf,
     wait_budget: Duration,
+    vitals: Arc<Vitals>,
     metrics: Arc<Metrics>,
 ) -> (SnapshotWriter, SnapshotReceiver) {
     let (sender, chunks) = mpsc::unbounded_channel();
@@ -151,6 +153,7 @@ pub(super) fn snapshot_channel(
             path: spill,
             file: None,
         },
+        vitals,
         metrics,
     };
     let receiver = SnapshotReceiver {
@@ -187,7 +190,7 @@ impl SnapshotWriter {
         let (mut digest, mut remaining) = (Sha256::new(), header.bytes);
         self.job.stream(&header, |bytes| {
             digest.update(bytes);
-            let space = &self.metrics.vitals.space;
+            let space = &self.vitals.space;
             if self.spill.file.is_none() {
                 let mut is_queued = self.backpressure.reserve(&mut self.wait_budget)?;
                 if !is_queued && !has_room(space, remaining) {
@@ -337,9 +340,9 @@ mod tests {
     fn start_writer(store: &Store, wait_budget: Duration) -> Fixture {
         let directory = tempfile::tempdir().unwrap();
         let metrics = Arc::new(Metrics::for_test());
-        let spill = directory.path().join("spill");
+        let (spill, vitals) = (directory.path().join("spill"), Arc::default());
         let (writer, receiver) =
-            snapshot_channel(job(store), spill, wait_budget, Arc::clone(&metrics));
+            snapshot_channel(job(store), spill, wait_budget, vitals, Arc::clone(&metrics));
         Fixture {
             receiver,
             writer: thread::spawn(move || writer.run()),
@@ -414,15 +417,14 @@ mod tests {
     #[test]
     fn slow_client_is_served_without_a_spill_file_if_the_disk_has_no_room() {
         let (store, metrics) = (store(), Arc::new(Metrics::for_test()));
-        metrics
-            .vitals
-            .space
-            .publish(quorate_core::internal::SpaceStatus {
-                room_bytes: Some(0),
-                ..Default::default()
-            });
+        let vitals = Arc::new(Vitals::default());
+        vitals.space.publish(quorate_core::internal::SpaceStatus {
+            room_bytes: Some(0),
+            ..Default::default()
+        });
         let path = "/nonexistent/spill".into();
-        let (writer, mut receiver) = snapshot_channel(job(&store), path, Duration::ZERO, metrics);
+        let (writer, mut receiver) =
+            snapshot_channel(job(&store), path, Duration::ZERO, vitals, metrics);
         let writer = thread::spawn(move || writer.run());
         while receiver.backpressure.lock().queued_chunks < QUEUED_CHUNKS_MAX {
             thread::yield_now();

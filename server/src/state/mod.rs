@@ -22,6 +22,7 @@ use quorate_core::node::Status;
 use quorate_core::repair::FileDamage;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::wal::Metadata;
+use quorate_proto::etcdserverpb::RangeRequest;
 use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::headers::{is_v38_client, with_client_version};
@@ -39,7 +40,7 @@ use crate::metrics::Metrics;
 use crate::prefixes::PrefixLoad;
 use crate::queue::Queue;
 use crate::spans::CallTracer;
-use crate::vitals::SharedAvailability;
+use crate::vitals::{SharedAvailability, Vitals};
 
 /// This many concurrent reads keep an SSD busy. Each needs a thread with its own stack.
 const COLD_READS_MAX: usize = 32;
@@ -57,7 +58,8 @@ pub struct ServerState {
     pub view: View,
     /// Authenticates callers by their tokens.
     pub guard: Authenticator,
-    /// The server's Prometheus metrics.
+    pub(crate) vitals: Arc<Vitals>,
+    /// The server's Prometheus metrics. No decision may depend on them.
     pub metrics: Arc<Metrics>,
     /// The non-gRPC HTTP endpoints.
     pub pages: HttpEndpoints,
@@ -138,6 +140,8 @@ impl ServerState {
             limits,
             view,
             guard,
+            // This released signature cannot take the vitals as an argument.
+            vitals: Arc::clone(&metrics.vitals),
             metrics,
             pages,
             database,
@@ -187,7 +191,7 @@ impl ServerState {
     }
 
     pub(crate) fn availability(&self) -> &SharedAvailability {
-        &self.metrics.vitals.availability
+        &self.vitals.availability
     }
 
     /// Subscribes to leader changes.
@@ -211,6 +215,18 @@ impl ServerState {
     /// Returns the database size that counts toward the quota.
     pub(crate) fn size_bytes(&self) -> u64 {
         self.size_bytes.load(Ordering::Acquire)
+    }
+
+    /// Returns the number of live keys. The key index counts them without visiting each one.
+    pub(crate) fn key_count(&self) -> Option<u64> {
+        let everything = RangeRequest {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            count_only: true,
+            ..RangeRequest::default()
+        };
+        let counted = self.view.read_range(&everything).ok()?;
+        u64::try_from(counted.count).ok()
     }
 
     /// Returns the size and hash of the latest checkpoint that this process has recorded.

@@ -1,12 +1,9 @@
 //! Health monitoring: startup progress, WAL fsync latency, CPU starvation, memory usage, disk
 //! space and certificate expiry.
 //!
-//! The member's threads record these measurements in [`Vitals`], and each metrics scrape reports
-//! them. A watchdog thread also checks the measurements every second. It logs each problem that it
-//! finds, and suggests a remedy.
-//!
-//! Two indicators affect the member's behavior: it rejects writes while its memory usage is near
-//! the limit, and diverts clients while it cannot serve.
+//! The member's threads share this state through [`Vitals`], and act on it: they reject writes,
+//! evict values, free disk space and divert clients. Metrics only read it. A watchdog thread checks
+//! it every second, and logs each problem with a remedy.
 
 mod availability;
 pub(crate) mod cpu;
