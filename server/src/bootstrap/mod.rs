@@ -25,7 +25,6 @@ mod srv;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quorate_core::apply::Reconciliation;
 use quorate_core::boundary::Write;
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::disk::{Disk, DiskError};
@@ -50,11 +49,6 @@ use crate::config::{ConfigError, MemberConfig, has_duplicate_url, parse_cluster}
 use crate::host::{self, SharedDisk};
 use crate::log::lines;
 use crate::vitals::{Phase, StartupProgress};
-
-/// The maximum number of top-level keys to log when a migration from etcd drops the data of the v2
-/// API. This many keys are enough to identify the application that wrote the data, and do not flood
-/// the log.
-const V2_KEYS_LOGGED: usize = 20;
 
 /// The result of bootstrap: everything needed to start the node.
 pub(crate) struct BootstrapState<D: Disk> {
@@ -319,7 +313,7 @@ fn restart<D: Disk>(
 ) -> Result<BootstrapState<D>, BootstrapError> {
     let (mut recovered, mut replica) = existing.recover_state(lease_config(config), prefetched)?;
     if let Some(reconciliation) = recovered.reconciliation() {
-        log_reconciliation(reconciliation);
+        lines::reconciled(reconciliation);
     }
     if config.force_new_cluster {
         force_new_cluster(config, &mut recovered, &mut replica)?;
@@ -357,24 +351,6 @@ fn append_durably<D: Disk>(
     replica.append(&mut writes.into_iter().map(Work::Append).collect())?;
     replica.finish_batch(&mut Vec::new())?;
     Ok(())
-}
-
-/// Logs the membership corrections and dropped v2 keys that result from migrating etcd's data.
-pub(crate) fn log_reconciliation(reconciliation: &Reconciliation) {
-    for correction in &reconciliation.corrections {
-        warn!(
-            correction = correction.to_string(),
-            "corrected the membership stored by etcd"
-        );
-    }
-    let keys = &reconciliation.dropped_v2_keys;
-    if !keys.is_empty() {
-        warn!(
-            count = keys.len(),
-            keys = keys[..keys.len().min(V2_KEYS_LOGGED)].join(","),
-            "v2 API keys are not migrated; copy them from a backup if you still need them"
-        );
-    }
 }
 
 pub(crate) async fn create_cluster<D: Disk + Clone>(

@@ -26,6 +26,7 @@ use quorate_proto::raftpb::Message;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::host::{SharedDisk, Worker};
+use crate::log::lines;
 use crate::metrics::Metrics;
 use crate::queue::Queue;
 
@@ -236,7 +237,7 @@ impl<D: SharedDisk> SnapshotWriter<D> {
         work.installing.add(-1);
         let mut snapshot = read.map_err(|error| error.to_string())?;
         match snapshot.reconcile(&message) {
-            Ok(Some(reconciliation)) => crate::bootstrap::log_reconciliation(&reconciliation),
+            Ok(Some(reconciliation)) => lines::reconciled(&reconciliation),
             Ok(None) => {}
             Err(error) => tracing::warn!(error = error.to_string(), "rejected a snapshot"),
         }

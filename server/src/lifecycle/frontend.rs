@@ -60,7 +60,8 @@ impl Frontend {
         acceptors.start_accepting(metrics, &self.listeners.metrics_limit, &mut tasks)?;
         wait_until_published(state).await;
         lines::published_member(state.member, state.cluster, config);
-        initialize_auth(&member.event_loop, config).await?;
+        let initialized = initialize_auth(&member.event_loop, config).await;
+        initialized.map_err(StartError::Stopped)?;
         lines::ready_to_serve_client_requests();
         acceptors.start_accepting(clients, &self.listeners.client_limit, &mut tasks)?;
         lines::now_serving_urls(state.member, config);

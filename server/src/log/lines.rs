@@ -4,6 +4,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use quorate_core::apply::Reconciliation;
 use quorate_core::node::{Applied, ForcedNewCluster};
 use quorate_core::types::{ClusterId, MemberId, Revision};
 use quorate_core::wal::Metadata;
@@ -18,6 +19,11 @@ use crate::config::{
     ConfigRejection, Discovery, MemberConfig, Notice, NoticeLevel, duration_text, texts,
 };
 use crate::vitals::Phase;
+
+/// The maximum number of top-level keys to log when a migration from etcd drops the data of the v2
+/// API. This many keys are enough to identify the application that wrote the data, and do not flood
+/// the log.
+const V2_KEYS_LOGGED: usize = 20;
 
 /// The protocols that a client listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -264,6 +270,24 @@ pub fn slow_fdatasync(took: Duration) {
         "expected-duration" = "1s",
         "slow fdatasync"
     );
+}
+
+/// Logs the membership corrections and dropped v2 keys that result from migrating etcd's data.
+pub(crate) fn reconciled(reconciliation: &Reconciliation) {
+    for correction in &reconciliation.corrections {
+        warn!(
+            correction = correction.to_string(),
+            "corrected the membership stored by etcd"
+        );
+    }
+    let keys = &reconciliation.dropped_v2_keys;
+    if !keys.is_empty() {
+        warn!(
+            count = keys.len(),
+            keys = keys[..keys.len().min(V2_KEYS_LOGGED)].join(","),
+            "v2 API keys are not migrated; copy them from a backup if you still need them"
+        );
+    }
 }
 
 #[cfg(test)]

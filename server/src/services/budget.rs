@@ -10,9 +10,8 @@ use quorate_core::mvcc::{Listing, View};
 use quorate_net::rt::tunable;
 use tonic::Status;
 
-use super::kv::{read_cold, run_blocking};
-use super::{OrStatus as _, incremental};
-use crate::accounting::{self, Source};
+use super::OrStatus as _;
+use crate::accounting::{self, Source, charge_to_current_client};
 use crate::admission::{Gate, Permit, UNCHARGED_BYTES_MAX};
 use crate::state::ServerState;
 
@@ -23,6 +22,14 @@ const DECODED_ROW_BYTES: usize = 128;
 const BUFFERED_COPIES: usize = 3;
 /// The most memory for a response that is built whole only to compress it.
 const COMPRESSED_MEMORY_MAX: usize = 64 << 20;
+
+/// The approximate size of one encoded chunk of a response. Encoding a chunk blocks the other
+/// connections on the IO thread. The size is therefore small enough for the encoding to fit in one
+/// scheduling quantum, which is the time that a connection may run before it must yield.
+pub(super) const CHUNK_BYTES: usize = 64 * 1024;
+/// Extra capacity in a chunk's buffer for its last key-value pair, which can extend past
+/// [`CHUNK_BYTES`]. If the pair needs more, the buffer is reallocated.
+pub(super) const LAST_ROW_BYTES: usize = 32 * 1024;
 
 /// The form in which a caller wants the result of a large read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,11 +120,17 @@ pub(super) fn memory_bytes(listings: &[Listing], is_streamed: bool) -> usize {
     let rows: usize = listings.iter().map(Listing::len).sum();
     let encoded: usize = listings.iter().map(Listing::encoded_len).sum();
     if is_streamed {
-        let buffered = incremental::buffered_bytes(encoded / rows.max(1));
+        let buffered = streamed_bytes(encoded / rows.max(1));
         rows * LISTED_ROW_BYTES + encoded.min(buffered)
     } else {
         buffered_bytes(rows, encoded)
     }
+}
+
+/// Returns the most that a streamed response has encoded at a time: one chunk that is being sent,
+/// and one that waits for flow control.
+pub(super) fn streamed_bytes(row_bytes: usize) -> usize {
+    2 * (CHUNK_BYTES + row_bytes.max(LAST_ROW_BYTES))
 }
 
 fn buffered_bytes(rows: usize, encoded: usize) -> usize {
@@ -159,5 +172,29 @@ pub(super) async fn read<T: Send + 'static>(
             return Ok((result, reservation.permit));
         }
         reservation = reservation.wait().await?;
+    }
+}
+
+/// Runs a read that waits for the disk on the blocking thread pool.
+pub(super) async fn read_cold<T: Send + 'static>(
+    state: &ServerState,
+    read: impl FnOnce() -> Result<T, CoreError> + Send + 'static,
+) -> Result<T, Status> {
+    let permit = Arc::clone(&state.cold_reads).acquire_owned().await;
+    run_blocking(move || {
+        let _permit = permit;
+        read()
+    })
+    .await
+}
+
+/// Runs a long read on the blocking thread pool, so that it does not stall the IO thread's other
+/// connections.
+pub(super) async fn run_blocking<T: Send + 'static>(
+    read: impl FnOnce() -> Result<T, CoreError> + Send + 'static,
+) -> Result<T, Status> {
+    match tokio::task::spawn_blocking(charge_to_current_client(read)).await {
+        Ok(read) => read.or_status(),
+        Err(_) => Err(Status::internal("quorate: the read was aborted")),
     }
 }

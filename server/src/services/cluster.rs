@@ -102,7 +102,8 @@ impl cluster_server::Cluster for Api {
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
         let caller = self.authorize(&request, Rpc::MemberPromote).await?;
         let id = MemberId(request.into_inner().id);
-        let promoted = forward::promote(&self.event_loop, id, caller.token()).await;
+        let local = || promote_locally(&self.event_loop, id);
+        let promoted = forward::promote(&self.event_loop, id, caller.token(), local).await;
         let members = promoted.or_status()?;
         Ok(Response::new(pb::MemberPromoteResponse {
             header: Some(self.state().header_without_revision()),
@@ -158,7 +159,7 @@ async fn change(
 }
 
 /// Promotes a learner. Fails with `NotLeader` unless this member is the leader.
-pub(super) async fn promote_locally(
+async fn promote_locally(
     event_loop: &EventLoop,
     learner: MemberId,
 ) -> Result<Vec<pb::Member>, RequestError> {

@@ -9,8 +9,8 @@ use quorate_net::diagnostics::{PrefixLoadRequest, PrefixReport, PrefixSpaceReque
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
+use super::budget::run_blocking;
 use super::caller::Caller;
-use super::kv::run_blocking;
 use super::{HandlerFuture, OrStatus as _, reject, serve_without_stub};
 use crate::event_loop::EventLoop;
 use crate::prefixes::{RowFilter, SpaceScan};

@@ -15,7 +15,7 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
-use super::{cluster, mismatch_error};
+use super::mismatch_error;
 use crate::event_loop::EventLoop;
 use crate::state::ServerState;
 
@@ -76,12 +76,12 @@ fn unknown_lease_to_response(
 
 /// Promotes a learner through the leader, because only the leader knows the learner's replication
 /// progress.
-pub(super) async fn promote(
+pub(super) async fn promote<F: Future<Output = Result<Vec<pb::Member>, RequestError>>>(
     event_loop: &EventLoop,
     learner: MemberId,
     token: Option<HeaderValue>,
-) -> Result<Vec<pb::Member>, RequestError> {
-    let local = || cluster::promote_locally(event_loop, learner);
+    local: impl Fn() -> F,
+) -> F::Output {
     let remote = |peers: Arc<Transport>, leader| {
         let token = token.clone();
         async move { peers.promote(leader, learner, token).await }

@@ -26,30 +26,16 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::OrStatus as _;
+use super::budget::{CHUNK_BYTES, LAST_ROW_BYTES, read_cold};
 use super::framing::{prefix, trailers};
 use super::leader_watch::ResponseStream;
-use super::{OrStatus as _, kv};
-use crate::event_loop::EventLoop;
-use crate::event_loop::scheduler;
-
-/// The approximate size of one encoded chunk of a response. Encoding a chunk blocks the other
-/// connections on the IO thread. The size is therefore small enough for the encoding to fit in one
-/// scheduling quantum, which is the time that a connection may run before it must yield.
-const CHUNK_BYTES: usize = 64 * 1024;
-/// Extra capacity in a chunk's buffer for its last key-value pair, which can extend past
-/// [`CHUNK_BYTES`]. If the pair needs more, the buffer is reallocated.
-const LAST_ROW_BYTES: usize = 32 * 1024;
+use crate::event_loop::{EventLoop, scheduler};
 
 /// The protobuf tag of the range in a `RangeStreamResponse`, and in a `ResponseOp`.
 const TAG_RANGE_RESPONSE: u8 = 0x0a;
 /// The protobuf tag of the `responses` field in `TxnResponse`.
 const TAG_TXN_RESPONSES: u8 = 0x1a;
-
-/// Returns the most that a streamed response has encoded at a time: one chunk that is being sent,
-/// and one that waits for flow control.
-pub(super) fn buffered_bytes(row_bytes: usize) -> usize {
-    2 * (CHUNK_BYTES + row_bytes.max(LAST_ROW_BYTES))
-}
 
 /// A range response that holds references to key-value pairs in the store, instead of copies. The
 /// values are read when the response is encoded.
@@ -266,7 +252,7 @@ impl IncrementalBody {
             let chunk = message.next_chunk(true);
             Ok((message, chunk))
         };
-        self.cold = Some(Box::pin(async move { kv::read_cold(&state, read).await }));
+        self.cold = Some(Box::pin(async move { read_cold(&state, read).await }));
         self.poll_chunk(context)
     }
 }

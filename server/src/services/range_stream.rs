@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb as pb;
 use super::caller::ReadPermit;
 use super::incremental::LazyRangeResponse;
 use super::leader_watch::ResponseStream;
-use super::{OrStatus as _, kv};
+use super::{OrStatus as _, budget};
 use crate::spans::OperationSpan;
 use crate::state::ServerState;
 
@@ -41,7 +41,7 @@ pub(super) fn chunks(
             (cursor.read_chunk(&state.view).or_status()?, cursor)
         } else {
             let view = state.view.clone();
-            kv::run_blocking(move || Ok((cursor.read_chunk(&view)?, cursor))).await?
+            budget::run_blocking(move || Ok((cursor.read_chunk(&view)?, cursor))).await?
         };
         let mut chunk = LazyRangeResponse { header, rows };
         permit.revalidate(&state)?;
@@ -60,7 +60,7 @@ pub(super) fn materialize(
     chunks: ResponseStream<LazyRangeResponse>,
 ) -> ResponseStream<pb::RangeStreamResponse> {
     Box::pin(chunks.and_then(|chunk| async {
-        let response = kv::run_blocking(move || chunk.materialize()).await?;
+        let response = budget::run_blocking(move || chunk.materialize()).await?;
         Ok(pb::RangeStreamResponse {
             range_response: Some(response),
         })

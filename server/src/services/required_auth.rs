@@ -16,7 +16,6 @@ use super::propose::{propose, propose_unless};
 use crate::config::MemberConfig;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
-use crate::start_error::StartError;
 use crate::state::ServerState;
 
 const ROOT: &str = "root";
@@ -57,7 +56,7 @@ pub(super) fn admit(state: &ServerState, rpc: Option<Rpc>) -> Result<(), Status>
 pub(crate) async fn initialize_auth(
     event_loop: &EventLoop,
     config: &MemberConfig,
-) -> Result<(), StartError> {
+) -> Result<(), String> {
     let guard = &event_loop.state().guard;
     let Some(required) = config
         .required_auth
@@ -74,9 +73,7 @@ pub(crate) async fn initialize_auth(
         .passwords
         .hash(password.clone())
         .await
-        .map_err(|error| {
-            StartError::Stopped(format!("cannot use --initial-root-password: {error}"))
-        })?;
+        .map_err(|error| format!("cannot use --initial-root-password: {error}"))?;
     while let Err(error) = enable(&Caller::internal(event_loop), &hash).await {
         if guard.rules.is_enabled() {
             return Ok(());

@@ -7,8 +7,8 @@ use quorate_core::internal::ValueReads;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
+use super::budget::read_cold;
 use super::caller::Caller;
-use super::kv::read_cold;
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 

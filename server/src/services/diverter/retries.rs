@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::Library;
+
 /// How long a rejected call is remembered.
 const MEMORY: Duration = Duration::from_secs(1);
 /// How long a call that keeps returning is remembered. It may time out on each other member before
@@ -20,15 +22,6 @@ const DEADLINE_JITTER: Duration = Duration::from_millis(100);
 /// up after 100 attempts, which take 2.5 s with one endpoint and 0.6 s with seven.
 const STUCK_RETURNS: u32 = 5;
 const STUCK_AFTER: Duration = Duration::from_millis(300);
-
-/// A client library that can safely repeat a write on another member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Library {
-    /// etcd's Go client, which retries many times.
-    EtcdGo,
-    /// grpc-java, which retries once.
-    GrpcJava,
-}
 
 /// The properties that all attempts of a call share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
