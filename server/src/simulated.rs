@@ -8,10 +8,10 @@ pub use crate::config::tuning::Tuning;
 use crate::host;
 pub use crate::host::backup::BackupTarget;
 pub use crate::host::director::{Director, EXITED, ThreadBody, UsageProbe, direct};
+use crate::lifecycle::shutdown::SHUTDOWN_TIMEOUT;
+pub use crate::lifecycle::start_error::StartError;
 use crate::lifecycle::{self, Control, Stage};
-use crate::log::lines;
-use crate::shutdown::SHUTDOWN_TIMEOUT;
-pub use crate::start_error::StartError;
+use crate::telemetry::log::lines;
 
 /// The error of a member whose graceful shutdown took so long that a real process would exit.
 pub const SHUTDOWN_TIMED_OUT: &str = "shutdown timed out";

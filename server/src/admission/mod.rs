@@ -3,6 +3,7 @@
 //! `policy` decides which request goes next, and a [`Gate`] applies it to one resource. This file
 //! lists the resources and their sizes. Lease renewals, lease expiry and Raft pass no gate.
 
+pub(crate) mod accounting;
 mod charge;
 mod gate;
 mod policy;

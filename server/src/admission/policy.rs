@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::accounting::Source;
+use super::accounting::Source;
 
 /// A small request waits behind all admitted ones. While other connections send small requests, a
 /// large one therefore takes this multiple of its cost, so that fewer are admitted at a time.

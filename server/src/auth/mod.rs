@@ -20,9 +20,9 @@ use quorate_core::types::Index;
 pub use self::options::{AuthOptionsError, TokenKind};
 pub(crate) use self::password::PasswordHasher;
 use self::tokens::SimpleTokens;
-use crate::clock::Clock;
 pub use crate::compat::auth::*;
 use crate::config::MemberConfig;
+use crate::host::clock::Clock;
 
 /// The number of random letters in a simple token, as in etcd.
 const TOKEN_PREFIX_LEN: usize = 16;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_core::auth::{Identity, Rules};
 use quorate_core::error::RequestError;
 
-use crate::accounting::charge_to_current_client;
+use crate::admission::accounting::charge_to_current_client;
 use crate::admission::{Gate, password_gate};
 
 /// bcrypt's input limit. Longer passwords are rejected, because bcrypt would truncate them.

@@ -11,11 +11,11 @@ use quorate_core::checkpoint::MemberRecord;
 use quorate_core::policy::Policies;
 use quorate_core::wal::Metadata;
 
+use crate::config::retention::Retention;
 use crate::config::{
     Backups, ConfigError, ConfigRejection, Discovery, FeatureGates, LogConfig, MemberConfig,
     NotRunnable, Notice, SrvDiscovery, Url, load,
 };
-use crate::retention::Retention;
 
 /// The action that the binary should take after parsing its configuration.
 #[derive(Debug)]

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use quorate_core::boundary::{Input, RequestIds};
 use quorate_core::internal;
 
+use crate::host::queue::{InlineWorker, Queue};
+use crate::host::sync::Instant;
 use crate::io::IoThread;
-use crate::queue::{InlineWorker, Queue};
-use crate::sync::Instant;
 
 #[doc(hidden)]
 #[rustfmt::skip]
@@ -35,7 +35,7 @@ pub struct LoopParts {
     pub mailbox: Arc<mailbox::Mailbox>,
     pub state: Arc<crate::state::ServerState>,
     pub ids: RequestIds,
-    pub clock: crate::clock::Clock,
+    pub clock: crate::host::clock::Clock,
     pub seed: u64,
     pub peers: Option<Arc<quorate_net::peer::Transport>>,
 }

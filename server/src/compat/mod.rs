@@ -9,6 +9,12 @@
 pub(crate) mod config;
 pub mod run;
 
+pub(crate) mod root {
+    pub use crate::background::{compactor, memory};
+    pub use crate::host::{clock, queue, sys};
+    pub use crate::telemetry::{log, metrics, spans};
+}
+
 #[rustfmt::skip]
 pub(crate) mod auth {
     #[doc(hidden)] #[deprecated = "use `Authenticator`"] pub type Guard = crate::auth::Authenticator;
@@ -16,7 +22,7 @@ pub(crate) mod auth {
 
 #[rustfmt::skip]
 pub(crate) mod driver {
-    #[doc(hidden)] pub use crate::{clock, queue};
+    #[doc(hidden)] pub use crate::host::{clock, queue};
 }
 
 pub(crate) mod event_loop;
@@ -44,7 +50,8 @@ pub(crate) mod io_handshakes {
 pub(crate) mod log_lines {
     use quorate_core::types::{ClusterId, MemberId};
 
-    use crate::{config::Config, log::lines};
+    use crate::config::Config;
+    use crate::telemetry::log::lines;
 
     #[doc(hidden)] pub fn starting(config: &Config, member_initialized: bool) { lines::starting_server(&config.into(), member_initialized) }
     #[doc(hidden)] pub fn data_directory(config: &Config, member_initialized: bool) { lines::found_data_directory(&config.into(), member_initialized) }
@@ -59,14 +66,14 @@ pub(crate) mod log_lines {
 
 #[rustfmt::skip]
 pub(crate) mod metrics {
-    #[doc(hidden)] #[deprecated = "use `ThreadMetrics`"] pub type CoreMetrics = crate::metrics::ThreadMetrics;
+    #[doc(hidden)] #[deprecated = "use `ThreadMetrics`"] pub type CoreMetrics = crate::telemetry::metrics::ThreadMetrics;
 }
 
 #[rustfmt::skip]
 pub(crate) mod spans {
-    #[doc(hidden)] #[deprecated = "use `TraceContext`"] pub type Inside = crate::spans::TraceContext;
-    #[doc(hidden)] pub use crate::spans::StreamedRange as Streamed;
-    #[doc(hidden)] #[deprecated = "use `CallTracer`"] pub type Spans = crate::spans::CallTracer;
+    #[doc(hidden)] #[deprecated = "use `TraceContext`"] pub type Inside = crate::telemetry::spans::TraceContext;
+    #[doc(hidden)] pub use crate::telemetry::spans::StreamedRange as Streamed;
+    #[doc(hidden)] #[deprecated = "use `CallTracer`"] pub type Spans = crate::telemetry::spans::CallTracer;
 }
 
 #[rustfmt::skip]
@@ -84,7 +91,7 @@ pub(crate) mod vitals {
 
 #[rustfmt::skip]
 impl crate::auth::Authenticator {
-    #[doc(hidden)] pub fn new(config: &crate::config::Config, rules: quorate_core::auth::AuthView, clock: crate::clock::Clock) -> Result<Self, crate::auth::AuthOptionsError> { Self::for_member(&config.into(), rules, clock) }
+    #[doc(hidden)] pub fn new(config: &crate::config::Config, rules: quorate_core::auth::AuthView, clock: crate::host::clock::Clock) -> Result<Self, crate::auth::AuthOptionsError> { Self::for_member(&config.into(), rules, clock) }
 }
 
 #[rustfmt::skip]
@@ -94,29 +101,29 @@ impl crate::disk::MmapDisk {
 
 #[rustfmt::skip]
 impl crate::http::HttpEndpoints {
-    #[doc(hidden)] pub fn new(config: &crate::config::Config, metrics: std::sync::Arc<crate::metrics::Metrics>, arguments: Vec<String>) -> Self { Self::for_member(&config.into(), metrics, arguments) }
+    #[doc(hidden)] pub fn new(config: &crate::config::Config, metrics: std::sync::Arc<crate::telemetry::metrics::Metrics>, arguments: Vec<String>) -> Self { Self::for_member(&config.into(), metrics, arguments) }
     #[doc(hidden)] #[deprecated = "use `handle`"] pub async fn answer<B>(&self, listener: crate::http::ListenerKind, request: &::http::Request<B>, member: &impl crate::http::Member) -> quorate_daemon::http_endpoints::HttpResponse { self.handle(listener, request, member).await }
 }
 
 #[rustfmt::skip]
-impl crate::metrics::BackupMetrics {
+impl crate::telemetry::metrics::BackupMetrics {
     #[doc(hidden)] #[deprecated = "use `oldest_pending_write`"] pub fn behind(&self) -> Option<std::time::Instant> { self.oldest_pending_write() }
     #[doc(hidden)] #[deprecated = "use `set_oldest_pending_write`"] pub fn set_behind(&self, since: Option<std::time::Instant>) { self.set_oldest_pending_write(since) }
 }
 
 #[rustfmt::skip]
-impl crate::metrics::Client {
+impl crate::telemetry::metrics::Client {
     #[doc(hidden)] #[deprecated = "use `anonymous`"] pub fn at(address: &str, agent: &str) -> Self { Self::anonymous(address, agent) }
 }
 
 #[rustfmt::skip]
-impl crate::metrics::Metrics {
-    #[doc(hidden)] #[deprecated = "use `thread`"] pub fn core(&self) -> &crate::metrics::ThreadMetrics { self.thread() }
+impl crate::telemetry::metrics::Metrics {
+    #[doc(hidden)] #[deprecated = "use `thread`"] pub fn core(&self) -> &crate::telemetry::metrics::ThreadMetrics { self.thread() }
     #[doc(hidden)] #[deprecated = "use `record_health_check`"] pub fn health_checked(&self, kind: &'static str, name: &'static str, succeeded: bool) { self.record_health_check(kind, name, succeeded) }
 }
 
 #[rustfmt::skip]
-impl crate::metrics::ThreadMetrics {
+impl crate::telemetry::metrics::ThreadMetrics {
     #[doc(hidden)] #[deprecated = "use `record_watch_response`"] pub fn watch_answered(&self, events: usize, is_control: bool, latency: std::time::Duration) { self.record_watch_response(events, is_control, latency) }
 }
 

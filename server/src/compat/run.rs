@@ -2,13 +2,13 @@
 
 use super::config::Config;
 pub use crate::config::tuning::Tuning;
-pub use crate::start_error::StartError;
+pub use crate::lifecycle::start_error::StartError;
 
 /// Runs a member until it receives a signal or stops itself.
 #[cfg(not(madsim))]
 pub fn run(config: &Config, arguments: &[String]) -> Result<(), StartError> {
     quorate_daemon::open_files::raise_limit();
-    let (member, _) = crate::foreground::serve(config.into(), arguments)?;
+    let (member, _) = crate::program::foreground::serve(config.into(), arguments)?;
     member.join()
 }
 

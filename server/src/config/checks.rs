@@ -8,9 +8,9 @@ use quorate_etcd_cli::go::duration;
 use super::ConfigError;
 use super::flags::Support;
 use super::notice::Notice;
+use super::retention::Retention;
 use super::settings::Settings;
 use super::url::Url;
-use crate::retention::Retention;
 
 /// The source of the settings. etcd validates a command line and a configuration file slightly
 /// differently.

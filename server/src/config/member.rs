@@ -13,13 +13,13 @@ use super::checks::{self, Origin};
 use super::extensions::{self, prefix_quotas};
 use super::repair::Repair;
 use super::required_auth::RequiredAuth;
+use super::retention::Retention;
 use super::settings::Settings;
 use super::tuning::Tuning;
 use super::{
     Backups, ConfigError, Discovery, FeatureGates, LogConfig, LogLevel, Notice, Security,
     SrvDiscovery, Tracing, Url, logged_flags, logging,
 };
-use crate::retention::Retention;
 
 /// The validated configuration of one member. Add new settings here.
 #[derive(Clone, Debug)]

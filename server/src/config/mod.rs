@@ -30,6 +30,7 @@ pub(crate) mod member;
 mod notice;
 mod repair;
 mod required_auth;
+pub(crate) mod retention;
 mod security;
 mod settings;
 pub(crate) mod sources;

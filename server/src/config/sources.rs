@@ -58,7 +58,7 @@ pub fn load(
         }
         CommandLine::Flags(settings) => {
             build_config(settings, environment, &mut notices).and_then(|config| {
-                let limit = crate::process::file_descriptor_limit();
+                let limit = crate::host::process::file_descriptor_limit();
                 checks::check_file_descriptors(limit).map_err(reject)?;
                 Ok(config)
             })

@@ -12,7 +12,7 @@ use quorate_core::disk::Content;
 use super::mappings::Mapping;
 use super::pager::MappedPager;
 use super::truncation;
-use crate::sys;
+use crate::host::sys;
 
 /// A mapped file that is larger than this keeps its descriptor open, so that the file can be
 /// truncated in steps after it is unlinked. The threshold is above the size of a WAL segment, so
@@ -115,7 +115,7 @@ mod tests {
     use tempfile::NamedTempFile;
 
     use super::*;
-    use crate::sys::testing::cached_pages;
+    use crate::host::sys::testing::cached_pages;
 
     /// Returns a file of `length` incompressible bytes, and those bytes.
     fn random_file(length: usize) -> (NamedTempFile, Vec<u8>) {
@@ -154,7 +154,7 @@ mod tests {
         let probe = options.read(true).custom_flags(libc::O_PATH).open(&path);
         let probe = probe.unwrap();
         let length_now = || probe.metadata().unwrap().len();
-        let can_shrink = crate::platform::has_reliable_leases(&file);
+        let can_shrink = crate::host::platform::has_reliable_leases(&file);
         let content = Mapped::with_gradual_close(file).unwrap();
         let value = content.into_content(|| {}).bytes().slice(70_000..);
         drop(path);

@@ -39,7 +39,7 @@ pub(super) struct Mapping {
 impl Mapping {
     pub(super) fn new(file: &File) -> io::Result<Self> {
         let claim = Claim::shared(file)?;
-        let map = crate::sys::map(file)?;
+        let map = crate::host::sys::map(file)?;
         Ok(Self { map, _claim: claim })
     }
 }

@@ -42,7 +42,7 @@ pub use self::mapped::Mapped;
 use self::mappings::Mapping;
 use self::ownership::{Database, LastWalWrite, OwnFiles};
 use self::zeros::WriteMode;
-use crate::platform;
+use crate::host::platform;
 use crate::vitals::Activity;
 
 /// A data directory that this process has locked. Clones share the directory and its locks.

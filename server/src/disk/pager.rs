@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::disk::Pager;
 
-use crate::{host, platform};
+use crate::host::{self, platform};
 
 /// The pause of a thread that polls for a cold value. Without it, the thread would spin and could
 /// keep the loading thread from running. An SSD often completes the read in this time.

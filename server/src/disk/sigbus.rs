@@ -8,8 +8,8 @@
 use std::io::{self, Read as _};
 use std::os::unix::net::UnixStream;
 
-use crate::log::lines;
-use crate::{platform, sys};
+use crate::host::{platform, sys};
+use crate::telemetry::log::lines;
 
 /// Installs the `SIGBUS` handler for the whole process, and starts the thread that logs which
 /// mapped file caused the signal.

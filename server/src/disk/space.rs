@@ -20,7 +20,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Fails if writing `bytes` would leave less than `reserve` free on the file system of `file`.
 pub(crate) fn check(file: &File, bytes: u64, reserve: u64) -> io::Result<()> {
-    match crate::platform::volume_stats(file).and_then(available) {
+    match crate::host::platform::volume_stats(file).and_then(available) {
         Some(available) if available < bytes.saturating_add(reserve) => Err(io::Error::new(
             ErrorKind::StorageFull,
             format!(

@@ -502,7 +502,7 @@ fn truncated_mapped_file_is_named_in_the_fatal_log() {
     use std::os::unix::process::ExitStatusExt as _;
     const DIRECTORY: &str = "DIRECTORY_OF_THE_MEMBER";
     if let Some(directory) = std::env::var_os(DIRECTORY) {
-        crate::log::init(&crate::config::LogConfig::default()).unwrap();
+        crate::telemetry::log::init(&crate::config::LogConfig::default()).unwrap();
         sigbus::install_handler().unwrap();
         let mut disk = MmapDisk::open(directory).unwrap();
         let view = recover_with_value(&mut disk, &[7; 5_000]);

@@ -11,7 +11,7 @@ use std::time::Instant;
 use tracing::debug;
 
 use super::mappings::Claim;
-use crate::{host, platform};
+use crate::host::{self, platform};
 
 /// The number of bytes that each truncation step removes from the file. A storage device needs
 /// about 2 ms to discard (TRIM) this much data.
@@ -136,7 +136,8 @@ mod tests {
             std::fs::hard_link(path, path.with_extension("link")).unwrap();
         });
         assert_eq!(linked.0, LENGTH);
-        let mapped = length_after(|path| crate::sys::map(&File::open(path).unwrap()).unwrap());
+        let mapped =
+            length_after(|path| crate::host::sys::map(&File::open(path).unwrap()).unwrap());
         assert_eq!(mapped.0, LENGTH);
         assert!(mapped.1.iter().all(|byte| *byte == 7));
     }

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt as _;
 
 use bytes::Bytes;
 
-use crate::platform::disable_direct;
+use crate::host::platform::disable_direct;
 
 /// The alignment of direct I/O, which suffices for every common sector size.
 const ALIGNMENT: usize = 4096;
@@ -48,7 +48,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), &content).unwrap();
         let location = crate::disk::Handles::default().locate(file.path().to_owned());
-        let file = crate::platform::open_uncached(|flags| location.open(flags)).unwrap();
+        let file = crate::host::platform::open_uncached(|flags| location.open(flags)).unwrap();
         for offset in [0, 1, 4095, 4096, 10_000, 10_001, 20_000] {
             for length in [0, 1, 4096, 5000, usize::MAX] {
                 let rest = content.get(offset..).unwrap_or_default();

@@ -15,7 +15,7 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-use crate::platform;
+use crate::host::platform;
 use crate::vitals::Activity;
 
 /// The buffer for zero-filling. Its length is the size of each write. Larger writes create large

@@ -26,20 +26,20 @@ use quorate_core::types::Time;
 use tracing::{error, info, warn};
 
 use super::availability::AvailabilityReporter;
+use super::corruption_check::{self, HashQuery};
 use super::events::{self, HeartbeatReporter};
 use super::inline::InlinePolicy;
 use super::peers::{PeerOutbox, PeerTask};
 use super::tickets::slot_of;
 use super::{checkpointer, repair, space};
-use crate::clock::{Clock, stopwatch};
 use crate::config::ETCD_VERSION;
-use crate::corruption_check::{self, HashQuery};
 use crate::event_loop::mailbox::{Mailbox, Reply};
 use crate::host::Worker;
-use crate::log::lines;
-use crate::priority::ThreadPriority;
-use crate::queue::Queue;
+use crate::host::clock::{Clock, stopwatch};
+use crate::host::priority::ThreadPriority;
+use crate::host::queue::Queue;
 use crate::state::ServerState;
+use crate::telemetry::log::lines;
 
 /// The destinations of the Raft node's outputs.
 #[derive(Debug)]

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use quorate_core::replica::{CacheBudget, Offloader};
 use quorate_core::wal;
 
+use crate::host::priority::ThreadPriority;
 use crate::host::{SharedDisk, Worker};
-use crate::priority::ThreadPriority;
 use crate::state::ServerState;
 
 /// How often to look for new WAL segments and checkpoints.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 use quorate_net::rt::tunable;
 
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 /// The number of bytes to write between two syncs. A typical device needs at most a few
 /// milliseconds to flush this much.

@@ -4,6 +4,7 @@
 mod availability;
 pub(crate) mod checkpointer;
 pub(crate) mod consensus;
+pub(crate) mod corruption_check;
 mod events;
 pub(crate) mod eviction;
 pub(crate) mod incremental_sync;

@@ -8,7 +8,7 @@ use quorate_core::types::{MemberId, Ticket};
 use quorate_net::peer::Transport;
 use quorate_proto::raftpb::Message;
 
-use crate::corruption_check::HashQuery;
+use super::corruption_check::HashQuery;
 
 /// Work for the peer thread. Its sender limits how many are unfinished.
 #[derive(Debug)]

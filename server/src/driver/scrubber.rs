@@ -9,9 +9,9 @@ use quorate_core::internal::Input;
 use quorate_core::repair::FileDamage;
 use quorate_core::scrub::Scrubber;
 
+use crate::host::priority::ThreadPriority;
+use crate::host::queue::Queue;
 use crate::host::{SharedDisk, Worker};
-use crate::priority::ThreadPriority;
-use crate::queue::Queue;
 use crate::state::ServerState;
 
 /// The state of the scrubber thread.

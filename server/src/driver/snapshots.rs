@@ -25,10 +25,10 @@ use quorate_net::peer::IncomingSnapshot;
 use quorate_proto::raftpb::Message;
 use tokio::sync::{Semaphore, oneshot};
 
+use crate::host::queue::Queue;
 use crate::host::{SharedDisk, Worker};
-use crate::log::lines;
-use crate::metrics::Metrics;
-use crate::queue::Queue;
+use crate::telemetry::log::lines;
+use crate::telemetry::metrics::Metrics;
 
 /// The channel on which the snapshot thread reports the result of one step: writing a chunk, or
 /// finishing a transfer.

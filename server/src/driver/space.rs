@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use quorate_core::internal::{Input, Shortage, SpaceMonitor, SpaceStatus};
 use tracing::{info, warn};
 
+use crate::host::queue::Queue;
 use crate::host::{SharedDisk, Worker};
-use crate::queue::Queue;
 use crate::state::ServerState;
 
 /// The highest expected write rate. The disk is measured often enough that, even at this rate, the

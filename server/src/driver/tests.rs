@@ -17,12 +17,12 @@ use tokio::sync::mpsc::unbounded_channel;
 
 use super::consensus::{Consensus, OutputSinks};
 use super::peers::PeerOutbox;
-use crate::bootstrap::lease_config;
-use crate::clock::Clock;
 use crate::config::testing::config;
 use crate::event_loop::tests::{MEMBER, state};
 use crate::host::Worker as _;
-use crate::member::node_config;
+use crate::host::clock::Clock;
+use crate::lifecycle::bootstrap::lease_config;
+use crate::lifecycle::member::node_config;
 use crate::state::{Limits, ServerState};
 
 const LEADER: MemberId = MemberId(2);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use super::{Error, ErrorKind, Member};
 use crate::config::{self, MemberConfig, NotRunnable};
-use crate::start_error::StartError;
+use crate::lifecycle::start_error::StartError;
 
 /// The URL that a member without a listener advertises. The member list requires a URL, and port 0
 /// can never lead to another server.

@@ -5,10 +5,10 @@ use quorate_core::internal::{OpenFailure, StopReason};
 use quorate_core::replica::OpenError;
 use quorate_core::wal::WalError;
 
-use crate::bootstrap::BootstrapError;
 use crate::config::MemberConfig;
 use crate::host::Failure;
-use crate::start_error::StartError;
+use crate::lifecycle::bootstrap::BootstrapError;
+use crate::lifecycle::start_error::StartError;
 
 /// The reason why a member did not start, or has stopped.
 #[derive(Clone, Debug, thiserror::Error)]

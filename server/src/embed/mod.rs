@@ -54,7 +54,7 @@ pub use self::error::{Error, ErrorKind};
 use self::supervisor::Supervisor;
 use crate::config::MemberConfig;
 use crate::lifecycle::Stage;
-use crate::start_error::StartError;
+use crate::lifecycle::start_error::StartError;
 
 /// The usual stack size of a process's first thread. Recovery decodes nested transactions.
 const STACK_BYTES: usize = 8 << 20;

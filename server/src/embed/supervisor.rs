@@ -16,9 +16,9 @@ use crate::config::MemberConfig;
 use crate::host::ThreadGroup;
 use crate::io::{IoThreadSender, Traffic, assign};
 use crate::lifecycle::disk::open_disk;
+use crate::lifecycle::start_error::StartError;
 use crate::lifecycle::{self, Control, Exit, Stage};
-use crate::log::lines;
-use crate::start_error::StartError;
+use crate::telemetry::log::lines;
 
 /// How long a stopped member waits for threads that are blocked, such as on a hung backup mount.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -140,7 +140,7 @@ impl Supervisor {
             warn!(threads = ?stuck, "threads of the stopped member are still running");
         }
         // The next run allocates on new threads, and the memory limit counts freed pages too.
-        crate::allocator::release_free_memory();
+        crate::host::allocator::release_free_memory();
         stuck
     }
 }

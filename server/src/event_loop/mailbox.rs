@@ -9,7 +9,7 @@ use quorate_core::boundary::Response;
 use quorate_core::internal::CoreError;
 use quorate_core::types::Ticket;
 
-use crate::sync::{Mutex, MutexGuard, Notify};
+use crate::host::sync::{Mutex, MutexGuard, Notify};
 
 /// The Raft node's reply to one request from an event loop.
 #[derive(Debug)]

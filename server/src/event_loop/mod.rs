@@ -51,8 +51,8 @@ pub(crate) use self::socket::{CoalescingStream, LastRead};
 pub(crate) use self::teardown::Teardown;
 use self::watches::Watches;
 use crate::admission::Permit;
-use crate::clock::{Clock, stopwatch};
-use crate::queue::Queue;
+use crate::host::clock::{Clock, stopwatch};
+use crate::host::queue::Queue;
 use crate::state::ServerState;
 
 /// The period of [`EventLoop::maintain_forever`].

@@ -215,7 +215,7 @@ mod tests {
     use quorate_core::types::MemberId;
 
     use super::*;
-    use crate::accounting::Source;
+    use crate::admission::accounting::Source;
     use crate::admission::password_gate;
 
     #[derive(Default)]

@@ -24,9 +24,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use super::{EventLoop, Teardown, TlsSession, scheduler};
-use crate::accounting;
+use crate::admission::accounting;
 use crate::host;
-use crate::metrics::{Counter, ThreadMetrics};
+use crate::telemetry::metrics::{Counter, ThreadMetrics};
 
 /// The backpressure threshold: `poll_write` returns `Pending` while this many bytes are buffered.
 const WRITE_BUFFER_BYTES_MAX: usize = 256 * 1024;

@@ -12,11 +12,11 @@ use quorate_core::wal::Metadata;
 
 use super::{EventLoop, LoopParts};
 use crate::auth::Authenticator;
-use crate::clock::Clock;
 use crate::config::testing::config;
+use crate::host::clock::Clock;
 use crate::http::HttpEndpoints;
-use crate::metrics::{Identity, Metrics};
 use crate::state::{Limits, ServerState};
+use crate::telemetry::metrics::{Identity, Metrics};
 
 pub(crate) const MEMBER: MemberId = MemberId(0x77);
 

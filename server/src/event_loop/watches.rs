@@ -14,7 +14,7 @@ use quorate_core::watch::{Hub, HubConfig, StreamId};
 use quorate_proto::etcdserverpb as pb;
 
 use super::mailbox::Mailbox;
-use crate::clock::Clock;
+use crate::host::clock::Clock;
 use crate::state::WatchGauges;
 
 /// The watch streams of one event loop.

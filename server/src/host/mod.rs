@@ -1,5 +1,5 @@
-//! Everything that a member needs from its host: threads, entropy, fatal errors and resource
-//! limits. `real` and `simulated` have the same interface, and a build contains only one of them.
+//! Everything that a member needs from its host: threads, clocks, entropy, memory and system calls.
+//! `real` and `simulated` have the same interface, and a build contains only one of them.
 //! A member starts all its threads here, so that it can join them when it stops.
 //!
 //! A member has two kinds of threads:
@@ -11,12 +11,24 @@
 //! In a real process these are OS threads. Under madsim they are tasks, so the same code runs in
 //! simulated time.
 
+pub(crate) mod allocator;
+#[doc(hidden)]
+pub mod clock;
 #[cfg(not(madsim))]
 mod group;
+pub(crate) mod platform;
+pub(crate) mod priority;
+pub(crate) mod process;
+#[doc(hidden)]
+pub mod queue;
 #[cfg(not(madsim))]
 mod real;
 #[cfg(madsim)]
 mod simulated;
+pub(crate) mod sync;
+#[expect(unsafe_code, reason = "wraps system calls and C functions")]
+#[doc(hidden)]
+pub mod sys;
 #[cfg(test)]
 mod tests;
 
@@ -31,11 +43,11 @@ use std::time::Instant;
 
 use quorate_core::disk::Disk;
 
-use crate::priority::ThreadPriority;
+use self::priority::ThreadPriority;
 
 const DEFAULT_STACK_BYTES: usize = 2 << 20;
 
-/// The logic of a thread that processes batches from a [`Queue`](crate::queue::Queue).
+/// The logic of a thread that processes batches from a [`Queue`](crate::host::queue::Queue).
 pub(crate) trait Worker: MaybeSend + 'static {
     /// The type of the queued items.
     type Item: Send + 'static;

@@ -13,10 +13,10 @@ use quorate_daemon::open_files;
 use quorate_net::rt::Stream;
 use tokio::task::JoinHandle;
 
+use super::allocator::{IdleCollector, collect_when_idle};
+use super::priority::ThreadPriority;
+use super::queue::{InlineWorker, Queue};
 use super::{DEFAULT_STACK_BYTES, Thread, ThreadGroup, Worker};
-use crate::allocator::{IdleCollector, collect_when_idle};
-use crate::priority::ThreadPriority;
-use crate::queue::{InlineWorker, Queue};
 
 /// The number of tasks that a runtime polls between checks for IO events. With Tokio's default
 /// of 61, many milliseconds can pass between two checks under load. Frequent checks are cheap,
@@ -235,7 +235,7 @@ pub(crate) fn has_space(measure: impl FnOnce() -> bool) -> bool {
 ///
 /// Returns the timeout if the platform lacks the option, so that the caller must enforce it.
 pub(crate) fn set_user_timeout(stream: &Stream, timeout: Option<Duration>) -> Option<Duration> {
-    crate::platform::set_user_timeout(stream, timeout)
+    crate::host::platform::set_user_timeout(stream, timeout)
 }
 
 /// Does nothing. Only the simulator observes the result of recovery.

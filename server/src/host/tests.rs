@@ -5,8 +5,8 @@ use std::time::Duration;
 use quorate_core::wal::WalError;
 use quorate_testkit::TIMEOUT;
 
+use super::queue::Queue;
 use super::*;
-use crate::queue::Queue;
 
 /// Reports each item that it processes, and its close.
 struct Echo(Sender<&'static str>);

@@ -6,7 +6,7 @@ use http::{StatusCode, Uri};
 use tracing::{debug, error, warn};
 
 use super::{HttpResponse, Member, error as error_response, plain, query};
-use crate::metrics::{Gauges, Metrics};
+use crate::telemetry::metrics::{Gauges, Metrics};
 
 /// One check of `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

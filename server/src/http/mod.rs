@@ -35,10 +35,10 @@ use tonic::body::Body;
 use tracing::warn;
 
 use self::gateway::{Gateway, Services};
-use crate::accounting::charge_to_current_client;
+use crate::admission::accounting::charge_to_current_client;
 pub use crate::compat::http::*;
 use crate::config::{ETCD_VERSION, MemberConfig};
-use crate::metrics::{CONTENT_TYPE, Gauges, Metrics};
+use crate::telemetry::metrics::{CONTENT_TYPE, Gauges, Metrics};
 
 /// The member state and operations that the HTTP endpoints need.
 pub trait Member {
@@ -262,7 +262,7 @@ impl HttpEndpoints {
     fn debug_vars(&self) -> HttpResponse {
         let arguments = serde_json::Value::from(self.shared.arguments.clone());
         let mut lines = vec![format!("\"cmdline\": {arguments}")];
-        if let Some(limit) = crate::process::file_descriptor_limit() {
+        if let Some(limit) = crate::host::process::file_descriptor_limit() {
             lines.push(format!("\"file_descriptor_limit\": {limit}"));
         }
         let body = format!("{{\n{}\n}}\n", lines.join(",\n"));

@@ -8,8 +8,8 @@ use http::StatusCode;
 use quorate_daemon::http_endpoints::{HttpResponse, error, plain};
 
 use super::respond;
-use crate::clock::stopwatch;
-use crate::metrics::{CONTENT_TYPE, render_start};
+use crate::host::clock::stopwatch;
+use crate::telemetry::metrics::{CONTENT_TYPE, render_start};
 use crate::vitals::{STARTUP_STALL_TIMEOUT, Vitals};
 
 /// Returns the response for `path` during startup.

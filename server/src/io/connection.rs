@@ -26,7 +26,7 @@ use tonic::body::Body;
 use tracing::debug;
 
 use super::{ClientIdentity, ConnectionSetup, Traffic, endpoints, http2};
-use crate::accounting;
+use crate::admission::accounting;
 use crate::event_loop::{CoalescingStream, scheduler};
 use crate::http::gateway::websocket::UpgradeSlot;
 use crate::services::Services;

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tonic::body::Body;
 
+use super::local_member::LocalMember;
 use super::{ClientIdentity, Traffic};
 use crate::event_loop::scheduler;
-use crate::gauges::LocalMember;
 use crate::http::{ListenerKind, gateway, reject_common_name};
 use crate::services::Services;
 

@@ -20,11 +20,11 @@ use tokio::sync::mpsc;
 use tracing::{debug, warn};
 
 use super::{ClientIdentity, ConnectionSetup, IoThreadSender, Traffic, dispatch};
+use crate::admission::{self, accounting};
 pub use crate::compat::io_handshakes::*;
 use crate::event_loop::TlsSession;
+use crate::host::priority::ThreadPriority;
 use crate::host::{self, Runtime};
-use crate::priority::ThreadPriority;
-use crate::{accounting, admission};
 
 /// The capacity of the queue of accepted connections for the handshake thread.
 const QUEUE_MAX: usize = 256;

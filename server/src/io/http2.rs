@@ -25,7 +25,7 @@ use tonic::body::Body;
 use super::exchange::{self, RequestBody};
 use super::streams::Streams;
 use super::{ClientIdentity, Traffic, endpoints};
-use crate::accounting;
+use crate::admission::accounting;
 use crate::event_loop::scheduler::{self, Preemptible};
 use crate::event_loop::{CoalescingStream, LastRead};
 use crate::rpc::Rpc;

@@ -1,4 +1,4 @@
-//! The IO threads, which serve client connections.
+//! The IO threads, which serve client connections. Peers have their own thread, in `peer`.
 //!
 //! Each thread runs an event loop. A new connection is assigned to the thread with the fewest
 //! connections, and never moves. This module passes requests to the `services` module without
@@ -10,6 +10,8 @@ mod exchange;
 pub mod handshakes;
 mod http2;
 pub mod listener;
+mod local_member;
+pub(crate) mod peer;
 mod streams;
 pub use crate::compat::io::*;
 #[cfg(test)]
@@ -24,10 +26,10 @@ use quorate_net::rt::{self, ConnectionPermit, Detached, JoinSet, Remote};
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
-use crate::accounting;
+use crate::admission::accounting;
 use crate::event_loop::{self, EventLoop, TlsSession, scheduler};
+use crate::host::priority::ThreadPriority;
 use crate::host::{self, Runtime, Thread};
-use crate::priority::ThreadPriority;
 use crate::services::Services;
 
 /// How long to wait for connections to close at shutdown.

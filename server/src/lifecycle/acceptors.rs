@@ -4,13 +4,13 @@
 use quorate_net::rt::{self, ConnectionLimit, JoinSet, Listener};
 use tracing::warn;
 
+use super::client_security::ClientTls;
 use super::listeners::ClientListener;
-use crate::client_security::ClientTls;
+use super::start_error::StartError;
 use crate::host;
 use crate::io::handshakes::{Handshakes, ListenerTls};
 use crate::io::{IoThreadSender, Traffic, assign_with_permit};
-use crate::log::lines;
-use crate::start_error::StartError;
+use crate::telemetry::log::lines;
 
 /// Starts the accept loops of the client and metrics listeners.
 pub(super) struct Acceptors {

@@ -7,9 +7,9 @@ use quorate_core::internal::check_migration_space;
 use quorate_core::{checkpoint, replica, wal};
 use tracing::warn;
 
+use super::start_error::StartError;
 use crate::config::MemberConfig;
 use crate::disk::MmapDisk;
-use crate::start_error::StartError;
 use crate::vitals::Activity;
 
 /// Opens the data directory. Every disk operation is recorded in `activity`.

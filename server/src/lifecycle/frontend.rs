@@ -6,16 +6,16 @@ use std::convert::Infallible;
 use quorate_net::rt::JoinSet;
 
 use super::acceptors::Acceptors;
+use super::client_security::{self, ClientTls};
 use super::listeners::ClientListeners;
+use super::member::{LaunchContext, Member};
+use super::start_error::StartError;
 use super::startup_server::StartupServer;
 use super::{Control, Stage};
-use crate::client_security::{self, ClientTls};
 use crate::io::{IoThread, Traffic};
-use crate::log::lines;
-use crate::member::{LaunchContext, Member};
 use crate::services::initialize_auth;
-use crate::start_error::StartError;
 use crate::state::ServerState;
+use crate::telemetry::log::lines;
 
 /// The client and metrics listeners of a member that is starting.
 pub(super) struct Frontend {

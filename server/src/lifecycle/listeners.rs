@@ -8,9 +8,9 @@ use quorate_net::internal::bind_tcp;
 use quorate_net::rt::{Bound, ConnectionLimit, ListenOptions};
 
 use super::descriptors::Budget;
+use super::start_error::StartError;
 use crate::config::{MemberConfig, Url};
 use crate::io::Traffic;
-use crate::start_error::StartError;
 
 /// All listening sockets of a member.
 pub(super) struct Listeners {

@@ -7,13 +7,20 @@
 //! This code runs on the member's main thread. It never handles signals or exits the process.
 
 mod acceptors;
+pub(crate) mod bootstrap;
+mod certificates;
+mod client_security;
 mod control;
 mod descriptors;
 pub(crate) mod disk;
 mod frontend;
 mod listeners;
+mod member;
+mod peer_security;
 mod recovery;
 mod rejoin;
+pub(crate) mod shutdown;
+pub(crate) mod start_error;
 mod startup_server;
 
 use std::ops::ControlFlow::{Break, Continue};
@@ -30,19 +37,19 @@ use quorate_net::peer::TransportConfig;
 use tokio::sync::mpsc;
 use tracing::{error, warn};
 
+use self::bootstrap::BootstrapError;
 pub(crate) use self::control::{Control, Stage};
 use self::frontend::Frontend;
 use self::listeners::Listeners;
+use self::member::{LaunchContext, Member, PeerNetwork};
 use self::recovery::recover;
-use crate::bootstrap::{self, BootstrapError};
+use self::start_error::StartError;
+use crate::background::memory;
 use crate::config::MemberConfig;
 use crate::host::{self, SharedDisk};
-use crate::log::lines;
-use crate::member::{LaunchContext, Member, PeerNetwork};
-use crate::start_error::StartError;
 use crate::state::ServerState;
+use crate::telemetry::log::lines;
 use crate::vitals::{Activity, Phase, Watchdog};
-use crate::{certificates, memory, shutdown};
 
 /// The minimum time between two starts, so that a failing disk cannot cause a busy loop.
 const UPTIME_MIN: Duration = Duration::from_secs(3);

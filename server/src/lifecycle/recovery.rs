@@ -10,16 +10,16 @@ use quorate_net::peer::TransportConfig;
 use quorate_net::rt::Bound;
 use tracing::warn;
 
+use super::bootstrap::{self, BootstrapError, BootstrapState, Outcome};
 use super::disk::wal_options;
-use super::{Control, Exit, rejoin};
-use crate::bootstrap::{self, BootstrapError, BootstrapState, Outcome};
+use super::member::LaunchContext;
+use super::start_error::StartError;
+use super::{Control, Exit, peer_security, rejoin};
 use crate::config::MemberConfig;
+use crate::driver::corruption_check;
 use crate::host::SharedDisk;
-use crate::log::lines;
-use crate::member::LaunchContext;
-use crate::start_error::StartError;
+use crate::telemetry::log::lines;
 use crate::vitals::{Phase, StartupProgress};
-use crate::{corruption_check, peer_security};
 
 /// The result of [`recover`].
 pub(super) struct Recovery<'a, D: SharedDisk> {

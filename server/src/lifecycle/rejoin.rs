@@ -17,12 +17,12 @@ use quorate_net::rt::{Bound, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use crate::bootstrap::{BootstrapError, BootstrapState, create_cluster, lease_config};
-use crate::clock::Clock;
+use super::bootstrap::{BootstrapError, BootstrapState, create_cluster, lease_config};
+use super::start_error::StartError;
 use crate::config::{MemberConfig, resolve, texts};
 use crate::disk::space;
 use crate::host;
-use crate::start_error::StartError;
+use crate::host::clock::Clock;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -17,13 +17,13 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::watch;
 use tracing::debug;
 
+use super::client_security::ClientTls;
 use super::listeners::ClientListener;
-use crate::client_security::ClientTls;
+use crate::host::priority::ThreadPriority;
 use crate::host::{Runtime, Thread};
 use crate::http::starting;
 use crate::io::Traffic;
 use crate::io::handshakes::{HANDSHAKE_RECORD, ListenerTls};
-use crate::priority::ThreadPriority;
 use crate::vitals::Vitals;
 
 /// The maximum time that the startup server spends serving one connection, such as a health probe.
@@ -201,7 +201,7 @@ mod tests {
         let advertised = "--advertise-client-urls=https://127.0.0.1:1";
         let arguments = ["--auto-tls", &data_dir, client_urls, advertised].map(str::to_owned);
         let config = crate::config::load(&arguments, &[]).unwrap();
-        let tls = crate::client_security::open(&config).unwrap();
+        let tls = crate::lifecycle::client_security::open(&config).unwrap();
         for is_plain in [true, false] {
             let (address, listener) = listen(is_plain, true);
             let (limit, vitals) = (ConnectionLimit::new("metrics", 8), Arc::default());

@@ -11,7 +11,7 @@ use quorate_net::rt::tunable;
 use tonic::Status;
 
 use super::OrStatus as _;
-use crate::accounting::{self, Source, charge_to_current_client};
+use crate::admission::accounting::{self, Source, charge_to_current_client};
 use crate::admission::{Gate, Permit, UNCHARGED_BYTES_MAX};
 use crate::state::ServerState;
 

@@ -13,9 +13,9 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::request_stats::{self, RequestStats};
-use crate::metrics::Metrics;
 use crate::rpc::{MethodType, Rpc};
-use crate::spans::{CallSpan, CallTracer};
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::spans::{CallSpan, CallTracer};
 
 /// The metrics and tracing state of one gRPC call in progress.
 pub(super) struct CallTracker {

@@ -16,7 +16,7 @@ use quorate_net::grpc::metadata;
 use tonic::Status;
 
 use super::{OrStatus as _, mismatch_error, request_stats, status};
-use crate::accounting;
+use crate::admission::accounting;
 use crate::auth::TokenLookup;
 use crate::event_loop::EventLoop;
 use crate::rpc::{Access, Rpc};

@@ -13,8 +13,8 @@ use super::budget::run_blocking;
 use super::caller::Caller;
 use super::{HandlerFuture, OrStatus as _, reject, serve_without_stub};
 use crate::event_loop::EventLoop;
-use crate::prefixes::{RowFilter, SpaceScan};
 use crate::rpc::Rpc;
+use crate::telemetry::prefixes::{RowFilter, SpaceScan};
 
 const ROWS_DEFAULT: usize = 20;
 /// These limits bound the size of a response, and the memory of a scan.

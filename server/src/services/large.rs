@@ -17,7 +17,7 @@ use quorate_net::rt::tunable;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::accounting::charge_to_current_client;
+use crate::admission::accounting::charge_to_current_client;
 use crate::admission::{Charge, Gate, Permit};
 
 /// The maximum size of an uncompressed response that is encoded on the IO thread.

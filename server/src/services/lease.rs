@@ -18,7 +18,7 @@ use super::leader_watch::{OnOutage, ResponseStream};
 use super::propose::{propose, propose_with_ticket};
 use super::{Api, OrStatus as _, divert, forward, mismatch, quota};
 use crate::rpc::Rpc;
-use crate::spans::TraceContext;
+use crate::telemetry::spans::TraceContext;
 
 /// The maximum number of concurrent renewals on one keep-alive stream. A renewal waits until a
 /// round of Raft heartbeats has confirmed the leader. With pipelining, one round serves many

@@ -18,7 +18,7 @@ use super::leader_watch::ResponseStream;
 use super::propose::propose;
 use super::{Api, OrStatus as _, downgrade, snapshot, status};
 use crate::config::ETCD_VERSION;
-use crate::corruption_check;
+use crate::driver::corruption_check;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 use crate::state::ServerState;

@@ -13,8 +13,8 @@ use super::caller::ReadPermit;
 use super::incremental::LazyRangeResponse;
 use super::leader_watch::ResponseStream;
 use super::{OrStatus as _, budget};
-use crate::spans::OperationSpan;
 use crate::state::ServerState;
+use crate::telemetry::spans::OperationSpan;
 
 /// Returns the stream of chunks for `range`, which must already be validated and authorized.
 pub(super) fn chunks(

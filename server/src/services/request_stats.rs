@@ -14,10 +14,10 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 use tracing::warn;
 
-use crate::accounting;
+use crate::admission::accounting;
 use crate::config::duration_text;
-use crate::metrics::Client;
 use crate::rpc::Rpc;
+use crate::telemetry::metrics::Client;
 
 /// Longer keys are truncated, so that a client cannot fill the log.
 const KEY_BYTES_MAX: usize = 256;

@@ -28,9 +28,9 @@ use super::snapshot_writer::{
 use super::{OrStatus as _, mismatch, status};
 use crate::event_loop::EventLoop;
 use crate::host;
-use crate::metrics::Metrics;
 use crate::state::is_v38_client;
 use crate::state::transfers::{Slot, SnapshotStream, Transfer};
+use crate::telemetry::metrics::Metrics;
 use crate::vitals::Spool;
 
 /// The size of the blob in each response message, as in etcd.

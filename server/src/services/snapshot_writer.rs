@@ -23,7 +23,7 @@ use quorate_core::types::{Index, Revision};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 use crate::vitals::{SharedSpace, Spool, Vitals};
 
 /// The total time that the writer waits for a slow client. After that, it writes the rest of the

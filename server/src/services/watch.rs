@@ -30,7 +30,7 @@ use super::watch_body::{ChargedResponse, WatchBody};
 use super::watch_memory::WatchMemory;
 use super::{Api, incremental, kv};
 use crate::event_loop::EventLoop;
-use crate::spans::{OperationSpan, TraceContext};
+use crate::telemetry::spans::{OperationSpan, TraceContext};
 
 #[async_trait]
 impl watch_server::Watch for Api {

@@ -35,11 +35,11 @@ pub(crate) use self::watch_counts::WatchGauges;
 use crate::admission::Gates;
 use crate::auth::Authenticator;
 pub use crate::compat::state::*;
+use crate::host::queue::Queue;
 use crate::http::HttpEndpoints;
-use crate::metrics::Metrics;
-use crate::prefixes::PrefixLoad;
-use crate::queue::Queue;
-use crate::spans::CallTracer;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::prefixes::PrefixLoad;
+use crate::telemetry::spans::CallTracer;
 use crate::vitals::{SharedAvailability, Vitals};
 
 /// This many concurrent reads keep an SSD busy. Each needs a thread with its own stack.

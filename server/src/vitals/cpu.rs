@@ -76,7 +76,7 @@ impl CpuWaits {
     /// Starts measuring how long the calling thread waits for a CPU, and reports the result under
     /// `name`. Does nothing under madsim, or if the kernel provides no scheduler statistics.
     pub fn watch(&self, name: &'static str) {
-        let Ok(schedstat) = crate::platform::open_proc("/proc/thread-self/schedstat") else {
+        let Ok(schedstat) = crate::host::platform::open_proc("/proc/thread-self/schedstat") else {
             return;
         };
         let last = read(&schedstat).unwrap_or_default();

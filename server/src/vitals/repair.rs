@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_core::repair::{Cause, RejoinRequest, Verdict};
 
-use crate::clock::stopwatch;
+use crate::host::clock::stopwatch;
 
 /// A peer no longer counts as waiting once it has sent no request for this long.
 const WAITING_PEER_TIMEOUT: Duration = Duration::from_secs(10);

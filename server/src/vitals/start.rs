@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::clock::stopwatch;
+use crate::host::clock::stopwatch;
 
 /// If startup makes no disk progress for this long, the member is considered stuck and `/livez`
 /// fails.

@@ -10,10 +10,10 @@ use tracing::{error, info, warn};
 
 use super::start::STARTUP_STALL_TIMEOUT;
 use super::{Certificate, Vitals};
-use crate::clock::stopwatch;
 use crate::config::duration_text;
+use crate::host::clock::stopwatch;
+use crate::host::priority::ThreadPriority;
 use crate::host::{self, Periodic};
-use crate::priority::ThreadPriority;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -27,7 +27,7 @@ fn file(text: &str) -> Outcome {
 /// Returns the log line of effective settings.
 fn effective(outcome: Outcome) -> Json {
     let config = outcome.unwrap();
-    let start = || crate::log::lines::starting_server(&config, false);
+    let start = || crate::telemetry::log::lines::starting_server(&config, false);
     serde_json::from_str(&logged(&LogConfig::default(), start)[1]).unwrap()
 }
 

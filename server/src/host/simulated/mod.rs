@@ -17,8 +17,8 @@ use tokio::task::JoinHandle;
 pub(crate) use self::backup::{BackupTarget, Upload};
 use self::director::{simulate_work_time, spawn_thread};
 use super::Worker;
-use crate::priority::ThreadPriority;
-use crate::queue::Queue;
+use super::priority::ThreadPriority;
+use super::queue::Queue;
 
 pub(crate) const MEASURES_PROCESS: bool = false;
 

@@ -20,12 +20,12 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::{IoThread, Traffic, assign};
-use crate::clock::Clock;
 use crate::driver::tickets::slot_of;
 use crate::event_loop::LoopParts;
 use crate::event_loop::mailbox::{Mailbox, Reply};
 use crate::event_loop::tests::{MEMBER, state};
-use crate::queue::Queue;
+use crate::host::clock::Clock;
+use crate::host::queue::Queue;
 use crate::state::{Limits, ServerState};
 
 /// A generous timeout for events that normally take less than a second.

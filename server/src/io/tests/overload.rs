@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use tower::ServiceExt as _;
 
 use super::{EchoServer, put};
-use crate::accounting::Source;
+use crate::admission::accounting::Source;
 use crate::event_loop::tests::state_with_store;
 use crate::state::{Limits, ServerState};
 
@@ -167,7 +167,7 @@ async fn small_events_flow_on_a_connection_that_has_no_memory_left() {
 async fn a_write_waits_for_the_memory_of_its_response_before_it_is_proposed() {
     let (server, state) = start(1, 100_000, Limits::default());
     let address = quorate_net::rt::Remote::Network(server.address);
-    let source = crate::accounting::source_at(address);
+    let source = crate::admission::accounting::source_at(address);
     let unread = [(); 2].map(|()| state.gates.responses.charge(source, 1 << 30));
     let mut client = KvClient::new(connect(&server));
     let returning = pb::PutRequest {

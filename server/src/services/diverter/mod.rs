@@ -19,7 +19,7 @@ use self::retries::{Fingerprint, Retries};
 use super::Services;
 use super::divert::{GO_CLIENT_RETRY, Library, library};
 use super::unary::{self, Reply, RequestBody};
-use crate::clock::stopwatch;
+use crate::host::clock::stopwatch;
 use crate::rpc::{MethodType, Rpc};
 use crate::state::ServerState;
 
