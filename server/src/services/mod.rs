@@ -1,43 +1,13 @@
 //! The gRPC services of etcd's client API.
 //!
-//! A service decodes a request, passes it to the node (this member's Raft state machine) or reads
-//! the store, and encodes the response. All storage logic is in `quorate_core`. [`Services::call`]
-//! routes calls to tonic's generated stubs and applies the checks common to all calls:
-//! metadata validation and learner restrictions.
+//! [`Services::call`] applies the checks common to all calls, and routes each to one of the
+//! `handlers`. A handler uses the shared `pipeline` to pass the request to the node or to read the
+//! store. All storage logic is in `quorate_core`.
 
-mod admission;
-mod api_version;
-mod auth;
-mod budget;
-mod call_metrics;
-mod caller;
-mod cluster;
-mod concurrency;
-mod diagnostics;
-mod divert;
 mod diverter;
-mod downgrade;
-mod forward;
-pub(crate) mod framing;
-mod health;
-mod incremental;
-mod kv;
-mod large;
-mod leader_watch;
-mod lease;
-mod maintenance;
-mod propose;
-mod quota;
-mod range_stream;
-mod request_stats;
-mod required_auth;
-mod snapshot;
-mod snapshot_writer;
+mod handlers;
+mod pipeline;
 pub(crate) mod unary;
-mod value_check;
-mod watch;
-mod watch_body;
-mod watch_memory;
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -45,8 +15,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use http::{Request, Response};
-use quorate_core::error::RequestError;
-use quorate_core::internal::CoreError;
+use quorate_net::grpc::compression;
 use quorate_net::grpc::etcdserverpb::auth_server::AuthServer;
 use quorate_net::grpc::etcdserverpb::cluster_server::ClusterServer;
 use quorate_net::grpc::etcdserverpb::kv_server::KvServer;
@@ -56,28 +25,28 @@ use quorate_net::grpc::etcdserverpb::watch_server::WatchServer;
 use quorate_net::grpc::health::health_server::HealthServer;
 use quorate_net::grpc::v3electionpb::election_server::ElectionServer;
 use quorate_net::grpc::v3lockpb::lock_server::LockServer;
-use quorate_net::grpc::{MessageCodec, compression};
-use quorate_proto::read::Fields;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
-use tonic::server::Grpc;
-use tonic::{Code, Status};
 use tower::Service as _;
 
-use self::api_version::ClientProfile;
-use self::call_metrics::CallTracker;
-use self::caller::Caller;
-pub(crate) use self::caller::CertificateName;
-pub(crate) use self::cluster::promote_forwarded;
 pub(crate) use self::diverter::Diverter;
-pub(crate) use self::kv::compact_internal;
-pub(crate) use self::required_auth::initialize_auth;
-pub(crate) use self::snapshot::start_snapshot;
-pub(crate) use self::snapshot_writer::{SnapshotChunk, SnapshotReceiver, StreamedSnapshot};
+pub(crate) use self::handlers::cluster::promote_forwarded;
+pub(crate) use self::handlers::kv::compact_internal;
+pub(crate) use self::handlers::snapshot::start_snapshot;
+pub(crate) use self::handlers::snapshot_writer::{
+    SnapshotChunk, SnapshotReceiver, StreamedSnapshot,
+};
+use self::handlers::{Api, HandlerFuture, diagnostics, health, reject};
+use self::pipeline::api_version::ClientProfile;
+use self::pipeline::call_metrics::CallTracker;
+pub(crate) use self::pipeline::caller::CertificateName;
+pub(crate) use self::pipeline::framing;
+pub(crate) use self::pipeline::required_auth::initialize_auth;
+use self::pipeline::{OrStatus as _, admission, incremental, large, required_auth};
 use crate::admission::Charge;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
-use crate::state::ServerState;
 
 /// The gRPC services of one IO thread. Each thread's event loop has its own instance.
 #[derive(Debug)]
@@ -195,64 +164,12 @@ impl Services {
     }
 }
 
-/// The handler for all gRPC services. It implements each service's generated trait, and each of
-/// those implementations is in its own submodule.
-#[derive(Debug)]
-struct Api {
-    event_loop: EventLoop,
-}
-
-impl Api {
-    fn state(&self) -> &Arc<ServerState> {
-        self.event_loop.state()
-    }
-
-    /// Extracts the caller's credentials from a request, without checking them.
-    fn caller<T>(&self, request: &tonic::Request<T>) -> Caller {
-        let headers = request.metadata().as_ref();
-        Caller::from_parts(&self.event_loop, headers, request.extensions())
-    }
-
-    /// Checks that the sender of `request` may invoke `rpc`, and returns the sender's credentials.
-    async fn authorize<T>(&self, request: &tonic::Request<T>, rpc: Rpc) -> Result<Caller, Status> {
-        let caller = self.caller(request);
-        caller.authorize(rpc).await?;
-        Ok(caller)
-    }
-}
-
 /// The future of a gRPC call's response. It is kept small because it is moved several times.
 pub(crate) struct ResponseFuture {
     services: Arc<Services>,
     call: CallTracker,
     profile: ClientProfile,
     handler: HandlerFuture,
-}
-
-/// The future of the service handler that produces a response.
-type HandlerFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
-
-fn reject(error: Status) -> HandlerFuture {
-    Box::pin(std::future::ready(Ok(error.into_http())))
-}
-
-/// Serves a unary method that has no generated stub.
-fn serve_without_stub<Q, A, F>(
-    state: &ServerState,
-    request: Request<Body>,
-    handler: impl FnMut(tonic::Request<Q>) -> F + Send + 'static,
-) -> HandlerFuture
-where
-    Q: Fields + 'static,
-    A: prost::Message + 'static,
-    F: Future<Output = Result<tonic::Response<A>, Status>> + Send + 'static,
-{
-    let handler = tower::service_fn(handler);
-    let mut server = Grpc::new(MessageCodec::default())
-        .max_decoding_message_size(state.limits.receive_bytes_max())
-        .accept_compressed(Gzip)
-        .send_compressed(Gzip);
-    Box::pin(async move { Ok(server.unary(handler, request).await) })
 }
 
 impl Future for ResponseFuture {
@@ -281,33 +198,4 @@ impl Future for ResponseFuture {
         call.end(&state.metrics, &mut response);
         Poll::Ready(Ok(response))
     }
-}
-
-/// Converts a request error to a gRPC status.
-fn status(error: &(impl Clone + Into<CoreError>)) -> Status {
-    let error = error.clone().into();
-    Status::new(Code::from(error.code() as i32), error.to_string())
-}
-
-/// Converts the error of a result to a gRPC status.
-trait OrStatus<T> {
-    fn or_status(self) -> Result<T, Status>;
-}
-
-impl<T, E: Clone + Into<CoreError>> OrStatus<T> for Result<T, E> {
-    fn or_status(self) -> Result<T, Status> {
-        self.map_err(|error| status(&error))
-    }
-}
-
-/// The error message for when the Raft state machine returns a response whose type does not match
-/// the request. Such a response is a bug, but not one that justifies exiting the process.
-const MISMATCH: &str = "quorate: internal error: unexpected response type";
-
-fn mismatch() -> Status {
-    Status::internal(MISMATCH)
-}
-
-fn mismatch_error() -> RequestError {
-    RequestError::Other(MISMATCH.into())
 }

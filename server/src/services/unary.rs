@@ -24,10 +24,11 @@ use quorate_proto::read::{Fields, decode};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::budget::Form;
-use super::caller::Caller;
-use super::framing::{prefix, trailers};
-use super::{HandlerFuture, ResponseFuture, Services, kv, reject};
+use super::handlers::{HandlerFuture, kv, reject};
+use super::pipeline::budget::Form;
+use super::pipeline::caller::Caller;
+use super::pipeline::framing::{prefix, trailers};
+use super::{ResponseFuture, Services};
 use crate::rpc::Rpc;
 
 /// The body of a gRPC request.

@@ -17,7 +17,7 @@ use tonic::body::Body;
 
 use self::retries::{Fingerprint, Retries};
 use super::Services;
-use super::divert::{GO_CLIENT_RETRY, Library, library};
+use super::pipeline::divert::{GO_CLIENT_RETRY, Library, library};
 use super::unary::{self, Reply, RequestBody};
 use crate::host::clock::stopwatch;
 use crate::rpc::{MethodType, Rpc};

@@ -1,0 +1,212 @@
+//! `Maintenance.Snapshot`: streams a snapshot of the applied state, in the format that
+//! `etcdctl snapshot save` stores.
+//!
+//! Each message carries a blob of up to 32 KiB and the number of bytes that remain. A final message
+//! carries the SHA-256 digest of all blobs.
+//!
+//! The snapshot is generated while it is sent (see [`super::snapshot_writer`]). The checkpoint (the
+//! `db` file on disk) is not used.
+
+use std::fmt::Display;
+use std::io::Read as _;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use quorate_core::boundary::{Request, Response};
+use quorate_core::checkpoint::SharedJob;
+use quorate_core::error::RequestError;
+use quorate_net::rt::tunable;
+use quorate_proto::etcdserverpb as pb;
+use tonic::Status;
+
+use super::snapshot_writer::{
+    SPILL_TIMEOUT, SnapshotChunk, SnapshotReceiver, StreamedSnapshot, snapshot_channel,
+};
+use crate::event_loop::EventLoop;
+use crate::host;
+use crate::services::pipeline::leader_watch::ResponseStream;
+use crate::services::pipeline::{OrStatus as _, mismatch, status};
+use crate::state::is_v38_client;
+use crate::state::transfers::{Slot, SnapshotStream, Transfer};
+use crate::telemetry::metrics::Metrics;
+use crate::vitals::Spool;
+
+/// The size of the blob in each response message, as in etcd.
+const BLOB_BYTES: usize = 32 * 1024;
+
+/// The name of the temporary file that buffers a snapshot for a slow client. The file is in the
+/// same directory as the `db` file, so the cleanup of stale checkpoint files also removes it.
+const SPILL_FILE_NAME: &str = "db.tmp.backup";
+
+/// Splits a snapshot into `SnapshotResponse` messages.
+#[derive(Debug)]
+struct BlobStream {
+    receiver: SnapshotReceiver,
+    /// Data that was received from the thread that generates the snapshot, but not yet sent to the
+    /// client.
+    buffered: Bytes,
+    /// The temporary file with the rest of the snapshot, if the client was so slow that the
+    /// snapshot was spilled to disk.
+    spilled: Option<Spool>,
+    remaining: u64,
+    version: String,
+    /// The response header, which carries the snapshot's revision. Set only if the client supports
+    /// the response fields that etcd 3.8 added.
+    header: Option<pb::ResponseHeader>,
+    ended: bool,
+    /// The time at which the snapshot was requested.
+    start: Instant,
+    metrics: Arc<Metrics>,
+}
+
+/// Waits until a checkpoint (the `db` file) has been written that includes everything applied
+/// before this call.
+pub(super) async fn checkpoint_now(event_loop: &EventLoop) -> Result<(), Status> {
+    let target_index = event_loop.state().status().applied;
+    loop {
+        // If a checkpoint is already in progress, the request returns when that one finishes, and
+        // its index may be below `target_index`. Request another checkpoint in that case.
+        let checkpointed = event_loop.request(Request::Checkpoint).await;
+        match checkpointed.or_status()? {
+            Response::Checkpointed(index) if index >= target_index => return Ok(()),
+            Response::Checkpointed(_) => {}
+            _ => return Err(mismatch()),
+        }
+    }
+}
+
+/// Starts a snapshot and returns its response stream: the data blobs, followed by their SHA-256
+/// digest.
+pub(super) async fn stream_snapshot(
+    event_loop: &EventLoop,
+) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
+    let start = Instant::now();
+    let slot = event_loop.state().snapshot_transfers.admit().await;
+    let snapshot = start_snapshot(event_loop).await?;
+    let state = event_loop.state();
+    let header = is_v38_client().then(|| state.header(snapshot.revision.0));
+    let blob_stream = BlobStream {
+        receiver: snapshot.receiver,
+        buffered: Bytes::new(),
+        spilled: None,
+        remaining: 0,
+        version: state.status().cluster_version.clone().unwrap_or_default(),
+        header,
+        ended: false,
+        start,
+        metrics: Arc::clone(&state.metrics),
+    };
+    let messages = stream::try_unfold(blob_stream, |mut blob_stream| async move {
+        let message = blob_stream.next().await?;
+        Ok(message.map(|message| (message, blob_stream)))
+    });
+    *slot.lock().await = Transfer::new(Some(messages.boxed()));
+    Ok(Box::pin(stream::try_unfold(slot, |slot| async move {
+        let message = next_message(&slot).await?;
+        Ok(message.map(|message| (message, slot)))
+    })))
+}
+
+async fn next_message(slot: &Slot<SnapshotStream>) -> Result<Option<pb::SnapshotResponse>, Status> {
+    let mut transfer = slot.lock().await;
+    let Some(messages) = &mut transfer.state else {
+        return Err(Status::unavailable(
+            "quorate: the snapshot was canceled because the client stopped reading it while \
+             another client was waiting; retry the request",
+        ));
+    };
+    let message = messages.next().await.transpose();
+    transfer.record_progress();
+    message
+}
+
+/// Waits until no other snapshot is being generated, then starts a snapshot of the applied state on
+/// a background thread.
+pub(crate) async fn start_snapshot(event_loop: &EventLoop) -> Result<StreamedSnapshot, Status> {
+    let state = event_loop.state();
+    let permit = Arc::clone(&state.backup_permit).acquire_owned().await;
+    let permit = permit.expect("the snapshot semaphore is never closed");
+    let job = pin_applied_state(event_loop).await?;
+    let (index, revision) = (job.index(), job.revision());
+    let (writer, receiver) = snapshot_channel(
+        job,
+        state.database.with_file_name(SPILL_FILE_NAME),
+        SPILL_TIMEOUT,
+        Arc::clone(&state.vitals),
+        Arc::clone(&state.metrics),
+    );
+    let started = host::start_background("backup", move || {
+        writer.run();
+        drop(permit);
+    });
+    started.map_err(snapshot_error)?;
+    Ok(StreamedSnapshot {
+        index,
+        revision,
+        receiver,
+    })
+}
+
+pub(super) async fn pin_applied_state(event_loop: &EventLoop) -> Result<SharedJob, Status> {
+    match event_loop.request(Request::Image).await.or_status()? {
+        Response::Image(job) => Ok(job),
+        _ => Err(mismatch()),
+    }
+}
+
+impl BlobStream {
+    /// Returns the next message, or `None` after the digest has been sent.
+    async fn next(&mut self) -> Result<Option<pb::SnapshotResponse>, Status> {
+        if self.ended {
+            return Ok(None);
+        }
+        loop {
+            if !self.buffered.is_empty() {
+                let blob = self.buffered.split_to(self.buffered.len().min(tunable(
+                    "snapshot blob",
+                    BLOB_BYTES,
+                    1000,
+                )));
+                self.remaining -= blob.len() as u64;
+                return Ok(Some(self.message(blob)));
+            }
+            if self.remaining > 0
+                && let Some(spilled) = &mut self.spilled
+            {
+                let mut blob = vec![0; self.remaining.min(BLOB_BYTES as u64) as usize];
+                spilled.read_exact(&mut blob).map_err(snapshot_error)?;
+                self.buffered = blob.into();
+                continue;
+            }
+            match self.receiver.next().await {
+                Some(SnapshotChunk::Length(length)) => self.remaining = length,
+                Some(SnapshotChunk::Data(data)) => self.buffered = data,
+                Some(SnapshotChunk::Spilled(spilled)) => self.spilled = Some(spilled),
+                Some(SnapshotChunk::Digest(digest)) => {
+                    self.ended = true;
+                    let took = self.start.elapsed();
+                    self.metrics.work.image_sent.observe(took);
+                    return Ok(Some(self.message(Bytes::copy_from_slice(&digest))));
+                }
+                Some(SnapshotChunk::Failed(reason)) => return Err(snapshot_error(reason)),
+                None => return Err(snapshot_error("the snapshot writer stopped unexpectedly")),
+            }
+        }
+    }
+
+    fn message(&self, blob: Bytes) -> pb::SnapshotResponse {
+        pb::SnapshotResponse {
+            header: self.header,
+            remaining_bytes: self.remaining,
+            blob,
+            version: self.version.clone(),
+        }
+    }
+}
+
+fn snapshot_error(reason: impl Display) -> Status {
+    let message = format!("quorate: cannot create the snapshot: {reason}");
+    status(&RequestError::Other(message.into()))
+}

@@ -1,0 +1,82 @@
+//! Diverts clients to other members while this member cannot serve.
+//!
+//! A call that needs a quorum is rejected in the way that makes its client library retry:
+//!
+//! | Client | Rejection | Retries |
+//! |---|---|---|
+//! | etcd's Go client | `Unavailable` with [`GO_CLIENT_RETRY`] | Up to 100 attempts |
+//! | grpc-java | HTTP/2 `REFUSED_STREAM` | One |
+//!
+//! Clients repeat even writes after these, so **a call must be rejected before any part of it is
+//! executed**. gRPC core (Python, C++) and tonic retry neither, so their calls wait as in etcd.
+//! `GOAWAY` would not help: the client reconnects, and the port must stay open for `Status`.
+//!
+//! A watch is never diverted. This member cannot know whether the others have compacted the
+//! revision at which it would resume, and the Go client closes its watches for good if the login
+//! for a new stream fails.
+
+use futures_util::FutureExt as _;
+use http::HeaderMap;
+use quorate_net::grpc::metadata;
+use tonic::Status;
+
+use super::caller::Caller;
+use crate::state::ServerState;
+
+/// The Go client takes this message as proof that a write was not sent (`isSafeRetryMutableRPC`).
+pub(crate) const GO_CLIENT_RETRY: &str = "there is no connection available";
+
+/// A client library that can safely repeat a write on another member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Library {
+    /// etcd's Go client, which retries many times.
+    EtcdGo,
+    /// grpc-java, which retries once.
+    GrpcJava,
+}
+
+/// Returns whether the client reopens a failed keep-alive stream without reporting an error to the
+/// application.
+pub(crate) fn reopens_streams(headers: &HeaderMap) -> bool {
+    library(headers) == Some(Library::EtcdGo)
+}
+
+/// Completes once a pending lease renewal should move to another member. A renewal needs only a
+/// path to the leader, so it can succeed on a member that cannot serve other calls.
+pub(crate) async fn renewal_stuck(state: &ServerState) {
+    let availability = state.availability();
+    loop {
+        availability.wait_for_serving(false).await;
+        // A quarter of an election timeout covers two round trips to a leader. Without a leader,
+        // the wait only paces the Go client's `KeepAliveOnce`, which retries without backoff.
+        let fraction = if state.leader().is_some() { 4 } else { 20 };
+        let delay = state.limits.election_timeout() / fraction;
+        let recovered = tokio::time::timeout(delay, availability.wait_for_serving(true));
+        if recovered.await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Completes if this member is slow to apply the caller's login. Another member has issued the
+/// token, so that member is ahead and can serve the caller.
+pub(crate) async fn login_missing(caller: &Caller) {
+    tokio::time::sleep(caller.state().limits.election_timeout() / 4).await;
+    if caller.identity().now_or_never().is_some() {
+        std::future::pending().await
+    }
+}
+
+/// Returns the error that makes the Go client reopen a stream.
+pub(crate) fn end_stream(state: &ServerState) -> Status {
+    state.availability().count_diverted();
+    Status::unavailable(GO_CLIENT_RETRY)
+}
+
+pub(crate) fn library(headers: &HeaderMap) -> Option<Library> {
+    let agent = metadata::find(headers, "user-agent")?.to_str().ok()?;
+    if agent.contains("grpc-go/") && metadata::find(headers, "client-api-version").is_some() {
+        return Some(Library::EtcdGo);
+    }
+    agent.contains("grpc-java-").then_some(Library::GrpcJava)
+}

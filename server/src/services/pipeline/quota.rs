@@ -1,0 +1,67 @@
+//! Checks the storage quota before a request is proposed. As in etcd, a request that exceeds the
+//! quota is rejected and raises the NOSPACE alarm. The quota is checked again when the request is
+//! applied.
+//!
+//! A member that is short of disk space or memory also rejects requests that add data, with the
+//! same error. The node decides that. Only a lack of memory is also checked here, to keep such
+//! requests out of the node's queue.
+
+use quorate_core::error::RequestError;
+use quorate_core::request::fits_quota;
+use quorate_etcd_cli::table::size;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use tonic::Status;
+use tracing::warn;
+
+use super::caller::Caller;
+use super::propose::propose;
+use super::status;
+use crate::event_loop::EventLoop;
+
+/// Rejects a request if adding its `cost_bytes` would exceed the storage quota. If the member is
+/// near its memory limit, also rejects any request with a nonzero cost.
+pub(crate) async fn check(caller: &Caller, cost_bytes: u64) -> Result<(), Status> {
+    // Almost every request fits within the quota, so keep that case cheap: take no lock, and only
+    // read a shared counter.
+    let state = caller.state();
+    let fits = fits_quota(state.size_bytes(), cost_bytes, state.limits.quota_bytes);
+    if !fits {
+        // Reject the request even if raising the alarm fails.
+        let _ = raise_alarm(caller.event_loop()).await;
+        return Err(status(&RequestError::NoSpace));
+    }
+    if cost_bytes > 0 && state.vitals.memory.is_full() {
+        return Err(status(&RequestError::NoSpace));
+    }
+    Ok(())
+}
+
+/// Fails if `is_rejected` by the quota of a key prefix. This raises no alarm.
+pub(crate) fn check_prefix(is_rejected: bool) -> Result<(), Status> {
+    match is_rejected {
+        true => Err(status(&RequestError::NoSpace)),
+        false => Ok(()),
+    }
+}
+
+/// Raises this member's NOSPACE alarm, and waits until that is applied.
+async fn raise_alarm(event_loop: &EventLoop) -> Result<(), Status> {
+    let alarm = pb::AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: event_loop.state().member.0,
+        alarm: pb::AlarmType::Nospace.into(),
+    };
+    let state = event_loop.state();
+    let is_same = |it: &pb::AlarmMember| (it.member_id, it.alarm) == (alarm.member_id, alarm.alarm);
+    if !state.status().alarms.iter().any(is_same) {
+        warn!(
+            "quota-size-bytes" = state.limits.quota_bytes,
+            "quota-size" = size(state.limits.quota_bytes.unsigned_abs()),
+            "db-size-bytes" = state.size_bytes(),
+            "message exceeded backend quota; raising alarm"
+        );
+    }
+    let fill = |internal: &mut pb::InternalRaftRequest| internal.alarm = Some(alarm);
+    propose(&Caller::internal(event_loop), fill).await
+}
