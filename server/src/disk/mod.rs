@@ -29,7 +29,7 @@ use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -42,7 +42,7 @@ pub use self::mapped::Mapped;
 use self::mappings::Mapping;
 use self::ownership::{Database, LastWalWrite, OwnFiles};
 use self::zeros::WriteMode;
-use crate::host::platform;
+use crate::host::{lock, platform};
 use crate::vitals::Activity;
 
 /// A data directory that this process has locked. Clones share the directory and its locks.
@@ -508,10 +508,6 @@ fn flock_exclusive(file: &File, path: &str) -> Result<(), DiskError> {
         Err(TryLockError::WouldBlock) => Err(locked_error(path)),
         Err(TryLockError::Error(error)) => Err(failed("lock", path, &error)),
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn locked_error(path: &str) -> DiskError {

@@ -136,8 +136,7 @@ mod tests {
             std::fs::hard_link(path, path.with_extension("link")).unwrap();
         });
         assert_eq!(linked.0, LENGTH);
-        let mapped =
-            length_after(|path| crate::host::sys::map(&File::open(path).unwrap()).unwrap());
+        let mapped = length_after(|path| host::sys::map(&File::open(path).unwrap()).unwrap());
         assert_eq!(mapped.0, LENGTH);
         assert!(mapped.1.iter().all(|byte| *byte == 7));
     }

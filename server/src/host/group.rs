@@ -7,7 +7,7 @@ use std::any::Any;
 use std::cell::RefCell;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,8 @@ use futures_util::FutureExt as _;
 use quorate_core::wal::WalError;
 use tokio::sync::SetOnce;
 use tracing::Span;
+
+use super::lock;
 
 /// The standard library cannot join a thread with a timeout, so [`ThreadGroup::release`] polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -170,8 +172,4 @@ pub(crate) fn guarded<F: Future>(task: F) -> impl Future<Output = F::Output> {
 
 fn name_of(thread: &thread::Thread) -> String {
     thread.name().unwrap_or("unnamed").to_owned()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

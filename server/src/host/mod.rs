@@ -39,6 +39,7 @@ pub(crate) use self::real::*;
 #[cfg(madsim)]
 pub(crate) use self::simulated::*;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use quorate_core::disk::Disk;
@@ -92,4 +93,9 @@ where
     F: Future<Output: Send> + Send + 'static,
 {
     tokio::spawn(guarded(task))
+}
+
+/// Locks a mutex and ignores poisoning, for data that stays usable after a partial update.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

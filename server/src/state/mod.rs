@@ -15,7 +15,7 @@ mod watch_counts;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quorate_core::mvcc::View;
 use quorate_core::node::Status;
@@ -35,6 +35,7 @@ pub(crate) use self::watch_counts::WatchGauges;
 use crate::admission::Gates;
 use crate::auth::Authenticator;
 pub use crate::compat::state::*;
+use crate::host::lock;
 use crate::host::queue::Queue;
 use crate::http::HttpEndpoints;
 use crate::telemetry::metrics::Metrics;
@@ -231,34 +232,25 @@ impl ServerState {
 
     /// Returns the size and hash of the latest checkpoint that this process has recorded.
     pub fn checkpoint(&self) -> CheckpointInfo {
-        *self
-            .checkpoint
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.checkpoint)
     }
 
     /// Records the size and hash of a new checkpoint.
     pub(crate) fn set_checkpoint(&self, checkpoint: CheckpointInfo) {
-        *self
-            .checkpoint
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = checkpoint;
+        *lock(&self.checkpoint) = checkpoint;
     }
 
     /// Creates and registers the watch gauges for a new event loop.
     pub(crate) fn register_watch_gauges(&self) -> Arc<WatchGauges> {
         let gauges = Arc::new(WatchGauges::default());
-        self.watches
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(Arc::clone(&gauges));
+        lock(&self.watches).push(Arc::clone(&gauges));
         gauges
     }
 
     /// Returns the watch gauges, aggregated over all event loops.
     pub fn watch_counts(&self) -> WatchCounts {
         let mut counts = WatchCounts::default();
-        for gauges in &*self.watches.lock().unwrap_or_else(PoisonError::into_inner) {
+        for gauges in &*lock(&self.watches) {
             counts.streams += gauges.streams.load(Ordering::Relaxed);
             counts.watchers += gauges.watchers.load(Ordering::Relaxed);
             counts.behind += gauges.behind.load(Ordering::Relaxed);

@@ -6,10 +6,11 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use super::SAMPLES_PER_MINUTE;
+use crate::host::lock;
 
 /// Tracks the run-queue delay of the latency-critical threads.
 #[derive(Debug, Default)]
@@ -80,7 +81,7 @@ impl CpuWaits {
             return;
         };
         let last = read(&schedstat).unwrap_or_default();
-        self.threads().push(WatchedThread {
+        lock(&self.0).push(WatchedThread {
             name,
             schedstat,
             last,
@@ -90,7 +91,7 @@ impl CpuWaits {
 
     /// Returns each thread's statistics over the last minute.
     pub fn last_minute(&self) -> Vec<(&'static str, Usage)> {
-        let threads = self.threads();
+        let threads = lock(&self.0);
         let sum = |thread: &WatchedThread| {
             thread
                 .samples
@@ -106,7 +107,7 @@ impl CpuWaits {
 
     /// Returns each thread's statistics since it started.
     pub fn totals(&self) -> Vec<(&'static str, Usage)> {
-        let threads = self.threads();
+        let threads = lock(&self.0);
         threads
             .iter()
             .map(|thread| (thread.name, read(&thread.schedstat).unwrap_or(thread.last)))
@@ -115,7 +116,7 @@ impl CpuWaits {
 
     /// Adds a sample to each thread's one-minute window. The watchdog calls this once per second.
     pub(super) fn sample(&self) {
-        for thread in self.threads().iter_mut() {
+        for thread in lock(&self.0).iter_mut() {
             // The read fails once the thread has exited.
             let now = read(&thread.schedstat).unwrap_or(thread.last);
             if thread.samples.len() == SAMPLES_PER_MINUTE {
@@ -124,10 +125,6 @@ impl CpuWaits {
             thread.samples.push_back(now.since(thread.last));
             thread.last = now;
         }
-    }
-
-    fn threads(&self) -> std::sync::MutexGuard<'_, Vec<WatchedThread>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -14,7 +14,7 @@ mod start;
 mod syncs;
 mod watchdog;
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 pub(crate) use self::availability::SharedAvailability;
 pub use self::cpu::CpuWaits;
@@ -24,6 +24,7 @@ pub use self::start::{Activity, Phase, STARTUP_STALL_TIMEOUT, StartupProgress};
 pub use self::syncs::SyncLatency;
 pub(crate) use self::watchdog::Watchdog;
 pub use crate::compat::vitals::*;
+use crate::host::lock;
 
 /// The number of samples in a one-minute sliding window. One sample is taken per second.
 const SAMPLES_PER_MINUTE: usize = 60;
@@ -59,14 +60,10 @@ impl Vitals {
     /// Returns the validity periods of the member's certificates, as of the last periodic check of
     /// the certificate files.
     pub fn certificates(&self) -> Vec<Certificate> {
-        let known = self.certificates.lock();
-        known.unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.certificates).clone()
     }
 
     pub(crate) fn set_certificates(&self, found: Vec<Certificate>) {
-        *self
-            .certificates
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = found;
+        *lock(&self.certificates) = found;
     }
 }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use quorate_core::repair::{Cause, RejoinRequest, Verdict};
 
 use crate::host::clock::stopwatch;
+use crate::host::lock;
 
 /// A peer no longer counts as waiting once it has sent no request for this long.
 const WAITING_PEER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,10 +74,7 @@ impl Repair {
     }
 
     fn lock_waiting_peers(&self) -> MutexGuard<'_, BTreeMap<String, WaitingPeer>> {
-        let mut peers = self
-            .waiting_peers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut peers = lock(&self.waiting_peers);
         let now = stopwatch();
         peers.retain(|_, peer| now.saturating_sub(peer.last_request_at) < WAITING_PEER_TIMEOUT);
         peers

@@ -4,9 +4,11 @@
 use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use quorate_core::internal::SpaceStatus;
+
+use crate::host::lock;
 
 /// The disk space of one member, for all threads.
 #[derive(Debug, Default)]
@@ -102,10 +104,6 @@ impl Read for Spool {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.with_file(|file| file.read(buffer))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

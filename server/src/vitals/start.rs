@@ -1,10 +1,11 @@
 //! Tracks startup progress: the current phase, the duration of each phase, and stalls.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::host::clock::stopwatch;
+use crate::host::lock;
 
 /// If startup makes no disk progress for this long, the member is considered stuck and `/livez`
 /// fails.
@@ -102,7 +103,7 @@ impl StartupProgress {
 
     /// Records that startup has finished and the member is serving.
     pub(crate) fn end(&self) {
-        self.phases().ended = Some(stopwatch());
+        lock(&self.phases).ended = Some(stopwatch());
     }
 
     /// Returns the phases entered so far, each with its duration.
@@ -112,7 +113,7 @@ impl StartupProgress {
 
     /// Returns the current phase and how long it has lasted, or `None` once startup has finished.
     pub fn current_phase(&self, now: Duration) -> Option<(Phase, Duration)> {
-        let phases = self.phases();
+        let phases = lock(&self.phases);
         let (phase, started) = *phases.started.last().filter(|_| phases.ended.is_none())?;
         Some((phase, now.saturating_sub(started)))
     }
@@ -121,7 +122,7 @@ impl StartupProgress {
     /// Returns zero in a phase that waits for other members, and after startup.
     pub fn stuck_for(&self, now: Duration) -> Duration {
         let count = self.activity.count();
-        let mut phases = self.phases();
+        let mut phases = lock(&self.phases);
         if phases.last_activity_count != count {
             (phases.last_activity_count, phases.last_activity_at) = (count, now);
         }
@@ -134,14 +135,14 @@ impl StartupProgress {
     }
 
     fn enter_at(&self, phase: Phase, now: Duration) {
-        let started = &mut self.phases().started;
+        let started = &mut lock(&self.phases).started;
         if started.last().is_none_or(|(last, _)| *last != phase) {
             started.push((phase, now));
         }
     }
 
     fn durations_at(&self, now: Duration) -> Vec<(Phase, Duration)> {
-        let phases = self.phases();
+        let phases = lock(&self.phases);
         let end = phases.ended.unwrap_or(now);
         let start_of = |(_, start): &(Phase, Duration)| *start;
         let ends = phases.started.iter().skip(1).map(start_of).chain([end]);
@@ -149,10 +150,6 @@ impl StartupProgress {
         spans
             .map(|((phase, start), end)| (*phase, end.saturating_sub(*start)))
             .collect()
-    }
-
-    fn phases(&self) -> std::sync::MutexGuard<'_, Phases> {
-        self.phases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

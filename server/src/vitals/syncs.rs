@@ -2,11 +2,12 @@
 //! over the last minute.
 
 use std::collections::VecDeque;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use super::SAMPLES_PER_MINUTE;
+use crate::host::lock;
 
 /// The latency of WAL syncs, as reported by the WAL thread. The methods take the current time as a
 /// `Duration`, and all callers must measure it from the same starting point.
@@ -45,7 +46,7 @@ impl SyncLatency {
     /// Returns the duration of the slowest WAL sync in the last minute, including a sync that is
     /// still in progress.
     pub fn longest(&self, now: Duration) -> Duration {
-        let window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        let window = lock(&self.window);
         let latest = Duration::from_nanos(self.longest.load(Ordering::Relaxed));
         let window = window.iter().copied().max().unwrap_or_default();
         window.max(latest).max(self.in_flight(now))
@@ -55,7 +56,7 @@ impl SyncLatency {
     /// the duration of the longest WAL sync since the previous call. The watchdog thread calls this
     /// method once per second.
     pub(super) fn sample(&self) {
-        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = lock(&self.window);
         if window.len() == SAMPLES_PER_MINUTE {
             window.pop_front();
         }

@@ -21,7 +21,7 @@ mod value;
 mod work;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use quorate_core::types::MemberId;
@@ -29,6 +29,7 @@ use quorate_core::types::MemberId;
 use self::per_thread::ThreadShards;
 use self::value::doubling;
 use crate::config::FeatureGates;
+use crate::host::lock;
 use crate::vitals::Vitals;
 
 pub use self::backups::BackupMetrics;
@@ -351,11 +352,6 @@ impl Metrics {
             extensive: false,
         })
     }
-}
-
-/// Locks a mutex and ignores poisoning, because metrics stay usable after a partial update.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
