@@ -104,7 +104,7 @@ for kind in ext4 tmpfs overlayfs; do
         report_skip "$kind cannot be mounted here: $(head -1 "$scratch/log")"
         continue
     fi
-    TMPDIR=$scratch/$kind "$unit_tests" --quiet disk:: driver:: services::snapshot_writer::
+    TMPDIR=$scratch/$kind "$unit_tests" --quiet disk:: driver:: services::handlers::snapshot_writer::
     TMPDIR=$scratch/$kind "$member_tests" --quiet directories:: slow_readers::
 done
 echo "directories that are mount points"

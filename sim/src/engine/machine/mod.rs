@@ -1,7 +1,8 @@
 //! A simulated machine: a disk, a clock and the member process that runs on them.
 //!
-//! This module is the simulator's counterpart of `server/src/driver` and `server/src/bootstrap`,
-//! and calls the core in the same way. Each of the server's threads becomes a series of [`Task`]s.
+//! This module is the simulator's counterpart of `server/src/driver` and
+//! `server/src/lifecycle/bootstrap`, and calls the core in the same way. Each of the server's
+//! threads becomes a series of [`Task`]s.
 //!
 //! A machine has no event queue, network or clients. Its *host* (`world`) provides
 //! them: the host queues the tasks that [`Machine::next_scheduled`] returns, calls the method that

@@ -1,5 +1,5 @@
-//! Drives one process's backup [`Writer`], as `server/src/backup` does: samples the member's
-//! status, and executes actions on its WAL, on its state machine and on the object store.
+//! Drives one process's backup [`Writer`], as `server/src/background/backup` does: samples the
+//! member's status, and executes actions on its WAL, on its state machine and on the object store.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};

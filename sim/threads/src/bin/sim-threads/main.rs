@@ -10,7 +10,7 @@ mod report;
 #[path = "../../../../../server/src/event_loop/mailbox.rs"]
 #[expect(unreachable_pub, dead_code, reason = "the server exports these items")]
 mod mailbox;
-#[path = "../../../../../server/src/queue.rs"]
+#[path = "../../../../../server/src/host/queue.rs"]
 #[expect(unreachable_pub, dead_code, reason = "the server exports these items")]
 mod queue;
 #[path = "../../../../../server/src/event_loop/watches.rs"]
@@ -27,6 +27,10 @@ mod watches;
 mod model;
 
 // Replacements for the modules that those files import.
+mod host {
+    pub(crate) use crate::{clock, sync};
+}
+
 mod sync {
     pub(crate) use quorate_sim_threads::sync::*;
 }
