@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use quorate_core::availability::{Condition, Extension};
-use quorate_core::boundary::{Request, Response};
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, Request, Response};
 use quorate_core::node::Recovered;
 use quorate_core::{MemberId, RequestError, Revision, Ticket};
 

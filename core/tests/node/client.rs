@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::boundary::{MembersChange, Request, Response};
-use quorate_core::internal::{Input, StopReason};
+use quorate_core::internal::interface::{Input, MembersChange, Request, Response, StopReason};
 use quorate_core::node::{Node, Status};
 use quorate_core::{Index, MemberId, RequestError, Ticket};
 use quorate_proto::etcdserverpb as pb;

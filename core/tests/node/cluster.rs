@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use prost::Message as _;
 use quorate_core::auth::TokenChange;
-use quorate_core::boundary::{
-    APPEND_BYTES_MAX, Config, GatheredHashes, RequestIds, Response, SnapshotRecord, Write,
-};
 use quorate_core::checkpoint::{self, DATABASE, MemberRecord, SnapshotFileWriter};
 use quorate_core::corruption::{Finding, MemberHash, PeerHash, PeerHashError};
 use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::internal::{CoreError, Input, Output, StopReason, run_repairing_checkpoint};
+use quorate_core::internal::interface::{
+    APPEND_BYTES_MAX, Applied, Config, GatheredHashes, Input, Output, RequestIds, Response,
+    SnapshotRecord, StopReason, Write,
+};
+use quorate_core::internal::{CoreError, run_repairing_checkpoint};
 use quorate_core::lease;
 use quorate_core::node::{
-    Applied, ForcedNewCluster, LogContents, Node, ReceivedSnapshot, RecoverError, Recovered,
+    ForcedNewCluster, LogContents, Node, ReceivedSnapshot, RecoverError, Recovered,
 };
 use quorate_core::policy::Decision;
 use quorate_core::repair::{PeerState, ValueId, ValueQuery};

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_core::boundary::Request;
+use quorate_core::internal::interface::Request;
 use quorate_core::node::Counts;
 use quorate_core::{LeaseId, mvcc};
 use quorate_proto::etcdserverpb as pb;

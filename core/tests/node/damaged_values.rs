@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::{Request, Response};
 use quorate_core::checkpoint::DATABASE;
 use quorate_core::error::Code;
-use quorate_core::internal::{CoreError, Input};
+use quorate_core::internal::CoreError;
+use quorate_core::internal::interface::{Input, Request, Response};
 use quorate_core::repair::ValueCopy;
 use quorate_core::watch::{Hub, HubConfig};
 use quorate_core::{MemberId, RequestError, Revision};

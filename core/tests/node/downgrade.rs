@@ -1,6 +1,6 @@
 //! Tests cluster downgrades: from etcd 3.8 to 3.7 (this version), and from 3.7 to etcd 3.6.
 
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::Input;
 use quorate_core::{Index, MemberId};
 use quorate_proto::membershippb::DowngradeInfoSetRequest;
 

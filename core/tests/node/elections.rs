@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::Config;
-use quorate_core::internal::{Input, Output};
+use quorate_core::internal::interface::{Config, Input, Output};
 use quorate_core::node::{Node, Recovered};
 use quorate_core::{MemberId, Time};
 use quorate_proto::raftpb::MessageType;

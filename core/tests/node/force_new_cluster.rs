@@ -2,7 +2,7 @@
 //! cluster.
 
 use bytes::Bytes;
-use quorate_core::boundary::Request;
+use quorate_core::internal::interface::Request;
 use quorate_core::{Index, MemberId};
 use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::LeaseId;
-use quorate_core::boundary::{Request, Response};
 use quorate_core::checkpoint::DATABASE;
-use quorate_core::internal::{Input, MemoryPressure};
+use quorate_core::internal::interface::{Input, MemoryPressure, Request, Response};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
 

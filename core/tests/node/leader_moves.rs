@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use quorate_core::MemberId;
 use quorate_core::availability::Condition;
-use quorate_core::boundary::{MembersChange, Request};
 use quorate_core::checkpoint::MemberRecord;
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, MembersChange, Request};
 
 use crate::availability::{CUT, SECOND, cluster, mixed_cluster};
 use crate::cluster::{Cluster, TICK, member};

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::boundary::{Request, Response};
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, Request, Response};
 use quorate_core::{LeaseId, MemberId, RequestError, Time};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;

@@ -34,8 +34,7 @@ mod v2;
 
 use std::time::Duration;
 
-use quorate_core::boundary::{Request, Response};
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, Request, Response};
 use quorate_core::lease;
 use quorate_core::node::{LogContents, Recovered};
 use quorate_core::{Index, MemberId, RequestError, Term};

@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::{MembersChange, Request, Response};
 use quorate_core::checkpoint::MemberRecord;
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, MembersChange, Request, Response};
 use quorate_core::node::Recovered;
 use quorate_core::{MemberId, RequestError, lease};
 use quorate_proto::etcdserverpb as pb;

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 
 use quorate_core::apply::Correction;
-use quorate_core::boundary::Write;
 use quorate_core::checkpoint::{
     self, Contents, DATABASE, DIRECTORY, MemberRecord, SnapshotFileWriter,
 };
 use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::internal::{Input, OpenFailure};
+use quorate_core::internal::OpenFailure;
+use quorate_core::internal::interface::{Input, Write};
 use quorate_core::node::{LogContents, Recovered};
 use quorate_core::offline::{self, Survivor};
 use quorate_core::replica::{self, Opened, Replica, Work};

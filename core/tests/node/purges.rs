@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::Request;
 use quorate_core::internal::PurgeDelay;
+use quorate_core::internal::interface::Request;
 
 use crate::cluster::Cluster;
 

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use quorate_core::RequestError;
-use quorate_core::boundary::Response;
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, Response};
 use quorate_proto::raftpb;
 
 use crate::cluster::Cluster;

@@ -1,7 +1,7 @@
 //! Tests that queries which bypass the Raft log are linearizable: they observe every write
 //! acknowledged before they started.
 
-use quorate_core::boundary::{Request, Response};
+use quorate_core::internal::interface::{Request, Response};
 use quorate_core::{LeaseId, MemberId, RequestError};
 use quorate_proto::etcdserverpb as pb;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_core::checkpoint::{DATABASE, DIRECTORY};
 use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::internal::{Input, StopReason};
+use quorate_core::internal::interface::{Input, StopReason};
 use quorate_core::node::{LogContents, Recovered};
 use quorate_core::policy::Policies;
 use quorate_core::rejoin::{Joiner, Journal, Settings, Step};

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use quorate_core::MemberId;
-use quorate_core::boundary::Request;
-use quorate_core::internal::{Input, Output};
+use quorate_core::internal::interface::{Input, Output, Request};
 use quorate_core::node::Node;
 use quorate_proto::{etcdserverpb as pb, raftpb};
 

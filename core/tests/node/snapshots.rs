@@ -2,9 +2,8 @@
 //! been purged.
 
 use quorate_core::auth::Identity;
-use quorate_core::boundary::Request;
 use quorate_core::checkpoint::DATABASE;
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, Request};
 use quorate_core::lease;
 use quorate_core::node::Recovered;
 use quorate_core::replica::verify_checkpoint;

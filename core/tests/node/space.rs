@@ -5,10 +5,10 @@ use std::time::Duration;
 use quorate_core::MemberId;
 use quorate_core::RequestError;
 use quorate_core::availability::Condition;
-use quorate_core::boundary::{MembersChange, Request};
 use quorate_core::checkpoint::DATABASE;
 use quorate_core::disk::Disk as _;
-use quorate_core::internal::{DiskSpace, Input, MemoryPressure, PurgeDelay, Shortage};
+use quorate_core::internal::interface::{Input, MembersChange, MemoryPressure, Request};
+use quorate_core::internal::{DiskSpace, PurgeDelay, Shortage};
 use quorate_proto::etcdserverpb as pb;
 
 use super::availability::{CUT, cluster};

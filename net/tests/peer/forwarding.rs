@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt as _;
 use quorate_core::MemberId;
-use quorate_core::boundary::Peer;
+use quorate_core::internal::interface::Peer;
 use quorate_net::peer::limits::RENEWALS_MAX;
 use tokio::net::TcpListener;
 use tokio::time::timeout;

@@ -9,16 +9,13 @@ use bcrypt::Version;
 use bytes::Bytes;
 use quorate_core::auth::{Identity, Rules};
 use quorate_core::error::RequestError;
+use quorate_proto::internal::errors;
 
 use crate::admission::accounting::charge_to_current_client;
 use crate::admission::{Gate, password_gate};
 
 /// bcrypt's input limit. Longer passwords are rejected, because bcrypt would truncate them.
 const PASSWORD_BYTES_MAX: usize = 72;
-
-/// etcd's error message for a password login by a user that was created without a password.
-const NO_PASSWORD_USER: &str =
-    "auth: authentication failed, password was given for no password user";
 
 /// etcd's error message for a password longer than [`PASSWORD_BYTES_MAX`].
 const PASSWORD_TOO_LONG: &str = "bcrypt: password length exceeds 72 bytes";
@@ -118,7 +115,7 @@ fn stored_hash(rules: &Rules, name: &str) -> Result<Bytes, RequestError> {
     }
     let user = rules.user(name).ok_or(RequestError::AuthFailed)?;
     if user.options.is_some_and(|options| options.no_password) {
-        return Err(RequestError::Other(NO_PASSWORD_USER.into()));
+        return Err(RequestError::Other(errors::NO_PASSWORD_USER.into()));
     }
     Ok(user.password.clone())
 }
@@ -173,7 +170,11 @@ mod tests {
             ("alice", "passwort", RequestError::AuthFailed),
             ("alice", "", RequestError::AuthFailed),
             ("bob", "pässword", RequestError::AuthFailed),
-            ("machine", "x", RequestError::Other(NO_PASSWORD_USER.into())),
+            (
+                "machine",
+                "x",
+                RequestError::Other(errors::NO_PASSWORD_USER.into()),
+            ),
         ] {
             let result = passwords().check(auth.rules(), name, password).await;
             assert_eq!(result, Err(error));

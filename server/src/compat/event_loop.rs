@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_core::boundary::{Input, RequestIds};
-use quorate_core::internal;
+use quorate_core::boundary::Input;
+use quorate_core::internal::interface::{self, RequestIds};
 
 use crate::host::queue::{InlineWorker, Queue};
 use crate::host::sync::Instant;
@@ -12,7 +12,7 @@ use crate::io::IoThread;
 #[doc(hidden)]
 #[rustfmt::skip]
 pub mod mailbox {
-    use quorate_core::{RequestError, Ticket, boundary::Response};
+    use quorate_core::{RequestError, Ticket, internal::interface::Response};
 
     pub use crate::event_loop::mailbox::Mailbox;
 
@@ -53,9 +53,9 @@ impl IoThread {
 struct Forwarder(Arc<Queue<Input>>);
 
 #[rustfmt::skip]
-impl InlineWorker<internal::Input> for Forwarder {
-    fn can_run_inline(&self, _: &[internal::Input]) -> bool { true }
-    fn work(&mut self, batch: &mut Vec<internal::Input>) { self.0.append(&mut batch.drain(..).map(Into::into).collect()) }
+impl InlineWorker<interface::Input> for Forwarder {
+    fn can_run_inline(&self, _: &[interface::Input]) -> bool { true }
+    fn work(&mut self, batch: &mut Vec<interface::Input>) { self.0.append(&mut batch.drain(..).map(Into::into).collect()) }
     fn deadline(&self) -> Option<Instant> { None }
     fn on_close(self: Box<Self>) {}
 }
@@ -66,7 +66,7 @@ fn inputs_reach_the_released_inbox() {
     let (released, mut inputs) = (Arc::new(Queue::default()), Vec::new());
     let inbox = Queue::inline_only(Box::new(Forwarder(Arc::clone(&released))));
     for _ in 0..2 {
-        inbox.append_or_run_inline(&mut vec![internal::Input::Unreachable(Default::default())]);
+        inbox.append_or_run_inline(&mut vec![interface::Input::Unreachable(Default::default())]);
     }
     released.take(&mut inputs, None);
     assert!(matches!(

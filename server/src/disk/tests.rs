@@ -1,8 +1,8 @@
 //! Tests the guarantees of [`MmapDisk`] on real files.
 
-use quorate_core::boundary::Write;
 use quorate_core::checkpoint::bolt::MemoryFile;
 use quorate_core::checkpoint::{self, Contents, MemberRecord};
+use quorate_core::internal::interface::Write;
 use quorate_core::node::{LogContents, Recovered};
 use quorate_core::offline::{Backup, RestoreObserver, RestorePlan};
 use quorate_core::replica;

@@ -16,9 +16,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorate_core::internal::{Input, Output, SpaceStatus, StopReason};
+use quorate_core::internal::SpaceStatus;
+use quorate_core::internal::interface::{Applied, Input, Output, StopReason};
 use quorate_core::member::version::major_minor;
-use quorate_core::node::{Applied, Node, ProposalBatcher, Status};
+use quorate_core::node::{Node, ProposalBatcher, Status};
 use quorate_core::policy::Decision;
 use quorate_core::repair::{FileDamage, is_rejoining_voter};
 use quorate_core::replica;

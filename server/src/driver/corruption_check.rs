@@ -8,18 +8,19 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use http::StatusCode;
-use quorate_core::boundary::GatheredHashes;
 use quorate_core::corruption::{
     Finding, FindingKind, MemberHash, PeerHash, PeerHashError, compare_at_start, find_divergence,
 };
 use quorate_core::error::RequestError;
 use quorate_core::internal::CoreError;
+use quorate_core::internal::interface::GatheredHashes;
 use quorate_core::mvcc::View;
 use quorate_core::node::Recovered;
 use quorate_core::repair::Cause;
 use quorate_core::types::{ClusterId, MemberId, Revision};
 use quorate_core::wal::Metadata;
 use quorate_net::peer::{CallError, Endpoint, PeerClient, Transport, TransportConfig};
+use quorate_proto::internal::errors;
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
@@ -156,13 +157,13 @@ fn classify_error(error: CallError) -> PeerHashError {
     };
     let contains = |phrase| text.contains(phrase);
     match *status {
-        StatusCode::BAD_REQUEST if contains("mvcc: required revision has been compacted") => {
+        StatusCode::BAD_REQUEST if contains(errors::without_prefix(errors::COMPACTED)) => {
             PeerHashError::Compacted
         }
-        StatusCode::BAD_REQUEST if contains("mvcc: required revision is a future revision") => {
+        StatusCode::BAD_REQUEST if contains(errors::without_prefix(errors::FUTURE_REV)) => {
             PeerHashError::FutureRevision
         }
-        StatusCode::PRECONDITION_FAILED if contains("cluster ID mismatch") => {
+        StatusCode::PRECONDITION_FAILED if contains(errors::PEER_CLUSTER_ID_MISMATCH) => {
             PeerHashError::OtherCluster
         }
         _ => PeerHashError::NoAnswer(format!("unknown error: {text}")),

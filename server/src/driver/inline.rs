@@ -4,8 +4,7 @@
 //! Waking that thread costs more than most Raft steps. An inline step must never apply an entry,
 //! which can take long and needs the consensus thread's large stack.
 
-use quorate_core::boundary::Request;
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, Request};
 use quorate_core::types::Index;
 use quorate_proto::raftpb::{Message, MessageType};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_core::boundary::Peer;
+use quorate_core::internal::interface::Peer;
 use quorate_core::repair::{PeerState, ValueCopy, ValueId, ValueQuery};
 use quorate_core::types::{MemberId, Ticket};
 use quorate_net::peer::Transport;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::Input;
 use quorate_core::repair::FileDamage;
 use quorate_core::scrub::Scrubber;
 

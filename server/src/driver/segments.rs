@@ -293,7 +293,7 @@ mod tests {
     use std::sync::mpsc::channel;
 
     use bytes::Bytes;
-    use quorate_core::boundary::{SnapshotRecord, Write};
+    use quorate_core::internal::interface::{SnapshotRecord, Write};
     use quorate_core::types::{ClusterId, Index, MemberId, Term};
     use quorate_core::wal::{Metadata, Options, Wal};
     use quorate_proto::raftpb::{ConfState, Entry, HardState};

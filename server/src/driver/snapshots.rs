@@ -17,7 +17,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use hyper::body::Body;
 use quorate_core::checkpoint::SnapshotFileWriter;
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::Input;
 use quorate_core::lease;
 use quorate_core::replica;
 use quorate_core::types::{Index, MemberId};

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_core::internal::{Input, Shortage, SpaceMonitor, SpaceStatus};
+use quorate_core::internal::interface::Input;
+use quorate_core::internal::{Shortage, SpaceMonitor, SpaceStatus};
 use tracing::{info, warn};
 
 use crate::host::queue::Queue;

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::boundary::{Request, RequestIds};
 use quorate_core::checkpoint::MemberRecord;
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, Request, RequestIds};
 use quorate_core::node::{Node, Recovered};
 use quorate_core::replica::Work;
 use quorate_core::types::{ClusterId, MemberId, Ticket};

@@ -19,7 +19,7 @@ pub fn slot_of(ticket: Ticket, slots: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::boundary::RequestIds;
+    use quorate_core::internal::interface::RequestIds;
     use quorate_core::types::MemberId;
 
     use super::*;

@@ -1,7 +1,8 @@
 //! The error type of an embedded member.
 
 use quorate_core::disk::{DiskError, DiskErrorKind};
-use quorate_core::internal::{OpenFailure, StopReason};
+use quorate_core::internal::OpenFailure;
+use quorate_core::internal::interface::StopReason;
 use quorate_core::replica::OpenError;
 use quorate_core::wal::WalError;
 

@@ -5,8 +5,8 @@
 
 use std::sync::PoisonError;
 
-use quorate_core::boundary::Response;
 use quorate_core::internal::CoreError;
+use quorate_core::internal::interface::Response;
 use quorate_core::types::Ticket;
 
 use crate::host::sync::{Mutex, MutexGuard, Notify};

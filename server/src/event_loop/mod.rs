@@ -35,9 +35,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use fragile::Fragile;
-use quorate_core::boundary::{Request, RequestIds, Response};
 use quorate_core::error::RequestError;
-use quorate_core::internal::{CoreError, Input};
+use quorate_core::internal::CoreError;
+use quorate_core::internal::interface::{Input, Request, RequestIds, Response};
 use quorate_core::types::{Ticket, Time};
 use quorate_core::watch::HubConfig;
 use quorate_net::peer::Transport;

@@ -9,9 +9,9 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::task::{Poll, Waker};
 
-use quorate_core::boundary::{Request, RequestIds, Response};
 use quorate_core::error::RequestError;
-use quorate_core::internal::{CoreError, Input};
+use quorate_core::internal::CoreError;
+use quorate_core::internal::interface::{Input, Request, RequestIds, Response};
 use quorate_core::types::Ticket;
 
 use super::mailbox::Reply;

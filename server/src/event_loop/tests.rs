@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use quorate_core::auth::Auth;
-use quorate_core::boundary::{Request, RequestIds};
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, Request, RequestIds};
 use quorate_core::mvcc::{Store, View};
 use quorate_core::node::Status;
 use quorate_core::types::{ClusterId, Index, MemberId, Revision, Term};

@@ -1,7 +1,7 @@
 //! Gives the HTTP endpoints access to the member: its current gauges, and linearizable reads.
 
 use quorate_core::availability::Condition;
-use quorate_core::boundary::Request;
+use quorate_core::internal::interface::Request;
 use quorate_core::types::MemberId;
 use quorate_net::peer::PeerStatus;
 

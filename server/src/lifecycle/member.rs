@@ -17,9 +17,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::boundary::{self, RequestIds};
 use quorate_core::checkpoint;
-use quorate_core::internal::{Input, PurgeDelay, SpaceMonitor, StopReason};
+use quorate_core::internal::interface::{self, Input, RequestIds, StopReason};
+use quorate_core::internal::{PurgeDelay, SpaceMonitor};
 use quorate_core::lease;
 use quorate_core::lifecycle::start_node;
 use quorate_core::node::Node;
@@ -528,8 +528,8 @@ pub(crate) fn node_config(
     config: &MemberConfig,
     metadata: Metadata,
     request_ids: RequestIds,
-) -> boundary::Config {
-    boundary::Config {
+) -> interface::Config {
+    interface::Config {
         member: metadata.member,
         cluster: metadata.cluster,
         seed: host::entropy(),
@@ -548,7 +548,7 @@ pub(crate) fn node_config(
         lease_checkpoint: config.gates.enabled("LeaseCheckpoint"),
         checkpoint_bytes_min: config.tuning.checkpoint_bytes_min,
         log_bytes_in_memory_max: config.tuning.log_bytes_in_memory_max,
-        append_bytes_max: tunable("append", boundary::APPEND_BYTES_MAX as usize, 200) as u64,
+        append_bytes_max: tunable("append", interface::APPEND_BYTES_MAX as usize, 200) as u64,
         request_timeout: config.request_timeout(),
         name: config.name.clone(),
         client_urls: texts(&config.advertise_client_urls),

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::checkpoint::MemberRecord;
-use quorate_core::internal::StopReason;
+use quorate_core::internal::interface::StopReason;
 use quorate_core::lifecycle::{is_freshly_restored, must_condemn};
 use quorate_core::rejoin::Journal;
 use quorate_core::types::MemberId;

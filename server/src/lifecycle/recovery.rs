@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::ControlFlow::{self, Break, Continue};
 
-use quorate_core::internal::StopReason;
+use quorate_core::internal::interface::StopReason;
 use quorate_core::rejoin::Journal;
 use quorate_core::wal;
 use quorate_net::peer::TransportConfig;

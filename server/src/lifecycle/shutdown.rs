@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::Request;
+use quorate_core::internal::interface::Request;
 use tokio::time::timeout;
 use tracing::{info, warn};
 

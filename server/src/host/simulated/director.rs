@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::pin::Pin;
 use std::time::Duration;
 
-use quorate_core::boundary::{self, Write};
-use quorate_core::internal::{Input, Output};
+use quorate_core::boundary;
+use quorate_core::internal::interface::{Input, Output, Write};
 use quorate_core::node::{LogContents, Status};
 use quorate_core::types::MemberId;
 

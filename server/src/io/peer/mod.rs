@@ -13,9 +13,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::HeaderValue;
 use hyper::body::Body;
-use quorate_core::boundary::{Request, Response};
 use quorate_core::error::RequestError;
-use quorate_core::internal::{CoreError, Input, StopReason};
+use quorate_core::internal::CoreError;
+use quorate_core::internal::interface::{Input, Request, Response, StopReason};
 use quorate_core::repair::{PeerState, RejoinRequest, ValueCopy, ValueId};
 use quorate_core::types::{LeaseId, MemberId, Revision};
 use quorate_net::peer::{

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::Input;
 use quorate_core::repair::{PeerState, RejoinRequest, Verdict};
 use quorate_core::types::Ticket;
 use tokio::sync::oneshot;

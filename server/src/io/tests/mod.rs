@@ -11,8 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::boundary::{Request, RequestIds, Response};
-use quorate_core::internal::Input;
+use quorate_core::internal::interface::{Input, Request, RequestIds, Response};
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::rt::{Detached, Remote};
 use quorate_proto::etcdserverpb as pb;

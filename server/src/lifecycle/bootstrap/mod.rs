@@ -25,10 +25,10 @@ mod srv;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quorate_core::boundary::Write;
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::disk::{Disk, DiskError};
 use quorate_core::internal::OpenFailure;
+use quorate_core::internal::interface::Write;
 use quorate_core::lease;
 use quorate_core::lifecycle::needs_operator;
 use quorate_core::node::{RecoverError, Recovered};

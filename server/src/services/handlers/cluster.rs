@@ -6,9 +6,11 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use http::HeaderValue;
-use quorate_core::boundary::{MembersChange, Request as NodeRequest, Response as NodeResponse};
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::{
+    MembersChange, Request as NodeRequest, Response as NodeResponse,
+};
 use quorate_core::member::member_id;
 use quorate_core::types::MemberId;
 use quorate_net::grpc::etcdserverpb::cluster_server;

@@ -8,6 +8,7 @@ use quorate_core::error::RequestError;
 use quorate_core::member::version::{check_downgrade, downgrade_target, major_minor};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
+use quorate_proto::internal::errors;
 use quorate_proto::membershippb::DowngradeInfoSetRequest;
 use tonic::Status;
 use tracing::warn;
@@ -37,7 +38,7 @@ pub(super) async fn downgrade(
                 warn!(error = error.message(), "failed to cancel downgrade");
             }
         }
-        Err(_) => return Err(Status::unknown("etcdserver: unknown method")),
+        Err(_) => return Err(Status::unknown(errors::UNKNOWN_METHOD)),
     }
     Ok(pb::DowngradeResponse {
         header: Some(event_loop.state().header(0)),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
 use quorate_core::auth::{Identity, Rules};
-use quorate_core::boundary::{Request as NodeRequest, Response as NodeResponse};
+use quorate_core::internal::interface::{Request as NodeRequest, Response as NodeResponse};
 use quorate_core::request::LEASE_GRANT_BYTES;
 use quorate_core::types::LeaseId;
 use quorate_net::grpc::etcdserverpb::lease_server;

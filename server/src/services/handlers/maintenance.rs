@@ -6,12 +6,13 @@
 
 use std::time::Instant;
 
-use quorate_core::boundary::Request as NodeRequest;
 use quorate_core::checkpoint::CheckpointError;
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::Request as NodeRequest;
 use quorate_core::types::{MemberId, Revision};
 use quorate_net::grpc::etcdserverpb::maintenance_server;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::internal::errors;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::{Api, downgrade, snapshot};
@@ -209,9 +210,9 @@ async fn transfer(event_loop: &EventLoop, target: MemberId) -> Result<(), Status
     let request = event_loop.query(NodeRequest::TransferLeader(Some(target)));
     match tokio::time::timeout(timeout, request).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(RequestError::Timeout)) | Err(_) => Err(Status::unknown(
-            "etcdserver: request timed out, leader transfer took too long",
-        )),
+        Ok(Err(RequestError::Timeout)) | Err(_) => {
+            Err(Status::unknown(errors::TIMEOUT_LEADER_TRANSFER))
+        }
         Ok(Err(error)) => Err(status(&error)),
     }
 }

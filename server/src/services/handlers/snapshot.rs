@@ -14,9 +14,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use quorate_core::boundary::{Request, Response};
 use quorate_core::checkpoint::SharedJob;
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::{Request, Response};
 use quorate_net::rt::tunable;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use http::{Extensions, HeaderMap, HeaderValue};
 use quorate_core::auth::{Identity, Rules};
-use quorate_core::boundary::{Request as NodeRequest, Response as NodeResponse};
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::{Request as NodeRequest, Response as NodeResponse};
 use quorate_core::types::{Index, LeaseId};
 use quorate_net::grpc::metadata;
 use tonic::Status;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
-use quorate_core::boundary::{Request, Response};
 use quorate_core::error::RequestError;
+use quorate_core::internal::interface::{Request, Response};
 use quorate_core::types::{LeaseId, MemberId};
 use quorate_net::peer::{CallError, Transport};
 use quorate_proto::etcdserverpb as pb;

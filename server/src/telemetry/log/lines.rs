@@ -5,7 +5,8 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use quorate_core::apply::Reconciliation;
-use quorate_core::node::{Applied, ForcedNewCluster};
+use quorate_core::internal::interface::Applied;
+use quorate_core::node::ForcedNewCluster;
 use quorate_core::types::{ClusterId, MemberId, Revision};
 use quorate_core::wal::Metadata;
 use tracing::{error, info, warn};

@@ -193,24 +193,12 @@ const LINES_MAX: usize = 600;
 
 #[test]
 fn source_files_stay_within_the_line_limit() {
-    let mut pending = vec![root()];
-    let mut checked = 0;
-    while let Some(directory) = pending.pop() {
-        for entry in std::fs::read_dir(&directory).unwrap().flatten() {
-            let path = entry.path();
-            let name = entry.file_name().to_string_lossy().into_owned();
-            if path.is_dir() {
-                if !name.starts_with("target") && !name.starts_with('.') {
-                    pending.push(path);
-                }
-            } else if name.ends_with(".rs") {
-                let lines = std::fs::read_to_string(&path).unwrap().lines().count();
-                assert!(lines <= LINES_MAX, "{} has {lines} lines", path.display());
-                checked += 1;
-            }
-        }
+    let files = rust_files(&root());
+    assert!(files.len() > 50);
+    for path in files {
+        let lines = std::fs::read_to_string(&path).unwrap().lines().count();
+        assert!(lines <= LINES_MAX, "{} has {lines} lines", path.display());
     }
-    assert!(checked > 50);
 }
 
 pub(crate) fn cargo_tree(edges: &str, arguments: &[&str]) -> String {
@@ -327,4 +315,35 @@ fn the_console_and_the_html_report_have_the_same_stylesheet() {
         read("cli/ctl/src/console/look.css"),
         read("sim/src/report/page/look.css")
     );
+}
+
+/// Tests and checkers may repeat the texts, as independent oracles.
+#[test]
+fn the_product_takes_etcds_error_texts_from_proto() {
+    let table = std::fs::read_to_string(root().join("proto/src/internal/errors.rs")).unwrap();
+    let texts: Vec<_> = table.split('"').skip(1).step_by(2).collect();
+    assert!(texts.contains(&"etcdserver: "));
+    let product = ["cli", "client", "core", "lib", "net", "server"];
+    for path in product.iter().flat_map(|it| rust_files(&root().join(it))) {
+        let name = path.strip_prefix(root()).unwrap().to_str().unwrap();
+        let source = std::fs::read_to_string(&path).unwrap();
+        let code = source.split("\nmod tests {").next().unwrap();
+        let retyped = texts.iter().find(|it| code.contains(&format!("\"{it}")));
+        if let Some(text) = retyped.filter(|_| !name.contains("tests")) {
+            panic!("{name} retypes {text:?}: use `quorate_proto::internal::errors`");
+        }
+    }
+}
+
+fn rust_files(directory: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(directory).unwrap().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if entry.path().is_dir() && !name.starts_with("target") && !name.starts_with('.') {
+            files.extend(rust_files(&entry.path()));
+        } else if name.ends_with(".rs") {
+            files.push(entry.path());
+        }
+    }
+    files
 }

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use futures_util::stream;
 use quorate_net::grpc::v3electionpb::election_server;
+use quorate_proto::internal::errors;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
 use quorate_proto::{etcdserverpb as pb, v3electionpb as epb};
@@ -51,7 +52,7 @@ impl election_server::Election for Api {
         let found = kv::range_as(&caller, queue_head(&prefix)).await;
         let found = found.map_err(to_unknown_status)?;
         let kv = found.kvs.into_iter().next();
-        let kv = kv.ok_or_else(|| Status::unknown("election: no leader"))?;
+        let kv = kv.ok_or_else(|| Status::unknown(errors::ELECTION_NO_LEADER))?;
         Ok(Response::new(epb::LeaderResponse {
             header: found.header,
             kv: Some(kv),
@@ -145,7 +146,7 @@ async fn proclaim(
     if response.succeeded {
         Ok(response.header)
     } else {
-        Err(Status::unknown("election: not leader"))
+        Err(Status::unknown(errors::ELECTION_NOT_LEADER))
     }
 }
 

@@ -6,7 +6,7 @@ mod reference;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_core::node::Applied;
+use quorate_core::internal::interface::Applied;
 use quorate_core::repair::Verdict;
 
 use super::*;
