@@ -54,7 +54,7 @@ pub mod half_close;
 pub mod http2;
 #[doc(hidden)]
 pub mod http_get;
-#[cfg_attr(doc, doc(hidden))] // Internal.
+#[cfg_attr(doc, doc(hidden, alias = "unstable"))]
 pub mod internal;
 #[doc(hidden)]
 pub mod peer;

@@ -47,7 +47,7 @@ pub use read::decode;
 pub use write::encode_entry;
 
 /// Internal: the items that only this workspace uses. They can change in any release.
-#[doc(hidden)] // Internal.
+#[doc(hidden, alias = "unstable")]
 pub mod internal {
     #[rustfmt::skip]
     pub mod errors;

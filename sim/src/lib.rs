@@ -97,7 +97,7 @@ pub use self::search::parallel;
 /// Internal: the versions of the public modules that this workspace uses. Their fault plans are
 /// typed, and can gain new kinds of fault and trigger in any release. Their failures carry a
 /// diagnosis.
-#[cfg_attr(doc, doc(hidden))] // Internal.
+#[cfg_attr(doc, doc(hidden, alias = "unstable"))]
 pub mod internal {
     pub use crate::case::{options, plan};
     pub use crate::check::outcome::{Checked, DiagnosedViolation, Diagnosis};

@@ -36,7 +36,7 @@ macro_rules! inputs {
 
         impl Input {
             /// Shows `input` to a released observer.
-            #[doc(hidden)] // Internal.
+            #[doc(hidden, alias = "unstable")]
             pub fn show(input: &mut interface::Input, observe: impl FnOnce(&Self)) {
                 if !matches!(input, $(interface::Input::$name { .. })|+) {
                     return observe(&Self::Wake);
@@ -117,7 +117,7 @@ impl Output {
     }
 
     /// Copies `outputs` for a released observer.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     pub fn copies_of(outputs: &[interface::Output]) -> Vec<Self> {
         outputs.iter().cloned().filter_map(Self::from_internal).collect()
     }

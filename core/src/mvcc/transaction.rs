@@ -40,7 +40,7 @@ impl View {
     }
 
     /// Like [`Self::read_transaction`], but defers reading and encoding the values.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     pub fn list_transaction(&self, request: &pb::TxnRequest) -> Result<ListedTxn, CoreError> {
         loop {
             let pin = self.pin_current();

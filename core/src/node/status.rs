@@ -93,7 +93,7 @@ impl Node {
     }
 
     /// Returns [`Status::size_bytes`], without the cost of the other fields.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     pub fn size_bytes(&self) -> u64 {
         self.cx.state.size_bytes()
     }

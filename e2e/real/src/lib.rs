@@ -47,7 +47,7 @@ pub mod world;
 pub use self::compat::root::*;
 
 /// Internal: the entry points of [`world`], with the simulator's typed fault plan.
-#[cfg_attr(doc, doc(hidden))] // Internal.
+#[cfg_attr(doc, doc(hidden, alias = "unstable"))]
 pub mod internal {
     pub use crate::world::run::{RunConfig, run, run_upgrade};
     pub use crate::world::supported::{

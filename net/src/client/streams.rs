@@ -57,7 +57,7 @@ impl Watches<'_> {
     }
 
     /// Like [`Self::next`], but also returns the response that confirms a watcher's creation.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     pub async fn next_or_created(
         &mut self,
     ) -> Result<(Vec<usize>, pb::WatchResponse), ClientError> {

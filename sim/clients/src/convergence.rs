@@ -121,7 +121,7 @@ pub async fn max_commit_index(members: &[MemberClient]) -> u64 {
 
 /// Checks that each member's final keys and leases match the reference model, and that all members
 /// return the same `HashKV`. Then checks the recorded client history.
-#[doc(hidden)] // Internal.
+#[doc(hidden, alias = "unstable")]
 pub async fn diagnose_final_state(
     checker: &mut LogChecker,
     members: &[MemberClient],

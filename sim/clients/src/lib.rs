@@ -39,7 +39,7 @@ pub mod black_box;
 pub mod checker;
 mod compat;
 pub mod convergence;
-#[doc(hidden)] // Internal.
+#[doc(hidden, alias = "unstable")]
 pub mod go;
 pub mod history;
 pub mod kv_clients;

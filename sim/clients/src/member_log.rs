@@ -69,7 +69,7 @@ impl MemberLog {
 
 /// Merges the members' logs into the committed log from index 1 to `last`. Returns a violation if
 /// an entry is missing from every log or differs between members.
-#[doc(hidden)] // Internal.
+#[doc(hidden, alias = "unstable")]
 pub fn merge_committed(logs: &BTreeMap<MemberId, MemberLog>, last: u64) -> Checked<Vec<Entry>> {
     let find = |index| {
         let current: Vec<_> = logs

@@ -75,7 +75,7 @@ impl HistoryRecorder {
     }
 
     /// Returns a model of etcd's Go client for `urls` that has the recorder's credentials.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     pub fn go_client(&self, urls: &[String], window_bytes: u32) -> go::Client {
         go::Client::new(urls, self.user.clone(), window_bytes)
     }

@@ -130,7 +130,7 @@ async fn run_watch(
 }
 
 /// Adds a watch to the history, and returns its position there.
-#[doc(hidden)] // Internal.
+#[doc(hidden, alias = "unstable")]
 pub fn record_watch(
     recorder: &HistoryRecorder,
     client: u64,
@@ -148,7 +148,7 @@ pub fn record_watch(
 
 /// Records a watch response, and returns the revision from which to resume if the watch has to be
 /// recreated.
-#[doc(hidden)] // Internal.
+#[doc(hidden, alias = "unstable")]
 pub fn record_response(
     recorder: &HistoryRecorder,
     index: usize,

@@ -105,7 +105,7 @@ pub struct Read<'a> {
 
 /// Checks a range response against the reference model. Also checks that the read is not stale: the
 /// store's revision must have been at least `floor_revision` when it served the read.
-#[doc(hidden)] // Internal.
+#[doc(hidden, alias = "unstable")]
 pub fn check_range(
     facts: &mut Facts,
     property: &'static str,

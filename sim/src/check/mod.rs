@@ -110,7 +110,7 @@ impl Facts {
     }
 
     /// Like [`Self::expect`], but also accepts a [`Symptom`], which the violation carries.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     #[inline]
     pub fn check(
         &mut self,

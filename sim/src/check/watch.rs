@@ -86,7 +86,7 @@ impl WatchChecker {
     }
 
     /// Checks a watch response and advances [`Self::next`].
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     pub fn check_response(
         &mut self,
         facts: &mut Facts,

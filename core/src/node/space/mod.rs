@@ -85,7 +85,7 @@ pub(super) struct Space {
 
 impl Node {
     /// Returns the node's decisions about disk space and memory.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     pub fn space(&self) -> SpaceStatus {
         SpaceStatus {
             owns_alarm: self.space.alarm.is_owned(),
@@ -95,13 +95,13 @@ impl Node {
 
     /// Declares that this member's NOSPACE alarm, if it is active, was raised for a shortage. Call
     /// this before the first input.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     pub fn adopt_alarm(&mut self) {
         self.space.alarm.adopt(&self.cx);
     }
 
     /// Sets how long the WAL stays after each further checkpoint.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     pub fn set_purge_delay(&mut self, delay: PurgeDelay) {
         self.checkpoints.purges.delay = delay;
     }

@@ -199,7 +199,7 @@ impl<D: Disk> Offloader<D> {
 
     /// Lists the resources that an eager offloader with a budget of zero must eventually release
     /// once the checkpoint at this index is durable, and whether each is held.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     pub fn resources(&self, checkpoint: Index) -> Vec<(&'static str, bool)> {
         let mut resources = self.offloads.resources(checkpoint);
         resources.extend([

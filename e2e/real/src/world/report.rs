@@ -34,7 +34,7 @@ enum PendingKind {
 
 impl RunResult {
     /// Returns the violated property and its message, if the run failed.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     pub fn diagnosed_failure(&self) -> Option<Failure> {
         self.diagnosed.clone().map(Failure::from)
     }

@@ -17,7 +17,7 @@ pub const EXITED: &str = "the simulated process exits with code ";
 pub type ThreadBody = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Returns how much of each limited resource a member is using on behalf of its clients.
-#[doc(hidden)] // Internal.
+#[doc(hidden, alias = "unstable")]
 pub type UsageProbe = Box<dyn Fn() -> Vec<(&'static str, u64)>>;
 
 /// The simulator's hooks, shared by all simulated members.
@@ -35,15 +35,15 @@ pub trait Director {
     }
 
     /// Called when a member has started its threads.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     fn on_start(&mut self, _usage: UsageProbe) {}
 
     /// Called when a member reports that it is ready for clients, and when it starts to shut down.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     fn on_readiness(&mut self, _is_ready: bool) {}
 
     /// Returns the memory limit of a member that cannot evict `pinned_bytes` of its data.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     fn memory_limit(&mut self, _pinned_bytes: u64) -> Option<u64> {
         None
     }
@@ -52,13 +52,13 @@ pub trait Director {
     fn on_recovery(&mut self, _member: MemberId, _log: &LogContents) {}
 
     /// Called just before a member's node handles an input, which the hook must leave as it is.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     fn before_input(&mut self, input: &mut Input) {
         boundary::Input::show(input, |it| self.on_input(it));
     }
 
     /// Called after a node has handled a batch of inputs, before any output takes effect.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     fn after_step(&mut self, member: MemberId, status: Status, outputs: &[Output]) {
         self.on_step(member, status, &boundary::Output::copies_of(outputs));
     }

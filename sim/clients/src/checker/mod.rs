@@ -118,7 +118,7 @@ impl LogChecker {
     }
 
     /// Checks all calls, watches, leases and locks in `history`, and returns the first violation.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     pub fn diagnose(&mut self, history: &History) -> Checked {
         self.check_calls(&history.calls)?;
         for watch_history in &history.watches {

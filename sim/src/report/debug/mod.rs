@@ -81,7 +81,7 @@ impl Session {
     }
 
     /// Returns the failure of the run being inspected, with its diagnosis.
-    #[doc(hidden)] // Internal.
+    #[doc(hidden, alias = "unstable")]
     pub fn failure(&self) -> Option<&Failure> {
         self.runs[self.current].failure.as_ref()
     }

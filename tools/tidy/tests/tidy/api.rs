@@ -3,8 +3,6 @@
 //! The `unreachable_pub` lint makes every `pub` item reachable, so no paths need to be resolved.
 //! Macros are not expanded, so the list has all identifiers of a table that a macro is given.
 
-mod tokens;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
