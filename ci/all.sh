@@ -118,7 +118,7 @@ simulation() {
 
 hostile() {
     require_binaries quorate quorate-bench
-    "$bin/quorate-bench" hostile
+    "$bin/quorate-bench" hostile --server "$bin/quorate" --rounds 1
 }
 
 reference() {

@@ -67,16 +67,13 @@ compare() {
         echo "every finding is a listed exception"
 }
 
-# A comparison that passed is repeated only if one of its inputs has changed.
-rules=$({ cargo semver-checks --version && declare -f compare && cat ci/semver-exceptions.txt; } | digest)
 status=0
 for release; do
     commit=$(git rev-parse --verify "$release^{commit}")
     [ -d "$cache/$commit" ] || git archive "$commit" | document "$cache/$commit"
     for baseline in "$cache/$commit"/quorate_*.json; do
         echo "$(basename "$baseline" .json) against $release"
-        passed=$baseline.passed-$rules-$(digest <"$current/${baseline##*/}")
-        [ -e "$passed" ] || { compare "$baseline" "$commit" && touch "$passed"; } || status=1
+        compare "$baseline" "$commit" || status=1
     done
 done
 exit "$status"
