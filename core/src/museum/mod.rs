@@ -5,8 +5,8 @@
 //! bug is enabled ("planted") at run time, and only for the thread that runs the simulation.
 //!
 //! Each injection site is a `failpoint!` macro, which expands to nothing without the Cargo feature
-//! `museum`. Only the simulator enables that feature. `tools/tidy/tests/tidy/features.rs` checks that no shipped
-//! binary does.
+//! `museum`. Only the simulator enables that feature. `tools/tidy/tests/tidy/features.rs` checks
+//! that no shipped binary does.
 
 #[cfg(feature = "museum")]
 pub mod availability;
