@@ -55,8 +55,9 @@ subject() {
     changes=$(
         git diff --binary --no-ext-diff HEAD
         git ls-files -z --others --exclude-standard | xargs -0 --no-run-if-empty sha256sum -- 2>&1
-        for variable in $(grep -rhoP '\$\{\K[A-Z0-9_]+(?=:[-+])' --include='*.sh' ci | LC_ALL=C sort -u); do
-            [[ $variable =~ ^(CI|JOBS|GOFLAGS|CARGO_TARGET_DIR|GITHUB_.*)$ ]] || env | grep "^$variable=" || true
+        grep -rhoP '\$\{\K[A-Z0-9_]+(?=:[-+])' --include='*.sh' ci | LC_ALL=C sort -u | while read -r variable; do
+            [[ $variable =~ ^(CI|JOBS|GOFLAGS|CARGO_TARGET_DIR|GITHUB_.*)$ ]] || [ ! -v "$variable" ] ||
+                env | grep "^$variable=" || true
         done
     )
     echo "$commit${changes:++$(sha256sum <<<"$changes" | cut -c1-8)}"
@@ -105,6 +106,11 @@ start_in_background() {
     logs+=("$records/$1.log")
 }
 
+stop_background() {
+    local job
+    for job in $(jobs -pr); do kill -- "-$job"; done
+}
+
 finish_background() {
     wait
     cat /dev/null "${logs[@]}"
@@ -135,7 +141,7 @@ run_checks() {
     local -A is_resumed=()
     records=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/checks/$(subject)")
     mkdir -p "$records"
-    trap 'for job in $(jobs -pr); do kill -- "-$job"; done' EXIT
+    trap stop_background EXIT
     trap 'print_table "${checks[@]}" || true; exit 130' INT
     for name; do
         if [ -z "${is_named[$name]:-}" ] && grep -qs '^passed ' "$records/$name"; then

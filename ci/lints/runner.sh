@@ -120,7 +120,7 @@ for script in ci/*.sh ci/*/*.sh; do
         *) grep -q "^[^#]*$script" ci/all.sh || fail "no check in ci/all.sh runs $script" ;;
     esac
 done
-for group in $(awk '$1 == "check" { print $3 }' ci/all.sh | sort -u); do
+awk '$1 == "check" { print $3 }' ci/all.sh | sort -u | while read -r group; do
     grep -q "\"$group\"" .github/workflows/ci.yml || fail "no hosted job runs the group $group"
 done
 echo "the runner's tests passed"
