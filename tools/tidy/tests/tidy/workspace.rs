@@ -1,7 +1,7 @@
 //! Workspace-wide checks of crate dependencies, build profiles and file lengths.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::root;
 
