@@ -15,7 +15,7 @@ mod descriptors;
 pub(crate) mod disk;
 mod frontend;
 mod listeners;
-mod member;
+pub(crate) mod member;
 mod peer_security;
 mod recovery;
 mod rejoin;
