@@ -124,6 +124,7 @@ mod tests {
     use quorate_proto::etcdserverpb as pb;
 
     use super::*;
+    use crate::testing::requests::{put_request, raft_request};
 
     const MEMBER: MemberId = MemberId(0x8e9e_05c5_2164_694d);
     const NOW_MS: u64 = 1_700_000_000_000;
@@ -138,11 +139,7 @@ mod tests {
                 id,
                 ..RequestHeader::default()
             }),
-            put: Some(pb::PutRequest {
-                key: "key".into(),
-                ..pb::PutRequest::default()
-            }),
-            ..pb::InternalRaftRequest::default()
+            ..raft_request!(put: put_request("key", "", 0))
         };
         Entry {
             data: Some(request.encode_to_vec().into()),

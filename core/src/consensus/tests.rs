@@ -6,40 +6,19 @@ use quorate_proto::raftpb::{ConfState, Entry, Message, MessageType};
 use raft::ProgressState;
 
 use super::*;
-use crate::interface::{InFlight, RequestIds};
-use crate::types::{ClusterId, Time, WriteNumber};
+use crate::interface::InFlight;
+use crate::testing::config;
+use crate::types::{Time, WriteNumber};
 
 /// Creates member 1 of a three-member cluster. Its log starts with `entries` entries, all durable
 /// and of term 1. Each append message that the member sends carries at most one entry.
 fn member(entries: u64) -> Consensus {
-    let config = Config {
-        member: MemberId(1),
-        cluster: ClusterId(1),
-        seed: 1,
-        tick: Duration::from_millis(100),
-        election_ticks: 10,
-        pre_vote: false,
-        request_bytes_max: 1 << 20,
-        quota_bytes: 0,
-        learners_max: 1,
-        strict_reconfig_check: true,
-        corrupt_check_interval: Duration::ZERO,
-        compact_hash_check_interval: None,
-        lease_checkpoint: false,
-        checkpoint_bytes_min: u64::MAX,
-        log_bytes_in_memory_max: 1 << 20,
-        append_bytes_max: 1,
-        request_timeout: Duration::from_secs(7),
-        name: String::new(),
-        client_urls: Vec::new(),
-        request_ids: RequestIds::new(MemberId(1), 0, 0, 1),
-    };
     let mut start = LogContents::default();
     start.hard_state.term = 1;
     start
         .entries
         .extend((1..=entries).map(|index| entry(index, 1)));
-    Consensus::new(&config, start, &ConfState::simple(vec![1, 2, 3], vec![]))
+    Consensus::new(&config(), start, &ConfState::simple(vec![1, 2, 3], vec![]))
 }
 
 fn entry(index: u64, term: u64) -> Entry {

@@ -121,6 +121,7 @@ impl RangeCursor {
 mod tests {
     use super::*;
     use crate::mvcc::Store;
+    use crate::testing::requests::range_request;
     use crate::types::LeaseId;
 
     /// Streams the range and returns the keys of each chunk.
@@ -146,12 +147,7 @@ mod tests {
             txn.put(key.as_bytes(), b"value", LeaseId(0));
             txn.end();
         }
-        let range = pb::RangeRequest {
-            key: "k".into(),
-            range_end: "l".into(),
-            ..pb::RangeRequest::default()
-        };
-        (store, keys, range)
+        (store, keys, range_request("k", "l"))
     }
 
     #[test]

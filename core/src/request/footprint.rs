@@ -127,6 +127,9 @@ fn count(view: &View, key: &Bytes, range_end: &Bytes) -> u64 {
 mod tests {
     use super::*;
     use crate::mvcc::Store;
+    use crate::testing::requests::{
+        delete_request, op, put_request, raft_request, range_request, txn_request,
+    };
     use crate::types::LeaseId;
 
     #[test]
@@ -138,28 +141,18 @@ mod tests {
             txn.end();
         }
         let rows = |request: Request| {
-            let request = Some(request);
-            let txn = pb::TxnRequest {
-                failure: vec![pb::RequestOp { request }],
-                ..Default::default()
-            };
+            let txn = txn_request(vec![], vec![op::of(request)]);
             Footprint::of_txn(&txn, &store.view()).scanned_rows
         };
-        let (key, range_end) = (Bytes::from_static(&[1]), Bytes::from_static(&[2]));
+        let (key, range_end) = ("\x01", "\x02");
         let mut range = pb::RangeRequest {
-            key: key.clone(),
-            range_end: range_end.clone(),
             limit: 3,
-            ..Default::default()
+            ..range_request(key, range_end)
         };
         assert_eq!(rows(Request::RequestRange(range.clone())), 3);
         range.set_sort_target(pb::range_request::SortTarget::Create);
         assert_eq!(rows(Request::RequestRange(range)), 50);
-        let delete = pb::DeleteRangeRequest {
-            key,
-            range_end,
-            prev_kv: false,
-        };
+        let delete = delete_request(key, range_end, false);
         assert_eq!(rows(Request::RequestDeleteRange(delete)), 50);
     }
 
@@ -170,25 +163,18 @@ mod tests {
         (0..50).for_each(|number| _ = txn.put(&[1, number], &[0; 1000], LeaseId(0)));
         txn.end();
         let returned = |request: Request| {
-            let request = Some(request);
-            let mut write = pb::InternalRaftRequest::default();
-            write.txn.get_or_insert_default().success = vec![pb::RequestOp { request }];
+            let write = raft_request!(txn: txn_request(vec![op::of(request)], vec![]));
             let footprint = Footprint::of_write(&write, &store.view());
             (footprint.returned_rows, footprint.returned_bytes / 1000)
         };
-        let (key, range_end) = (Bytes::from_static(&[1, 0]), Bytes::from_static(&[2]));
+        let (key, range_end) = ("\x01\0", "\x02");
         for (prev_kv, rows) in [(false, 0), (true, 1)] {
             let put = pb::PutRequest {
-                key: key.clone(),
                 prev_kv,
-                ..Default::default()
+                ..put_request(key, "", 0)
             };
             assert_eq!(returned(Request::RequestPut(put)), (rows, rows));
-            let delete = pb::DeleteRangeRequest {
-                key: key.clone(),
-                range_end: range_end.clone(),
-                prev_kv,
-            };
+            let delete = delete_request(key, range_end, prev_kv);
             assert_eq!(
                 returned(Request::RequestDeleteRange(delete)),
                 (50 * rows, 50 * rows)
@@ -196,11 +182,9 @@ mod tests {
         }
         for (keys_only, kilobytes) in [(false, 20), (true, 0)] {
             let range = pb::RangeRequest {
-                key: key.clone(),
-                range_end: range_end.clone(),
                 limit: 20,
                 keys_only,
-                ..Default::default()
+                ..range_request(key, range_end)
             };
             assert_eq!(returned(Request::RequestRange(range)), (20, kilobytes));
         }

@@ -14,6 +14,6 @@ pub(crate) mod requests;
 
 pub use disk::{TestDisk, TestFile};
 #[cfg(test)]
-pub(crate) use fixtures::{contents, hex};
+pub(crate) use fixtures::{config, contents, hex};
 pub use pager::{TestPager, evict_all};
 pub use power_loss::{Loss, Random};

@@ -8,6 +8,7 @@ use quorate_core::internal::interface::{Input, MembersChange, Request, Response,
 use quorate_core::node::{Node, Status};
 use quorate_core::{Index, MemberId, RequestError, Ticket};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request as Operation;
 
 use super::cluster::Cluster;
 
@@ -19,6 +20,29 @@ pub(crate) fn put_request(key: &str, value: &str) -> pb::PutRequest {
         value: value.to_owned().into(),
         ..Default::default()
     }
+}
+
+pub(crate) fn txn(
+    compare: Vec<pb::Compare>,
+    operations: impl IntoIterator<Item = Operation>,
+) -> pb::TxnRequest {
+    let operation = |it| pb::RequestOp { request: Some(it) };
+    pb::TxnRequest {
+        compare,
+        success: operations.into_iter().map(operation).collect(),
+        failure: Vec::new(),
+    }
+}
+
+/// Builds a transaction that runs `put` if `key` has the given value.
+pub(crate) fn put_if_equal(key: &str, value: &str, put: pb::PutRequest) -> pb::TxnRequest {
+    let compare = pb::Compare {
+        key: key.to_owned().into(),
+        target: pb::compare::CompareTarget::Value.into(),
+        target_union: Some(pb::compare::TargetUnion::Value(value.to_owned().into())),
+        ..Default::default()
+    };
+    txn(vec![compare], [Operation::RequestPut(put)])
 }
 
 impl Cluster {

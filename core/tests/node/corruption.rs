@@ -14,7 +14,7 @@ use quorate_core::types::Revision;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::client::put_request;
+use super::client::{put_if_equal, put_request};
 use super::cluster::Cluster;
 
 /// Returns a three-member cluster with a few keys, a checkpoint on each member, and the given
@@ -194,18 +194,7 @@ fn a_member_is_outvoted_although_it_has_no_revision_after_its_compaction() {
     cluster.wait_until_caught_up(diverged);
     cluster.checkpoint(diverged);
     corrupt(&mut cluster, diverged);
-    let compare = pb::Compare {
-        key: "key4".into(),
-        target: pb::compare::CompareTarget::Value.into(),
-        target_union: Some(pb::compare::TargetUnion::Value("value".into())),
-        ..Default::default()
-    };
-    let request = Some(pb::request_op::Request::RequestPut(put_request("a", "b")));
-    let txn = pb::TxnRequest {
-        compare: vec![compare],
-        success: vec![pb::RequestOp { request }],
-        failure: Vec::new(),
-    };
+    let txn = put_if_equal("key4", "value", put_request("a", "b"));
     cluster.apply(leader, |request| request.txn = Some(txn));
     cluster.compact(leader, 6, true).unwrap();
     wait_for_alarm(&mut cluster, diverged);

@@ -7,18 +7,13 @@ use quorate_core::internal::interface::Request;
 use quorate_core::node::Counts;
 use quorate_core::{LeaseId, mvcc};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 
-use super::client::put_request;
+use super::client::{put_request, txn};
 use super::cluster::Cluster;
 
 fn txn_of(puts: impl IntoIterator<Item = pb::PutRequest>) -> pb::TxnRequest {
-    let operation = |put| pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestPut(put)),
-    };
-    pb::TxnRequest {
-        success: puts.into_iter().map(operation).collect(),
-        ..Default::default()
-    }
+    txn(Vec::new(), puts.into_iter().map(RequestPut))
 }
 
 #[test]

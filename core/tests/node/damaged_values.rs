@@ -11,7 +11,7 @@ use quorate_core::watch::{Hub, HubConfig};
 use quorate_core::{MemberId, RequestError, Revision};
 use quorate_proto::etcdserverpb as pb;
 
-use super::client::put_request;
+use super::client::{put_if_equal, put_request};
 use super::cluster::Cluster;
 
 fn large() -> String {
@@ -64,20 +64,7 @@ impl Cluster {
 
     /// Replaces `key0` with "new" if it still has its original value.
     fn swap(&mut self, id: u64) -> Result<Response, RequestError> {
-        let compare = pb::Compare {
-            key: "key0".into(),
-            target: pb::compare::CompareTarget::Value.into(),
-            target_union: Some(pb::compare::TargetUnion::Value(large().into())),
-            ..Default::default()
-        };
-        let request = Some(pb::request_op::Request::RequestPut(put_request(
-            "key0", "new",
-        )));
-        let txn = pb::TxnRequest {
-            compare: vec![compare],
-            success: vec![pb::RequestOp { request }],
-            failure: Vec::new(),
-        };
+        let txn = put_if_equal("key0", &large(), put_request("key0", "new"));
         let ticket = self.propose(id, |it| it.txn = Some(txn));
         self.response(ticket)
     }

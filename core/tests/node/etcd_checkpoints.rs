@@ -5,8 +5,6 @@
 //! the original files. That hash is a CRC-32C over all bucket names, keys and values, so equal
 //! hashes indicate equal contents.
 
-use std::io::Read;
-
 use bytes::Bytes;
 use expect_test::expect;
 use quorate_core::checkpoint::bolt::{Database, MemoryFile, Written};
@@ -20,11 +18,7 @@ const AUTH_ALARM: &[u8] = include_bytes!("../data/etcd-3.7.1-auth-alarm.db.gz");
 const ETCD_3_5: &[u8] = include_bytes!("../data/etcd-3.5.1.db.gz");
 
 fn gunzip(bytes: &[u8]) -> Bytes {
-    let mut db_file = Vec::new();
-    flate2::read::GzDecoder::new(bytes)
-        .read_to_end(&mut db_file)
-        .unwrap();
-    db_file.into()
+    super::migration::gunzip(bytes).into()
 }
 
 fn read(db_file: &Bytes) -> (Contents, Vec<Row>) {

@@ -10,20 +10,11 @@ use quorate_core::internal::interface::{Input, MemoryPressure, Request, Response
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
 
-use super::client::put_request;
+use super::client::{put_request, txn};
 use super::cluster::Cluster;
 
 const KEYS: usize = 6_000;
 const LEASE: i64 = 7;
-
-fn txn(compare: Vec<pb::Compare>, operations: impl Iterator<Item = Operation>) -> pb::TxnRequest {
-    let operations = operations.map(|it| pb::RequestOp { request: Some(it) });
-    pb::TxnRequest {
-        compare,
-        success: operations.collect(),
-        failure: Vec::new(),
-    }
-}
 
 /// Writes `KEYS` keys that start with `k`, in one revision.
 fn fill(cluster: &mut Cluster, lease: i64) {
@@ -71,8 +62,8 @@ fn raft_keeps_running_while_a_large_request_is_applied() {
     let mut requests: [pb::InternalRaftRequest; 4] = Default::default();
     requests[0].delete_range = Some(delete_all());
     requests[1].lease_revoke = Some(pb::LeaseRevokeRequest { id: LEASE });
-    requests[2].txn = Some(txn(vec![exists], [].into_iter()));
-    requests[3].txn = Some(txn(Vec::new(), [range].into_iter()));
+    requests[2].txn = Some(txn(vec![exists], []));
+    requests[3].txn = Some(txn(Vec::new(), [range]));
     for mut request in requests {
         let (mut cluster, leader) = slow_cluster();
         let before = cluster.status(leader);

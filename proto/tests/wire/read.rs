@@ -11,6 +11,8 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::read::{Fields, LEVELS_MAX, ReadError, decode};
 
+use crate::vectors::unhex;
+
 /// Differential test against google.golang.org/protobuf 1.36.11 with etcd 3.7.4's types. Each line
 /// of `go_reads.txt` holds four columns: a message type, a random input, Go's verdict (`read` or
 /// `refused`), and Go's re-encoding of the message without its unknown fields.
@@ -22,7 +24,7 @@ fn random_inputs_decode_as_in_go() {
     let mut mismatches = Vec::new();
     for line in include_str!("../go_reads.txt").lines() {
         let fields: Vec<&str> = line.split(' ').collect();
-        let bytes = Bytes::from(unhex(fields[1]));
+        let bytes = unhex(fields[1]);
         let read = match fields[0] {
             "InternalRaftRequest" => reencode::<InternalRaftRequest>(bytes),
             "TxnRequest" => reencode::<TxnRequest>(bytes),
@@ -30,7 +32,7 @@ fn random_inputs_decode_as_in_go() {
             "WatchRequest" => reencode::<WatchRequest>(bytes),
             other => panic!("unknown message type {other}"),
         };
-        if read != (fields[2] == "read").then(|| unhex(fields[3])) {
+        if read != (fields[2] == "read").then(|| unhex(fields[3]).to_vec()) {
             mismatches.push(format!("{line}: {read:02x?}"));
         }
     }
@@ -201,11 +203,4 @@ fn nested(list: u8, oneof: u8, depth: usize) -> Vec<u8> {
     }
     reversed.reverse();
     reversed
-}
-
-fn unhex(text: &str) -> Vec<u8> {
-    (0..text.len())
-        .step_by(2)
-        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
-        .collect()
 }

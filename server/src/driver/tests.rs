@@ -7,8 +7,7 @@ use quorate_core::checkpoint::MemberRecord;
 use quorate_core::internal::interface::{Input, Request, RequestIds};
 use quorate_core::node::{Node, Recovered};
 use quorate_core::replica::Work;
-use quorate_core::types::{ClusterId, MemberId, Ticket};
-use quorate_core::wal::Metadata;
+use quorate_core::types::{MemberId, Ticket};
 use quorate_net::peer::{Identity, Transport, TransportConfig};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::{Message, MessageType};
@@ -17,7 +16,7 @@ use tokio::sync::mpsc::unbounded_channel;
 use super::consensus::{Consensus, OutputSinks};
 use super::peers::PeerOutbox;
 use crate::config::testing::config;
-use crate::event_loop::tests::{MEMBER, state};
+use crate::event_loop::tests::{MEMBER, METADATA, state};
 use crate::host::Worker as _;
 use crate::host::clock::Clock;
 use crate::lifecycle::bootstrap::lease_config;
@@ -25,11 +24,6 @@ use crate::lifecycle::member::node_config;
 use crate::state::{Limits, ServerState};
 
 const LEADER: MemberId = MemberId(2);
-
-const METADATA: Metadata = Metadata {
-    member: MEMBER,
-    cluster: ClusterId(0x88),
-};
 
 /// Returns a follower in a three-member cluster. The follower knows the leader but has no addresses
 /// for its peers, so its proposals stay in flight.

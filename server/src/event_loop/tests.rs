@@ -18,6 +18,10 @@ use crate::state::{Limits, ServerState};
 use crate::telemetry::metrics::{Identity, Metrics};
 
 pub(crate) const MEMBER: MemberId = MemberId(0x77);
+pub(crate) const METADATA: Metadata = Metadata {
+    member: MEMBER,
+    cluster: ClusterId(0x88),
+};
 
 fn status() -> Status {
     Status {
@@ -56,10 +60,7 @@ pub(crate) fn state_with_store(view: View, limits: Limits) -> Arc<ServerState> {
         extensive: false,
     }));
     Arc::new(ServerState::new(
-        Metadata {
-            member: MEMBER,
-            cluster: ClusterId(0x88),
-        },
+        METADATA,
         limits,
         view,
         Authenticator::for_member(&config, Auth::default().view(), Clock::start()).unwrap(),

@@ -6,7 +6,6 @@ use futures_util::stream;
 use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_net::grpc::health::{HealthCheckRequest, HealthClient, HealthStatus};
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_testkit::requests::{self, GO_CLIENT_RETRY, as_go_client, with_metadata};
 use quorate_testkit::{Cluster, Member, assert_contains, http, retry, wait_until};
 use tonic::{Code, Request, Streaming};
@@ -28,12 +27,7 @@ fn from_go<T>(message: T) -> Request<T> {
 
 /// Watches the key `k` as the Go client does.
 async fn go_watch(member: &Member, requires_leader: bool) -> Streaming<pb::WatchResponse> {
-    let create = pb::WatchCreateRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
-    let request_union = Some(RequestUnion::CreateRequest(create));
-    let requests = stream::iter([pb::WatchRequest { request_union }]);
+    let requests = stream::iter([requests::watch("k", "", 0)]);
     let requests = match requires_leader {
         true => with_metadata("hasleader", "true", requests),
         false => Request::new(requests),

@@ -66,7 +66,7 @@ fn post(member: &Member, path: &str, timeout: &str, json: &str) -> Response {
     send(&member.client_address(), &request).unwrap()
 }
 
-fn lock(lease: i64) -> v3lockpb::LockRequest {
+pub(crate) fn lock(lease: i64) -> v3lockpb::LockRequest {
     let name = "l".into();
     v3lockpb::LockRequest { name, lease }
 }

@@ -10,9 +10,10 @@ use quorate_proto::etcdserverpb::request_op::Request::{RequestPut, RequestRange}
 use quorate_testkit::requests::{self, with_token};
 use quorate_testkit::{Cluster, Member, assert_contains, http, wait_until};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 use crate::auth::login;
+use crate::compact;
 
 async fn call(
     channel: Channel,
@@ -20,10 +21,7 @@ async fn call(
     token: &str,
     message: impl prost::Message + 'static,
 ) -> Result<PrefixReport, Status> {
-    let request = match token {
-        "" => Request::new(message),
-        token => with_token(token, message),
-    };
+    let request = with_token(token, message);
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.unwrap();
     let path = format!("/quorate.Diagnostics/{method}").parse().unwrap();
@@ -88,11 +86,7 @@ async fn quota_alarm_is_logged_and_traced_to_the_history_of_a_prefix() {
     assert_eq!(runaway.history_bytes, runaway.live_bytes * (puts - 1));
     assert_eq!((deleted.live_keys, deleted.history_versions), (0, 2));
 
-    member
-        .kv()
-        .compact(requests::physical_compaction(report.revision))
-        .await
-        .unwrap();
+    compact(&member, report.revision).await;
     let report = space(&member, "", "/runaway/").await.unwrap();
     assert_eq!(names(&report.prefixes), ["/runaway/status"]);
     assert_eq!(report.total.unwrap().space.unwrap().history_bytes, 0);

@@ -5,11 +5,11 @@ use std::process::Command;
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_testkit::requests::physical_compaction;
 use quorate_testkit::{
     Cluster, Member, Signal, http, in_network_namespace, quorate, requests, retry, wait_until,
 };
 
+use crate::compact;
 use crate::quota::NO_SPACE;
 
 const VALUE_BYTES: usize = 200_000;
@@ -42,11 +42,7 @@ async fn free(member: &Member, first: u8) {
     let delete = Request::RequestDeleteRange(requests::delete(&format!("k{first:03}"), "l"));
     let deleted = member.kv().txn(requests::txn([delete])).await.unwrap();
     let revision = deleted.into_inner().header.unwrap().revision;
-    member
-        .kv()
-        .compact(physical_compaction(revision))
-        .await
-        .unwrap();
+    compact(member, revision).await;
 }
 
 fn is_full(member: &Member) -> bool {
@@ -129,11 +125,7 @@ async fn constant_data_survives_ten_times_its_size_in_updates() {
     for number in (0..100).cycle().take(1100) {
         let revision = put(&member, number).await.unwrap();
         if number % 10 == 0 {
-            member
-                .kv()
-                .compact(physical_compaction(revision))
-                .await
-                .unwrap();
+            compact(&member, revision).await;
         }
     }
 }

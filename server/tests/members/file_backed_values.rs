@@ -9,6 +9,7 @@ use quorate_testkit::{Cluster, Member, Signal, requests, wait_until};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use crate::compact;
 use crate::slow_readers::wait_for_maps;
 
 /// Number of values to write. Their total size exceeds one WAL segment, so the member cannot keep
@@ -150,11 +151,7 @@ async fn a_comparison_on_a_damaged_value_fails_and_the_key_can_be_deleted() {
         .await
         .unwrap();
     let revision = member.put("other", "value").await;
-    member
-        .kv()
-        .compact(requests::physical_compaction(revision))
-        .await
-        .unwrap();
+    compact(&member, revision).await;
     member.defragment().await;
     member.kill();
     member.start();

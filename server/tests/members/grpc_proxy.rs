@@ -7,7 +7,6 @@ use quorate_net::grpc::etcdserverpb::lease_client::LeaseClient;
 use quorate_net::grpc::v3lockpb::lock_client::LockClient;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
-use quorate_proto::v3lockpb::LockRequest;
 use quorate_testkit::requests::{enable_auth, open_watch, put, range, with_token};
 use quorate_testkit::{
     CertificateAuthority, Cluster, Member, Signal, TIMEOUT, assert_contains, free_port, http,
@@ -18,6 +17,7 @@ use tonic::transport::Channel;
 
 use crate::assert_rejected;
 use crate::client_security::{assert_rejects_plaintext, tls_member};
+use crate::deadlines::lock;
 use crate::metrics::Metrics;
 use crate::proxy::Proxy;
 
@@ -384,11 +384,7 @@ async fn leases_locks_and_tokens_pass_through() {
         let response = renewed.message().await.unwrap().unwrap();
         assert_eq!((response.id, response.ttl), (id, ttl));
     }
-    let lock = LockRequest {
-        name: "l".into(),
-        lease: 7,
-    };
-    let locked = LockClient::new(proxy.channel()).lock(lock).await;
+    let locked = LockClient::new(proxy.channel()).lock(lock(7)).await;
     assert_eq!(locked.unwrap().into_inner().key, "l/7");
     let mut auth = AuthClient::new(proxy.channel());
     let status = auth.auth_status(pb::AuthStatusRequest {}).await;

@@ -12,6 +12,7 @@ use quorate_testkit::requests::{enable_auth, open_watch, range};
 use quorate_testkit::{Member, TIMEOUT};
 use tonic::Code;
 
+use crate::deadlines::lock;
 use crate::grpc_proxy::proxy;
 use crate::grpc_proxy_limits::succeed;
 
@@ -88,11 +89,7 @@ async fn every_kind_of_write_invalidates_the_cache() {
     member.grant_lease(7).await;
     assert_eq!(value().await, None);
 
-    let lock = || lpb::LockRequest {
-        name: "l".into(),
-        lease: 7,
-    };
-    let key = succeed(locks.lock(lock())).await.into_inner().key;
+    let key = succeed(locks.lock(lock(7))).await.into_inner().key;
     assert_eq!(value().await.unwrap(), "");
     succeed(locks.unlock(lpb::UnlockRequest { key })).await;
     assert_eq!(value().await, None);
@@ -116,7 +113,7 @@ async fn every_kind_of_write_invalidates_the_cache() {
     succeed(elections.resign(epb::ResignRequest { leader })).await;
     assert_eq!(value().await, None);
 
-    succeed(locks.lock(lock())).await;
+    succeed(locks.lock(lock(7))).await;
     assert!(value().await.is_some());
     let mut leases = LeaseClient::new(proxy.channel());
     succeed(leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 })).await;

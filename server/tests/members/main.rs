@@ -64,3 +64,9 @@ fn assert_rejected<T>(result: Result<T, tonic::Status>, expected: (tonic::Code, 
     let status = result.map(drop).unwrap_err();
     assert_eq!((status.code(), status.message()), expected);
 }
+
+/// Compacts up to `revision`, and waits until the old revisions are removed.
+async fn compact(member: &quorate_testkit::Member, revision: i64) {
+    let request = quorate_testkit::requests::physical_compaction(revision);
+    member.kv().compact(request).await.unwrap();
+}

@@ -42,9 +42,8 @@ async fn put_is_read_back_with_etcd_revisions_and_header() {
     }
 
     let delete = pb::DeleteRangeRequest {
-        key: Bytes::from_static(b"a"),
         prev_kv: true,
-        ..Default::default()
+        ..requests::delete("a", "")
     };
     let deleted = kv.delete_range(delete).await.unwrap().into_inner();
     assert_eq!(

@@ -8,6 +8,7 @@ use quorate_testkit::{Member, READY, assert_contains, free_port, requests, wait_
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use crate::compact;
 use crate::metrics::Metrics;
 
 #[test]
@@ -53,8 +54,8 @@ async fn unsafe_no_fsync_logs_a_warning_and_writes_survive_sigkill() {
 }
 
 /// Returns the field `name` of the member's `/proc/PID/status`, in KB.
-fn proc_status_kb(member: &Member, name: &str) -> u64 {
-    let path = format!("/proc/{}/status", member.process_id().unwrap());
+pub(crate) fn proc_status_kb(process_id: u32, name: &str) -> u64 {
+    let path = format!("/proc/{process_id}/status");
     let status = std::fs::read_to_string(path).unwrap();
     let value = status.lines().find_map(|line| line.strip_prefix(name));
     let value = value.unwrap().trim_start_matches(':').trim();
@@ -78,8 +79,8 @@ async fn mlock_locks_memory_or_fails_startup_if_not_permitted() {
     }
     // `VmLck` counts all locked address space, even if it is only reserved. Locking must not make
     // the unused pages resident, so `VmRSS` stays small.
-    assert!(proc_status_kb(&member, "VmLck") > 16 << 10);
-    let resident_kb = proc_status_kb(&member, "VmRSS");
+    assert!(proc_status_kb(member.process_id().unwrap(), "VmLck") > 16 << 10);
+    let resident_kb = proc_status_kb(member.process_id().unwrap(), "VmRSS");
     assert!(resident_kb < 400 << 10, "{resident_kb} KB");
 }
 
@@ -95,16 +96,16 @@ async fn mlock_pins_neither_freed_memory_nor_mapped_files() {
         let txn = requests::txn(puts.map(pb::request_op::Request::RequestPut));
         member.kv().txn(txn).await.unwrap();
     }
-    let full_kb = proc_status_kb(&member, "RssAnon");
+    let full_kb = proc_status_kb(member.process_id().unwrap(), "RssAnon");
     member
         .kv()
         .delete_range(requests::delete("k", "l"))
         .await
         .unwrap();
-    let compaction = requests::physical_compaction(member.put("k", "v").await);
-    member.kv().compact(compaction).await.unwrap();
+    compact(&member, member.put("k", "v").await).await;
     member.defragment().await;
-    let has_shrunk = async || proc_status_kb(&member, "RssAnon") < full_kb * 3 / 4;
+    let has_shrunk =
+        async || proc_status_kb(member.process_id().unwrap(), "RssAnon") < full_kb * 3 / 4;
     wait_until("freed memory is returned", has_shrunk).await;
 
     // Write enough large values that the member serves them from a mapped file.

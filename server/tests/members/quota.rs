@@ -7,7 +7,7 @@ use quorate_testkit::requests::physical_compaction;
 use quorate_testkit::{Cluster, Member, assert_contains, requests, wait_until};
 use tonic::{Code, Status};
 
-use crate::assert_rejected;
+use crate::{assert_rejected, compact};
 
 pub(crate) const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const QUOTA: [&str; 2] = ["--quota-backend-bytes", "100000"];
@@ -127,11 +127,7 @@ async fn full_prefix_rejects_only_its_own_puts_until_it_is_compacted() {
     member.kv().delete_range(delete).await.unwrap();
     let last = member.put("other", VALUE).await;
     assert_no_space(member.try_put("key", VALUE).await);
-    member
-        .kv()
-        .compact(physical_compaction(last))
-        .await
-        .unwrap();
+    compact(&member, last).await;
     wait_until("a put", async || member.try_put("key", VALUE).await.is_ok()).await;
 }
 

@@ -8,7 +8,7 @@ use quorate_testkit::requests::open_watch;
 use quorate_testkit::{Cluster, Member, assert_contains, requests};
 use tempfile::TempDir;
 
-use crate::{restore_member, run_failing, run_ok};
+use crate::{restore_member, run_failing, run_ok, runbooks};
 
 /// Saves a snapshot of a temporary member as `backup.db`. Returns the file's directory and the
 /// member's KV hash.
@@ -47,11 +47,8 @@ fn list_directory(directory: &Path) -> Vec<PathBuf> {
 /// Restores `backup.db` into the data directory of each member. The members must not have been
 /// started.
 fn restore(directory: &Path, members: &[Member], extra_flags: &[&str]) {
-    let file = directory.join("backup.db");
-    let command = ["snapshot", "restore", file.to_str().unwrap()];
-    let command = [&command, extra_flags].concat();
     for index in 0..members.len() {
-        restore_member(&command, members, index);
+        runbooks::restore(directory, members, index, extra_flags);
     }
 }
 

@@ -7,7 +7,7 @@ use quorate_testkit::{Cluster, Member, assert_contains, wait_until};
 use tempfile::TempDir;
 
 use crate::backup::save_snapshot;
-use crate::{restore_member, run_failing};
+use crate::{restore_member, run_failing, runbooks};
 
 /// Runs `script` in `directory`, with the member's data directory as `$1`.
 fn shell(directory: &Path, member: &Member, script: &str) {
@@ -21,9 +21,7 @@ fn shell(directory: &Path, member: &Member, script: &str) {
 /// was restored with that member's IDs.
 async fn member_and_restore() -> (Member, TempDir) {
     let (mut member, (directory, _)) = (Member::single(), save_snapshot().await);
-    let backup = directory.path().join("backup.db");
-    let command = ["snapshot", "restore", backup.to_str().unwrap()];
-    restore_member(&command, std::slice::from_ref(&member), 0);
+    runbooks::restore(directory.path(), std::slice::from_ref(&member), 0, &[]);
     shell(directory.path(), &member, "mv $1/member .");
     member.start();
     member.defragment().await;

@@ -15,7 +15,7 @@ fn bump_to_now() -> String {
     format!("--bump-revision-to={}", now.as_micros())
 }
 
-fn restore(directory: &Path, members: &[Member], index: usize, flags: &[&str]) {
+pub(crate) fn restore(directory: &Path, members: &[Member], index: usize, flags: &[&str]) {
     let file = directory.join("backup.db");
     let command = ["snapshot", "restore", file.to_str().unwrap()];
     restore_member(&[&command, flags].concat(), members, index);

@@ -9,6 +9,7 @@ use super::*;
 use crate::checkpoint::{DATABASE, DIRECTORY};
 use crate::interface::{SnapshotRecord, Write};
 use crate::testing::TestDisk;
+use crate::testing::requests::raft_request;
 use crate::types::{ClusterId, Index, MemberId, Term};
 use crate::wal::{Metadata, Wal};
 
@@ -24,10 +25,7 @@ fn entry(index: u64) -> Entry {
         value: value(index).into(),
         ..Default::default()
     };
-    let request = pb::InternalRaftRequest {
-        put: Some(put),
-        ..Default::default()
-    };
+    let request = raft_request!(put: put);
     Entry {
         index,
         term: 2,

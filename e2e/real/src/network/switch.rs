@@ -91,17 +91,7 @@ impl Switch {
     /// Creates a switch without hosts, and spawns its delivery task on `runtime`.
     pub(super) fn start(runtime: &Handle) -> Arc<Self> {
         let switch = Arc::new(Self {
-            links: Mutex::new(Links {
-                taps: BTreeMap::new(),
-                blocked: BTreeSet::new(),
-                qualities: BTreeMap::new(),
-                fixed_delays: BTreeMap::new(),
-                filters: BTreeMap::new(),
-                queues: BTreeMap::new(),
-                delayed: BinaryHeap::new(),
-                sequence: 0,
-                rng: Stream::new(0, Purpose::Network, 0),
-            }),
+            links: Mutex::new(Links::new(0)),
             wake: Notify::new(),
         });
         runtime.spawn(deliver_delayed_frames(Arc::clone(&switch)));
@@ -212,6 +202,20 @@ struct DueFrames {
 }
 
 impl Links {
+    fn new(seed: u64) -> Self {
+        Self {
+            taps: BTreeMap::new(),
+            blocked: BTreeSet::new(),
+            qualities: BTreeMap::new(),
+            fixed_delays: BTreeMap::new(),
+            filters: BTreeMap::new(),
+            queues: BTreeMap::new(),
+            delayed: BinaryHeap::new(),
+            sequence: 0,
+            rng: Stream::new(seed, Purpose::Network, 0),
+        }
+    }
+
     fn on_frame(&mut self, from: u8, frame: &[u8], now: Instant) -> Forwarding {
         let mut forwarding = Forwarding::default();
         let (Some(to), Some(ether_type)) = (frame.get(..6), frame.get(12..14)) else {
@@ -326,32 +330,18 @@ impl Links {
 mod tests {
     use super::*;
 
-    fn links() -> Links {
-        Links {
-            taps: BTreeMap::new(),
-            blocked: BTreeSet::new(),
-            qualities: BTreeMap::new(),
-            fixed_delays: BTreeMap::new(),
-            filters: BTreeMap::new(),
-            queues: BTreeMap::new(),
-            delayed: BinaryHeap::new(),
-            sequence: 0,
-            rng: Stream::new(1, Purpose::Network, 0),
-        }
-    }
-
     /// Sends 1,000 frames of 100 bytes at the same instant, and returns the latency of each
     /// delivery.
     fn arrivals(quality: LinkQuality) -> Vec<Duration> {
         let now = Instant::now();
-        let mut links = links();
+        let mut links = Links::new(1);
         let all = (0..1000).flat_map(|_| links.arrivals((1, 2), quality, 100, now));
         all.map(|at| at - now).collect()
     }
 
     #[tokio::test]
     async fn fixed_delay_is_exact_and_directed() {
-        let (now, delay, mut links) = (Instant::now(), Duration::from_millis(150), links());
+        let (now, delay, mut links) = (Instant::now(), Duration::from_millis(150), Links::new(1));
         links.fixed_delays.insert((1, 2), delay);
         let mut arrivals = |link| links.arrivals(link, LinkQuality::default(), 100, now);
         assert_eq!(arrivals((1, 2)), [now + delay]);

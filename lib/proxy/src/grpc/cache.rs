@@ -248,15 +248,9 @@ fn overlap(one: (&[u8], &[u8]), other: (&[u8], &[u8])) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use quorate_testkit::requests::range;
 
-    fn range(key: &str, end: &str) -> pb::RangeRequest {
-        pb::RangeRequest {
-            key: key.to_owned().into(),
-            range_end: end.to_owned().into(),
-            ..pb::RangeRequest::default()
-        }
-    }
+    use super::*;
 
     fn response_with_count(count: i64) -> pb::RangeResponse {
         pb::RangeResponse {

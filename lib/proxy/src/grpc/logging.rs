@@ -237,6 +237,7 @@ mod tests {
     use http_body_util::{BodyExt as _, StreamBody};
     use prost::Message;
     use quorate_proto::{etcdserverpb as pb, mvccpb};
+    use quorate_testkit::requests;
 
     use super::*;
 
@@ -253,11 +254,7 @@ mod tests {
     }
 
     fn put(value: Vec<u8>) -> pb::PutRequest {
-        pb::PutRequest {
-            key: "foo".into(),
-            value: value.into(),
-            ..pb::PutRequest::default()
-        }
+        requests::put("foo", value)
     }
 
     fn puts() -> MessageDecoder {
@@ -337,10 +334,7 @@ mod tests {
     #[test]
     fn secrets_are_redacted() {
         let (name, secret) = ("alice".to_owned(), "secret".to_owned());
-        let login = pb::AuthenticateRequest {
-            name: name.clone(),
-            password: secret.clone(),
-        };
+        let login = requests::authenticate(&name, &secret);
         let add = pb::AuthUserAddRequest {
             name: name.clone(),
             password: secret.clone(),

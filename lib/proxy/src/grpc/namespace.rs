@@ -134,6 +134,8 @@ impl Namespace {
 
 #[cfg(test)]
 mod tests {
+    use quorate_testkit::requests::{operation, put, txn};
+
     use super::*;
 
     fn prefixed_range(prefix: &str, key: &str, end: &str) -> (Bytes, Bytes) {
@@ -163,17 +165,7 @@ mod tests {
 
     #[test]
     fn nested_transactions_are_prefixed() {
-        let put = pb::PutRequest {
-            key: "k".into(),
-            ..pb::PutRequest::default()
-        };
-        let operation = |request| pb::RequestOp {
-            request: Some(request),
-        };
-        let inner = pb::TxnRequest {
-            success: vec![operation(TxnOp::RequestPut(put))],
-            ..pb::TxnRequest::default()
-        };
+        let inner = txn([TxnOp::RequestPut(put("k", ""))]);
         let mut outer = pb::TxnRequest {
             compare: vec![pb::Compare {
                 key: "c".into(),

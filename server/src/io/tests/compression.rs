@@ -1,8 +1,7 @@
 //! Tests gRPC message compression.
 
-use bytes::Bytes;
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::requests;
 use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
 
@@ -32,11 +31,7 @@ async fn response_is_compressed_only_if_the_request_is() {
 async fn size_limit_applies_after_decompression() {
     let echo = EchoServer::start(1);
     let mut client: KvClient<_> = echo.client().await.send_compressed(Gzip);
-    let bomb = pb::PutRequest {
-        key: Bytes::from_static(b"k"),
-        value: Bytes::from(vec![0; 2 << 20]),
-        ..Default::default()
-    };
+    let bomb = requests::put("k", vec![0; 2 << 20]);
     let error = client.put(bomb).await.unwrap_err();
     assert_eq!(error.code(), Code::ResourceExhausted);
     assert_eq!(

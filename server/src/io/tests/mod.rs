@@ -10,11 +10,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_core::internal::interface::{Input, Request, RequestIds, Response};
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::rt::{Detached, Remote};
 use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::requests;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
@@ -141,11 +141,7 @@ impl EchoServer {
 }
 
 fn put(bytes: usize) -> pb::PutRequest {
-    pb::PutRequest {
-        key: Bytes::from_static(b"k"),
-        value: Bytes::from(vec![7; bytes]),
-        ..Default::default()
-    }
+    requests::put("k", vec![7; bytes])
 }
 
 #[tokio::test]

@@ -309,10 +309,7 @@ mod tests {
             txn.put(&[number], &[number; 10_000], LeaseId(0));
             txn.end();
         }
-        let all = pb::RangeRequest {
-            range_end: b"\0"[..].into(),
-            ..Default::default()
-        };
+        let all = quorate_testkit::requests::range("", "\0");
         let whole = store.view().read_range(&all).unwrap();
         let stream = pb::RangeStreamResponse {
             range_response: Some(whole.clone()),

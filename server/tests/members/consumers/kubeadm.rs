@@ -9,6 +9,7 @@ use super::node::Node;
 use super::requests::{
     add_learner, client, client_tls, has_key, http_get, put, retry_until_accepted, wait_until_ok,
 };
+use crate::operating_system::proc_status_kb;
 
 const FLAGS: &str = "
     --advertise-client-urls=https://IP:2379
@@ -48,15 +49,6 @@ fn client_for(node: &Node, identity: &TlsInfo) -> Client {
     client(&node.localize("https://IP:2379"), identity)
 }
 
-/// Returns the anonymous resident memory (`RssAnon`) of the member's process, in KB.
-fn anonymous_rss_kb(node: &Node) -> u64 {
-    let path = format!("/proc/{}/status", node.process_id());
-    let status = std::fs::read_to_string(path).unwrap();
-    let line = status.lines().find(|line| line.starts_with("RssAnon:"));
-    let number = line.and_then(|line| line.split_whitespace().nth(1));
-    number.unwrap().parse().unwrap()
-}
-
 #[tokio::test]
 async fn control_plane_grows_to_three_via_learners_and_survives_a_restart() {
     let ca = CertificateAuthority::new();
@@ -68,7 +60,7 @@ async fn control_plane_grows_to_three_via_learners_and_survives_a_restart() {
     first.launch();
     wait_until_ok(&first.localize(READYZ_URL)).await;
     wait_until_ok(&first.localize(LIVEZ_URL)).await;
-    let memory = anonymous_rss_kb(&first);
+    let memory = proc_status_kb(first.process_id(), "RssAnon");
     assert!(memory < 100 << 10, "the pod requests 100 MiB: {memory} KB");
     let etcd = client_for(&first, &identity);
     put(&etcd, "before").await;

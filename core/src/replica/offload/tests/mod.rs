@@ -12,6 +12,7 @@ use super::*;
 use crate::checkpoint::{DATABASE, Job};
 use crate::interface::Write;
 use crate::mvcc::{Row, Store};
+use crate::testing::requests::{op, txn_request};
 use crate::testing::{Random, TestDisk, contents};
 use crate::types::{ClusterId, Index, LeaseId, MemberId, Revision};
 use crate::wal::{Metadata, Wal};
@@ -76,12 +77,7 @@ impl Member {
             value: Bytes::copy_from_slice(value),
             ..Default::default()
         };
-        let or_else = |request| pb::TxnRequest {
-            failure: vec![pb::RequestOp {
-                request: Some(request),
-            }],
-            ..Default::default()
-        };
+        let or_else = |request| txn_request(vec![], vec![op::of(request)]);
         let mut request = pb::InternalRaftRequest::default();
         if self.index.is_multiple_of(2) {
             request.put = Some(put);

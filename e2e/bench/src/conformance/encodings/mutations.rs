@@ -246,7 +246,7 @@ impl Mutator<'_> {
 #[cfg(test)]
 mod tests {
     use prost::Message as _;
-    use quorate_proto::etcdserverpb as pb;
+    use quorate_testkit::requests;
     use rand::SeedableRng;
 
     use super::super::schema::methods;
@@ -254,11 +254,7 @@ mod tests {
 
     #[test]
     fn mutations_are_diverse_and_deterministic() {
-        let put = pb::PutRequest {
-            key: "key".into(),
-            value: "value".into(),
-            ..Default::default()
-        };
+        let put = requests::put("key", "value");
         let bytes = put.encode_to_vec();
         let descriptor = &methods()["KV/Put"].request;
         let generate = |seed| {
