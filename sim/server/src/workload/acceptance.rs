@@ -63,7 +63,7 @@ pub(crate) async fn check(
         }
         Ok(())
     };
-    try_join_all((FIRST_CLIENT..).zip(members).map(|it| check_member(it)))
+    try_join_all((FIRST_CLIENT..).zip(members).map(&check_member))
         .await
         .map(drop)
 }
