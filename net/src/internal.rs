@@ -1,5 +1,7 @@
 //! Internal: items for the other crates of this workspace. They can change in any release.
 
+pub use quorate_client::transport::BytesCodec;
+
 pub use quorate_core::RequestError;
 pub use quorate_core::internal::{migration_bytes_min, owner_of, volume_bytes_min};
 

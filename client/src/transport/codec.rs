@@ -10,8 +10,9 @@ const INITIAL_BUFFER_BYTES: usize = 512;
 /// Pending messages are batched into one write up to this size. Same as tonic's default.
 const YIELD_THRESHOLD_BYTES: usize = 32 << 10;
 
+/// Passes message bytes through unchanged.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BytesCodec;
+pub struct BytesCodec;
 
 impl Codec for BytesCodec {
     type Encode = Bytes;

@@ -17,7 +17,8 @@ use http::{Request, Response};
 use tonic::Status;
 use tonic::body::Body;
 
-pub(crate) use self::codec::BytesCodec;
+#[doc(hidden, alias = "unstable")]
+pub use self::codec::BytesCodec;
 pub use self::handler::{Call, Responses};
 
 type Connecting = BoxFuture<'static, io::Result<Arc<dyn Connection>>>;

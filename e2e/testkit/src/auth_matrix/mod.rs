@@ -17,14 +17,14 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::Bytes;
 use prost::Message as _;
+use quorate_net::internal::BytesCodec;
 use quorate_proto::etcdserverpb as pb;
 use tempfile::TempDir;
 use tokio_stream::StreamExt as _;
 use tonic::Status;
 use tonic::client::Grpc;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 
 use self::calls::{Call, Row};
@@ -293,9 +293,13 @@ async fn first_message(
         // waits for the request stream to close before it responds.
         let mut responses = if stays_open {
             let request = request.map(|outgoing| outgoing.chain(tokio_stream::pending()));
-            grpc.streaming(request, path, RawCodec).await?.into_inner()
+            grpc.streaming(request, path, BytesCodec)
+                .await?
+                .into_inner()
         } else {
-            grpc.streaming(request, path, RawCodec).await?.into_inner()
+            grpc.streaming(request, path, BytesCodec)
+                .await?
+                .into_inner()
         };
         let message = responses.message().await?;
         while !is_endless && responses.message().await?.is_some() {}
@@ -303,42 +307,4 @@ async fn first_message(
     };
     let result = tokio::time::timeout(CALL_TIMEOUT, exchange).await;
     result.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")))
-}
-
-/// A gRPC codec that passes already encoded messages through unchanged.
-#[derive(Clone, Copy, Debug, Default)]
-struct RawCodec;
-
-impl Codec for RawCodec {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for RawCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put(message);
-        Ok(())
-    }
-}
-
-impl Decoder for RawCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
-    }
 }

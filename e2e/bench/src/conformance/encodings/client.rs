@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes};
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use bytes::Bytes;
+use quorate_net::internal::BytesCodec;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
@@ -13,7 +13,6 @@ use tonic::{Code, Request, Status};
 /// The client's timeout for a call. If a request cannot reach a quorum, the server's own timeout
 /// expires before this one.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-const BUFFER_BYTES: usize = 8 * 1024;
 
 /// A connection to one member.
 #[derive(Clone)]
@@ -77,7 +76,7 @@ impl Client {
         if let Some(token) = token {
             request.metadata_mut().insert("token", token);
         }
-        let response = self.grpc.streaming(request, path, PassthroughCodec).await?;
+        let response = self.grpc.streaming(request, path, BytesCodec).await?;
         let mut stream = response.into_inner();
         let mut messages = Vec::new();
         while let Some(message) = stream.message().await? {
@@ -94,50 +93,4 @@ pub(super) fn is_transport_error(result: &CallResult) -> bool {
     let is_client_side = std::error::Error::source(status).is_some();
     is_client_side
         || (status.code() == Code::Unavailable && !status.message().starts_with("etcdserver"))
-}
-
-/// A tonic codec that passes message bytes through unchanged.
-#[derive(Clone, Copy, Debug, Default)]
-struct PassthroughCodec;
-
-impl Codec for PassthroughCodec {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for PassthroughCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put(message);
-        Ok(())
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, BUFFER_BYTES)
-    }
-}
-
-impl Decoder for PassthroughCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, BUFFER_BYTES)
-    }
 }
