@@ -305,9 +305,7 @@ fn published_crates_contain_their_included_files() {
     assert!(checked > 5, "only {checked} files are included");
 }
 
-/// The web console (in `ctl`) and the simulator's HTML report each have their own copy of the
-/// stylesheet, because a published crate cannot include files from outside its directory. The
-/// copies must stay identical.
+/// The console's stylesheet is a symlink, which `cargo package` replaces with the file.
 #[test]
 fn the_console_and_the_html_report_have_the_same_stylesheet() {
     let read = |path: &str| std::fs::read_to_string(root().join(path)).unwrap();
