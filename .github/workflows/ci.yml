@@ -48,8 +48,9 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: git config --global --add safe.directory "$PWD"
-      # Compiled dependencies. The results in target/checks are not cached, so every job runs all its checks.
+      # The nightly builds would evict these caches. Without target/checks, every job runs all its checks.
       - uses: actions/cache@v4
+        if: matrix.checks == 'gate' || matrix.checks == 'semver'
         with:
           path: |
             /usr/local/cargo/registry
@@ -57,6 +58,7 @@ jobs:
             target/*
             !target/checks
           key: ${{ matrix.checks }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'ci/lib/tools.sh') }}
+          restore-keys: ${{ matrix.checks }}-
       - if: github.event_name == 'schedule'
         run: echo "FRESH=$(date +%s)000" >>"$GITHUB_ENV"
       # Only these two jobs start with `cargo test`.

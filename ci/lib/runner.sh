@@ -50,65 +50,61 @@ select_checks() {
 # Prints what a result holds for: the commit, followed by a hash of any uncommitted changes and of the variables, such
 # as SEEDS, that make the scripts test something else. Outside Git, results hold only for this run.
 subject() {
-    local commit changes
+    local commit changes variables
     commit=$(git rev-parse --verify --quiet --short=12 HEAD 2>/dev/null) || { echo "run-$started_at-$$" && return; }
+    variables=$(grep -rhoP '\$\{\K[A-Z0-9_]+(?=:[-+])' --include='*.sh' ci | paste -sd '|')
     changes=$(
         git diff --binary --no-ext-diff HEAD
         git ls-files -z --others --exclude-standard | xargs -0 --no-run-if-empty sha256sum -- 2>&1
-        grep -rhoP '\$\{\K[A-Z0-9_]+(?=:[-+])' --include='*.sh' ci | LC_ALL=C sort -u | while read -r variable; do
-            [[ $variable =~ ^(CI|JOBS|GOFLAGS|CARGO_TARGET_DIR|GITHUB_.*)$ ]] || [ ! -v "$variable" ] ||
-                env | grep "^$variable=" || true
-        done
+        env | grep -E "^($variables|PROPTEST_.*|QUORATE_.*|CARGO_PROFILE_.*|MEMBER_SEEDS|UPDATE_EXPECT)=" |
+            grep -Ev '^(CI|JOBS|GOFLAGS|CARGO_TARGET_DIR|GITHUB_.*)=' | LC_ALL=C sort || true
     )
     echo "$commit${changes:++$(sha256sum <<<"$changes" | cut -c1-8)}"
 }
 
+is_unchanged() { [ "$(subject)" = "${records##*/}" ]; }
+
 # Runs a check, and records its result, wall time, CPU time and details in one line.
 run_check() {
     local record=$records/$1 status message result=passed detail='' wall user system TIMEFORMAT='%0R %0U %0S'
+    local scratch=$record.$$
     printf '\n== %s\n' "$1"
     rm -f "$record"
-    : >"$record.skips"
+    : >"$scratch.skips"
     # `|| status=$?` would disable errexit inside the check, so only its last command could fail.
     set +e
     (
         # `report_skip` in ci/lib/tools.sh appends to this file.
-        export SKIP_LOG=$record.skips
+        export SKIP_LOG=$scratch.skips
         time { (set -e && eval "${command_of[$1]}") 2>&3 3>&-; }
-    ) </dev/null 3>&2 2>"$record.time"
+    ) </dev/null 3>&2 2>"$scratch.time"
     status=$?
     set -e
 
     [ "$status" = 0 ] || result=FAILED detail="exit status $status"
-    [ "$(subject)" = "${records##*/}" ] || result=FAILED detail+="${detail:+; }the sources changed during the run"
+    is_unchanged || result=FAILED detail+="${detail:+; }the sources changed during the run"
     while read -r message; do
         if [ "${CI:-false}" != false ] && [ -z "${allowed_skips[$message]:-}" ]; then
             result=FAILED message="cannot skip in CI: $message"
         fi
         [ "$result" = FAILED ] || result=skipped
         detail+=${detail:+; }$message
-    done <"$record.skips"
-    read -r wall user system < <(tail -1 "$record.time")
-    rm "$record.skips" "$record.time"
+    done <"$scratch.skips"
+    read -r wall user system < <(tail -1 "$scratch.time")
+    rm "$scratch.skips" "$scratch.time"
     echo "$result $wall $((user + system)) $detail" >"$record"
     echo "== $1: $result in $wall s"
 }
 
 start_in_background() {
-    # A process group lets the runner stop the check together with its children.
-    set -m
+    logs+=("$records/$1.log")
+    echo "== $1: running in the background, with its output in ${logs[-1]}"
     (
-        set +m
+        # A background job would otherwise ignore Ctrl-C.
+        trap 'exit 130' INT
         renice -n 10 -p "$BASHPID" >/dev/null || true
         run_check "$1"
-    ) >"$records/$1.log" 2>&1 &
-    set +m
-    logs+=("$records/$1.log")
-}
-
-stop_background() {
-    local job
-    for job in $(jobs -pr); do kill -- "-$job"; done
+    ) >"${logs[-1]}" 2>&1 &
 }
 
 finish_background() {
@@ -139,13 +135,16 @@ print_table() {
 run_checks() {
     local name records logs=() checks=("$@") started_at=$EPOCHSECONDS
     local -A is_resumed=()
-    records=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/checks/$(subject)")
+    records=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/checks/$(rustc -V | cut -d" " -f2)/$(subject)")
     mkdir -p "$records"
-    trap stop_background EXIT
-    trap 'print_table "${checks[@]}" || true; exit 130' INT
+    trap 'finish_background; print_table "${checks[@]}" || true; exit 130' INT TERM HUP
     for name; do
         if [ -z "${is_named[$name]:-}" ] && grep -qs '^passed ' "$records/$name"; then
             is_resumed[$name]=1
+        elif ! is_unchanged; then
+            printf '\nStopped, because the sources have changed:\n%s\n' "$(git status --short)"
+            rm -f "$records/$name"
+            break
         elif [ -n "${is_background[$name]:-}" ] && [ $# -gt 1 ]; then
             start_in_background "$name"
         else

@@ -23,6 +23,7 @@ if [ "${1:-}" = --fake ]; then
     exit
 fi
 
+unset SKIP_LOG
 fakes=$(mktemp -d)
 trap 'rm -rf "$fakes"' EXIT
 export CARGO_TARGET_DIR=$fakes/target SANDBOX=$fakes/repository
@@ -67,7 +68,7 @@ expect 1 'exit status 3; no database .*' in_ci skips-and-fails
 # steps A B C [SELECTOR...]: runs three checks with these commands. The first runs in the background.
 steps() {
     echo "$1" >"$fakes/a" && echo "$2" >"$fakes/b" && echo "$3" >"$fakes/c"
-    STEPS=$fakes timeout 300 env --default-signal=INT ci/lints/runner.sh --fake "${@:4}"
+    STEPS=$fakes timeout 300 setsid --wait env --default-signal=INT ci/lints/runner.sh --fake "${@:4}"
 }
 commit() {
     git -C "$SANDBOX" add --all
@@ -81,10 +82,14 @@ expect 1 'greeting .* a FAILED .* 2 passed, 1 failed, 0 skipped' \
     steps "cat $fakes/pipe; false; true" "echo greeting >$fakes/pipe" true
 none_resumed
 
-# An interrupt stops the background check, and the next run repeats only what has not passed.
+# A concurrent run of the same check does not erase a skip.
 git init --quiet "$SANDBOX" && commit
+CI=true expect 1 'cannot skip in CI: no helm .*' steps true \
+    "report_skip 'no helm'; echo true >$fakes/b; env -u SKIP_LOG $PWD/ci/lints/runner.sh --fake b" true b
+
+# An interrupt stops the background check, and the next run repeats only what has not passed.
 expect 130 'a pending .* b passed .* c pending .* to resume' \
-    steps "flock $fakes/lock sh -c 'echo >$fakes/pipe; sleep 600'" "cat $fakes/pipe" 'kill -INT $$'
+    steps "flock $fakes/lock sh -c 'echo >$fakes/pipe; sleep 600'" "cat $fakes/pipe" 'kill -INT 0'
 flock --wait 300 "$fakes/lock" true || fail "a background check outlived the runner"
 expect 1 'b passed [0-9 s]+ in an earlier run c FAILED .*' steps true false false
 expect 0 '3 passed, 0 failed, 0 skipped' steps false false true
@@ -92,6 +97,7 @@ expect 1 '2 passed, 1 failed, 0 skipped' steps false false false gate b
 
 # A pass holds for one commit, working tree and workload.
 FAULTS=1 none_resumed
+PROPTEST_CASES=7 none_resumed
 for file in ci/kill.sh untracked untracked; do
     echo >>"$SANDBOX/$file"
     none_resumed
@@ -99,7 +105,7 @@ for file in ci/kill.sh untracked untracked; do
 done
 commit
 none_resumed
-expect 1 'b FAILED .* the sources changed during the run .*' steps true 'touch edited' true b
+expect 1 'b FAILED .* the sources changed during the run c pending .*' steps true 'touch edited' true b c
 
 # Only an unreachable database excuses the advisories. This fake cargo-deny fails one subcommand.
 cat >"$fakes/cargo-deny" <<'END'

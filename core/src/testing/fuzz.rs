@@ -1,5 +1,5 @@
-//! Fuzz targets. The fuzzer binaries run them on generated inputs, and `tests/fuzz_seeds.rs` runs
-//! them on saved inputs.
+//! Fuzz targets. The fuzzer binaries run them on generated inputs, and `tests/node/fuzz_seeds.rs`
+//! runs them on saved inputs.
 //!
 //! Any panic is a failure: either the target found a violated property, or the code under test
 //! panicked, which it must never do. All files are in memory, so a run takes microseconds.
