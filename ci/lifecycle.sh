@@ -13,7 +13,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source ci/lib/tools.sh
 
-require_binaries quorate quorate-bench quoratectl quorateutl
+require_binaries quorate quoratectl quorateutl quorate-bench
 options=(--server "$bin/quorate" --seed "${SEED:-1}")
 
 lifecycle() {

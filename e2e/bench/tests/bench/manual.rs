@@ -7,22 +7,14 @@ use std::process::Command;
 #[test]
 fn every_documented_subcommand_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let directories = [
-        "docs",
-        "docs/guides",
-        "docs/internals",
-        "docs/reference",
-        "ci",
-    ];
-    let pages = directories.map(|directory| root.join(directory).read_dir().unwrap());
-    let pages = pages.into_iter().flatten().map(|page| page.unwrap().path());
+    let mut pending = ["README.md", "docs", "ci"].map(|it| root.join(it)).to_vec();
     let mut named = BTreeSet::new();
-    for page in pages
-        .chain([root.join("README.md")])
-        .filter(|page| page.is_file())
-    {
+    while let Some(page) = pending.pop() {
+        if let Ok(entries) = page.read_dir() {
+            pending.extend(entries.map(|entry| entry.unwrap().path()));
+        }
         let Ok(text) = std::fs::read_to_string(&page) else {
-            continue; // Skip binary files, such as images.
+            continue; // A directory or a binary file.
         };
         for after in text.split("quorate-bench").skip(1) {
             let after = after
