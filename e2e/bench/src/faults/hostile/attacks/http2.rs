@@ -17,7 +17,7 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const BATCH: usize = 2_000;
 
 pub(super) const ATTACKS: &[Attack] = attacks! {
-    "HTTP/2 that goes on with nothing", 500 => silent();
+    "idle HTTP/2 connections", 500 => silent();
     "rapid reset", 4 => rapid_reset();
     "CONTINUATION without end", 4 => continuations();
     "SETTINGS without end", 4 => flood(frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 255, 255]));
