@@ -2,6 +2,13 @@
 //!
 //! By design, one hash takes about 50 ms of CPU time. To keep login attempts from occupying every
 //! CPU, at most [`PasswordHasher::max_concurrency`] hashes run at once. Clients take turns.
+//!
+//! After a restart, every pending request of a Go client logs in. Logins that overlap and have the
+//! same password therefore share one hash. No result outlives those logins.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::{Arc, Mutex, Weak};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,9 +17,12 @@ use bytes::Bytes;
 use quorate_core::auth::{Identity, Rules};
 use quorate_core::error::RequestError;
 use quorate_proto::internal::errors;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::OnceCell;
 
-use crate::admission::accounting::charge_to_current_client;
-use crate::admission::{Gate, password_gate};
+use crate::admission::accounting::{charge_to_current_client, current_source};
+use crate::admission::{Gate, Permit, password_gate};
+use crate::host::lock;
 
 /// bcrypt's input limit. Longer passwords are rejected, because bcrypt would truncate them.
 const PASSWORD_BYTES_MAX: usize = 72;
@@ -25,6 +35,37 @@ const PASSWORD_TOO_LONG: &str = "bcrypt: password length exceeds 72 bytes";
 pub(crate) struct PasswordHasher {
     cost: u32,
     gate: Gate,
+    by_connection: Checks<u64>,
+    by_user: Checks<String>,
+}
+
+/// The latest password check for each `K`, while it is in use. Any other password replaces it, so
+/// that guesses cannot be tested against it.
+#[derive(Debug, Default)]
+struct Checks<K>(Mutex<HashMap<K, Weak<Check>>>);
+
+#[derive(Debug)]
+struct Check {
+    /// A digest of the stored hash and the password.
+    input: Vec<u8>,
+    is_match: OnceCell<bool>,
+}
+
+impl<K: Eq + Hash> Checks<K> {
+    fn join(&self, key: K, input: &[u8]) -> Arc<Check> {
+        let mut checks = lock(&self.0);
+        if checks.len() == checks.capacity() {
+            checks.retain(|_, it| it.strong_count() > 0);
+            let live = checks.len();
+            checks.reserve(live);
+        }
+        let latest = checks.entry(key).or_default();
+        let same = latest.upgrade().filter(|it| it.input == input);
+        let (input, is_match) = (input.to_vec(), OnceCell::new());
+        let check = same.unwrap_or_else(|| Arc::new(Check { input, is_match }));
+        *latest = Arc::downgrade(&check);
+        check
+    }
 }
 
 impl PasswordHasher {
@@ -32,6 +73,8 @@ impl PasswordHasher {
         Self {
             cost,
             gate: password_gate(Self::max_concurrency()),
+            by_connection: Checks::default(),
+            by_user: Checks::default(),
         }
     }
 
@@ -48,9 +91,8 @@ impl PasswordHasher {
         }
         let cost = self.cost;
         let salt: [u8; 16] = rand::random();
-        let hashed = self
-            .run(move || bcrypt::hash_with_salt(password, cost, salt))
-            .await?;
+        let permit = self.gate.acquire(1).await?;
+        let hashed = run(permit, move || bcrypt::hash_with_salt(password, cost, salt)).await?;
         match hashed {
             Ok(parts) => Ok(STANDARD.encode(parts.format_for_version(Version::TwoA))),
             Err(error) => Err(RequestError::Other(format!("bcrypt: {error}").into())),
@@ -75,14 +117,7 @@ impl PasswordHasher {
         };
         let password = password.to_owned();
         async move {
-            let hash = hash?;
-            let is_match = self
-                .run(move || {
-                    std::str::from_utf8(&hash)
-                        .is_ok_and(|hash| bcrypt::verify(password, hash).unwrap_or(false))
-                })
-                .await?;
-            if is_match {
+            if self.verify(&identity.user, hash?, password).await? {
                 Ok(identity)
             } else {
                 Err(RequestError::AuthFailed)
@@ -90,22 +125,42 @@ impl PasswordHasher {
         }
     }
 
-    /// Runs `work` on the blocking thread pool, as soon as fewer than [`Self::max_concurrency`]
-    /// hashes are running. Dropping the future frees its place in the queue, but does not cancel
-    /// work that has started.
-    async fn run<T: Send + 'static>(
+    /// A connection takes its turn before it uses another's result, so no guess is free.
+    async fn verify(
         &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, RequestError> {
-        let permit = self.gate.acquire(1).await?;
-        let run = move || {
-            let _permit = permit;
-            work()
+        user: &str,
+        hash: Bytes,
+        password: String,
+    ) -> Result<bool, RequestError> {
+        let input = Sha256::new_with_prefix(Sha256::digest(&hash));
+        let input = input.chain_update(&password).finalize();
+        let own = self.by_connection.join(current_source().connection, &input);
+        let shared = self.by_user.join(user.to_owned(), &input);
+        let compare = move || {
+            std::str::from_utf8(&hash)
+                .is_ok_and(|hash| bcrypt::verify(password, hash).unwrap_or(false))
         };
-        tokio::task::spawn_blocking(charge_to_current_client(run))
-            .await
-            .map_err(|_| RequestError::Stopped)
+        let take_turn = || async {
+            let permit = self.gate.acquire(1).await?;
+            let is_match = shared.is_match.get_or_try_init(|| run(permit, compare));
+            is_match.await.copied()
+        };
+        own.is_match.get_or_try_init(take_turn).await.copied()
     }
+}
+
+/// Runs `work` on the blocking thread pool. Dropping the future does not cancel it.
+async fn run<T: Send + 'static>(
+    permit: Permit,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, RequestError> {
+    let run = move || {
+        let _permit = permit;
+        work()
+    };
+    tokio::task::spawn_blocking(charge_to_current_client(run))
+        .await
+        .map_err(|_| RequestError::Stopped)
 }
 
 /// Returns the password hash of a user who may log in with a password.
@@ -122,11 +177,10 @@ fn stored_hash(rules: &Rules, name: &str) -> Result<Bytes, RequestError> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
     use quorate_core::auth::Auth;
     use quorate_core::checkpoint::AuthContents;
     use quorate_proto::authpb::{User, UserAddOptions};
-
-    use std::sync::Arc;
 
     use super::*;
 
@@ -207,9 +261,30 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn overlapping_logins_share_a_check_only_for_the_same_password_and_hash() {
+        let passwords = passwords();
+        let [old, new] = ["old", "new"].map(|it| Bytes::from(bcrypt::hash(it, 4).unwrap()));
+        let login = |hash: &Bytes, password: &str| {
+            let mut login = Box::pin(passwords.verify("alice", hash.clone(), password.into()));
+            assert!(login.as_mut().now_or_never().is_none());
+            login
+        };
+        let busy = || passwords.gate.charge(current_source(), 1 << 20);
+        let held = busy();
+        let (first, second) = (login(&old, "old"), login(&old, "old"));
+        let (outdated, wrong) = (login(&new, "old"), login(&old, "new"));
+        drop(held);
+        assert_eq!(first.await, Ok(true));
+        assert_eq!(second.now_or_never(), Some(Ok(true)));
+        assert_eq!((outdated.await, wrong.await), (Ok(false), Ok(false)));
+        let _held = busy();
+        drop(login(&old, "new"));
+    }
+
+    #[tokio::test]
     async fn a_herd_of_logins_waits_and_is_not_rejected() {
         let passwords = passwords();
-        let herd = (0..1_000).map(|_| passwords.run(|| ()));
+        let herd = (0..1_000).map(|it| passwords.verify("alice", Bytes::new(), format!("{it}")));
         assert!(futures_util::future::try_join_all(herd).await.is_ok());
     }
 }
