@@ -11,6 +11,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::mvccpb::KeyValue;
 
+use super::View;
 use super::budget::Budget;
 use super::scan::{Locked, Scan};
 use super::state::{KeyRange, Shared};
@@ -95,11 +96,29 @@ pub(super) fn poll_compare(
         }
         progress.records = records.into_iter();
     }
-    // If the compare's range contains no key, a compare of the value always fails. For any other
-    // target, such as the version, the missing key's field counts as zero.
-    Poll::Ready(Ok(
-        progress.has_found_key || (!by_value && holds_for(compare, &KeyValue::default()))
-    ))
+    Poll::Ready(Ok(progress.has_found_key || holds_without_key(compare)))
+}
+
+impl View {
+    /// Returns whether `compare` is true now, or `None` if that would wait for the disk.
+    pub(crate) fn holds_if_cached(&self, compare: &pb::Compare) -> Option<bool> {
+        let needs_record = [CompareTarget::Value, CompareTarget::Lease];
+        let request = pb::RangeRequest {
+            key: compare.key.clone(),
+            range_end: compare.range_end.clone(),
+            keys_only: !needs_record.contains(&compare.target()),
+            ..Default::default()
+        };
+        let kvs = self.read_range_if_cached(&request).ok()??.kvs;
+        let all_hold = kvs.iter().all(|kv| holds_for(compare, kv));
+        Some(all_hold && (!kvs.is_empty() || holds_without_key(compare)))
+    }
+}
+
+/// If the compare's range contains no key, a compare of the value always fails. For any other
+/// target, such as the version, the missing key's field counts as zero.
+fn holds_without_key(compare: &pb::Compare) -> bool {
+    !is_target(compare, CompareTarget::Value) && holds_for(compare, &KeyValue::default())
 }
 
 fn is_target(compare: &pb::Compare, target: CompareTarget) -> bool {

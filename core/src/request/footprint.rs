@@ -8,8 +8,17 @@ use crate::mvcc::{View, is_in_order};
 
 /// The number of keys at the start of a range whose sizes stand for all of its keys.
 const SAMPLE_ROWS: i64 = 16;
+/// The most keys that are read to predict the branches of a transaction.
+const PREDICTION_ROWS_MAX: u64 = 1000;
+/// The most that counts for a branch that is not expected to run. It limits such transactions to
+/// about a hundred in flight, in case the prediction is wrong.
+const UNEXPECTED: Footprint = Footprint {
+    scanned_rows: 224,
+    returned_rows: 224,
+    returned_bytes: 100_000,
+};
 
-/// The work that a request causes, at the current revision. Both branches of a transaction count.
+/// The work that a request causes, at the current revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Footprint {
     /// The keys that its ranges read, compare or delete. Single-key operations do not count.
@@ -21,7 +30,7 @@ pub struct Footprint {
 }
 
 impl Footprint {
-    /// Returns the footprint of a write.
+    /// Returns the footprint of a write. Both branches of a transaction count.
     pub fn of_write(request: &pb::InternalRaftRequest, view: &View) -> Self {
         let mut footprint = Self::default();
         if let Some(put) = &request.put {
@@ -31,7 +40,7 @@ impl Footprint {
             footprint.add_delete(view, delete);
         }
         if let Some(txn) = &request.txn {
-            footprint.add_txn(view, txn, true);
+            footprint.add_txn(view, txn, true, |_| None);
         }
         footprint
     }
@@ -39,17 +48,62 @@ impl Footprint {
     /// Returns the footprint of a read-only transaction, without the size of its response.
     pub fn of_txn(txn: &pb::TxnRequest, view: &View) -> Self {
         let mut footprint = Self::default();
-        footprint.add_txn(view, txn, false);
+        footprint.add_txn(view, txn, false, |_| None);
         footprint
     }
 
-    fn add_txn(&mut self, view: &View, txn: &pb::TxnRequest, is_write: bool) {
+    /// Reduces this footprint of `txn` to the branches that would run now.
+    ///
+    /// `claim` gets each key that a branch both depends on and changes. It returns whether `txn` is
+    /// the only such transaction in flight. If not, they race, and both branches count.
+    pub fn expected(
+        self,
+        txn: &pb::TxnRequest,
+        view: &View,
+        mut claim: impl FnMut(&Bytes) -> bool,
+    ) -> Self {
+        let floor = self.combine(UNEXPECTED, u64::min);
+        if floor == self {
+            return self;
+        }
+        let (mut expected, mut rows) = (Self::default(), 0);
+        expected.add_txn(view, txn, true, |txn| {
+            let mut holds = true;
+            for compare in &txn.compare {
+                rows += count(view, &compare.key, &compare.range_end).max(1);
+                holds &= (rows <= PREDICTION_ROWS_MAX).then(|| view.holds_if_cached(compare))??;
+            }
+            let branch = if holds { &txn.success } else { &txn.failure };
+            let mut changed = txn.compare.iter().filter(|it| may_change(branch, it));
+            changed.all(|it| claim(&it.key)).then_some(holds)
+        });
+        expected.combine(floor, u64::max)
+    }
+
+    fn combine(self, other: Self, pick: fn(u64, u64) -> u64) -> Self {
+        Self {
+            scanned_rows: pick(self.scanned_rows, other.scanned_rows),
+            returned_rows: pick(self.returned_rows, other.returned_rows),
+            returned_bytes: pick(self.returned_bytes, other.returned_bytes),
+        }
+    }
+
+    fn add_txn(
+        &mut self,
+        view: &View,
+        txn: &pb::TxnRequest,
+        is_write: bool,
+        mut predict: impl FnMut(&pb::TxnRequest) -> Option<bool>,
+    ) {
         let (mut next, mut nested) = (Some(txn), Vec::new());
         while let Some(txn) = next.take().or_else(|| nested.pop()) {
             for compare in &txn.compare {
                 self.scanned_rows += count(view, &compare.key, &compare.range_end);
             }
-            for operation in txn.success.iter().chain(&txn.failure) {
+            let holds = predict(txn);
+            let success = txn.success.iter().filter(|_| holds != Some(false));
+            let failure = txn.failure.iter().filter(|_| holds != Some(true));
+            for operation in success.chain(failure) {
                 match &operation.request {
                     Some(Request::RequestRange(range)) => self.add_range(view, range, is_write),
                     Some(Request::RequestDeleteRange(delete)) => self.add_delete(view, delete),
@@ -109,6 +163,22 @@ impl Footprint {
     }
 }
 
+/// Returns `false` if `branch` certainly leaves the keys of `compare` unchanged.
+fn may_change(branch: &[pb::RequestOp], compare: &pb::Compare) -> bool {
+    let covers = |start: &Bytes, end: &Bytes, key: &Bytes| {
+        key == start || key > start && (key < end || end[..] == [0])
+    };
+    let is_compared = |key: &Bytes| covers(&compare.key, &compare.range_end, key);
+    branch.iter().any(|operation| match &operation.request {
+        Some(Request::RequestPut(put)) => is_compared(&put.key),
+        Some(Request::RequestDeleteRange(it)) => {
+            is_compared(&it.key) || covers(&it.key, &it.range_end, &compare.key)
+        }
+        Some(Request::RequestTxn(_)) => true,
+        Some(Request::RequestRange(_)) | None => false,
+    })
+}
+
 fn count(view: &View, key: &Bytes, range_end: &Bytes) -> u64 {
     if range_end.is_empty() {
         return 0;
@@ -154,6 +224,35 @@ mod tests {
         assert_eq!(rows(Request::RequestRange(range)), 50);
         let delete = delete_request(key, range_end, false);
         assert_eq!(rows(Request::RequestDeleteRange(delete)), 50);
+    }
+
+    #[test]
+    fn a_branch_counts_in_full_only_if_it_is_expected_or_transactions_race() {
+        let mut store = Store::new();
+        let mut txn = store.begin();
+        (0..5000).for_each(|it| _ = txn.put(format!("k{it}").as_bytes(), b"", LeaseId(0)));
+        txn.end();
+        let (view, mut claimed) = (store.view(), std::collections::BTreeSet::new());
+        let mut lists = |absent: &'static str, written: &'static str| {
+            let put = op::of(Request::RequestPut(put_request(written, "", 0)));
+            let list = op::of(Request::RequestRange(range_request("k", "l")));
+            let mut txn = txn_request(vec![put], vec![list]);
+            txn.compare = vec![pb::Compare {
+                key: absent.into(),
+                ..Default::default()
+            }];
+            let both = Footprint::of_write(&raft_request!(txn: txn.clone()), &view);
+            let expected = both.expected(&txn, &view, |key| claimed.insert(key.clone()));
+            assert!(expected == both || expected.scanned_rows == UNEXPECTED.scanned_rows);
+            expected == both
+        };
+        assert!(!lists("a", "a") && !lists("b", "b"));
+        assert!(
+            lists("a", "a"),
+            "the second creation of a key races with the first"
+        );
+        assert!(lists("k1", "k1"), "the key exists");
+        assert!(!lists("guard", "c") && !lists("guard", "d"));
     }
 
     #[test]

@@ -60,10 +60,7 @@ pub(crate) async fn charge<F: Future>(
     let mut account = Some(Account {
         client: Arc::new(Client::anonymous(&address, "")),
         remote,
-        source: Source {
-            connection: NEXT_CONNECTION.fetch_add(1, Ordering::Relaxed),
-            ..source_at(remote)
-        },
+        source: source_at(remote),
         spent: Cost::default(),
         costs,
     });
@@ -83,10 +80,10 @@ pub(crate) async fn charge<F: Future>(
     .await
 }
 
-/// Returns the source that stands for all connections from the address of `remote`.
+/// Returns the source of a new connection from `remote`.
 pub(crate) fn source_at(remote: Remote) -> Source {
     let client = hash(remote.address().map(|it| it.ip().to_canonical()));
-    let connection = 0;
+    let connection = NEXT_CONNECTION.fetch_add(1, Ordering::Relaxed);
     Source { client, connection }
 }
 

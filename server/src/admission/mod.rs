@@ -1,12 +1,15 @@
 //! Admission control: shares each scarce resource of a member fairly among its clients.
 //!
-//! `policy` decides which request goes next, and a [`Gate`] applies it to one resource. This file
-//! lists the resources and their sizes. Lease renewals, lease expiry and Raft pass no gate.
+//! `policy` decides which request goes next, and a [`Gate`] applies it to one resource. While
+//! requests wait, `reclaim` chooses a stalled `holder` to end. This file lists the resources and
+//! their sizes. Lease renewals, lease expiry and Raft pass no gate.
 
 pub(crate) mod accounting;
 mod charge;
 mod gate;
+pub(crate) mod holder;
 mod policy;
+mod reclaim;
 
 use quorate_core::internal::Footprint;
 use quorate_net::rt::tunable;
@@ -28,9 +31,11 @@ const READS_IN_FLIGHT: usize = 16_384;
 /// The memory for unsent responses to reads, and separately for unsent watch events, so that a
 /// long list does not pause its client's watches.
 const RESPONSE_BYTES: usize = 128 << 20;
-/// One source address can use a third of these.
+/// Each can need a file as large as the data. With two, one slow client delays no other backup.
+const SNAPSHOTS: usize = 2;
 const HANDSHAKES: usize = 3 * 1024;
 const WAITING_PASSWORDS: u64 = 16_384;
+const WAITING_QUOTA_BYTES: u64 = 256 << 20;
 
 /// The gates that the services share.
 #[derive(Debug)]
@@ -45,56 +50,65 @@ pub(crate) struct Gates {
     pub(crate) responses: Gate,
     /// The bytes of unsent watch events.
     pub(crate) events: Gate,
+    /// The running `Snapshot` RPCs.
+    pub(crate) snapshots: Gate,
 }
 
 impl Gates {
     /// Creates gates whose queues hold `requests_max` or `bytes_max` for each IO thread.
     pub(crate) fn new(io_threads: usize, requests_max: usize, bytes_max: usize) -> Self {
-        let queue_size = bytes_max.saturating_mul(io_threads) as u64;
-        let size_min = (bytes_max / requests_max.max(1)) as u64;
-        let gate = |capacity: usize, can_stall: bool, queue_size: u64| {
-            let rules = Rules {
-                capacity: capacity as u64,
-                can_stall,
+        let queued = |rules: Rules| {
+            Gate::new(Rules {
                 large_cost: LARGE_PROPOSAL_COST,
-                queue_size,
-            };
-            Gate::new(rules, size_min.max(1))
+                queue_size: bytes_max.saturating_mul(io_threads) as u64,
+                size_min: (bytes_max / requests_max.max(1)).max(1) as u64,
+                ..rules
+            })
         };
         let window = tunable("proposal window", PROPOSAL_WINDOW, 4096);
         let reads = tunable("reads in flight", READS_IN_FLIGHT, 4);
         let response_bytes = tunable("response memory", RESPONSE_BYTES, 64);
         Self {
-            proposals: gate(window, false, queue_size),
-            read_indexes: gate(reads, false, queue_size),
-            workers: gate(io_threads, false, queue_size),
-            responses: gate(response_bytes, true, queue_size),
+            proposals: queued(Rules::new(window)),
+            read_indexes: queued(Rules::new(reads)),
+            workers: queued(Rules::new(io_threads)),
+            responses: queued(shared("response memory", response_bytes)),
             // A rejection would end a watch for good, and each stream waits only once.
-            events: gate(response_bytes, true, u64::MAX),
+            events: Gate::new(shared("watch memory", response_bytes)),
+            snapshots: Gate::new(Rules::new(SNAPSHOTS).reclaimed_after("snapshots", 10, 600)),
         }
+    }
+}
+
+/// Both timeouts are below the default request timeout, so that a waiting write still succeeds.
+fn shared(resource: &'static str, capacity: usize) -> Rules {
+    Rules {
+        has_shares: true,
+        ..Rules::new(capacity).reclaimed_after(resource, 2, 5)
     }
 }
 
 /// Returns the gate for `concurrency` password hashes at a time.
 pub(crate) fn password_gate(concurrency: usize) -> Gate {
-    let rules = Rules {
-        capacity: concurrency as u64,
-        can_stall: false,
-        large_cost: u64::MAX,
+    Gate::new(Rules {
         queue_size: WAITING_PASSWORDS,
-    };
-    Gate::new(rules, 1)
+        ..Rules::new(concurrency)
+    })
 }
 
 /// Returns the gate for TLS handshakes. The connection limit bounds its queue.
 pub(crate) fn handshake_gate() -> Gate {
-    let rules = Rules {
-        capacity: HANDSHAKES as u64,
-        can_stall: true,
-        large_cost: u64::MAX,
-        queue_size: u64::MAX,
-    };
-    Gate::new(rules, 1)
+    Gate::new(shared("TLS handshakes", HANDSHAKES))
+}
+
+/// Returns the gate for a prefix quota of `bytes`.
+pub(crate) fn quota_gate(bytes: u64) -> Gate {
+    Gate::new(Rules {
+        capacity: bytes.max(1),
+        queue_size: WAITING_QUOTA_BYTES,
+        size_min: 8 << 10,
+        ..Rules::new(0)
+    })
 }
 
 /// Returns the cost of replicating and applying an entry of `bytes`.

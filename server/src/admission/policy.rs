@@ -5,28 +5,59 @@
 //! way, so opening more of them gains nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::accounting::Source;
+use super::reclaim::Timeouts;
 
 /// A small request waits behind all admitted ones. While other connections send small requests, a
 /// large one therefore takes this multiple of its cost, so that fewer are admitted at a time.
 const CONTENDED_WEIGHT: u64 = 3;
 /// The number of large requests for which one small request has that effect.
 const CONTENDED_REQUESTS: u32 = 32;
+/// Otherwise it delays nobody, and takes this fraction of its cost, which keeps a long link busy.
+const UNCONTENDED_DIVISOR: u64 = 4;
 
 /// The size and the kind of a resource.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rules {
+pub(super) struct Rules {
     /// The total cost at which requests start to wait. The last admitted one can exceed it.
     pub(crate) capacity: u64,
-    /// Whether a client decides how long it holds the resource, as it does by not reading a
-    /// response. Turns alone cannot help the others then, so part of the resource is kept free.
-    pub(crate) can_stall: bool,
+    /// Whether each connection has a minimum and a maximum share. See [`FairQueue::has_room`].
+    pub(crate) has_shares: bool,
+    pub(crate) timeouts: Option<Timeouts>,
     /// The cost above which a request is large. See [`CONTENDED_WEIGHT`].
     pub(crate) large_cost: u64,
     /// The total size of the waiting requests at which those over their share are rejected. At
     /// twice this size, all are.
     pub(crate) queue_size: u64,
+    /// The least size of a waiting request, which bounds their number.
+    pub(crate) size_min: u64,
+}
+
+impl Rules {
+    /// Returns the rules of a plain semaphore with an unlimited queue.
+    pub(super) fn new(capacity: usize) -> Self {
+        Self {
+            capacity: capacity as u64,
+            has_shares: false,
+            timeouts: None,
+            large_cost: u64::MAX,
+            queue_size: u64::MAX,
+            size_min: 1,
+        }
+    }
+
+    /// Adds [`Timeouts`], given in seconds.
+    pub(super) fn reclaimed_after(self, resource: &'static str, stalled: u64, slow: u64) -> Self {
+        let [stalled, slow] = [stalled, slow].map(Duration::from_secs);
+        let timeouts = Some(Timeouts {
+            resource,
+            stalled,
+            slow,
+        });
+        Self { timeouts, ..self }
+    }
 }
 
 /// A request for part of a resource.
@@ -43,7 +74,7 @@ pub(crate) struct Claim {
 pub(super) struct FairQueue<T> {
     rules: Rules,
     used: u64,
-    /// The cost that each client and each connection holds. Empty unless `rules.can_stall`.
+    /// The cost that each client and each connection holds. Empty unless `rules.has_shares`.
     by_client: BTreeMap<u64, u64>,
     by_connection: BTreeMap<Source, u64>,
     /// The waiting requests by client, connection and ID.
@@ -95,12 +126,40 @@ impl<T> FairQueue<T> {
         self.used
     }
 
+    pub(super) fn is_full(&self) -> bool {
+        self.used >= self.rules.capacity
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.flows.is_empty()
+    }
+
+    /// Returns whether any request waits for a part of what `holder` has.
+    pub(super) fn is_delayed_by(&self, holder: Source) -> bool {
+        let client = self.waiting.flows.get(&holder.client);
+        client.is_some_and(|it| it.queue.flows.contains_key(&holder.connection))
+            || self.delays_others_than(holder)
+    }
+
+    /// Returns whether another connection waits although it is below its maximum share.
+    pub(super) fn delays_others_than(&self, holder: Source) -> bool {
+        let mut sources = self.waiting.keys().flat_map(|it| self.candidates(it));
+        sources.any(|source| source != holder)
+    }
+
+    /// Iterates over the waiting connections of `client` that are below their maximum share.
+    fn candidates(&self, client: u64) -> impl Iterator<Item = Source> {
+        let connections = self.waiting.flows[&client].queue.keys();
+        let sources = connections.map(move |connection| Source { client, connection });
+        sources.filter(|source| self.is_below_maximum(*source))
+    }
+
     /// Takes `cost` for `source` if it need not wait, and returns the amount to release.
     ///
     /// This overtakes no waiting request that could run, provided that the caller calls
     /// [`Self::admit_next`] until it returns `None` after every release.
     pub(super) fn try_admit(&mut self, source: Source, cost: u64) -> Option<u64> {
-        self.has_room(source).then(|| self.take(source, cost))
+        self.has_room(source, cost).then(|| self.take(source, cost))
     }
 
     /// Takes `cost` regardless of the capacity, for a resource that is already in use. Returns the
@@ -108,7 +167,7 @@ impl<T> FairQueue<T> {
     pub(super) fn take(&mut self, source: Source, cost: u64) -> u64 {
         let cost = self.weigh(source, cost);
         self.used += cost;
-        if self.rules.can_stall {
+        if self.rules.has_shares {
             *self.by_client.entry(source.client).or_default() += cost;
             *self.by_connection.entry(source).or_default() += cost;
         }
@@ -117,7 +176,7 @@ impl<T> FairQueue<T> {
 
     pub(super) fn release(&mut self, source: Source, cost: u64) {
         self.used -= cost;
-        if self.rules.can_stall {
+        if self.rules.has_shares {
             subtract(&mut self.by_client, source.client, cost);
             subtract(&mut self.by_connection, source, cost);
         }
@@ -154,19 +213,16 @@ impl<T> FairQueue<T> {
     /// Admits the waiting request whose turn it is, if there is room for one. The returned claim's
     /// cost is the amount to release.
     pub(super) fn admit_next(&mut self) -> Option<(Claim, T)> {
-        if !self.rules.can_stall && self.used >= self.rules.capacity {
+        if !self.rules.has_shares && self.is_full() {
             return None;
         }
-        let source = self.waiting.keys().find_map(|client| {
-            let connections = self.waiting.flows[&client].queue.keys();
-            let mut sources = connections.map(|connection| Source { client, connection });
-            sources.find(|source| self.has_room(*source))
+        let (source, id, cost) = self.waiting.keys().find_map(|client| {
+            let source = self.candidates(client).next()?;
+            let requests = &self.waiting.flows[&client].queue.flows[&source.connection].queue;
+            let (&id, &(Claim { cost, .. }, _)) = requests.first_key_value()?;
+            self.has_room(source, cost).then_some((source, id, cost))
         })?;
         let connections = &mut self.waiting.flows.get_mut(&source.client)?.queue;
-        let requests = &connections.flows[&source.connection].queue;
-        let (id, cost) = requests
-            .first_key_value()
-            .map(|(id, it)| (*id, it.0.cost))?;
         connections.advance(source.connection, cost);
         self.waiting.advance(source.client, cost);
         let (claim, notifier) = self.cancel(source, id)?;
@@ -174,25 +230,26 @@ impl<T> FairQueue<T> {
         Some((Claim { cost, ..claim }, notifier))
     }
 
-    /// A holder that can stall may take more only while it has less than remains free for others
-    /// (a dynamic threshold, Choudhury and Hahne, 1998). An idle client or connection always gets
-    /// one request, unless its client is busy and the resource is exhausted.
-    fn has_room(&self, source: Source) -> bool {
-        let free = self.rules.capacity.saturating_sub(self.used);
-        if !self.rules.can_stall {
-            return free > 0;
+    /// With shares, even a full resource admits one request for each client, and a quarter of an
+    /// equal share for each connection. Small requests thus neither wait for large ones nor end them.
+    fn has_room(&self, source: Source, cost: u64) -> bool {
+        if !self.is_full() {
+            return self.is_below_maximum(source);
         }
-        let (client, connection) = (&self.by_client, &self.by_connection);
-        match (client.get(&source.client), connection.get(&source)) {
-            (None, _) => true,
-            (Some(_), None) => free > 0,
-            (Some(client), Some(connection)) => client + connection < free,
-        }
+        let minimum = self.rules.capacity / 4 / (self.by_connection.len() as u64 + 1);
+        let held = self.by_connection.get(&source).unwrap_or(&0);
+        self.rules.has_shares
+            && (held + cost <= minimum || !self.by_client.contains_key(&source.client))
+    }
+
+    fn is_below_maximum(&self, source: Source) -> bool {
+        let held = self.by_connection.get(&source);
+        held.is_none_or(|it| *it < self.rules.capacity / 3)
     }
 
     /// Returns the amount that an admitted request holds.
     fn weigh(&mut self, source: Source, cost: u64) -> u64 {
-        if self.rules.can_stall {
+        if self.rules.has_shares {
             // One huge response must not block its client's other connections.
             return cost.clamp(1, self.rules.capacity.div_ceil(2));
         }
@@ -202,13 +259,12 @@ impl<T> FairQueue<T> {
             }
             return cost;
         }
-        let weight = if self.contended > 0 {
-            CONTENDED_WEIGHT
-        } else {
-            1
+        let weighed = match self.contended {
+            0 => cost / UNCONTENDED_DIVISOR,
+            _ => cost * CONTENDED_WEIGHT,
         };
         (self.last_large, self.contended) = (source, self.contended.saturating_sub(1));
-        cost * weight
+        weighed
     }
 
     fn is_over_share(&self, source: Source) -> bool {
@@ -296,12 +352,12 @@ mod tests {
 
     use super::*;
 
-    fn queue(capacity: u64, can_stall: bool, queue_size: u64) -> FairQueue<()> {
+    fn queue(capacity: usize, has_shares: bool, queue_size: u64) -> FairQueue<()> {
         FairQueue::new(Rules {
-            capacity,
-            can_stall,
+            has_shares,
             large_cost: 25,
             queue_size,
+            ..Rules::new(capacity)
         })
     }
 
@@ -348,12 +404,12 @@ mod tests {
             held.iter().for_each(|it| queue.release(source, *it));
             held.len()
         };
-        assert_eq!([admit(1, 50), admit(1, 1), admit(1, 50)], [6, 300, 6]);
+        assert_eq!([admit(1, 50), admit(1, 1), admit(1, 50)], [25, 300, 25]);
         assert_eq!(admit(2, 1), 300);
         for _ in 0..CONTENDED_REQUESTS / 2 {
             assert_eq!(admit(1, 50), 2);
         }
-        assert_eq!(admit(1, 50), 6);
+        assert_eq!(admit(1, 50), 25);
     }
 
     #[test]
@@ -379,10 +435,11 @@ mod tests {
     fn stalled_holders_leave_room_for_other_connections_and_clients() {
         let mut queue = queue(90, true, 0);
         assert_eq!(hold_all(&mut queue, 1, 1), 30);
-        assert_eq!(hold_all(&mut queue, 1, 2), 10);
-        assert_eq!(hold_all(&mut queue, 2, 3), 17);
-        let many: usize = (4..1_000).map(|it| hold_all(&mut queue, 1, it)).sum();
-        assert_eq!((many, queue.used()), (33, 90));
+        assert_eq!(hold_all(&mut queue, 1, 2), 30);
+        assert_eq!(hold_all(&mut queue, 2, 3), 30);
+        assert_eq!(hold_all(&mut queue, 1, 4), 4);
+        (5..1_000).for_each(|it| _ = hold_all(&mut queue, 1, it));
+        assert!(queue.used() < 120, "{}", queue.used());
         assert_eq!(hold_all(&mut queue, 3, 1_000), 1);
     }
 
@@ -403,10 +460,10 @@ mod tests {
 
         #[test]
         fn every_request_is_served_or_canceled_and_nothing_leaks(
-            can_stall: bool,
+            has_shares: bool,
             steps in prop::collection::vec((0..4_u8, 0..3_u64, 0..3_u64, 1..30_u64), 0..200),
         ) {
-            let mut queue = queue(40, can_stall, u64::MAX);
+            let mut queue = queue(40, has_shares, u64::MAX);
             let (mut held, mut ids, mut waiting) = (Vec::<Claim>::new(), Vec::new(), 0);
             for (action, client, connection, cost) in steps {
                 let claim = claim(client, connection, cost);
@@ -432,7 +489,7 @@ mod tests {
                     },
                 }
                 prop_assert_eq!(queue.waiting.size, waiting);
-                let overshoot = if can_stall { 3 * 20 } else { CONTENDED_WEIGHT * 30 };
+                let overshoot = if has_shares { 3 * 20 } else { CONTENDED_WEIGHT * 30 };
                 prop_assert!(queue.used() < 40 + overshoot);
             }
             while let Some(done) = held.pop() {

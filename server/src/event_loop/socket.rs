@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use super::{EventLoop, Teardown, TlsSession, scheduler};
 use crate::admission::accounting;
+use crate::admission::holder::{Holder, PeerWait};
 use crate::host;
 use crate::telemetry::metrics::{Counter, ThreadMetrics};
 
@@ -244,6 +245,8 @@ pub(crate) struct CoalescingStream {
     /// told immediately.
     teardown: Option<Teardown>,
     last_read: LastRead,
+    /// Set while an HTTP/1 response is blocked. HTTP/2 tracks each stream by itself.
+    blocked: Option<PeerWait>,
 }
 
 impl CoalescingStream {
@@ -272,6 +275,7 @@ impl CoalescingStream {
             is_grpc: false,
             is_tls,
             teardown: None,
+            blocked: None,
             last_read: LastRead(Arc::new(Mutex::new(Instant::now()))),
         }
     }
@@ -371,7 +375,11 @@ impl CoalescingStream {
 
     /// Appends `slices` to the write buffer. If the buffer is full, registers the waker and returns
     /// `Pending`.
-    fn append(&self, context: &Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn append(
+        &mut self,
+        context: &Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let mut outgoing = self.socket.lock();
         if let Some(kind) = outgoing.failed {
             if self.must_defer_close(context) {
@@ -388,10 +396,14 @@ impl CoalescingStream {
                 outgoing.scheduled,
                 "a non-empty buffer is always scheduled for writing"
             );
+            self.blocked = Holder::existing().map(Holder::wait_for_peer);
             return Poll::Pending;
         }
+        self.blocked = None;
         let mut appended = 0;
         for slice in slices {
+            // The buffer outlives a reclaimed connection, so it must not take a whole response.
+            let slice = &slice[..slice.len().min(WRITE_BUFFER_BYTES_MAX - appended)];
             outgoing.append(slice);
             appended += slice.len();
         }
@@ -456,7 +468,7 @@ impl AsyncWrite for CoalescingStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.append(context, &[io::IoSlice::new(bytes)])
+        self.get_mut().append(context, &[io::IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -464,7 +476,7 @@ impl AsyncWrite for CoalescingStream {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.append(context, slices)
+        self.get_mut().append(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -26,7 +26,7 @@ use tonic::body::Body;
 use tracing::debug;
 
 use super::{ClientIdentity, ConnectionSetup, Traffic, endpoints, http2};
-use crate::admission::accounting;
+use crate::admission::{accounting, holder};
 use crate::event_loop::{CoalescingStream, scheduler};
 use crate::http::gateway::websocket::UpgradeSlot;
 use crate::services::Services;
@@ -89,7 +89,10 @@ pub(super) async fn serve(
         served.await.map_err(|error| error.to_string())
     } else {
         let served = Box::pin(serve_http1(io, kind, identity, services, closing));
-        served.await.map_err(|error| error.to_string())
+        match holder::run(served).await {
+            Ok(served) => served.map_err(|error| error.to_string()),
+            Err(reclaimed) => Err(reclaimed.to_string()),
+        }
     };
     if let Err(error) = result {
         debug!(remote = %remote, error = %error, "client connection closed with an error");

@@ -5,8 +5,8 @@
 //! accept ─► read first byte ─► wait for admission ─► handshake ─► IO thread
 //! ```
 //!
-//! Handshakes have a timeout and a concurrency limit for each source address. After its handshake,
-//! a connection moves to the least loaded IO thread, with its TLS session and the client's identity.
+//! Handshakes have a timeout and a concurrency limit. After its handshake, a connection moves
+//! to the least loaded IO thread, with its TLS session and the client's identity.
 
 use std::io;
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use tracing::{debug, warn};
 
 use super::{ClientIdentity, ConnectionSetup, IoThreadSender, Traffic, dispatch};
+use crate::admission::holder::{self, Holder};
 use crate::admission::{self, accounting};
 pub use crate::compat::io_handshakes::*;
 use crate::event_loop::TlsSession;
@@ -109,7 +110,9 @@ async fn run(mut pending: mpsc::Receiver<PendingConnection>, threads: Vec<IoThre
         let (threads, gate) = (Arc::clone(&threads), gate.clone());
         host::spawn(async move {
             let remote = pending.remote;
-            if let Err(error) = establish(pending, &threads, &gate).await {
+            let established = holder::run(Box::pin(establish(pending, &threads, &gate))).await;
+            // The gate logs the handshakes that it ends.
+            if let Ok(Err(error)) = established {
                 log_rejected(remote, &error);
             }
         });
@@ -154,8 +157,9 @@ async fn establish(
     let (reader, writer) = tokio::io::split(stream);
     let prefixed = tokio::io::join(io::Cursor::new(first).chain(reader), writer);
     let address = remote.address().map(|address| address.ip());
+    let wait = Holder::current().wait_for_peer();
     let accepted = tls_config.tls.accept(prefixed, address).await?;
-    drop(handshake);
+    drop((handshake, wait));
     let (prefixed, connection) = accepted.stream.into_inner();
     let (reader, writer) = prefixed.into_inner();
     let stream = reader.into_inner().1.unsplit(writer);

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
 use futures_util::FutureExt as _;
 use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream};
@@ -22,7 +21,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep_until, timeout};
 use tonic::body::Body;
 
-use super::exchange::{self, RequestBody};
+use super::exchange::{self, RequestBody, Unsent};
 use super::streams::Streams;
 use super::{ClientIdentity, Traffic, endpoints};
 use crate::admission::accounting;
@@ -131,7 +130,7 @@ struct Router {
 impl Router {
     /// Returns the future that serves `request`: a gRPC service for gRPC, and an HTTP endpoint
     /// otherwise.
-    fn route(&self, request: Request<RecvStream>, respond: SendResponse<Bytes>) -> Preemptible {
+    fn route(&self, request: Request<RecvStream>, respond: SendResponse<Unsent>) -> Preemptible {
         // Box the request so that moving it is cheap. It is moved several times.
         let mut request = Box::new(request.map(RequestBody::new));
         accounting::count_request(request.headers());
@@ -181,7 +180,7 @@ impl Router {
 
     fn run<F: Future<Output = Reply> + Send + 'static>(
         &self,
-        respond: SendResponse<Bytes>,
+        respond: SendResponse<Unsent>,
         deadline: Deadline,
         handler: impl FnOnce() -> F + Send + 'static,
     ) -> Preemptible {

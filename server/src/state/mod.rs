@@ -8,15 +8,16 @@
 mod headers;
 mod limits;
 pub(crate) mod prefix_quotas;
-pub(crate) mod transfers;
 #[cfg(madsim)]
 mod usage;
 mod watch_counts;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use quorate_core::mvcc::View;
 use quorate_core::node::Status;
 use quorate_core::repair::FileDamage;
@@ -29,7 +30,6 @@ pub(crate) use self::headers::{is_v38_client, with_client_version};
 pub use self::limits::Limits;
 pub(crate) use self::limits::io_thread_count;
 use self::prefix_quotas::PrefixQuotas;
-use self::transfers::{SnapshotStream, Transfers};
 pub use self::watch_counts::WatchCounts;
 pub(crate) use self::watch_counts::WatchGauges;
 use crate::admission::Gates;
@@ -77,7 +77,8 @@ pub struct ServerState {
     pub(crate) prefix_load: PrefixLoad,
     /// Allows one scan of the prefixes' sizes at a time, which bounds the memory of such scans.
     pub(crate) space_scan_permit: Semaphore,
-    pub(crate) snapshot_transfers: Transfers<SnapshotStream>,
+    /// The keys on which the predicted branches of the transactions in flight depend.
+    pub(crate) claimed_keys: Mutex<BTreeSet<Bytes>>,
     /// Whether a peer has reported that this member was removed from the cluster. The report can
     /// arrive before the removal appears in the local Raft log.
     pub(crate) is_removed: watch::Sender<bool>,
@@ -148,7 +149,7 @@ impl ServerState {
             database,
             backup_permit: Arc::new(Semaphore::new(1)),
             cold_reads: Arc::new(Semaphore::new(COLD_READS_MAX)),
-            snapshot_transfers: Transfers::default(),
+            claimed_keys: Mutex::default(),
             is_removed: watch::Sender::new(false),
             damage_reports: Arc::default(),
             space_wakeups: Arc::default(),

@@ -19,6 +19,7 @@ impl ServerState {
             workers,
             responses,
             events,
+            snapshots: slots,
         } = &self.gates;
         let watches = self.watch_counts();
         let cold_reads = COLD_READS_MAX - self.cold_reads.available_permits();
@@ -31,7 +32,7 @@ impl ServerState {
             ("bytes of watch memory", events.used()),
             ("cold read permits", cold_reads as u64),
             ("snapshot permits", snapshots as u64),
-            ("snapshot slots", self.snapshot_transfers.used()),
+            ("snapshot slots", slots.used()),
             ("pending proposals", self.status().proposals_pending as u64),
             ("watch streams", watches.streams),
             ("watches", watches.watchers),

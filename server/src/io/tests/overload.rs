@@ -13,13 +13,16 @@ use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request::RequestRange;
 use quorate_testkit::{requests, wait_until};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tonic::Code;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::transport::Channel;
 use tower::ServiceExt as _;
 
 use super::{EchoServer, put};
-use crate::admission::accounting::Source;
+use crate::admission::accounting::{Source, source_at};
+use crate::admission::{Gate, Gates, Permit};
 use crate::event_loop::tests::state_with_store;
 use crate::state::{Limits, ServerState};
 
@@ -116,14 +119,10 @@ async fn stalled_watchers_wait_for_memory_and_other_connections_do_not() {
     let read = |response: http::Response<Body>| async move {
         let (mut body, mut bytes) = (response.into_body(), 0);
         while bytes < 4_000_000 {
-            bytes += body
-                .frame()
-                .await
-                .unwrap()
-                .unwrap()
-                .data_ref()
-                .unwrap()
-                .len();
+            match body.frame().await.unwrap() {
+                Ok(frame) => bytes += frame.data_ref().unwrap().len(),
+                Err(reclaimed) => return assert_eq!(reclaimed.code(), Code::Unavailable),
+            }
         }
     };
     join_all(stalled.into_iter().map(read)).await;
@@ -167,8 +166,7 @@ async fn small_events_flow_on_a_connection_that_has_no_memory_left() {
 async fn a_write_waits_for_the_memory_of_its_response_before_it_is_proposed() {
     let (server, state) = start(1, 100_000, Limits::default());
     let address = quorate_net::rt::Remote::Network(server.address);
-    let source = crate::admission::accounting::source_at(address);
-    let unread = [(); 2].map(|()| state.gates.responses.charge(source, 1 << 30));
+    let unread = [(); 200].map(|()| state.gates.responses.charge(source_at(address), 1 << 20));
     let mut client = KvClient::new(connect(&server));
     let returning = pb::PutRequest {
         prev_kv: true,
@@ -239,10 +237,59 @@ async fn unread_transactions_wait_for_memory_and_other_connections_do_not() {
     let mut compressed = quiet.send_compressed(Gzip).accept_compressed(Gzip);
     let response = compressed.txn(txn).await.unwrap().into_inner();
     assert_eq!(response.responses, expected.responses[..1]);
-    assert!(
-        !stalled.is_finished(),
-        "some transactions have no response yet"
-    );
-    stalled.abort();
+    // The later transactions get their memory from the earlier ones.
+    let first = stalled.await.unwrap().swap_remove(0);
+    assert_eq!(first.collect().await.unwrap_err().code(), Code::Unavailable);
     wait_until("the release", async || state.gates.responses.is_idle()).await;
+}
+
+/// Leaves one byte of `gate`, in many holdings of the tests' own address that never stall.
+fn fill(gate: &Gate, server: &EchoServer) -> Vec<Permit> {
+    let address = quorate_net::rt::Remote::Network(server.address);
+    let charge = |number| gate.charge(source_at(address), (1 << 17) - u64::from(number == 0));
+    (0..1024).map(charge).collect()
+}
+
+#[tokio::test]
+async fn a_stalled_call_yields_its_memory_and_its_connection_stays_open() {
+    let (server, state) = start(1, 3_000_000, Limits::default());
+    let Gates {
+        responses, events, ..
+    } = &state.gates;
+    let _others = [responses, events].map(|gate| fill(gate, &server));
+    let paused = connect(&server);
+    let range = call(paused.clone(), "KV/Range", list()).await;
+    let watch = call(paused.clone(), "Watch/Watch", requests::watch("k0", "", 1)).await;
+    wait_until("the event", async || events.used() > 128 << 20).await;
+
+    let mut healthy = requests::open_watch(connect(&server), "k0", 1).await;
+    while healthy.message().await.unwrap().unwrap().events.is_empty() {}
+    KvClient::new(connect(&server)).range(list()).await.unwrap();
+    for stalled in [range, watch] {
+        assert_eq!(
+            stalled.collect().await.unwrap_err().code(),
+            Code::Unavailable
+        );
+    }
+    KvClient::new(paused).range(list()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_stalled_json_reader_yields_its_memory() {
+    let (server, state) = start(100, 1_000_000, Limits::default());
+    let _others = fill(&state.gates.responses, &server);
+    let mut paused = tokio::net::TcpStream::connect(server.address)
+        .await
+        .unwrap();
+    let body = r#"{"key":"aw==","range_end":"bA==","serializable":true}"#;
+    let head = "POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length";
+    let request = format!("{head}: {}\r\n\r\n{body}", body.len());
+    paused.write_all(request.as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    paused.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+
+    let one = pb::RangeRequest { limit: 1, ..list() };
+    KvClient::new(connect(&server)).range(one).await.unwrap();
+    assert!(paused.read_to_end(&mut Vec::new()).await.unwrap() < 100_000_000);
 }

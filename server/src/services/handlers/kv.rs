@@ -81,13 +81,13 @@ impl kv_server::Kv for Api {
         let chunks = range_stream::chunks(state, range, permit, span);
         if is_compressed {
             let response = Response::new(range_stream::materialize(chunks));
-            return Ok(large::charged(response, memory));
+            return Ok(large::charged_read(response, memory));
         }
-        let messages =
-            chunks.map(|chunk| incremental::MessageEncoder::new(chunk?, ResponseKind::RangeStream));
+        let (view, kind) = (state.view.clone(), ResponseKind::RangeStream);
+        let messages = chunks.map(move |it| incremental::MessageEncoder::new(&view, it?, kind));
         let placeholder: Self::RangeStreamStream = Box::pin(stream::empty());
         let response = incremental::respond(&self.event_loop, placeholder, messages);
-        Ok(large::charged(response, memory))
+        Ok(large::charged_read(response, memory))
     }
 
     async fn put(
@@ -148,12 +148,13 @@ pub(crate) async fn range(
             large::respond(response, rows)
         }
         RangeResult::Lazy(response) => {
-            let message = incremental::MessageEncoder::new(response, ResponseKind::Range)?;
+            let view = &caller.state().view;
+            let message = incremental::MessageEncoder::new(view, response, ResponseKind::Range)?;
             let messages = stream::once(ready(Ok(message)));
             incremental::respond(caller.event_loop(), pb::RangeResponse::default(), messages)
         }
     };
-    Ok(large::charged(response, memory))
+    Ok(large::charged_read(response, memory))
 }
 
 /// Handles `Put`.
@@ -168,7 +169,7 @@ pub(crate) async fn put(
         .write(&put.key, &[], put.value.len());
     quota::check(&caller, request::put_cost_bytes(&put)).await?;
     request::check_put(&put).or_status()?;
-    quota::check_prefix(caller.state().prefix_quotas.rejects_key(&put.key))?;
+    let _quota = quota::reserve(caller.state(), |it| it.add_put(&put)).await?;
     value_check::check(&caller, ValueReads::of_put(&put)).await?;
     let response: pb::PutResponse = propose(&caller, |internal| internal.put = Some(put)).await?;
     Ok(match response.prev_kv {
@@ -200,11 +201,11 @@ pub(crate) async fn txn(
         let rows = count_rows(&result.head);
         large::respond(result.head, rows)
     } else {
-        let parts = incremental::MessageEncoder::for_txn(result)?;
+        let parts = incremental::MessageEncoder::for_txn(&caller.state().view, result)?;
         let parts = stream::iter(parts).map(Ok);
         incremental::respond(caller.event_loop(), pb::TxnResponse::default(), parts)
     };
-    Ok(large::charged(response, memory))
+    Ok(large::charged_read(response, memory))
 }
 
 /// Returns the response to an applied write, which has `rows` key-value pairs and logs `count`
@@ -327,11 +328,11 @@ async fn check_txn(caller: &Caller, txn: &pb::TxnRequest) -> Result<(), Status> 
     caller.state().prefix_load.txn_writes(txn);
     quota::check(caller, request::txn_cost_bytes(txn)).await?;
     let state = caller.state();
-    request::check_txn(txn, state.limits.txn_operations_max).or_status()?;
-    quota::check_prefix(state.prefix_quotas.rejects_txn(txn))
+    request::check_txn(txn, state.limits.txn_operations_max).or_status()
 }
 
 async fn write_txn(caller: &Caller, txn: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
+    let _quota = quota::reserve(caller.state(), |it| it.add_txn(&txn)).await?;
     value_check::check(caller, ValueReads::of_txn(&txn)).await?;
     let response = propose(caller, |internal| internal.txn = Some(txn)).await?;
     caller.state().prefix_load.txn_reads(&response);

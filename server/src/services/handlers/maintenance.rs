@@ -120,8 +120,7 @@ impl maintenance_server::Maintenance for Api {
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         self.authorize(&request, Rpc::Snapshot).await?;
-        let chunks = snapshot::stream_snapshot(&self.event_loop).await?;
-        Ok(Response::new(chunks))
+        snapshot::stream_snapshot(&self.event_loop).await
     }
 
     async fn downgrade(

@@ -27,9 +27,8 @@ use super::snapshot_writer::{
 use crate::event_loop::EventLoop;
 use crate::host;
 use crate::services::pipeline::leader_watch::ResponseStream;
-use crate::services::pipeline::{OrStatus as _, mismatch, status};
+use crate::services::pipeline::{OrStatus as _, large, mismatch, status};
 use crate::state::is_v38_client;
-use crate::state::transfers::{Slot, SnapshotStream, Transfer};
 use crate::telemetry::metrics::Metrics;
 use crate::vitals::Spool;
 
@@ -81,9 +80,10 @@ pub(super) async fn checkpoint_now(event_loop: &EventLoop) -> Result<(), Status>
 /// digest.
 pub(super) async fn stream_snapshot(
     event_loop: &EventLoop,
-) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
+) -> Result<tonic::Response<ResponseStream<pb::SnapshotResponse>>, Status> {
     let start = Instant::now();
-    let slot = event_loop.state().snapshot_transfers.admit().await;
+    let slots = &event_loop.state().gates.snapshots;
+    let slot = slots.acquire(1).await.or_status()?;
     let snapshot = start_snapshot(event_loop).await?;
     let state = event_loop.state();
     let header = is_v38_client().then(|| state.header(snapshot.revision.0));
@@ -102,24 +102,8 @@ pub(super) async fn stream_snapshot(
         let message = blob_stream.next().await?;
         Ok(message.map(|message| (message, blob_stream)))
     });
-    *slot.lock().await = Transfer::new(Some(messages.boxed()));
-    Ok(Box::pin(stream::try_unfold(slot, |slot| async move {
-        let message = next_message(&slot).await?;
-        Ok(message.map(|message| (message, slot)))
-    })))
-}
-
-async fn next_message(slot: &Slot<SnapshotStream>) -> Result<Option<pb::SnapshotResponse>, Status> {
-    let mut transfer = slot.lock().await;
-    let Some(messages) = &mut transfer.state else {
-        return Err(Status::unavailable(
-            "quorate: the snapshot was canceled because the client stopped reading it while \
-             another client was waiting; retry the request",
-        ));
-    };
-    let message = messages.next().await.transpose();
-    transfer.record_progress();
-    message
+    let response = tonic::Response::new(messages.boxed());
+    Ok(large::charged_read(response, Some(slot)))
 }
 
 /// Waits until no other snapshot is being generated, then starts a snapshot of the applied state on

@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use quorate_core::internal::{ReplyBudget, WatchReply};
 use tonic::Status;
 
+use crate::admission::holder::Holder;
 use crate::admission::{Charge, Gate, UNCHARGED_BYTES_MAX};
 use crate::services::pipeline::budget::{Reservation, is_uncharged};
 
@@ -80,6 +81,7 @@ impl WatchMemory {
         if is_uncharged(bytes) {
             return true;
         }
+        Holder::current().set_repeatable();
         let mut reservation = reserved.unwrap_or_else(|| Reservation::new(&self.gate));
         match reservation.cover(bytes) {
             Some(()) => self.charge = reservation.take_permit().map(Charge::new),

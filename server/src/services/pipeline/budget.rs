@@ -12,6 +12,7 @@ use tonic::Status;
 
 use super::OrStatus as _;
 use crate::admission::accounting::{self, Source, charge_to_current_client};
+use crate::admission::holder::Scope;
 use crate::admission::{Gate, Permit, UNCHARGED_BYTES_MAX};
 use crate::state::ServerState;
 
@@ -70,16 +71,18 @@ pub(crate) enum Lane {
 pub(crate) struct Reservation {
     gate: Gate,
     source: Source,
+    scope: Scope,
     bytes: u64,
     permit: Option<Permit>,
 }
 
 impl Reservation {
-    /// Creates an empty reservation for the connection that is being polled.
+    /// Creates an empty reservation for the call that is being polled.
     pub(crate) fn new(gate: &Gate) -> Self {
         Self {
             gate: gate.clone(),
             source: accounting::current_source(),
+            scope: Scope::current(),
             bytes: 0,
             permit: None,
         }
@@ -92,9 +95,11 @@ impl Reservation {
             self.permit = None;
         } else if self.permit.is_some() {
             // The response has waited for about this much.
-            self.permit = Some(self.gate.charge(self.source, self.bytes));
+            let charge = || self.gate.charge(self.source, self.bytes);
+            self.permit = Some(self.scope.enter(charge));
         } else {
-            self.permit = Some(self.gate.try_acquire(self.source, self.bytes)?);
+            let acquire = || self.gate.try_acquire(self.source, self.bytes);
+            self.permit = Some(self.scope.enter(acquire)?);
         }
         Some(())
     }

@@ -20,7 +20,7 @@ use http::Response;
 use http_body::Frame;
 use prost::Message as _;
 use quorate_core::internal::{CoreError, ListedTxn};
-use quorate_core::mvcc::{Listing, StreamedListing};
+use quorate_core::mvcc::{Listing, StreamedListing, View};
 use quorate_net::rt::tunable;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
@@ -78,8 +78,12 @@ type Chunk = Result<Option<Bytes>, Status>;
 
 impl MessageEncoder {
     /// Prepares to encode `response`. Fails if it exceeds gRPC's 4 GiB message limit.
-    pub(crate) fn new(response: LazyRangeResponse, kind: ResponseKind) -> Result<Self, Status> {
-        let (mut encoder, mut len) = Self::unframed(response);
+    pub(crate) fn new(
+        view: &View,
+        response: LazyRangeResponse,
+        kind: ResponseKind,
+    ) -> Result<Self, Status> {
+        let (mut encoder, mut len) = Self::unframed(view, response);
         if kind == ResponseKind::RangeStream {
             len = encoder.nest(TAG_RANGE_RESPONSE, len);
         }
@@ -88,7 +92,7 @@ impl MessageEncoder {
     }
 
     /// Returns the encoders whose outputs together form the response of `txn`.
-    pub(crate) fn for_txn(txn: ListedTxn) -> Result<Vec<Self>, Status> {
+    pub(crate) fn for_txn(view: &View, txn: ListedTxn) -> Result<Vec<Self>, Status> {
         let mut encoders = vec![Self {
             head: txn.head.encode_to_vec(),
             rows: StreamedListing::new(Listing::default()),
@@ -97,7 +101,7 @@ impl MessageEncoder {
         let mut total = encoders[0].head.len();
         for rows in txn.ranges {
             let header = Some(rows.header());
-            let (mut encoder, len) = Self::unframed(LazyRangeResponse { header, rows });
+            let (mut encoder, len) = Self::unframed(view, LazyRangeResponse { header, rows });
             let len = encoder.nest(TAG_RANGE_RESPONSE, len);
             total += encoder.nest(TAG_TXN_RESPONSES, len);
             encoders.push(encoder);
@@ -107,7 +111,10 @@ impl MessageEncoder {
     }
 
     /// Returns the encoder of a bare `RangeResponse`, and the length of its output.
-    fn unframed(LazyRangeResponse { header, rows }: LazyRangeResponse) -> (Self, usize) {
+    fn unframed(
+        view: &View,
+        LazyRangeResponse { header, rows }: LazyRangeResponse,
+    ) -> (Self, usize) {
         let header_fields = pb::RangeResponse {
             header,
             ..Default::default()
@@ -122,7 +129,9 @@ impl MessageEncoder {
             trailing_fields.encode_to_vec(),
         );
         let len = head.len() + rows.encoded_len() + tail.len();
-        let rows = StreamedListing::new(rows);
+        let mut rows = StreamedListing::new(rows);
+        // Even a small range can wait behind another, and must not keep replaced files allocated.
+        rows.track(view);
         (Self { head, rows, tail }, len)
     }
 
@@ -239,10 +248,6 @@ impl IncrementalBody {
             return Poll::Pending;
         }
         let chunk = message.next_chunk(false)?;
-        // Keep a stalled client from holding on to the files of the unsent values.
-        if message.rows.with_rows(|rows| rows.is_empty()) == Ok(false) {
-            message.rows.track(&self.event_loop.state().view);
-        }
         let is_cold = chunk.as_ref().is_some_and(Bytes::is_empty);
         let Some(mut message) = self.current.take_if(|_| is_cold) else {
             return Poll::Ready(Ok(chunk));
@@ -321,7 +326,8 @@ mod tests {
             let rows = store.view().list_range(&all).unwrap();
             let header = Some(rows.header());
             let mut message =
-                MessageEncoder::new(LazyRangeResponse { header, rows }, kind).unwrap();
+                MessageEncoder::new(&store.view(), LazyRangeResponse { header, rows }, kind)
+                    .unwrap();
             let chunks: Vec<_> =
                 std::iter::from_fn(|| message.next_chunk(false).unwrap()).collect();
             let longest = chunks.iter().map(Bytes::len).max();

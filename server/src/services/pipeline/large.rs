@@ -18,6 +18,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::admission::accounting::charge_to_current_client;
+use crate::admission::holder::Holder;
 use crate::admission::{Charge, Gate, Permit};
 
 /// The maximum size of an uncompressed response that is encoded on the IO thread.
@@ -65,6 +66,17 @@ pub(crate) fn charged<M>(
         response.extensions_mut().insert(Charge::new(permit));
     }
     response
+}
+
+/// Like [`charged`], for a call that has changed nothing. If it is reclaimed, its client retries.
+pub(crate) fn charged_read<M>(
+    response: tonic::Response<M>,
+    permit: Option<Permit>,
+) -> tonic::Response<M> {
+    if permit.is_some() {
+        Holder::current().set_repeatable();
+    }
+    charged(response, permit)
 }
 
 /// Removes the [`SizeMarker`] of `response`, and returns whether the response must be encoded

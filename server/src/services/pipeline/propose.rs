@@ -17,6 +17,7 @@ use super::{OrStatus as _, budget, mismatch, status};
 use crate::admission::accounting::current_source;
 use crate::admission::{Gate, proposal_cost};
 use crate::event_loop::EventLoop;
+use crate::host::lock;
 use crate::state::ServerState;
 
 /// A gRPC response that is built from the result of an applied proposal.
@@ -115,7 +116,7 @@ async fn submit(
 ) -> Result<Response, CoreError> {
     let (event_loop, state) = (caller.event_loop(), caller.state());
     let identity = caller.identity().await?;
-    let (entry, footprint) = encode(state, ticket, identity.unwrap_or_default(), fill)?;
+    let (entry, footprint, _claims) = encode(state, ticket, identity.unwrap_or_default(), fill)?;
     let demand = Demand {
         gate: &state.gates.proposals,
         cost: proposal_cost(entry.len(), footprint),
@@ -127,6 +128,28 @@ async fn submit(
         state.metrics.proposals_failed.increment();
     }
     applied
+}
+
+/// The keys that a transaction in flight compares and changes. See [`Footprint::expected`].
+struct Claims<'a>(&'a ServerState, Vec<Bytes>);
+
+impl Claims<'_> {
+    fn claim(&mut self, key: &[u8]) -> bool {
+        // A slice would keep the whole request in memory.
+        let key = Bytes::copy_from_slice(key);
+        if lock(&self.0.claimed_keys).insert(key.clone()) {
+            self.1.push(key.clone());
+        }
+        self.1.contains(&key)
+    }
+}
+
+impl Drop for Claims<'_> {
+    fn drop(&mut self) {
+        for key in &self.1 {
+            lock(&self.0.claimed_keys).remove(key);
+        }
+    }
 }
 
 /// The resources that a request needs before the node receives it.
@@ -180,7 +203,7 @@ pub(crate) fn propose_detached(
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
 ) {
     let ticket = event_loop.take_ticket();
-    if let Ok((entry, _)) = encode(event_loop.state(), ticket, identity, fill) {
+    if let Ok((entry, ..)) = encode(event_loop.state(), ticket, identity, fill) {
         event_loop
             .request_with_ticket(ticket, Request::Propose(entry), None)
             .detach();
@@ -195,7 +218,7 @@ fn encode(
     ticket: Ticket,
     identity: Identity,
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
-) -> Result<(Bytes, Footprint), RequestError> {
+) -> Result<(Bytes, Footprint, Claims<'_>), RequestError> {
     let mut internal = pb::InternalRaftRequest {
         header: Some(pb::RequestHeader {
             id: ticket.0,
@@ -205,7 +228,11 @@ fn encode(
         ..pb::InternalRaftRequest::default()
     };
     fill(&mut internal);
-    let footprint = Footprint::of_write(&internal, &state.view);
+    let mut footprint = Footprint::of_write(&internal, &state.view);
+    let mut claims = Claims(state, Vec::new());
+    if let Some(txn) = &internal.txn {
+        footprint = footprint.expected(txn, &state.view, |key| claims.claim(key));
+    }
     let is_put = internal.put.is_some();
     let entry = Bytes::from(match is_put {
         true => internal.encode_to_vec(),
@@ -220,7 +247,7 @@ fn encode(
     if !is_put {
         entry::check(&entry)?;
     }
-    Ok((entry, footprint))
+    Ok((entry, footprint, claims))
 }
 
 /// Waits until the local store reflects everything that was committed before this call (ReadIndex).

@@ -11,6 +11,7 @@ use quorate_core::request::fits_quota;
 use quorate_etcd_cli::table::size;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use tokio::time::timeout;
 use tonic::Status;
 use tracing::warn;
 
@@ -18,6 +19,8 @@ use super::caller::Caller;
 use super::propose::propose;
 use super::status;
 use crate::event_loop::EventLoop;
+use crate::state::ServerState;
+use crate::state::prefix_quotas::{Growth, Reserved};
 
 /// Rejects a request if adding its `cost_bytes` would exceed the storage quota. If the member is
 /// near its memory limit, also rejects any request with a nonzero cost.
@@ -37,12 +40,19 @@ pub(crate) async fn check(caller: &Caller, cost_bytes: u64) -> Result<(), Status
     Ok(())
 }
 
-/// Fails if `is_rejected` by the quota of a key prefix. This raises no alarm.
-pub(crate) fn check_prefix(is_rejected: bool) -> Result<(), Status> {
-    match is_rejected {
-        true => Err(status(&RequestError::NoSpace)),
-        false => Ok(()),
-    }
+/// Reserves space under the prefix quotas for the puts that `list` adds. This raises no alarm.
+pub(crate) async fn reserve(
+    state: &ServerState,
+    list: impl FnOnce(&mut Growth<'_>),
+) -> Result<Option<Reserved<'_>>, Status> {
+    let Some(growth) = state.prefix_quotas.growth(&state.view, list) else {
+        return Ok(None);
+    };
+    let reserving = growth.reserve(state.status().members.len());
+    // Boxed so that the timer does not enlarge the future of every write.
+    let reserved = Box::pin(timeout(state.limits.request_timeout, reserving)).await;
+    let reserved = reserved.unwrap_or(Err(RequestError::Timeout));
+    reserved.map(Some).map_err(|error| status(&error))
 }
 
 /// Raises this member's NOSPACE alarm, and waits until that is applied.

@@ -58,6 +58,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     (
         "These only delay or reject a request before it reaches the node, in the server's own code.",
         &[
+            "Footprint::expected",
             "Footprint::of_txn",
             "Footprint::of_write",
             "PrefixSet::matching",
