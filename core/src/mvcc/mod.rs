@@ -80,8 +80,8 @@ pub(crate) use streaming::Relocator;
 pub use streaming::{Canceled, StreamedListing};
 pub use usage::ValueUsage;
 pub(crate) use usage::{SizeClass, Tier};
-pub(crate) use view::StoredRow;
 pub use view::{Pin, View};
+pub(crate) use view::{Reach, StoredRow};
 
 /// One version of one key, as stored in the `key` bucket of a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,6 +9,9 @@ use std::collections::VecDeque;
 use super::PULL_ROWS_MAX;
 use super::batch::Batch;
 use super::events;
+use super::ranges::KeyRange;
+use super::watcher::Source;
+use crate::error::core_error::CoreError;
 use crate::museum::failpoint;
 use crate::mvcc::{StoredRow, View};
 use crate::sizes::Size;
@@ -26,6 +29,16 @@ const CHUNK_ROWS_MAX: Size = Size::new("backlog chunk rows", 256);
 /// The number of spans at which a watcher leaves the shared scan. One step of the scan fills this
 /// many only for a watcher whose events are dense enough to read them by itself.
 const SPANS_MAX: Size = Size::new("backlog spans", if SMALL_SIZES { 4 } else { 2048 });
+/// A revision is large if one watcher has more events in it, or more bytes of events. Reading this
+/// much takes about a millisecond.
+const REVISION_EVENTS_MAX: Size = Size::new(
+    "backlog revision events",
+    if SMALL_SIZES { 6 } else { 2048 },
+);
+const REVISION_BYTES_MAX: Size = Size::new(
+    "backlog revision bytes",
+    if SMALL_SIZES { 300 } else { 2 << 20 },
+);
 
 /// The part of the history that a watcher has yet to send.
 #[derive(Debug)]
@@ -38,6 +51,8 @@ pub(super) struct Backlog {
     /// The number of rows that the watcher may still read by itself.
     credit: usize,
     pub(super) membership: Membership,
+    /// The reason why the driver could not read the next revision, which is large.
+    pub(super) error: Option<CoreError>,
 }
 
 /// The relation of a watcher to the shared scan.
@@ -55,10 +70,16 @@ pub(super) enum Membership {
 
 /// Consecutive rows of revision `main`, with the sub-revisions `start..end`.
 #[derive(Clone, Copy, Debug)]
-struct Span {
-    main: i64,
-    start: i64,
-    end: i64,
+pub(super) struct Span {
+    pub(super) main: i64,
+    pub(super) start: i64,
+    pub(super) end: i64,
+}
+
+impl Span {
+    fn len(&self) -> usize {
+        (self.end - self.start) as usize
+    }
 }
 
 impl Backlog {
@@ -69,6 +90,7 @@ impl Backlog {
             scanned: next,
             credit: CREDIT_INITIAL + events * CREDIT_PER_EVENT.get(),
             membership: Membership::Detached,
+            error: None,
         })
     }
 
@@ -143,6 +165,13 @@ impl Backlog {
         }
     }
 
+    /// Moves past revision `main`, which must be the next one.
+    pub(super) fn skip(&mut self, main: i64) {
+        assert_eq!(self.next(), main, "only the next revision is skipped");
+        self.spans.retain(|span| span.main > main);
+        self.scanned = self.scanned.max(main + 1);
+    }
+
     /// Moves the next events, up to revision `last`, to `batch`. Returns the number of rows read.
     /// `rows_max` is a soft limit on the rows to search. The caller must then check for compaction.
     pub(super) fn read(
@@ -151,17 +180,17 @@ impl Backlog {
         last: i64,
         rows_max: usize,
         batch: &mut Batch,
-        source: &Source<'_>,
+        reader: &Reader<'_>,
     ) -> usize {
         let rows = if self.spans.is_empty() {
             let first = self.scanned;
-            let rows = self.search(view, last, rows_max, batch, source);
+            let rows = self.search(view, last, rows_max, batch, reader);
             assert!(first <= self.scanned, "a cursor never moves backward");
             failpoint!(RevisionDeliveredTwice if self.scanned > first + 1 && self.scanned <= last
-                => self.scanned -= 1);
+                && batch.large.is_none() => self.scanned -= 1);
             rows
         } else {
-            self.read_spans(view, last.min(self.scanned - 1), batch, source)
+            self.read_spans(view, last.min(self.scanned - 1), batch, reader)
         };
         self.credit = self.credit.min(PULL_ROWS_MAX.get());
         rows
@@ -172,27 +201,34 @@ impl Backlog {
         view: &View,
         last: i64,
         batch: &mut Batch,
-        source: &Source<'_>,
+        reader: &Reader<'_>,
     ) -> usize {
-        let mut rows_read = 0;
-        while let Some(&Span { main, start, end }) = self.spans.front()
+        let (mut rows_read, mut rows) = (0, Vec::new());
+        while let Some(&Span { main, start, .. }) = self.spans.front()
             && main <= last
             && batch.accepts(main)
         {
-            let first = || events::read(view, (main, start), 1).pop();
-            let may_end = source.may_be_cold && main != batch.last_revision;
-            if may_end && first().is_some_and(|row| source.awaits_disk(view, &row, batch)) {
+            let count = self.spans.partition_point(|span| span.main == main);
+            let spans = self.spans.range(..count);
+            if spans.clone().map(Span::len).sum::<usize>() > REVISION_EVENTS_MAX.get() {
+                let end = self.spans[count - 1].end;
+                batch.large = Some(Span { main, start, end });
                 break;
             }
-            self.spans.pop_front();
-            for sub in (start..end).step_by(PULL_ROWS_MAX.get()) {
-                let count = usize::try_from(end - sub).unwrap_or(usize::MAX);
-                let mut rows = events::read(view, (main, sub), count.min(PULL_ROWS_MAX.get()));
-                rows_read += rows.len();
-                // The read returns later rows instead if compaction has removed the span.
-                rows.retain(|row| row.main == main);
-                source.decode(view, &mut rows, batch);
+            for span in spans {
+                let read = events::read(view, (main, span.start), span.len());
+                rows_read += read.len();
+                // The read returns later rows instead of those that compaction has removed.
+                rows.extend(
+                    read.into_iter()
+                        .filter(|it| (it.main, it.sub) < (main, span.end)),
+                );
             }
+            let awaits_disk = |row| reader.awaits_disk(view, row, batch);
+            if rows.first().is_some_and(awaits_disk) || !reader.decode(view, &mut rows, batch) {
+                break;
+            }
+            self.spans.drain(..count);
         }
         self.credit += rows_read * CREDIT_PER_EVENT.get();
         rows_read
@@ -206,7 +242,7 @@ impl Backlog {
         last: i64,
         rows_max: usize,
         batch: &mut Batch,
-        source: &Source<'_>,
+        reader: &Reader<'_>,
     ) -> usize {
         let rows_max = rows_max.min(self.credit).max(1);
         let mut from = (self.scanned, 0);
@@ -225,25 +261,34 @@ impl Backlog {
             rows_read += rows.len();
             for row in rows {
                 if row.main > self.scanned {
-                    source.decode(view, &mut matches, batch);
+                    if !reader.decode(view, &mut matches, batch) {
+                        return rows_read;
+                    }
                     self.scanned = row.main;
                     if is_finishing {
                         return rows_read;
                     }
                 }
-                if (source.wants)(&row) {
+                if reader.source.wants(reader.keys, &row) {
                     if !batch.accepts(row.main)
-                        || matches.is_empty() && source.awaits_disk(view, &row, batch)
+                        || matches.is_empty() && reader.awaits_disk(view, &row, batch)
                     {
                         return rows_read;
                     }
                     self.credit += CREDIT_PER_EVENT.get();
                     matches.push(row);
+                    if matches.len() > REVISION_EVENTS_MAX.get() {
+                        let (main, start, end) = (self.scanned, matches[0].sub, i64::MAX);
+                        batch.large = Some(Span { main, start, end });
+                        return rows_read;
+                    }
                 }
                 self.credit = self.credit.saturating_sub(1);
             }
             if next.1 == 0 {
-                source.decode(view, &mut matches, batch);
+                if !reader.decode(view, &mut matches, batch) {
+                    return rows_read;
+                }
                 self.scanned = next.0;
             }
             let may_stop = next.1 == 0 || self.credit == 0;
@@ -256,27 +301,44 @@ impl Backlog {
 }
 
 /// Selects the rows of one watcher and turns them into its events.
-pub(super) struct Source<'a> {
-    pub(super) wants: &'a dyn Fn(&StoredRow) -> bool,
-    pub(super) prev_kv: bool,
+pub(super) struct Reader<'a> {
+    pub(super) keys: &'a KeyRange,
+    pub(super) source: Source,
     pub(super) may_be_cold: bool,
 }
 
-impl Source<'_> {
+impl Reader<'_> {
     /// Returns whether to end `batch` before `row`, which must be its revision's first event.
     fn awaits_disk(&self, view: &View, row: &StoredRow, batch: &mut Batch) -> bool {
-        batch.awaits_disk = self.may_be_cold && view.load_in_background(row, self.prev_kv);
+        batch.awaits_disk = self.is_cold(view, row);
         batch.awaits_disk
     }
 
-    /// Moves `rows` to `batch`.
-    fn decode(&self, view: &View, rows: &mut Vec<StoredRow>, batch: &mut Batch) {
+    fn is_cold(&self, view: &View, row: &StoredRow) -> bool {
+        self.may_be_cold && view.load_in_background(row, self.source.prev_kv)
+    }
+
+    /// Moves `rows`, which are all events of one revision, to `batch`. Returns `false`, and adds no
+    /// event, if the revision turns out to be large or to need the disk.
+    fn decode(&self, view: &View, rows: &mut Vec<StoredRow>, batch: &mut Batch) -> bool {
+        let (Some(first), Some(last)) = (rows.first(), rows.last()) else {
+            return true;
+        };
+        let (main, start, end) = (first.main, first.sub, last.sub + 1);
+        let (events, bytes) = (batch.events.len(), batch.bytes);
         for row in rows.drain(..) {
-            let main = row.main;
-            match events::to_event(view, row, self.prev_kv) {
+            if batch.bytes - bytes > REVISION_BYTES_MAX.get()
+                || row.sub > start && self.is_cold(view, &row)
+            {
+                batch.events.truncate(events);
+                (batch.bytes, batch.large) = (bytes, Some(Span { main, start, end }));
+                return false;
+            }
+            match events::to_event(view, row, self.source.prev_kv, self.source.reach) {
                 Ok(event) => batch.add(main, event),
                 Err(error) => batch.error = Some(error),
             }
         }
+        true
     }
 }

@@ -3,7 +3,12 @@
 use quorate_proto::mvccpb;
 
 use super::RESPONSE_REVISIONS_MAX;
+use super::backlog::Span;
 use crate::error::core_error::CoreError;
+
+/// The number of events at which a batch takes no further revision. Building, encoding and freeing
+/// a batch of tiny events would otherwise take too long.
+const EVENTS_MAX: usize = 4096;
 
 /// The events of one response. A batch is limited in size, but never splits a revision.
 pub(super) struct Batch {
@@ -14,8 +19,12 @@ pub(super) struct Batch {
     pub(super) error: Option<CoreError>,
     /// Whether the batch ends before a value that is still being read from the disk.
     pub(super) awaits_disk: bool,
+    /// The rows of a revision that the batch ends before, because that revision is large.
+    pub(super) large: Option<Span>,
+    /// The encoded size of the events.
+    pub(super) bytes: usize,
     revisions: usize,
-    bytes_left: usize,
+    bytes_max: usize,
 }
 
 impl Batch {
@@ -25,8 +34,10 @@ impl Batch {
             last_revision: 0,
             error: None,
             awaits_disk: false,
+            large: None,
+            bytes: 0,
             revisions: 0,
-            bytes_left: bytes_max,
+            bytes_max,
         }
     }
 
@@ -35,15 +46,15 @@ impl Batch {
     /// that no revision is split across responses.
     pub(super) fn accepts(&self, main: i64) -> bool {
         main == self.last_revision
-            || (self.revisions < RESPONSE_REVISIONS_MAX && self.bytes_left > 0)
+            || (self.revisions < RESPONSE_REVISIONS_MAX
+                && self.events.len() < EVENTS_MAX
+                && self.bytes < self.bytes_max)
     }
 
     pub(super) fn add(&mut self, main: i64, event: mvccpb::Event) {
         self.revisions += usize::from(main != self.last_revision);
         self.last_revision = main;
-        self.bytes_left = self
-            .bytes_left
-            .saturating_sub(prost::Message::encoded_len(&event));
+        self.bytes += prost::Message::encoded_len(&event);
         self.events.push(event);
     }
 }

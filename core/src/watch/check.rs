@@ -1,9 +1,73 @@
-//! Invariant checks for the hub's streams, timers and indexes. [`Hub::check`] covers the watchers.
+//! Invariant checks for the hub's watchers, streams, timers and indexes.
 
-use super::Hub;
 use super::watcher::WatchState;
+use super::{Hub, PENDING_MAX};
 
 impl Hub {
+    /// Checks the internal invariants, and panics with the name of the first one that is violated.
+    pub fn check(&self) {
+        let (mut pending, mut live, mut compacted) = (0, 0, 0);
+        for (key, watcher) in &self.watchers {
+            let stream = &self.streams[&watcher.stream];
+            assert_eq!(
+                stream.watches.get(&watcher.id),
+                Some(key),
+                "stream_knows_its_watches"
+            );
+            assert_eq!(
+                watcher.queued,
+                stream.has_queued(*key),
+                "queued_watcher_is_in_the_queue_once"
+            );
+            assert!(
+                watcher.queued || !watcher.is_servable(self.revision),
+                "watcher_with_events_is_queued: {watcher:?}"
+            );
+            match &watcher.state {
+                WatchState::Live(events) => {
+                    live += 1;
+                    let is_listed = stream.live.contains(&(watcher.progress_min, *key));
+                    assert!(is_listed, "stream_knows_its_live_watchers");
+                    pending += events.len();
+                    assert!(
+                        events.len() <= PENDING_MAX.get(),
+                        "pending_events_are_bounded"
+                    );
+                    let dispatched = events.iter().all(|event| {
+                        event.main >= watcher.first_revision && event.main <= self.horizon()
+                    });
+                    assert!(dispatched, "pending_events_are_dispatched_and_in_range");
+                }
+                WatchState::Behind(backlog) => assert!(
+                    backlog.next() <= self.horizon(),
+                    "watcher_behind_has_something_to_read"
+                ),
+                WatchState::Compacted => compacted += 1,
+            }
+        }
+        assert_eq!(self.compacted, compacted, "compacted_watchers_are_counted");
+        assert_eq!(self.pending, pending, "pending_events_are_counted");
+        assert_eq!(self.index.len(), live, "live_watchers_are_indexed");
+        let watches: usize = self.streams.values().map(|it| it.watches.len()).sum();
+        assert_eq!(self.watchers.len(), watches, "watchers_belong_to_streams");
+        let listed: usize = self.streams.values().map(|it| it.live.len()).sum();
+        assert_eq!(listed, live, "streams_list_only_live_watchers");
+        assert!(
+            self.pin.is_some() || self.watchers.is_empty(),
+            "watchers_have_a_pin"
+        );
+        let retains = self
+            .pin
+            .as_ref()
+            .is_some_and(|pin| pin.pinned() < self.revision);
+        assert!(
+            !retains || self.retention.check_at.is_some(),
+            "retention_has_a_timer"
+        );
+        self.check_scan();
+        self.check_streams();
+    }
+
     /// Returns the number of revisions that the hub has pinned.
     #[doc(hidden, alias = "unstable")]
     pub fn pin_count(&self) -> usize {
@@ -48,7 +112,7 @@ impl Hub {
         }
     }
 
-    pub(super) fn check_streams(&self) {
+    fn check_streams(&self) {
         let mut timers = 0;
         for (id, stream) in &self.streams {
             stream.check();

@@ -8,7 +8,7 @@ use quorate_proto::mvccpb;
 use quorate_proto::mvccpb::event::EventType;
 
 use crate::error::core_error::CoreError;
-use crate::mvcc::{StoredRow, View};
+use crate::mvcc::{Reach, StoredRow, View};
 use crate::types::Revision;
 
 /// Decodes an MVCC row into a put or delete event. Fails on a damaged value.
@@ -16,6 +16,7 @@ pub(super) fn to_event(
     view: &View,
     row: StoredRow,
     with_prev_kv: bool,
+    reach: Reach,
 ) -> Result<mvccpb::Event, CoreError> {
     #[cfg(test)]
     super::steps::count(|steps| steps.decoded += 1);
@@ -33,7 +34,7 @@ pub(super) fn to_event(
     }
     let is_create = !row.tombstone && kv.create_revision == kv.mod_revision;
     let prev_kv = match with_prev_kv && !is_create {
-        true => view.try_get_before(&kv.key, Revision(kv.mod_revision))?,
+        true => view.try_get_before(&kv.key, Revision(kv.mod_revision), reach)?,
         false => None,
     };
     Ok(mvccpb::Event {
@@ -100,13 +101,13 @@ impl EventCache {
         self.first + self.events.len() as u64
     }
 
-    /// Adds an event. Evicts older events while the cache exceeds `bytes_max`.
+    /// Adds an event, and returns its size. Evicts older events while the cache exceeds `bytes_max`.
     pub(super) fn push(
         &mut self,
         event: mvccpb::Event,
         previous: Option<mvccpb::KeyValue>,
         bytes_max: usize,
-    ) {
+    ) -> usize {
         let kv_bytes = |kv: &Option<mvccpb::KeyValue>| {
             kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len())
         };
@@ -124,6 +125,7 @@ impl EventCache {
             self.bytes -= oldest.bytes;
             self.first += 1;
         }
+        bytes
     }
 
     /// Returns the event with sequence number `number`, unless it has been evicted.

@@ -18,9 +18,11 @@
 //!
 //! The cost of an event is therefore proportional to the watchers that it matches, and many
 //! watchers catch up in one pass over the history. A watcher whose client does not read keeps a
-//! bounded list of row positions, and costs no CPU once that list is full. Between calls to
-//! [`Hub::advance`], the hub keeps compaction from removing events that have not been dispatched to
-//! live watchers.
+//! bounded list of row positions, and costs no CPU once that list is full.
+//!
+//! A watcher can fall behind without any fault of its client, so the hub keeps compaction from
+//! removing the unsent events of a watcher that has been live (`retention`). A revision with many
+//! events is read by the driver, outside the hub (`large`).
 //!
 //! The hub sets only the revision in a response header; the server fills in the IDs and the term. A
 //! cancellation due to compaction has revision 0, which must stay 0. The caller authorizes a watch
@@ -30,10 +32,13 @@ mod backlog;
 mod batch;
 mod check;
 pub(crate) mod deliver;
+mod dispatch;
 mod events;
+pub(crate) mod large;
 #[cfg(test)]
 mod model;
 mod ranges;
+mod retention;
 mod scan;
 #[cfg(test)]
 mod steps;
@@ -51,16 +56,17 @@ use quorate_proto::internal::errors;
 
 use crate::error::RequestError;
 use crate::museum::failpoint;
-use crate::mvcc::{Pin, StoredRow, View, header};
+use crate::mvcc::{Pin, Reach, StoredRow, View, header};
 use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
 use crate::types::Time;
 
 pub use crate::compat::watch::*;
-use backlog::{Backlog, Membership, Source};
+use backlog::{Backlog, Membership, Reader};
 use batch::Batch;
 use events::EventCache;
 use ranges::{KeyRange, WatcherIndex};
+use retention::Retention;
 use scan::SharedScan;
 use stream::{QueueItem, Stream};
 use watcher::{PendingEvent, WatchState, Watcher, WatcherKey};
@@ -128,9 +134,10 @@ pub struct Hub {
     /// The live watchers that are queued once the partly dispatched revision is complete.
     held: BTreeSet<WatcherKey>,
     scan: SharedScan,
-    /// A guard that keeps compaction from removing the events after `revision`. It is held while
-    /// live (synced) watchers need those events.
+    /// A guard that keeps compaction from removing the events after `revision`, and the earlier
+    /// ones that `retention` keeps. It is held while any watcher exists.
     pub(crate) pin: Option<Pin>,
+    retention: Retention,
     /// Whether the store is known to have newer revisions whose events have not yet been dispatched
     /// to the watchers.
     lagging: bool,
@@ -165,6 +172,7 @@ impl Hub {
             held: BTreeSet::new(),
             scan: SharedScan::default(),
             pin: None,
+            retention: Retention::default(),
             lagging: false,
             cache: EventCache::default(),
             pending: 0,
@@ -199,6 +207,7 @@ impl Hub {
         if let Some(tick_at) = stream.tick_at {
             self.ticks.remove(&(tick_at, id));
         }
+        self.release_if_sent();
     }
 
     /// Returns whether the stream can accept another request. It can while it has fewer than
@@ -225,6 +234,7 @@ impl Hub {
             Some(RequestUnion::ProgressRequest(_)) => self.request_progress(id, view),
             None => {}
         }
+        self.update_retention(now, view);
     }
 
     /// Rejects a watch create request with `error`, for example because access is denied. Call this
@@ -253,6 +263,7 @@ impl Hub {
     pub fn advance(&mut self, now: Time, view: &View) {
         self.dispatch_new_revisions(view);
         self.step_scan(view);
+        self.update_retention(now, view);
         while let Some((at, id)) = self.ticks.first().copied().filter(|(at, _)| *at <= now) {
             self.ticks.remove(&(at, id));
             self.tick(now, id);
@@ -279,7 +290,8 @@ impl Hub {
         if self.lagging || !self.ready.is_empty() || !self.scan.is_idle() {
             return Time(0);
         }
-        self.ticks.first().map_or(Time::NEVER, |(at, _)| *at)
+        let tick_at = self.ticks.first().map_or(Time::NEVER, |(at, _)| *at);
+        tick_at.min(self.retention.check_at.unwrap_or(Time::NEVER))
     }
 
     /// Returns whether the caller must call [`Hub::advance`] when the store changes. The result is
@@ -335,56 +347,17 @@ impl Hub {
             .or(watcher.is_live().then_some(next_undispatched))
     }
 
-    /// Checks the internal invariants, and panics with the name of the first one that is violated.
-    pub fn check(&self) {
-        let (mut pending, mut live, mut compacted) = (0, 0, 0);
-        for (key, watcher) in &self.watchers {
-            let stream = &self.streams[&watcher.stream];
-            assert_eq!(
-                stream.watches.get(&watcher.id),
-                Some(key),
-                "stream_knows_its_watches"
-            );
-            assert_eq!(
-                watcher.queued,
-                stream.has_queued(*key),
-                "queued_watcher_is_in_the_queue_once"
-            );
-            assert!(
-                watcher.queued || !watcher.is_servable(self.revision),
-                "watcher_with_events_is_queued: {watcher:?}"
-            );
-            match &watcher.state {
-                WatchState::Live(events) => {
-                    live += 1;
-                    let is_listed = stream.live.contains(&(watcher.progress_min, *key));
-                    assert!(is_listed, "stream_knows_its_live_watchers");
-                    pending += events.len();
-                    assert!(
-                        events.len() <= PENDING_MAX.get(),
-                        "pending_events_are_bounded"
-                    );
-                    let dispatched = events.iter().all(|event| {
-                        event.main >= watcher.first_revision && event.main <= self.horizon()
-                    });
-                    assert!(dispatched, "pending_events_are_dispatched_and_in_range");
-                }
-                WatchState::Behind(backlog) => assert!(
-                    backlog.next() <= self.horizon(),
-                    "watcher_behind_has_something_to_read"
-                ),
-                WatchState::Compacted => compacted += 1,
-            }
-        }
-        assert_eq!(self.compacted, compacted, "compacted_watchers_are_counted");
-        assert_eq!(self.pending, pending, "pending_events_are_counted");
-        assert_eq!(self.index.len(), live, "live_watchers_are_indexed");
-        let watches: usize = self.streams.values().map(|it| it.watches.len()).sum();
-        assert_eq!(self.watchers.len(), watches, "watchers_belong_to_streams");
-        let listed: usize = self.streams.values().map(|it| it.live.len()).sum();
-        assert_eq!(listed, live, "streams_list_only_live_watchers");
-        self.check_scan();
-        self.check_streams();
+    /// Returns whether a stream watches a single key from a start revision, as a client does that
+    /// waits for its predecessor in the queue of a lock or an election.
+    #[doc(hidden, alias = "unstable")]
+    pub fn may_await_lock(&self, id: StreamId) -> bool {
+        let keys = self
+            .streams
+            .get(&id)
+            .into_iter()
+            .flat_map(|it| it.watches.values());
+        keys.map(|key| &self.watchers[key])
+            .any(|it| it.has_start_revision && matches!(it.keys, KeyRange::Key(_)))
     }
 
     /// Returns the last revision of which any row has been dispatched. A watcher must read the

@@ -4,7 +4,7 @@
 //! The cursor only moves forward within a pass. It attaches each waiting watcher when it reaches
 //! that watcher's revision, and jumps over history that no watcher needs. A watcher that joins
 //! behind the cursor waits for the next pass, so new watchers can neither restart a pass nor
-//! starve. The scan must never wait for a client or hold back compaction.
+//! starve. The scan must never wait for a client.
 
 use super::*;
 use crate::sizes::Size;
@@ -121,7 +121,7 @@ impl Hub {
         // A detached watcher detects the compaction again when its stream is pulled. The second
         // check catches a compaction that raced with the read.
         let cursor = self.scan.cursor;
-        let is_intact = || cursor.0 >= view.compact_revision().0;
+        let is_intact = || view.has_events_of(cursor.0, Reach::Retained);
         let chunk = is_intact().then(|| events::read_until(view, cursor, self.horizon(), rows_max));
         let Some((rows, next)) = chunk.filter(|_| is_intact()) else {
             self.detach_all();
@@ -150,7 +150,7 @@ impl Hub {
 
     fn record_event(&mut self, key: WatcherKey, row: &StoredRow) {
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
-        if !watcher.passes_filters(row.tombstone) {
+        if !watcher.source.passes_filters(row) {
             return;
         }
         let backlog = watcher.backlog_mut().expect("the watcher is behind");

@@ -50,6 +50,10 @@ pub(crate) struct Stream {
     controls: usize,
     /// Whether this stream is in `Hub::ready`, the list of streams that have new output.
     pub(super) is_ready: bool,
+    /// See [`super::Hub::set_client_waiting`].
+    pub(super) is_client_waiting: bool,
+    /// The number of retention checks for which the client has left the stream's output unread.
+    pub(super) unread_checks: u32,
     opened: Time,
     progress_interval: Duration,
     /// The number of watches that requested `progress_notify`.
@@ -90,6 +94,8 @@ impl Stream {
             stale_barriers: 0,
             controls: 0,
             is_ready: false,
+            is_client_waiting: false,
+            unread_checks: 0,
             opened,
             progress_interval,
             progress_watches: 0,
@@ -154,12 +160,6 @@ impl Stream {
     /// served.
     pub(super) fn push_front(&mut self, watcher: WatcherKey) {
         self.queue.push_front(QueueItem::Events(watcher));
-    }
-
-    /// Like [`Self::push_front`], for a watcher that may have been parked since it was dequeued.
-    pub(super) fn put_back(&mut self, watcher: WatcherKey) {
-        self.parked.remove(&watcher);
-        self.push_front(watcher);
     }
 
     pub(super) fn pop(&mut self) -> Option<QueueItem> {

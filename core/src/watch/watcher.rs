@@ -9,6 +9,7 @@ use super::StreamId;
 use super::backlog::Backlog;
 use super::ranges::KeyRange;
 use crate::museum::failpoint;
+use crate::mvcc::{Reach, StoredRow};
 
 /// An internal ID of a watcher. The ID is unique within a `Hub`, which manages all watch streams of
 /// one thread. Unlike a client-visible watch ID, it is never reused.
@@ -21,9 +22,8 @@ pub(crate) struct Watcher {
     /// The client-visible watch ID.
     pub(super) id: i64,
     pub(crate) keys: KeyRange,
-    no_put: bool,
-    no_delete: bool,
-    pub(super) prev_kv: bool,
+    pub(super) source: Source,
+    pub(super) has_start_revision: bool,
     pub(super) fragment: bool,
     pub(super) progress_notify: bool,
     /// True if no event has been sent to this watcher since its stream's timer for progress
@@ -85,9 +85,13 @@ impl Watcher {
             stream,
             id,
             keys,
-            no_put: filters(FilterType::Noput),
-            no_delete: filters(FilterType::Nodelete),
-            prev_kv: request.prev_kv,
+            source: Source {
+                no_put: filters(FilterType::Noput),
+                no_delete: filters(FilterType::Nodelete),
+                prev_kv: request.prev_kv,
+                reach: Reach::Uncompacted,
+            },
+            has_start_revision: request.start_revision > 0,
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             idle: true,
@@ -131,16 +135,6 @@ impl Watcher {
         self.is_live() && is_reached
     }
 
-    /// Whether the watch's filters allow an event, which is a delete if `tombstone` is true and a
-    /// put otherwise.
-    pub(super) fn passes_filters(&self, tombstone: bool) -> bool {
-        !(if tombstone {
-            self.no_delete
-        } else {
-            self.no_put
-        })
-    }
-
     /// Returns the revision of the first unsent event or, for a watcher that is behind, the next
     /// revision to read from the history. Returns `None` if there is nothing to send.
     pub(super) fn next_revision(&self) -> Option<i64> {
@@ -148,6 +142,29 @@ impl Watcher {
             WatchState::Live(pending) => pending.front().map(|pending| pending.main),
             WatchState::Behind(backlog) => Some(backlog.next()),
             WatchState::Compacted => None,
+        }
+    }
+}
+
+/// The options that turn rows into one watcher's events.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Source {
+    no_put: bool,
+    no_delete: bool,
+    pub(super) prev_kv: bool,
+    /// [`Reach::Retained`] once the watcher has been live.
+    pub(super) reach: Reach,
+}
+
+impl Source {
+    pub(super) fn wants(self, keys: &KeyRange, row: &StoredRow) -> bool {
+        self.passes_filters(row) && keys.contains(row.key())
+    }
+
+    pub(super) fn passes_filters(self, row: &StoredRow) -> bool {
+        match row.tombstone {
+            true => !self.no_delete,
+            false => !self.no_put,
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Connects an event loop to its `Hub`, the `quorate_core` type that turns store changes into watch
 //! responses. This module wakes the watch streams and updates the watch metrics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use quorate_core::error::RequestError;
-use quorate_core::internal::{ReplyBudget, WatchReply};
+use quorate_core::internal::{CoreError, LargeRevision, Pulled, ReplyBudget, WatchReply};
 use quorate_core::mvcc::View;
 use quorate_core::types::Time;
 use quorate_core::watch::{Hub, HubConfig, StreamId};
@@ -25,6 +25,9 @@ pub(crate) struct Watches {
     view: View,
     /// The wakers of streams that are waiting for their next response.
     wakers: BTreeMap<StreamId, Waker>,
+    /// The connection of each stream that waits out an outage of this member, and the reverse.
+    connections: BTreeMap<StreamId, u64>,
+    by_connection: BTreeSet<(u64, StreamId)>,
     /// This event loop's watch gauges.
     gauges: Arc<WatchGauges>,
     streams: u64,
@@ -48,6 +51,8 @@ impl Watches {
             clock,
             view,
             wakers: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            by_connection: BTreeSet::new(),
             gauges,
             streams: 0,
             mailbox,
@@ -62,9 +67,28 @@ impl Watches {
         self.hub.open(self.clock.now())
     }
 
+    /// Opens a stream of `connection` that stays on this member during an outage.
+    pub(crate) fn open_for(&mut self, connection: u64) -> StreamId {
+        let id = self.open();
+        self.connections.insert(id, connection);
+        self.by_connection.insert((connection, id));
+        id
+    }
+
+    /// Returns whether a stream from [`Self::open_for`] may be waiting for a lock or an election.
+    pub(crate) fn may_await_lock(&self, connection: u64) -> bool {
+        let own = (connection, StreamId(0))..=(connection, StreamId(u64::MAX));
+        self.by_connection
+            .range(own)
+            .any(|(_, id)| self.hub.may_await_lock(*id))
+    }
+
     /// Closes a stream and cancels its watches.
     pub(crate) fn close(&mut self, id: StreamId) {
         self.wakers.remove(&id);
+        if let Some(connection) = self.connections.remove(&id) {
+            self.by_connection.remove(&(connection, id));
+        }
         self.hub.close(id);
         self.streams -= 1;
         self.publish_counts();
@@ -98,18 +122,33 @@ impl Watches {
     /// Returns the next response of stream `id`. If there is none, registers `waker` to be woken
     /// when there may be one.
     pub(crate) fn next(&mut self, id: StreamId, waker: &Waker) -> Option<WatchReply> {
-        let (batch_bytes, admit) = (usize::MAX, &mut |_| true);
-        self.next_within(id, ReplyBudget { batch_bytes, admit }, waker)
+        let reply = self.hub.next_reply(id, &self.view);
+        self.after_pull(id, reply, waker)
     }
 
-    /// Like [`Self::next`], for a response that `budget` admits.
+    /// Like [`Self::next`], for a response that `budget` admits or a large revision.
     pub(crate) fn next_within(
         &mut self,
         id: StreamId,
         budget: ReplyBudget<'_>,
         waker: &Waker,
-    ) -> Option<WatchReply> {
-        let response = self.hub.next_reply_within(id, &self.view, budget);
+    ) -> Option<Pulled> {
+        let pulled = self.hub.next_reply_within(id, &self.view, budget);
+        self.after_pull(id, pulled, waker)
+    }
+
+    /// See [`Hub::finish_large`].
+    pub(crate) fn finish_large(&mut self, large: &LargeRevision, error: Option<CoreError>) {
+        self.hub.finish_large(large, error);
+        self.publish_counts();
+    }
+
+    /// See [`Hub::set_client_waiting`].
+    pub(crate) fn set_client_waiting(&mut self, id: StreamId, is_waiting: bool) {
+        self.hub.set_client_waiting(id, is_waiting);
+    }
+
+    fn after_pull<T>(&mut self, id: StreamId, response: Option<T>, waker: &Waker) -> Option<T> {
         self.publish_counts();
         if response.is_none() {
             self.wakers

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use futures_util::stream;
+use quorate_net::grpc::etcdserverpb::lease_client::LeaseClient;
 use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_net::grpc::health::{HealthCheckRequest, HealthClient, HealthStatus};
 use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::requests::{self, GO_CLIENT_RETRY, as_go_client, with_metadata};
 use quorate_testkit::{Cluster, Member, assert_contains, http, retry, wait_until};
+use tonic::transport::Channel;
 use tonic::{Code, Request, Streaming};
 
 use crate::assert_rejected;
@@ -43,15 +45,14 @@ async fn go_watch(member: &Member, requires_leader: bool) -> Streaming<pb::Watch
 }
 
 /// Renews lease 1 again and again. The Go client requires a leader for every such stream.
-async fn go_keep_alive(member: &Member) -> Streaming<pb::LeaseKeepAliveResponse> {
+async fn go_keep_alive(channel: Channel) -> Streaming<pb::LeaseKeepAliveResponse> {
     let ticks = tokio::time::interval(Duration::from_millis(50));
     let renewals = stream::unfold(ticks, async |mut ticks| {
         ticks.tick().await;
         Some((pb::LeaseKeepAliveRequest { id: 1 }, ticks))
     });
     let request = as_go_client(with_metadata("hasleader", "true", renewals));
-    member
-        .lease()
+    LeaseClient::new(channel)
         .lease_keep_alive(request)
         .await
         .unwrap()
@@ -98,7 +99,9 @@ async fn isolated_member_diverts_clients_until_it_recovers() {
 
     let mut stale_read = requests::get("k");
     stale_read.serializable = true;
-    kv.range(from_go(stale_read)).await.unwrap();
+    kv.range(from_go(stale_read.clone())).await.unwrap();
+    kv.range_stream(stale_read).await.unwrap();
+    assert_rejected(kv.range_stream(requests::get("k")).await, NO_LEADER);
     member
         .maintenance()
         .status(from_go(pb::StatusRequest {}))
@@ -125,7 +128,7 @@ async fn isolated_member_diverts_clients_until_it_recovers() {
 async fn go_keep_alive_stream_moves_before_it_is_told_that_there_is_no_leader() {
     let mut members = Cluster::temporary(2).started();
     members[0].grant_lease(1).await;
-    let mut renewals = go_keep_alive(&members[0]).await;
+    let mut renewals = go_keep_alive(members[0].channel()).await;
     members[1].pause(true);
     let error = loop {
         if let Err(error) = renewals.message().await {
@@ -133,6 +136,28 @@ async fn go_keep_alive_stream_moves_before_it_is_told_that_there_is_no_leader() 
         }
     };
     assert_rejected(Err::<(), _>(error), DIVERTED);
+}
+
+#[tokio::test]
+async fn renewals_of_a_lock_waiter_stay_with_its_watch() {
+    let mut members = Cluster::temporary(2).started();
+    members[0].grant_lease(1).await;
+    let revision = members[0].put("lock/1", "").await;
+    let mut clients = Vec::new();
+    for (start_revision, expected) in [(revision, NO_LEADER), (0, DIVERTED)] {
+        let channel = requests::channel(&members[0].client_address());
+        let mut watch = requests::open_watch(channel.clone(), "lock/1", start_revision).await;
+        assert!(watch.message().await.unwrap().unwrap().created);
+        clients.push((watch, go_keep_alive(channel).await, expected));
+    }
+    members[1].pause(true);
+    for (_watch, mut renewals, expected) in clients {
+        let mut result = Ok(None);
+        while result.is_ok() {
+            result = renewals.message().await;
+        }
+        assert_rejected(result, expected);
+    }
 }
 
 #[tokio::test]
@@ -203,7 +228,7 @@ async fn stalled_member_ends_a_watch_that_requires_a_leader_but_renews_leases() 
     leader.add_member(&Member::temporary(3), true).await;
     assert_rejected(watch.message().await, NO_LEADER);
     retry::wait_for("a renewal succeeds", async || {
-        go_keep_alive(member).await.message().await.ok()
+        go_keep_alive(member.channel()).await.message().await.ok()
     })
     .await;
 }

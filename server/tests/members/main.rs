@@ -56,6 +56,7 @@ mod startup;
 mod three_members;
 mod tls_ports;
 mod traces;
+mod watches;
 mod websockets;
 
 /// Asserts that a call failed with the given status code and message.

@@ -7,6 +7,7 @@
 //! - Events match the watch's keys and filters, and have the correct previous values.
 //! - Events meet etcd's watch guarantees: ordered, unique, atomic, reliable and bookmarkable.
 //! - The created response precedes all events, and only a compaction cancels a watch.
+//! - A compaction takes no event and no `prev_kv` from an up-to-date watch whose client reads.
 //!
 //! At the end, every event must have been delivered.
 
@@ -63,6 +64,8 @@ enum Step {
     /// Pulls a response for which there is no memory.
     Deny(u8),
     AdvanceClock,
+    /// Lets this many retention checks pass.
+    Wait(u8),
     Reopen(u8),
 }
 
@@ -74,6 +77,7 @@ fn entry() -> impl Strategy<Value = Entry> {
         // A revision that takes several calls to dispatch or scan.
         1 => prop::collection::vec((0..26u8, Just(Some(0))), 8..30).prop_map(Entry::Txn),
         1 => (0..=100u8).prop_map(Entry::Compact),
+        1 => Just(Entry::Compact(100)),
     ]
 }
 
@@ -110,6 +114,7 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (0..2u8, 1..12u8).prop_map(|(stream, responses)| Step::Pull { stream, responses }),
         2 => (0..2u8).prop_map(Step::Deny),
         1 => Just(Step::AdvanceClock),
+        2 => (1..20u8).prop_map(Step::Wait),
         1 => (0..2u8).prop_map(Step::Reopen),
     ]
 }

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 
 use quorate_proto::mvccpb;
 
+use super::super::deliver::Pulled;
+use super::super::large::LargeRevision;
+use super::super::retention::{CHECK_INTERVAL, OVERDUE_CHECKS, STALL_CHECKS};
 use super::super::*;
 use super::{Create, Entry, Step};
 use crate::mvcc::Store;
@@ -41,6 +44,8 @@ pub(super) struct Client {
     /// The store's revision when the test last read all pending responses from this watch's stream.
     /// Installing a snapshot resets this field to 0.
     pub(super) drained: i64,
+    /// When the watch was last up to date, for as long as the hub must retain its events.
+    pub(super) synced_at: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -54,6 +59,10 @@ pub(super) struct World {
     pub(super) clients: BTreeMap<(StreamId, i64), Client>,
     /// The partially reassembled response of each stream that is receiving fragments.
     pub(super) partial: BTreeMap<StreamId, pb::WatchResponse>,
+    /// The large revision that each stream reads at its next pull, as if on another thread.
+    large: BTreeMap<StreamId, LargeRevision>,
+    /// When each stream was last pulled, unless its client is waiting for the server.
+    read_at: BTreeMap<StreamId, Time>,
 }
 
 impl World {
@@ -73,6 +82,8 @@ impl World {
             streams,
             clients: BTreeMap::new(),
             partial: BTreeMap::new(),
+            large: BTreeMap::new(),
+            read_at: streams.map(|it| (it, Time(0))).into(),
         }
     }
 
@@ -137,7 +148,7 @@ impl World {
         }
         self.store.replace(store);
         for client in self.clients.values_mut() {
-            client.drained = 0;
+            (client.drained, client.synced_at) = (0, None);
         }
     }
 
@@ -203,13 +214,22 @@ impl World {
     fn pull_within(&mut self, stream: StreamId, batch_bytes: usize, is_admitted: bool) -> bool {
         let admit = &mut |_| is_admitted;
         let budget = deliver::ReplyBudget { batch_bytes, admit };
-        let reply = self
-            .hub
-            .next_reply_within(stream, &self.store.view(), budget);
+        let view = self.store.view();
+        self.hub.set_client_waiting(stream, false);
+        self.read_at.insert(stream, self.now);
+        let large = self.large.remove(&stream);
+        let reply = large.and_then(|it| self.hub.read_inline(&it, &view));
+        let pulled = reply.map(Pulled::Reply);
+        let pulled = pulled.or_else(|| self.hub.next_reply_within(stream, &view, budget));
         self.hub.check();
         self.hub.check_derived();
-        let Some(response) = reply.map(|it| it.response) else {
-            return false;
+        let response = match pulled {
+            None => return false,
+            Some(Pulled::Reply(reply)) => reply.response,
+            Some(Pulled::Large(large)) => {
+                self.large.insert(stream, large);
+                return true;
+            }
         };
         let response = match self.partial.remove(&stream) {
             None => response,
@@ -270,9 +290,8 @@ impl World {
             Step::Deny(stream) => {
                 let stream = self.streams[usize::from(stream)];
                 self.pull_within(stream, 60, false);
-                // The watchers of this stream may now read the history, which can be compacted.
-                let clients = self.clients.iter_mut().filter(|it| it.0.0 == stream);
-                clients.for_each(|(_, client)| client.drained = 0);
+                self.hub.set_client_waiting(stream, true);
+                self.read_at.remove(&stream);
             }
             Step::Pull { stream, responses } => {
                 let stream = self.streams[usize::from(stream)];
@@ -280,7 +299,13 @@ impl World {
                     self.pull(stream);
                 }
             }
-            Step::AdvanceClock => self.now = self.now.after(Duration::from_millis(700)),
+            Step::AdvanceClock => self.pass_time(Duration::from_millis(700)),
+            Step::Wait(checks) => {
+                for _ in 0..checks {
+                    self.pass_time(CHECK_INTERVAL);
+                    self.step(Step::Advance);
+                }
+            }
             Step::Reopen(number) => {
                 let old = std::mem::replace(
                     &mut self.streams[usize::from(number)],
@@ -294,6 +319,18 @@ impl World {
         self.hub.check();
     }
 
+    fn pass_time(&mut self, duration: Duration) {
+        self.now = self.now.after(duration);
+        let has_waited = |since, checks| self.now.since(since) >= CHECK_INTERVAL * (checks - 1);
+        for ((stream, _), client) in &mut self.clients {
+            let read_at = self.read_at.get(stream);
+            let is_stalled = read_at.is_some_and(|at| has_waited(*at, STALL_CHECKS));
+            client
+                .synced_at
+                .take_if(|at| is_stalled || has_waited(*at, OVERDUE_CHECKS));
+        }
+    }
+
     /// Reads one response from `stream`, after the client has asked to cancel watch `id`. Returns
     /// `false` if that response confirms the cancellation.
     fn pull_until_canceled(&mut self, stream: StreamId, id: i64) -> bool {
@@ -301,6 +338,14 @@ impl World {
         let is_cancel_response = |response: &pb::WatchResponse| {
             response.watch_id == id && response.canceled && response.compact_revision == 0
         };
+        if let Some(large) = self.large.remove(&stream)
+            && let Some(first) = self.hub.read_inline(&large, &view)
+        {
+            self.hub
+                .stream_mut(stream)
+                .fragments
+                .push_front(first.response);
+        }
         if self.partial.contains_key(&stream) || !self.hub.streams[&stream].fragments.is_empty() {
             return self.pull(stream);
         }
@@ -341,7 +386,7 @@ impl World {
         let revision = self.revision();
         for ((_, id), client) in &mut self.clients {
             assert!(client.created, "watch {id} got no created response");
-            client.drained = revision;
+            (client.drained, client.synced_at) = (revision, Some(self.now));
         }
         for (key, client) in &self.clients {
             assert!(

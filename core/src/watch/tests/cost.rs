@@ -294,6 +294,31 @@ fn huge_revision_is_read_in_bounded_steps() {
 }
 
 #[test]
+fn large_revision_of_one_watcher_is_left_to_the_driver() {
+    for (rows, value) in [(3000, "x".to_owned()), (5, "x".repeat(1000))] {
+        let mut world = World::new();
+        world.create(watch("k", "l"));
+        world.pull_all();
+        let keys: Vec<_> = (0..rows).map(key).collect();
+        let writes: Vec<_> = keys.iter().map(|it| (&**it, Some(&*value))).collect();
+        world.txn(&writes);
+        world.advance();
+        steps::take();
+        let (view, batch_bytes, admit) = (world.store.view(), usize::MAX, &mut |_| true);
+        let budget = deliver::ReplyBudget { batch_bytes, admit };
+        let pulled = world.hub.next_reply_within(world.stream, &view, budget);
+        let Some(deliver::Pulled::Large(large)) = pulled else {
+            panic!("the hub has read {rows} rows by itself")
+        };
+        let steps = steps::take();
+        assert!(steps.rows < 50 && steps.decoded <= 1, "{steps:?}");
+        assert_eq!(large.read_responses(&view).unwrap()[0].events.len(), rows);
+        world.hub.finish_large(&large, None);
+        assert_eq!((world.pull(), world.hub.watchers()), (None, (1, 0)));
+    }
+}
+
+#[test]
 fn events_are_not_decoded_for_a_watcher_that_they_overflow() {
     let mut world = World::new();
     world.create(watch("a", ""));

@@ -139,7 +139,7 @@ fn catch_up_batches_are_limited_to_1000_revisions() {
         if fits {
             batch.add(
                 row.main,
-                events::to_event(&view, (*row).clone(), false).unwrap(),
+                events::to_event(&view, (*row).clone(), false, Reach::Uncompacted).unwrap(),
             );
         }
         fits

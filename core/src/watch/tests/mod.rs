@@ -4,6 +4,7 @@ mod cost;
 mod creation;
 mod delivery;
 mod progress;
+mod retained;
 mod slow;
 
 use expect_test::Expect;
@@ -126,6 +127,14 @@ impl World {
             if !self.hub.lagging {
                 return;
             }
+        }
+    }
+
+    /// Lets `checks` retention checks pass.
+    fn wait(&mut self, checks: u32) {
+        for _ in 0..checks {
+            self.now = self.now.after(retention::CHECK_INTERVAL);
+            self.advance();
         }
     }
 

@@ -35,6 +35,7 @@ fn slow_watch_is_canceled_by_compaction() {
     let mut world = World::new();
     world.create(watch("a", ""));
     world.put_and_advance("a", 20);
+    world.wait(retention::STALL_CHECKS);
     world.compact(20);
     world.check(expect![[r#"
         0 rev 3 created
@@ -256,10 +257,8 @@ fn a_response_without_memory_is_read_again_later() {
         };
         let budget = deliver::ReplyBudget { batch_bytes, admit };
         let view = world.store.view();
-        assert_eq!(
-            world.hub.next_reply_within(world.stream, &view, budget),
-            None
-        );
+        let pulled = world.hub.next_reply_within(world.stream, &view, budget);
+        assert!(pulled.is_none());
         world.hub.check();
     }
     assert_eq!(sizes[0], 3 * sizes[1]);

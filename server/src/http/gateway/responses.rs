@@ -1,7 +1,7 @@
 //! Transcodes a gRPC response body to JSON.
 
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -16,6 +16,8 @@ use tonic::{Code, Status};
 use super::json_stream::{JsonStream, STEP_BYTES};
 use super::{FRAME_HEADER_BYTES, error_line, frame_header};
 
+const LINE_START: &[u8] = b"{\"result\":";
+
 /// An HTTP response body with one line of JSON per gRPC response message.
 #[derive(Debug)]
 pub(super) struct JsonLines {
@@ -26,6 +28,8 @@ pub(super) struct JsonLines {
     body: Option<Body>,
     /// The line that [`Self::into_stream`] has read ahead.
     first_line: Option<Bytes>,
+    /// The large message that is being converted, and its line so far.
+    partial: Option<(JsonStream, Vec<u8>)>,
     /// The latest gRPC frame, which keeps its memory charged while its lines are unsent.
     frame: Bytes,
 }
@@ -37,6 +41,7 @@ impl JsonLines {
             buffer: BytesMut::new(),
             body: Some(body),
             first_line: None,
+            partial: None,
             frame: Bytes::new(),
         }
     }
@@ -107,30 +112,54 @@ impl JsonLines {
         }
         self.buffer.advance(FRAME_HEADER_BYTES);
         let message = self.buffer.split_to(length);
-        if self.buffer.is_empty() {
-            // An idle stream must not keep the allocation of its largest message.
-            self.buffer = BytesMut::new();
-        }
         DynamicMessage::decode(self.descriptor.clone(), message)
             .map(Some)
             .map_err(|error| Status::internal(error.to_string()))
     }
 
-    /// Removes the first complete message from the buffer and returns its `{"result":...}` line.
-    fn take_line(&mut self) -> Result<Option<Bytes>, Status> {
-        let Some(message) = self.take_message()? else {
-            return Ok(None);
+    /// Converts the buffer's first message to its `{"result":...}` line, or returns `None` if that
+    /// needs more input. A large message is converted in steps, as it arrives.
+    fn poll_convert(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        if self.partial.is_none()
+            && let Some((_, length)) = frame_header(&self.buffer).filter(|it| it.1 > STEP_BYTES)
+        {
+            self.buffer.advance(FRAME_HEADER_BYTES);
+            let mut line = LINE_START.to_vec();
+            let json = JsonStream::new(self.descriptor.clone(), length, STEP_BYTES, &mut line);
+            self.partial = Some((json, line));
+        }
+        let mut line = if let Some((json, line)) = &mut self.partial {
+            let limit = line.len() + STEP_BYTES;
+            while !json.is_finished() {
+                if line.len() >= limit {
+                    // Let the thread's other connections run between steps.
+                    ready!(pin!(tokio::task::yield_now()).poll(context));
+                }
+                if !json.step(&mut self.buffer, line)? {
+                    return Poll::Ready(Ok(None));
+                }
+            }
+            std::mem::take(line)
+        } else if let Some(message) = self.take_message()? {
+            let mut line = LINE_START.to_vec();
+            write_json(&message, &mut line)?;
+            line
+        } else {
+            return Poll::Ready(Ok(None));
         };
-        let mut line = b"{\"result\":".to_vec();
-        write_json(&message, &mut line)?;
+        self.partial = None;
+        if self.buffer.is_empty() {
+            // An idle stream must not keep the allocation of its largest message.
+            self.buffer = BytesMut::new();
+        }
         line.extend_from_slice(b"}\n");
-        Ok(Some(line.into()))
+        Poll::Ready(Ok(Some(line.into())))
     }
 
     /// Returns the next line, or `None` once the call has succeeded.
     fn poll_line(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         loop {
-            if let Some(line) = self.take_line()? {
+            if let Some(line) = ready!(self.poll_convert(context))? {
                 return Poll::Ready(Ok(Some(line)));
             }
             if self.body.is_none() {
@@ -177,7 +206,7 @@ impl http_body::Body for JsonLines {
         let line = match self.first_line.take() {
             Some(line) => Some(line),
             None => ready!(self.poll_line(context)).unwrap_or_else(|status| {
-                (self.body, self.buffer) = (None, BytesMut::new());
+                (self.body, self.partial, self.buffer) = (None, None, BytesMut::new());
                 Some(error_line(&status))
             }),
         };
@@ -209,6 +238,22 @@ mod tests {
     use http_body_util::BodyExt as _;
 
     use super::*;
+
+    #[test]
+    fn large_message_is_converted_in_steps_but_sent_as_one_frame() {
+        let pool = prost_reflect::DescriptorPool::global();
+        let descriptor = pool
+            .get_message_by_name("google.protobuf.FileDescriptorSet")
+            .unwrap();
+        let files = b"\x0a\x03\x0a\x01x".repeat(STEP_BYTES);
+        let framed = [&[0][..], &(files.len() as u32).to_be_bytes(), &files].concat();
+        let mut body = JsonLines::new(descriptor, Body::new(Full::new(Bytes::from(framed))));
+        assert!(body.frame().now_or_never().is_none());
+        let frame = (0..100).find_map(|_| body.frame().now_or_never()?).unwrap();
+        let files = vec![r#"{"name":"x"}"#; STEP_BYTES].join(",");
+        let expected = format!("{{\"result\":{{\"file\":[{files}]}}}}\n");
+        assert_eq!(frame.unwrap().into_data().unwrap(), expected);
+    }
 
     #[test]
     fn each_message_is_its_own_frame_even_if_they_arrive_together() {

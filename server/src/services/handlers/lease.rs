@@ -14,6 +14,7 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
 use super::Api;
+use crate::admission::accounting;
 use crate::rpc::Rpc;
 use crate::services::pipeline::caller::Caller;
 use crate::services::pipeline::leader_watch::{OnOutage, ResponseStream};
@@ -61,6 +62,9 @@ impl lease_server::Lease for Api {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let on_outage = OnOutage::RequireLeader.if_requested(request.metadata().as_ref());
         let can_move = divert::reopens_streams(request.metadata().as_ref());
+        // etcd rejects a stream that arrives without a leader, so no lock keeps such a stream here.
+        let leader = self.state().leader();
+        let connection = leader.map(|_| accounting::current_source().connection);
         let caller = self.caller(&request);
         let trace = TraceContext::of(&request);
         let state = Arc::clone(self.state());
@@ -82,7 +86,7 @@ impl lease_server::Lease for Api {
                 tokio::select! {
                     biased;
                     renewed = renew_as(&caller, request.id, header) => renewed.map(Some),
-                    () = divert::renewal_stuck(caller.state()), if can_move => Ok(None),
+                    () = divert::renewal_stuck(&caller, connection), if can_move => Ok(None),
                     () = divert::login_missing(&caller), if can_move => Ok(None),
                 }
             }

@@ -16,7 +16,7 @@ use std::time::Instant;
 use futures_util::{Stream, stream};
 use quorate_core::auth::permit_watch;
 use quorate_core::error::RequestError;
-use quorate_core::internal::{ReplyBudget, WatchReply};
+use quorate_core::internal::{Pulled, ReplyBudget};
 use quorate_core::watch::StreamId;
 use quorate_net::grpc::etcdserverpb::watch_server;
 use quorate_proto::etcdserverpb as pb;
@@ -25,8 +25,10 @@ use tonic::body::Body;
 use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
 use super::watch_body::{ChargedResponse, WatchBody};
+use super::watch_encoding::fill_header;
 use super::watch_memory::WatchMemory;
 use super::{Api, kv};
+use crate::admission::accounting;
 use crate::event_loop::EventLoop;
 use crate::services::pipeline::caller::Caller;
 use crate::services::pipeline::incremental;
@@ -49,8 +51,12 @@ impl watch_server::Watch for Api {
             pending: VecDeque::new(),
             active: BTreeMap::new(),
         };
+        let id = self.event_loop.watches(|watches| match on_outage {
+            OnOutage::Wait => watches.open_for(accounting::current_source().connection),
+            OnOutage::RequireLeader | OnOutage::RequireProgress => watches.open(),
+        });
         let watches = WatchSession {
-            id: self.event_loop.watches(|watches| watches.open()),
+            id,
             requests: Some(request.into_inner()),
             caller,
             pending_auth: None,
@@ -58,7 +64,12 @@ impl watch_server::Watch for Api {
             spans,
         };
         let responses = on_outage.wrap(self.state(), watches);
-        let body = Body::new(WatchBody::new(responses, is_compressed));
+        let body = Body::new(WatchBody::new(
+            self.event_loop.clone(),
+            id,
+            responses,
+            is_compressed,
+        ));
         let placeholder: Self::WatchStream = Box::pin(stream::empty());
         Ok(incremental::respond_with_body(placeholder, body))
     }
@@ -197,23 +208,20 @@ fn next_response(
     id: StreamId,
     budget: ReplyBudget<'_>,
     context: &Context<'_>,
-) -> Option<WatchReply> {
+) -> Option<Pulled> {
     let start = Instant::now();
-    let mut reply =
+    let mut pulled =
         event_loop.watches(|watches| watches.next_within(id, budget, context.waker()))?;
+    let Pulled::Reply(reply) = &mut pulled else {
+        return Some(pulled);
+    };
     let response = &mut reply.response;
     let (events, is_control) = (response.events.len(), response.created || response.canceled);
     let state = event_loop.state();
     let metrics = state.metrics.thread();
     metrics.record_watch_response(events, is_control, start.elapsed());
-    if let Some(header) = &mut response.header {
-        let filled = state.header_without_revision();
-        *header = pb::ResponseHeader {
-            revision: header.revision,
-            ..filled
-        };
-    }
-    Some(reply)
+    fill_header(response, state.header_without_revision());
+    Some(pulled)
 }
 
 fn create_request(create: pb::WatchCreateRequest) -> pb::WatchRequest {
@@ -233,17 +241,17 @@ impl Stream for WatchSession {
         let pull = |budget: ReplyBudget<'_>, context: &Context<'_>| {
             next_response(this.caller.event_loop(), this.id, budget, context)
         };
-        let (reply, charge) = ready!(this.memory.poll_reply(context, pull))?;
-        let WatchReply {
-            response,
-            is_damaged,
-        } = reply;
-        // Clients resume the watches of a broken stream, but not a canceled watch.
-        if is_damaged && self.caller.state().status().members.len() > 1 {
-            return Poll::Ready(Some(Err(Status::unavailable(response.cancel_reason))));
+        let (pulled, charge) = ready!(this.memory.poll_reply(context, pull))?;
+        if let Pulled::Reply(reply) = &pulled {
+            // Clients resume the watches of a broken stream, but not a canceled watch.
+            if reply.is_damaged && self.caller.state().status().members.len() > 1 {
+                return Poll::Ready(Some(Err(Status::unavailable(
+                    &reply.response.cancel_reason,
+                ))));
+            }
+            self.spans.on_response(&reply.response);
         }
-        self.spans.on_response(&response);
-        Poll::Ready(Some(Ok((response, charge))))
+        Poll::Ready(Some(Ok((pulled, charge))))
     }
 }
 

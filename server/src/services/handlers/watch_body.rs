@@ -1,88 +1,128 @@
-//! Encodes the responses of a watch stream. tonic's encoder is bypassed, because it keeps a buffer
-//! of the largest message for the lifetime of the stream.
+//! The response body of a watch stream. tonic's encoder is bypassed, because it keeps a buffer of
+//! the largest message for the lifetime of the stream.
 
-use std::io::Write as _;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use flate2::Compression;
-use flate2::write::GzEncoder;
-use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _};
 use http_body::Frame;
-use prost::Message as _;
-use quorate_net::grpc::messages::FRAME_HEADER_BYTES;
-use quorate_proto::etcdserverpb as pb;
+use quorate_core::internal::Pulled;
+use quorate_core::watch::StreamId;
 use tonic::Status;
 
+use super::watch_encoding::{Chunks, append, encode, encode_large, is_inline};
 use crate::admission::{Charge, UNCHARGED_BYTES_MAX};
-use crate::services::pipeline::framing::{prefix, trailers};
+use crate::event_loop::EventLoop;
+use crate::services::pipeline::framing::trailers;
 use crate::services::pipeline::leader_watch::ResponseStream;
 
+/// The hub sees a client's progress once per frame, so a larger frame could look like a stall.
+const FRAME_BYTES_MAX: usize = 128 << 10;
+
 /// A response, and the charge for its memory if it is large.
-pub(super) type ChargedResponse = (pb::WatchResponse, Option<Charge>);
+pub(super) type ChargedResponse = (Pulled, Option<Charge>);
 
 /// The gRPC response body of a Watch call.
 pub(super) struct WatchBody {
+    event_loop: EventLoop,
+    id: StreamId,
     /// `None` once the stream has ended.
     responses: Option<ResponseStream<ChargedResponse>>,
+    /// Encodes the next response on another thread. It is first polled when all earlier data has
+    /// been taken, so a client that stops reading never holds a worker's permit.
+    encoding: Option<BoxFuture<'static, Result<Chunks, Status>>>,
+    /// The encoded data that has yet to be sent.
+    chunks: Chunks,
     /// The trailers, from the end of `responses` until they are sent.
     trailers: Option<http::HeaderMap>,
     is_compressed: bool,
 }
 
 impl WatchBody {
-    pub(super) fn new(responses: ResponseStream<ChargedResponse>, is_compressed: bool) -> Self {
+    pub(super) fn new(
+        event_loop: EventLoop,
+        id: StreamId,
+        responses: ResponseStream<ChargedResponse>,
+        is_compressed: bool,
+    ) -> Self {
         Self {
+            event_loop,
+            id,
             responses: Some(responses),
+            encoding: None,
+            chunks: Chunks::new(),
             trailers: None,
             is_compressed,
         }
     }
 
-    /// Encodes the responses that are ready. Small ones share a frame.
+    /// Returns the next data, or `None` once the stream has ended.
+    fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        loop {
+            if let Some(encoding) = &mut self.encoding {
+                match ready!(encoding.poll_unpin(context)) {
+                    Ok(chunks) => self.chunks = chunks,
+                    Err(error) => self.end(Some(&error)),
+                }
+                self.encoding = None;
+            }
+            let chunk = self.chunks.pop_front();
+            let mut data = chunk.unwrap_or_else(|| self.encode_ready(context));
+            if data.len() > FRAME_BYTES_MAX {
+                self.chunks.push_front(data.split_off(FRAME_BYTES_MAX));
+            }
+            if !data.is_empty() {
+                return Poll::Ready(Some(data));
+            } else if self.responses.is_none() {
+                return Poll::Ready(None);
+            } else if self.encoding.is_none() {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    /// Encodes the responses that are ready, up to a large one. Small ones share a frame.
     fn encode_ready(&mut self, context: &mut Context<'_>) -> Bytes {
         let mut out = Vec::new();
         while out.len() < UNCHARGED_BYTES_MAX / 2
+            && self.encoding.is_none()
             && let Some(responses) = &mut self.responses
             && let Poll::Ready(next) = responses.poll_next_unpin(context)
         {
-            let appended = next.map(|next| {
-                let (response, charge) = next?;
-                append(&response, self.is_compressed, &mut out).map(|()| charge)
-            });
-            match appended {
+            match next.map(|next| self.accept(next?, &mut out)) {
                 Some(Ok(None)) => {}
                 Some(Ok(Some(charge))) => return charge.attach(out.into()),
-                end => {
-                    self.trailers = Some(trailers(end.and_then(Result::err).as_ref()));
-                    self.responses = None;
-                }
+                end => self.end(end.and_then(Result::err).as_ref()),
             }
         }
         out.into()
     }
-}
 
-fn append(
-    response: &pb::WatchResponse,
-    is_compressed: bool,
-    out: &mut Vec<u8>,
-) -> Result<(), Status> {
-    if is_compressed {
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-        encoder.write_all(&response.encode_to_vec())?;
-        let compressed = encoder.finish()?;
-        let [_, length @ ..] = prefix(compressed.len())?;
-        out.extend([[1].as_slice(), &length, &compressed].into_iter().flatten());
-    } else {
-        let length = response.encoded_len();
-        let prefix = prefix(length)?;
-        out.reserve(FRAME_HEADER_BYTES + length);
-        out.extend_from_slice(&prefix);
-        response.encode_raw(out);
+    /// Appends a response to `out` and returns its charge, or leaves it to another thread.
+    fn accept(
+        &mut self,
+        (pulled, charge): ChargedResponse,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Charge>, Status> {
+        let (event_loop, is_compressed) = (&self.event_loop, self.is_compressed);
+        self.encoding = Some(match pulled {
+            Pulled::Reply(reply) if is_inline(&reply.response, is_compressed) => {
+                return append(&reply.response, is_compressed, out).map(|()| charge);
+            }
+            Pulled::Reply(reply) => {
+                encode(event_loop.clone(), reply.response, charge, is_compressed).boxed()
+            }
+            Pulled::Large(large) => encode_large(event_loop.clone(), large, is_compressed).boxed(),
+        });
+        Ok(None)
     }
-    Ok(())
+
+    fn end(&mut self, error: Option<&Status>) {
+        self.trailers = Some(trailers(error));
+        self.responses = None;
+    }
 }
 
 impl http_body::Body for WatchBody {
@@ -93,14 +133,15 @@ impl http_body::Body for WatchBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let data = self.encode_ready(context);
-        if !data.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(data))));
-        }
-        match self.responses {
-            Some(_) => Poll::Pending,
-            None => Poll::Ready(self.trailers.take().map(|it| Ok(Frame::trailers(it)))),
-        }
+        let data = self.poll_data(context);
+        self.event_loop
+            .watches(|watches| watches.set_client_waiting(self.id, data.is_pending()));
+        let frame = ready!(data).map(Frame::data);
+        Poll::Ready(
+            frame
+                .or_else(|| self.trailers.take().map(Frame::trailers))
+                .map(Ok),
+        )
     }
 
     fn is_end_stream(&self) -> bool {

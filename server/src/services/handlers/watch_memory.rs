@@ -1,14 +1,13 @@
 //! Keeps a watch stream within the member's memory for unsent events.
 //!
 //! Small responses always flow, so a stalled stream cannot silence the other watches of its client.
-//! A large response that finds no memory is dropped, and the stream is only a cursor into the
-//! history until its turn comes.
+//! A large response that finds no memory is dropped, and built again when its turn comes.
 
 use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use quorate_core::internal::{ReplyBudget, WatchReply};
+use quorate_core::internal::{Pulled, ReplyBudget};
 use tonic::Status;
 
 use crate::admission::holder::Holder;
@@ -46,8 +45,8 @@ impl WatchMemory {
     pub(super) fn poll_reply(
         &mut self,
         context: &mut Context<'_>,
-        mut pull: impl FnMut(ReplyBudget<'_>, &Context<'_>) -> Option<WatchReply>,
-    ) -> Poll<Result<(WatchReply, Option<Charge>), Status>> {
+        mut pull: impl FnMut(ReplyBudget<'_>, &Context<'_>) -> Option<Pulled>,
+    ) -> Poll<Result<(Pulled, Option<Charge>), Status>> {
         loop {
             if let Some(waiting) = &mut self.waiting {
                 let reserved = ready!(waiting.poll_unpin(context));
@@ -59,15 +58,14 @@ impl WatchMemory {
                 false => SMALL_BATCH_BYTES,
             };
             let admit = &mut |bytes| self.admit(bytes);
-            if let Some(reply) = pull(ReplyBudget { batch_bytes, admit }, context) {
-                if reply.response.canceled {
-                    self.forget_wait();
-                }
-                let charge = match reply.response.fragment {
-                    true => self.charge.clone(),
-                    false => self.charge.take(),
+            if let Some(pulled) = pull(ReplyBudget { batch_bytes, admit }, context) {
+                // A permit that this response did not use must not wait for the client.
+                self.forget_wait();
+                let charge = match &pulled {
+                    Pulled::Reply(reply) if reply.response.fragment => self.charge.clone(),
+                    _ => self.charge.take(),
                 };
-                return Poll::Ready(Ok((reply, charge)));
+                return Poll::Ready(Ok((pulled, charge)));
             }
             if self.waiting.is_none() {
                 return Poll::Pending;

@@ -17,10 +17,12 @@
 
 use futures_util::FutureExt as _;
 use http::HeaderMap;
+use quorate_core::error::RequestError;
 use quorate_net::grpc::metadata;
 use tonic::Status;
 
 use super::caller::Caller;
+use super::status;
 use crate::state::ServerState;
 
 /// The Go client takes this message as proof that a write was not sent (`isSafeRetryMutableRPC`).
@@ -41,9 +43,42 @@ pub(crate) fn reopens_streams(headers: &HeaderMap) -> bool {
     library(headers) == Some(Library::EtcdGo)
 }
 
+/// Runs a step of a server-streaming call, but fails if it is stuck on a member that cannot serve.
+/// No library retries such a call, so only a quick error lets its caller try another member.
+pub(crate) async fn unless_stuck<T>(
+    state: &ServerState,
+    step: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    tokio::select! {
+        biased;
+        result = step => result,
+        () = stuck(state) => {
+            state.availability().count_diverted();
+            Err(status(&RequestError::NoLeader))
+        }
+    }
+}
+
 /// Completes once a pending lease renewal should move to another member. A renewal needs only a
 /// path to the leader, so it can succeed on a member that cannot serve other calls.
-pub(crate) async fn renewal_stuck(state: &ServerState) {
+///
+/// The renewal stays while `connection` may be waiting for a lock. Its watch does not move, so a
+/// client that kept its lease would get the lock without knowing, and block the whole queue.
+pub(crate) async fn renewal_stuck(caller: &Caller, connection: Option<u64>) {
+    let awaits_lock = |it| {
+        caller
+            .event_loop()
+            .watches(|watches| watches.may_await_lock(it))
+    };
+    stuck(caller.state()).await;
+    while connection.is_some_and(awaits_lock) {
+        tokio::time::sleep(caller.state().limits.election_timeout()).await;
+        stuck(caller.state()).await;
+    }
+}
+
+/// Completes once the member has been unable to serve for a moment.
+async fn stuck(state: &ServerState) {
     let availability = state.availability();
     loop {
         availability.wait_for_serving(false).await;

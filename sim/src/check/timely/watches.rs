@@ -17,6 +17,11 @@ use crate::check::outcome::Checked;
 use crate::check::symptoms::Symptom;
 use crate::check::watch::WatchChecker;
 
+/// A member retains events for a client that pauses for 3 s, and delays a compaction for up to 30 s.
+/// These bounds leave room for the granularity of its timer.
+const PAUSE_MAX: Duration = Duration::from_millis(2500);
+const LAG_MAX: Duration = Duration::from_secs(29);
+
 /// The responses that a member owes to one watch stream.
 #[derive(Debug)]
 pub(crate) struct OwedResponses {
@@ -29,6 +34,7 @@ pub(crate) struct OwedResponses {
     is_progress_requested: bool,
     /// The state of the watch with the ID `i + 1` is at index `i`.
     watches: Vec<Notifications>,
+    pub(crate) retention: OwedRetention,
 }
 
 /// The periodic progress notifications of one watch.
@@ -46,6 +52,7 @@ impl OwedResponses {
             drained_revision: 0,
             is_progress_requested: false,
             watches: vec![Notifications::default(); watches],
+            retention: OwedRetention::default(),
         }
     }
 
@@ -152,5 +159,103 @@ impl OwedResponses {
             })?;
         }
         Ok(())
+    }
+}
+
+/// Checks that a compaction takes nothing from a stream that was up to date, and whose client reads.
+#[derive(Debug, Default)]
+pub(crate) struct OwedRetention {
+    /// When the stream was last drained, for as long as the member must retain its events.
+    drained_at: Option<Time>,
+    /// When the client last read, unless it is waiting for the member.
+    read_at: Option<Time>,
+}
+
+impl OwedRetention {
+    pub(crate) fn on_drained(&mut self, now: Time) {
+        (self.drained_at, self.read_at) = (Some(now), Some(now));
+    }
+
+    /// A snapshot may lack the history that the stream needs.
+    pub(crate) fn on_snapshot(&mut self) {
+        self.drained_at = None;
+    }
+
+    pub(crate) fn on_pull(&mut self, now: Time, waits: bool) {
+        let has_stalled = self.read_at.is_some_and(|at| now.since(at) > PAUSE_MAX);
+        self.drained_at
+            .take_if(|at| has_stalled || now.since(*at) > LAG_MAX);
+        self.read_at = (!waits).then_some(now);
+    }
+
+    pub(crate) fn check(
+        &self,
+        facts: &mut Facts,
+        ledger: &Ledger,
+        watches: &[WatchChecker],
+        response: &pb::WatchResponse,
+    ) -> Checked {
+        let position = usize::try_from(response.watch_id - 1).ok();
+        let (Some(_), Some(watch)) = (self.drained_at, position.and_then(|it| watches.get(it)))
+        else {
+            return Ok(());
+        };
+        facts.check("watch.compacted", response.compact_revision == 0, || {
+            format!("a compaction canceled a healthy watch: {watch} was up to date and being read")
+        })?;
+        let bare = response
+            .events
+            .iter()
+            .filter(|it| watch.prev_kv && it.prev_kv.is_none());
+        let lost = bare.filter_map(|it| it.kv.as_ref()).find(|kv| {
+            kv.create_revision != kv.mod_revision
+                && ledger.model().get(&kv.key, kv.mod_revision - 1).is_some()
+        });
+        facts.check("watch.delivery", lost.is_none(), || {
+            format!(
+                "a healthy watch lost a previous value: {watch} was up to date and being read, but \
+                 received revision {} without `prev_kv`",
+                lost.map_or(0, |kv| kv.mod_revision)
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::fixtures::{ledger_of, put};
+
+    #[test]
+    fn only_a_stalled_client_may_lose_events_or_previous_values() {
+        let ledger = ledger_of([put("a", ""), put("a", "")]);
+        let watches = [WatchChecker {
+            key: "a".into(),
+            range_end: "".into(),
+            prev_kv: true,
+            no_delete: false,
+            next: 3,
+        }];
+        let kv = ledger.model().get(b"a", 3).cloned();
+        let event = quorate_proto::mvccpb::Event {
+            kv,
+            ..Default::default()
+        };
+        for (compact_revision, events) in [(4, vec![]), (0, vec![event])] {
+            let response = pb::WatchResponse {
+                watch_id: 1,
+                compact_revision,
+                events,
+                ..Default::default()
+            };
+            for waits in [false, true] {
+                let mut owed = OwedRetention::default();
+                owed.on_drained(Time(0));
+                owed.on_pull(Time(0), waits);
+                owed.on_pull(Time(0).after(2 * PAUSE_MAX), false);
+                let checked = owed.check(&mut Facts::new(), &ledger, &watches, &response);
+                assert_eq!(checked.is_err(), waits);
+            }
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Connects simulated watch clients (watchers) to members, and delivers and checks the watch
 //! responses.
 
-use quorate_core::internal::WatchReply;
+use quorate_core::internal::{Pulled, ReplyBudget, WatchReply};
 use quorate_core::types::MemberId;
 use quorate_core::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
@@ -15,11 +15,14 @@ use crate::check::outcome::{Checked, violation};
 use crate::check::show;
 use crate::check::symptoms::Symptom;
 use crate::check::watch::WatchOutcome;
+use crate::runtime::random::mix;
 use crate::runtime::record::notes::Note;
 
 /// The maximum number of responses that a watcher reads in one simulation event. The limit lets the
 /// member do other work between reads.
 const RESPONSES_PER_READ: usize = 8;
+/// On average, one read in this many finds the member without memory for events.
+const READS_PER_SHORTAGE: u64 = 16;
 
 impl World {
     pub(super) fn watcher_connects(&mut self, number: usize) {
@@ -81,6 +84,9 @@ impl World {
     pub(super) fn read_watch_stream(&mut self, member: MemberId, number: usize) -> Checked {
         self.workload.watchers[number].is_read_scheduled = false;
         watch_admission::maybe_test(&mut self.cx, &self.workload, member, number)?;
+        let now = self.cx.read_clock(member);
+        let lacks_memory =
+            self.cx.is_injecting_faults && mix(self.cx.now_ns).is_multiple_of(READS_PER_SHORTAGE);
         for _ in 0..RESPONSES_PER_READ {
             let watcher = &mut self.workload.watchers[number];
             let Some(stream) = watcher.stream_on(member) else {
@@ -88,10 +94,27 @@ impl World {
             };
             let process = self.cx.machines.process_mut(member);
             let view = process.node.view();
+            let mut is_denied = false;
+            let admit = &mut |_| {
+                is_denied = lacks_memory;
+                !is_denied
+            };
+            let batch_bytes = usize::MAX;
+            let budget = ReplyBudget { batch_bytes, admit };
+            let reply = match process.hub.next_reply_within(stream, &view, budget) {
+                Some(Pulled::Reply(reply)) => Some(reply),
+                Some(Pulled::Large(_)) => process.hub.next_reply(stream, &view),
+                None => None,
+            };
+            process.hub.set_client_waiting(stream, is_denied);
+            self.cx.checks.on_watch_pull(now, member, stream, is_denied);
+            if is_denied {
+                break;
+            }
             let Some(WatchReply {
                 response,
                 is_damaged,
-            }) = process.hub.next_reply(stream, &view)
+            }) = reply
             else {
                 // No response is ready now. The watch server scans a long history a little at a
                 // time, so wake the member to let that scan continue.
@@ -115,7 +138,6 @@ impl World {
             let (facts, ledger) = (&mut self.cx.checks.facts, &self.cx.checks.ledger);
             let status = watcher.on_response(facts, ledger, &response, bytes_max);
             let status = status.map_err(|it| it.with_context(&watcher_on(number, member)))?;
-            let now = self.cx.read_clock(member);
             let timing = self
                 .cx
                 .checks

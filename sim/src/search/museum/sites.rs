@@ -65,10 +65,10 @@ pub fn site(bug: Bug) -> &'static str {
         Bug::RevisionDeliveredTwice => "core/src/watch/backlog.rs",
         Bug::ProgressBeforeEvents => "core/src/watch/mod.rs",
         Bug::ProgressBeforeStart => "core/src/watch/watcher.rs",
-        Bug::WatchBeginsAgain
-        | Bug::SlowWatchSkips
-        | Bug::FutureWatchLowered
-        | Bug::WatchUnindexed => "core/src/watch/deliver.rs",
+        Bug::WatchBeginsAgain | Bug::FutureWatchLowered | Bug::WatchUnindexed => {
+            "core/src/watch/dispatch.rs"
+        }
+        Bug::SlowWatchSkips => "core/src/watch/deliver.rs",
         Bug::PermissionsUnmerged => "core/src/auth/rules.rs",
         // This bug is in the simulated client, so naming any module of the core is wrong.
         Bug::LockUnconfirmed => "sim/src/engine/world/workload/sessions.rs",

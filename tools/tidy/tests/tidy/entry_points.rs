@@ -52,8 +52,12 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["ListedTxn::decode_all", "View::list_transaction"],
     ),
     (
-        "The simulator reaches it through `Hub::next_reply`. The simulated server sets a budget.",
-        &["Hub::next_reply_within"],
+        "The simulator reaches these through `Hub::next_reply`.",
+        &["Hub::finish_large", "LargeRevision::read_responses"],
+    ),
+    (
+        "It only informs the diversion of lease renewals, which is the server's own code.",
+        &["Hub::may_await_lock"],
     ),
     (
         "These only delay or reject a request before it reaches the node, in the server's own code.",

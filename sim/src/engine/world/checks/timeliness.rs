@@ -350,6 +350,12 @@ impl Checkers {
             timers.was_compacting || compacted(step.before.applied) != compacted(applied);
         timers.was_compacting =
             may_compact && node.counts().is_compacting || step.installed_snapshot().is_some();
+        if step.installed_snapshot().is_some() {
+            timers
+                .streams
+                .values_mut()
+                .for_each(|it| it.retention.on_snapshot());
+        }
         let store_bytes = |index| {
             let is_unchanged = index == applied && !may_compact && !node.has_apply_backlog();
             is_unchanged.then(|| node.view().size_bytes())

@@ -1,6 +1,7 @@
 //! Feeds the watch streams to `crate::check::timely::watches`, which checks what they are owed.
 
 use quorate_core::types::{MemberId, Time};
+use quorate_core::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
 
 use super::Checkers;
@@ -50,6 +51,7 @@ impl Checkers {
             });
             let has_read = || timely.watch_reads_ns.get(number) < Some(&now_ns);
             if is_hub_idle && !watcher.is_read_scheduled && has_read() {
+                owed.retention.on_drained(timers.stepped_at);
                 let starts = &watcher.start_revisions;
                 owed.check_drained(facts, &self.ledger, &watcher.watches, revision)
                     .and_then(|()| owed.check_periodic(facts, &timely.health, now_ns, starts))
@@ -75,6 +77,13 @@ impl Checkers {
         }
     }
 
+    /// Records that a client was ready for a response, and whether the member made it wait.
+    pub(crate) fn on_watch_pull(&mut self, now: Time, member: MemberId, id: StreamId, waits: bool) {
+        if let Some(owed) = self.timeliness.processes[&member].streams.get_mut(&id) {
+            owed.retention.on_pull(now, waits);
+        }
+    }
+
     /// Checks the timing of a response that `watcher` has read from `member`.
     pub(crate) fn check_watch_timing(
         &mut self,
@@ -88,7 +97,12 @@ impl Checkers {
             .stream_on(member)
             .and_then(|id| streams.get_mut(&id))
         {
-            Some(owed) => owed.on_response(&mut self.facts, now, response),
+            Some(owed) => {
+                let facts = &mut self.facts;
+                owed.retention
+                    .check(facts, &self.ledger, &watcher.watches, response)?;
+                owed.on_response(facts, now, response)
+            }
             None => Ok(()),
         }
     }
