@@ -101,6 +101,7 @@ slow_tests() {
 ignored_tests() {
     require_network_namespaces
     require_etcd
+    debian_tool strace strace
     slow_tests --ignored --skip ipv6
 }
 

@@ -45,6 +45,10 @@ pub trait Disk {
         None
     }
 
+    /// Checks whether space has returned that [`Self::free_bytes`] cannot see. This can be slow.
+    #[doc(hidden, alias = "unstable")]
+    fn probe_free_space(&self) {}
+
     /// Returns whether two directories share their free space.
     #[doc(hidden, alias = "unstable")]
     fn is_one_volume(&self, _directory: &str, _other: &str) -> bool {

@@ -8,7 +8,7 @@ pub use crate::mvcc::version_scan::{VersionScan, VersionSize};
 pub use crate::node::phases::PhaseStart;
 pub use crate::node::purges::PurgeDelay;
 pub use crate::node::space::{Shortage, SpaceStatus};
-pub use crate::policy::space::{DiskSpace, migration_bytes_min, volume_bytes_min};
+pub use crate::policy::space::{DiskSpace, SpaceState, migration_bytes_min, volume_bytes_min};
 pub use crate::replica::checkpoints::run_repairing_checkpoint;
 pub use crate::replica::open::OpenFailure;
 pub use crate::request::footprint::Footprint;

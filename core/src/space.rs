@@ -3,7 +3,6 @@
 
 use crate::checkpoint::{self, DATABASE, DIRECTORY};
 use crate::disk::{Disk, DiskError, remove_if_exists};
-use crate::node::space::SpaceStatus;
 use crate::policy::space::DiskSpace;
 use crate::{rejoin, wal};
 
@@ -11,57 +10,44 @@ use crate::{rejoin, wal};
 /// memory. An alarm survives a restart, but does not record its cause. Released versions, which
 /// raised such an alarm only for memory, use the same name.
 const ALARM_MARKER: &str = "member/memory-alarm";
-const ALARM_MARKER_DIRECTORY: &str = "member";
 
 /// The driver's side of the plan for disk space. It can run on any thread.
 #[derive(Debug)]
 pub struct SpaceMonitor<D> {
     disk: D,
     wal: wal::Options,
-    has_marker: bool,
-    /// Whether deleting the optional files has failed, so that their space cannot be counted on.
-    is_deletion_failing: bool,
+    /// For this many measurements after a failed deletion, the optional files are not counted on.
+    deletion_backoff: u8,
 }
 
 impl<D: Disk> SpaceMonitor<D> {
     /// Creates a monitor for the member on `disk`.
     pub fn new(disk: D, wal: wal::Options) -> Self {
         Self {
-            has_marker: disk.file_bytes(ALARM_MARKER).is_some(),
             disk,
             wal,
-            is_deletion_failing: false,
+            deletion_backoff: 0,
         }
     }
 
     /// Returns whether the member had raised NOSPACE for a shortage when it last ran. The driver
     /// must then call `Node::adopt_alarm`.
     pub fn owns_alarm(&self) -> bool {
-        self.has_marker
+        self.disk.file_bytes(ALARM_MARKER).is_some()
     }
 
-    /// Records the cause of the alarm, and deletes the optional files if space is short. Returns
-    /// the size of the deleted files. After an error, the next call tries again.
-    pub fn execute(&mut self, status: &SpaceStatus) -> Result<u64, DiskError> {
-        let deleted = match status.is_short {
-            true => self.delete_optional_files(),
-            false => Ok(0),
-        };
-        self.is_deletion_failing = deleted.is_err();
-        if status.owns_alarm != self.has_marker {
-            match status.owns_alarm {
-                true => self.disk.create(ALARM_MARKER, 0).map(drop)?,
-                false => remove_if_exists(&mut self.disk, ALARM_MARKER)?,
-            }
-            self.disk.sync_directory(ALARM_MARKER_DIRECTORY)?;
-            self.has_marker = status.owns_alarm;
+    /// Executes `SpaceCommand::RecordAlarm`.
+    pub fn record_alarm(&mut self, is_owned: bool) -> Result<(), DiskError> {
+        match is_owned {
+            true => self.disk.create(ALARM_MARKER, 0).map(drop)?,
+            false => remove_if_exists(&mut self.disk, ALARM_MARKER)?,
         }
-        deleted
+        self.disk.sync_directory("member")
     }
 
     /// Measures the files and volumes. `tail_bytes` is from `Replica::tail_bytes`. Returns `None`
     /// if the disk does not report its free space, or a directory cannot be listed.
-    pub fn measure(&self, tail_bytes: u64) -> Option<DiskSpace> {
+    pub fn measure(&mut self, tail_bytes: u64) -> Option<DiskSpace> {
         let (disk, wal) = (&self.disk, &self.wal.directory);
         let is_shared = disk.is_one_volume(DIRECTORY, wal);
         let free = || {
@@ -92,7 +78,8 @@ impl<D: Disk> SpaceMonitor<D> {
             }
         }
         space.tail = tail_bytes.min(space.active_segment);
-        if !self.is_deletion_failing {
+        self.deletion_backoff = self.deletion_backoff.saturating_sub(1);
+        if self.deletion_backoff == 0 {
             let paths = self.optional_files().ok()?;
             let counted = paths
                 .iter()
@@ -115,12 +102,15 @@ impl<D: Disk> SpaceMonitor<D> {
         Ok(paths)
     }
 
-    fn delete_optional_files(&mut self) -> Result<u64, DiskError> {
+    /// Executes `SpaceCommand::DeleteOptionalFiles`, and returns the size of the deleted files.
+    pub fn delete_optional_files(&mut self) -> Result<u64, DiskError> {
+        self.deletion_backoff = u8::MAX;
         let mut bytes = 0;
         for path in self.optional_files()? {
             bytes += self.disk.file_bytes(&path).unwrap_or(0);
             remove_if_exists(&mut self.disk, &path)?;
         }
+        self.deletion_backoff = 0;
         Ok(bytes)
     }
 }

@@ -14,10 +14,24 @@ use tokio::time::{Instant, timeout};
 /// A request body that records when the connection last consumed a chunk.
 #[derive(Debug)]
 pub struct Upload {
-    parts: VecDeque<Bytes>,
+    /// The unsent data, or `None` once it has been revoked.
+    parts: Arc<Parts>,
     chunk_bytes: usize,
     processing_time: Duration,
     progress: Progress,
+}
+
+type Parts = Mutex<Option<VecDeque<Bytes>>>;
+
+/// Frees the unsent data of an [`Upload`] when dropped. A stalled connection keeps its body even
+/// after the request is canceled, and that body may map a large file.
+#[derive(Debug)]
+pub(crate) struct RevokeOnDrop(Arc<Parts>);
+
+impl Drop for RevokeOnDrop {
+    fn drop(&mut self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
 }
 
 /// The time at which an [`Upload`] last made progress.
@@ -27,8 +41,9 @@ pub struct Progress(Arc<Mutex<Instant>>);
 impl Upload {
     /// Creates a body that sends `parts` in order, at most `chunk_bytes` at a time.
     pub fn new(parts: impl IntoIterator<Item = Bytes>, chunk_bytes: usize) -> Self {
+        let parts = parts.into_iter().filter(|it| !it.is_empty()).collect();
         Self {
-            parts: parts.into_iter().filter(|it| !it.is_empty()).collect(),
+            parts: Arc::new(Mutex::new(Some(parts))),
             chunk_bytes,
             processing_time: Duration::ZERO,
             progress: Progress(Arc::new(Mutex::new(Instant::now()))),
@@ -39,6 +54,10 @@ impl Upload {
     pub(crate) fn with_processing_time(mut self, time: Duration) -> Self {
         self.processing_time = time;
         self
+    }
+
+    pub(crate) fn revoke_on_drop(&self) -> RevokeOnDrop {
+        RevokeOnDrop(Arc::clone(&self.parts))
     }
 
     /// Returns a handle that follows this body's progress.
@@ -52,27 +71,34 @@ impl Body for Upload {
     type Error = Infallible;
 
     fn poll_frame(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let Some(mut chunk) = self.parts.pop_front() else {
+        let mut parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
+        // A revoked body must not end, or the receiver would take it to be complete.
+        let Some(parts) = &mut *parts else {
+            return Poll::Pending;
+        };
+        let Some(mut chunk) = parts.pop_front() else {
             return Poll::Ready(None);
         };
         if chunk.len() > self.chunk_bytes {
             let rest = chunk.split_off(self.chunk_bytes);
-            self.parts.push_front(rest);
+            parts.push_front(rest);
         }
         let mut idle_from = Instant::now();
-        if self.parts.is_empty() {
+        if parts.is_empty() {
             idle_from += self.processing_time;
         }
         let last = self.progress.0.lock();
         *last.unwrap_or_else(PoisonError::into_inner) = idle_from;
-        Poll::Ready(Some(Ok(Frame::data(chunk))))
+        // A slice in the connection's buffer would keep all of the data alive.
+        Poll::Ready(Some(Ok(Frame::data(Bytes::copy_from_slice(&chunk)))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.parts.is_empty()
+        let parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
+        parts.as_ref().is_some_and(VecDeque::is_empty)
     }
 }
 
@@ -107,6 +133,16 @@ mod tests {
     use http_body_util::BodyExt as _;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_revoked_body_frees_its_data_and_never_ends() {
+        let data = Bytes::from(vec![7; 10]);
+        let mut body = Upload::new([data.clone()], 1);
+        let _buffered = body.frame().await;
+        drop(body.revoke_on_drop());
+        assert!(data.is_unique() && !body.is_end_stream());
+        assert!(timeout(Duration::from_secs(1), body.frame()).await.is_err());
+    }
 
     #[cfg(target_os = "linux")]
     #[tokio::test]

@@ -93,7 +93,7 @@ pub enum Input {
     Canceled(Ticket),
     /// A new measurement of the disk. A node that gets none assumes that its disk never fills up.
     SpaceMeasured(DiskSpace),
-    /// `SpaceMonitor::owns_alarm` has changed to this value.
+    /// `SpaceCommand::RecordAlarm` with this value has succeeded.
     AlarmRecorded(bool),
     /// The member's memory pressure has changed.
     MemoryMeasured(MemoryPressure),

@@ -19,7 +19,7 @@ mod request;
 pub use config::{APPEND_BYTES_MAX, Config};
 pub use in_flight::InFlight;
 pub use input::{GatheredHashes, Input, MemoryPressure};
-pub use output::{Applied, Output, REMOVED, StopReason};
+pub use output::{Applied, Output, REMOVED, SpaceCommand, StopReason};
 pub use request::Request;
 
 // Lower layers use these payloads too, and must not depend on this module.

@@ -86,8 +86,27 @@ pub enum Output {
     Decided(Decision),
     /// Record the latencies of these applied requests. They need `Node::set_stopwatch`.
     Measured(Vec<Applied>),
+    /// Manage the disk space.
+    Space(SpaceCommand),
     /// Log this reason and shut the member down. The node ignores all further input.
     Stop(StopReason),
+}
+
+/// A command of the plan for disk space. The node repeats one that frees space while it is needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpaceCommand {
+    /// Report [`Input::SpaceMeasured`] now.
+    Measure,
+    /// Resume preallocating the next WAL segment, or stop and delete it.
+    Preallocate(bool),
+    /// Delete the files that `DiskSpace::optional` counts.
+    DeleteOptionalFiles,
+    /// End the transfers and stalled responses that read files older than this checkpoint.
+    ReleaseReplacedFiles(Index),
+    /// End the slow downloads that hold back a compaction.
+    ReleaseHistory,
+    /// Create or delete the marker of a shortage's alarm, then report [`Input::AlarmRecorded`].
+    RecordAlarm(bool),
 }
 
 /// The latency sample of one applied request.

@@ -10,7 +10,8 @@
 //! - Rows that were compacted in the meantime are copied to memory, up to [`COPY_BYTES_MAX`].
 //! - If the compacted rows exceed that limit, they stay in the old files until two checkpoints have
 //!   been written since the range was read. If the client is still reading by then, the rows are
-//!   copied despite the limit. Otherwise the response is canceled.
+//!   copied despite the limit. Otherwise the response is canceled. When the member needs the disk
+//!   space, this is decided at once.
 //!
 //! The bytes of a response never change, and a client that keeps reading always gets all of them.
 
@@ -42,6 +43,9 @@ const CHECKPOINTS_MAX: u32 = 2;
 /// A client counts as stalled if it reads none of its range response during this many consecutive
 /// calls to [`Relocator::tick`]. In the server, these calls span ten seconds.
 const STALLED_TICKS: u32 = 40;
+
+/// The same limit while the member needs the disk space. Writes may be waiting for it.
+const URGENT_STALLED_TICKS: u32 = 6;
 
 /// The number of [`Relocator::tick`] calls between two scans of a range response. A scan looks for
 /// unsent values that still refer to deleted files. Most responses finish before their first scan.
@@ -118,6 +122,8 @@ pub(crate) struct Relocator {
     shared: Arc<Shared>,
     responses: Vec<OpenResponse>,
     pub(crate) copy_bytes_max: usize,
+    /// The number of further ticks for which the member needs the space of replaced files.
+    urgent_ticks: u32,
 }
 
 #[derive(Debug)]
@@ -171,6 +177,7 @@ impl Relocator {
             shared: Arc::clone(&view.shared),
             responses: Vec::new(),
             copy_bytes_max: COPY_BYTES_MAX,
+            urgent_ticks: 0,
         }
     }
 
@@ -186,7 +193,13 @@ impl Relocator {
         self.responses
             .extend(tracked.into_iter().map(OpenResponse::new));
         self.responses
-            .retain_mut(|response| response.tick().is_some());
+            .retain_mut(|response| response.tick(self.urgent_ticks > 0).is_some());
+        self.urgent_ticks = self.urgent_ticks.saturating_sub(1);
+    }
+
+    /// Stops waiting for further checkpoints before responses must give up their files.
+    pub(crate) fn on_space_needed(&mut self) {
+        self.urgent_ticks = URGENT_STALLED_TICKS;
     }
 
     /// Records that a new checkpoint has replaced the previous one.
@@ -237,14 +250,18 @@ impl OpenResponse {
     /// the response if the client has stalled.
     ///
     /// Returns `None` once the response has finished or is canceled.
-    fn tick(&mut self) -> Option<()> {
+    fn tick(&mut self, is_urgent: bool) -> Option<()> {
         let rows = self.rows.upgrade()?;
         let unsent = lock(&rows).as_ref()?.len();
         let is_idle = std::mem::replace(&mut self.unsent, unsent) == unsent;
         self.idle_ticks = if is_idle { self.idle_ticks + 1 } else { 0 };
         self.ticks += 1;
-        if self.holds_files && self.checkpoints >= CHECKPOINTS_MAX {
-            if self.idle_ticks >= STALLED_TICKS {
+        let (checkpoints_max, stalled_ticks, pass_ticks) = match is_urgent {
+            true => (0, URGENT_STALLED_TICKS, URGENT_STALLED_TICKS / 2),
+            false => (CHECKPOINTS_MAX, STALLED_TICKS, PASS_TICKS),
+        };
+        if self.holds_files && self.checkpoints >= checkpoints_max {
+            if self.idle_ticks >= stalled_ticks {
                 // Freeing the response's unsent key-value pairs can be slow. Hold the lock only to
                 // take them out, and drop them after the lock is released.
                 let canceled = lock(&rows).take();
@@ -255,7 +272,7 @@ impl OpenResponse {
                 (self.pass, self.holds_files) = (Some(Pass::copying()), false);
             }
         }
-        if self.ticks.is_multiple_of(PASS_TICKS) {
+        if self.ticks.is_multiple_of(pass_ticks) {
             self.pass.get_or_insert_default();
         }
         Some(())

@@ -9,6 +9,7 @@ use super::context::Context;
 use crate::availability::{Availability, Condition, Extension};
 use crate::interface::Output;
 use crate::policy::health::{HealthMonitor, LocalSample, Report, is_hung};
+use crate::policy::space::SpaceState;
 use crate::types::{MemberId, Term};
 
 const REPORTS_PER_ELECTION_TIMEOUT: u32 = 5;
@@ -132,7 +133,7 @@ impl Node {
             is_disk_stalled: cx.consensus.is_disk_hung()
                 && (cx.consensus.waits_for_disk() || lacks_receipts || self.backlog.is_paused()),
             space: self.space.report(cx),
-            is_aside: self.space.is_aside(),
+            is_aside: self.space.status.state == SpaceState::Aside,
             is_ready: self.upkeep.is_published()
                 && !cx.consensus.is_restoring()
                 && cx.state.store.damage().count() == 0

@@ -9,7 +9,7 @@ use super::purges::Purges;
 use crate::apply::{Reconciliation, State};
 use crate::checkpoint::SharedJob;
 use crate::error::RequestError;
-use crate::interface::{InFlight, Output, Response, SnapshotRecord};
+use crate::interface::{InFlight, Output, Response, SnapshotRecord, SpaceCommand};
 use crate::repair::{DamagedData, FileDamage};
 use crate::types::{Index, Ticket, Time};
 
@@ -34,16 +34,16 @@ const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// The effect of disk space and memory on the next checkpoint.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Advice {
-    /// Whether a checkpoint is needed now, to free disk space or memory.
-    pub(super) is_needed: bool,
-    /// Whether it fits. One that does not would take the WAL's space until it fails.
-    pub(super) fits: bool,
-    /// Whether it may fit in a moment, so that even a requested checkpoint should wait.
-    pub(super) may_fit_soon: bool,
-    /// Whether the data has outgrown the volume, so that even a requested checkpoint is not tried.
-    pub(super) cannot_fit: bool,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Advice {
+    /// The checkpoint fits. It `is_needed` if it must free disk space or memory now.
+    Fits { is_needed: bool },
+    /// It may fit in a moment, so a request waits.
+    Wait,
+    /// It fits only without the reserve, so only a request starts it.
+    OnRequest,
+    /// It would take the WAL's space until it fails, so a request fails at once.
+    Refuse,
 }
 
 /// The checkpoint schedule and the requests that wait for a checkpoint.
@@ -189,8 +189,13 @@ impl Checkpoints {
             .is_some_and(|(_, delay)| delay > RETRY_DELAY_MIN)
     }
 
-    pub(super) fn started_bytes(&self) -> u64 {
-        self.started_bytes
+    pub(super) fn durable_index(&self) -> Index {
+        self.durable_index
+    }
+
+    /// Returns the estimated size of the checkpoint that is being written.
+    pub(super) fn writing_bytes(&self) -> Option<u64> {
+        self.is_writing().then_some(self.started_bytes)
     }
 
     /// Returns the space that a checkpoint of `data_bytes` would gain over the current one, of
@@ -275,7 +280,7 @@ impl Checkpoints {
             return false;
         }
         let advice = advise(cx);
-        if advice.cannot_fit && !advice.may_fit_soon && !self.waiting.is_empty() {
+        if advice == Advice::Refuse && !self.waiting.is_empty() {
             let error = RequestError::Other("the volume has no space for a checkpoint".into());
             reply_to_all(cx, &mut self.waiting, &Err(error));
         }
@@ -326,8 +331,12 @@ impl Checkpoints {
         let is_log_long = self.bytes_since >= self.data_bytes.max(cx.config.checkpoint_bytes_min)
             || self.entries_left == 0;
         let is_needed = cx.consensus.wants_checkpoint() || self.is_behind_downgrade() || can_repair;
-        is_requested && !advice.may_fit_soon
-            || advice.fits && (is_old || is_log_long || is_needed || advice.is_needed)
+        let is_due = is_requested || is_old || is_log_long || is_needed;
+        match advice {
+            Advice::Fits { is_needed } => is_due || is_needed,
+            Advice::OnRequest => is_requested,
+            Advice::Wait | Advice::Refuse => false,
+        }
     }
 
     /// Replies to the waiting backup requests with a consistent view of the applied state. The
@@ -372,7 +381,8 @@ impl Checkpoints {
     /// Backs off after a failed checkpoint. The previous checkpoint is still intact.
     pub(super) fn on_failed(&mut self, cx: &mut Context, index: Index) {
         self.take_in_flight(index);
-        // The cause may be a file system quota, which the measurements do not show.
+        // The cause may be a file system quota, which the last measurement did not show.
+        cx.out.push(Output::Space(SpaceCommand::Measure));
         self.purges.release_all(cx);
         let delay = self.backoff.map_or(RETRY_DELAY_MIN, |(_, delay)| delay * 2);
         self.backoff = Some((cx.now, delay.min(RETRY_DELAY_MAX)));

@@ -117,6 +117,7 @@ impl Context {
     ) -> Ticket {
         let id = self.ids.take();
         let mut request = pb::InternalRaftRequest::default();
+        request.header.get_or_insert_default().id = id;
         fill(&mut request);
         let ends_lease = request.lease_revoke.is_some();
         request.header = Some(self.state.auth.internal_request_header(id, ends_lease));
@@ -129,6 +130,19 @@ impl Context {
     /// cluster.
     pub(super) fn raise_alarm(&mut self, member: MemberId, kind: pb::AlarmType) {
         self.propose_alarm(AlarmAction::Activate, member, kind);
+    }
+
+    /// Proposes this member's NOSPACE alarm, marked as due to a shortage; see `space/alarm.rs`.
+    pub(super) fn raise_shortage_alarm(&mut self) {
+        let alarm = pb::AlarmRequest {
+            action: AlarmAction::Activate as i32,
+            member_id: self.config.member.0,
+            alarm: pb::AlarmType::Nospace as i32,
+        };
+        self.propose_internal(|request| {
+            request.id = request.header.as_ref().map_or(0, |it| it.id);
+            request.alarm = Some(alarm);
+        });
     }
 
     /// Proposes clearing the alarm that was raised for `member`.

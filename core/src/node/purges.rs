@@ -19,6 +19,14 @@ pub struct PurgeDelay {
     pub bytes: u64,
 }
 
+impl super::Node {
+    /// Sets how long the WAL stays after each further checkpoint.
+    #[doc(hidden, alias = "unstable")]
+    pub fn set_purge_delay(&mut self, delay: PurgeDelay) {
+        self.checkpoints.purges.delay = delay;
+    }
+}
+
 /// The purges that wait for their delay to end.
 #[derive(Debug, Default)]
 pub(super) struct Purges {

@@ -1,10 +1,9 @@
-//! A member's background work. It publishes the member's name and client URLs, raises the NOSPACE
-//! alarm, and runs compactions in small steps.
+//! A member's background work. It publishes the member's name and client URLs, and runs
+//! compactions in small steps.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_proto::etcdserverpb as pb;
 use quorate_proto::membershippb;
 
 use super::context::Context;
@@ -28,22 +27,13 @@ const COMPACT_ROWS_PER_FLUSH: Size = Size::new("upkeep compact rows per flush", 
 /// so other threads can run during the other half.
 pub(super) const COMPACT_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The state of the node's three background tasks:
-///
-/// - Publishing the member's name and client URLs.
-/// - Raising the NOSPACE alarm.
-/// - Compaction.
-///
-/// The first two tasks submit Raft proposals, which can be lost. Each of these tasks has a timer
-/// that retries the proposal until it is applied.
+/// The state of the publication, which is proposed until it is applied, and of compactions.
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
     is_published: bool,
     /// The latest proposals of this process that publish the member.
     publications: VecDeque<Ticket>,
     publish_due: Time,
-    wants_no_space_alarm: bool,
-    alarm_due: Time,
     /// The delayed replies to compaction requests that set `physical`. Each reply is sent once the
     /// compaction to its revision has finished. The revisions are ascending.
     compactions: VecDeque<(Revision, Ticket, Response)>,
@@ -107,26 +97,6 @@ impl Upkeep {
         cx.propose_internal(|request| request.cluster_member_attr_set = Some(set))
     }
 
-    /// Records that this member must raise the NOSPACE alarm, because it rejected a write for lack
-    /// of space while that alarm was not active.
-    pub(super) fn on_quota_exceeded(&mut self) {
-        self.wants_no_space_alarm = true;
-    }
-
-    /// Clears this member's pending request to raise the NOSPACE alarm, because the alarm is now
-    /// active. If the request stayed pending, this member would raise the alarm again after an
-    /// operator had freed space and disarmed it.
-    pub(super) fn on_no_space_alarm(&mut self) {
-        self.wants_no_space_alarm = false;
-    }
-
-    pub(super) fn raise_no_space_when_due(&mut self, cx: &mut Context) {
-        if self.wants_no_space_alarm && cx.now >= self.alarm_due {
-            self.alarm_due = cx.now.after(PROPOSAL_RETRY);
-            cx.raise_alarm(cx.config.member, pb::AlarmType::Nospace);
-        }
-    }
-
     /// Defers the reply to a physical compaction request until the compacted revisions have been
     /// removed. The request is already applied, so it must not time out, however long the removal
     /// takes.
@@ -165,7 +135,7 @@ impl Upkeep {
             "publications_are_bounded"
         );
         assert!(
-            self.publish_due.max(self.alarm_due) <= cx.now.after(PROPOSAL_RETRY),
+            self.publish_due <= cx.now.after(PROPOSAL_RETRY),
             "internal_proposals_are_retried"
         );
         let store = &cx.state.store;

@@ -4,7 +4,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::*;
 use crate::checkpoint::{DATABASE, DIRECTORY};
-use crate::internal::{SpaceMonitor, SpaceStatus};
+use crate::internal::SpaceMonitor;
 use crate::testing::{Loss, TestDisk};
 
 const CLUSTER: ClusterId = ClusterId(7);
@@ -312,12 +312,7 @@ fn old_files_are_deleted_for_space_unless_they_could_be_the_last_correct_copy() 
         journal.save(&mut disk).unwrap();
         rejoin(&mut disk).unwrap();
         let mut monitor = SpaceMonitor::new(disk.clone(), options.clone());
-        assert_eq!(monitor.execute(&SpaceStatus::default()), Ok(0));
-        let short = SpaceStatus {
-            is_short: true,
-            ..SpaceStatus::default()
-        };
-        monitor.execute(&short).unwrap();
+        monitor.delete_optional_files().unwrap();
         assert_eq!(old_files(&disk, &options).unwrap().is_empty(), is_deleted);
     }
 }

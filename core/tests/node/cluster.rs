@@ -11,7 +11,7 @@ use quorate_core::corruption::{Finding, MemberHash, PeerHash, PeerHashError};
 use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::internal::interface::{
     APPEND_BYTES_MAX, Applied, Config, GatheredHashes, Input, Output, RequestIds, Response,
-    SnapshotRecord, StopReason, Write,
+    SnapshotRecord, SpaceCommand, StopReason, Write,
 };
 use quorate_core::internal::{CoreError, run_repairing_checkpoint};
 use quorate_core::lease;
@@ -75,6 +75,7 @@ pub(crate) struct Cluster {
     pub(crate) value_queries: Vec<(u64, Box<ValueQuery>)>,
     pub(crate) rejoin_reply: Option<PeerState>,
     pub(crate) decisions: Vec<Decision>,
+    pub(crate) space_commands: Vec<(u64, SpaceCommand)>,
     pub(crate) latencies: Vec<Applied>,
     /// For each member, the peer IDs in its most recent `Output::Peers`.
     pub(crate) peers: BTreeMap<u64, Vec<u64>>,
@@ -318,6 +319,7 @@ impl Cluster {
             Output::RejoinReply(_, state) => self.rejoin_reply = Some(*state),
             Output::Decided(decision) => self.decisions.push(decision),
             Output::Measured(samples) => self.latencies.extend(samples),
+            Output::Space(command) => self.space_commands.push((id, command)),
             Output::StoreAdvanced => {}
         }
     }

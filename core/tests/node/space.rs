@@ -7,8 +7,10 @@ use quorate_core::RequestError;
 use quorate_core::availability::Condition;
 use quorate_core::checkpoint::DATABASE;
 use quorate_core::disk::Disk as _;
-use quorate_core::internal::interface::{Input, MembersChange, MemoryPressure, Request};
-use quorate_core::internal::{DiskSpace, PurgeDelay, Shortage};
+use quorate_core::internal::interface::{
+    Input, MembersChange, MemoryPressure, Request, SpaceCommand,
+};
+use quorate_core::internal::{DiskSpace, PurgeDelay, Shortage, SpaceState};
 use quorate_proto::etcdserverpb as pb;
 
 use super::availability::{CUT, cluster};
@@ -117,7 +119,7 @@ fn a_full_learner_stores_entries_again_once_its_promotion_makes_it_necessary() {
         cluster.put(1, "key", &value()).unwrap();
         cluster.run_for(2 * SECOND);
     }
-    assert!(cluster.node(2).space().is_aside);
+    assert_eq!(cluster.node(2).space().state, SpaceState::Aside);
     cluster.change_members(1, promote(2)).unwrap();
     cluster.delete_all_and_compact(1);
 }
@@ -128,7 +130,9 @@ fn cluster_with_a_full_follower() -> Cluster {
     cluster.put_keys(20, &value());
     cluster.run_for(SECOND);
     cluster.volumes = [(3, 120_000)].into();
-    cluster.run_until("member 3 is full", |it| it.nodes[&3].space().is_aside);
+    cluster.run_until("member 3 is full", |it| {
+        it.nodes[&3].space().state == SpaceState::Aside
+    });
     cluster
 }
 
@@ -288,7 +292,8 @@ fn an_alarm_is_raised_only_once_its_cause_would_survive_a_crash() {
     let mut cluster = Cluster::new(1);
     cluster.handle(1, Input::MemoryMeasured(MemoryPressure::Exhausted));
     cluster.run_steps(10);
-    assert!(cluster.node(1).space().owns_alarm && !cluster.has_alarm(1));
+    let record = (1, SpaceCommand::RecordAlarm(true));
+    assert!(cluster.space_commands.contains(&record) && !cluster.has_alarm(1));
     cluster.handle(1, Input::AlarmRecorded(true));
     cluster.run_steps(10);
     assert!(cluster.has_alarm(1));
@@ -319,9 +324,189 @@ fn an_alarm_that_arrives_long_after_its_shortage_still_ends() {
             cluster.node(3).adopt_alarm();
         }
         cluster.put(1, "key", "value").unwrap();
-        cluster.run_until("member 3 gives up", |it| !it.nodes[&3].space().owns_alarm);
+        cluster.run_for(2 * cluster.config(3).request_timeout);
         let applied = cluster.status(1).applied;
         cluster.heal_links();
         assert!(cluster.status(1).applied > applied && !cluster.has_alarm(1));
     }
+}
+
+/// Returns a cluster whose member 3 has space for more entries, but not for a checkpoint.
+fn cluster_with_an_overdrawn_follower() -> Cluster {
+    let mut cluster = cluster(3);
+    cluster.put_keys(80, &value());
+    cluster.run_for(SECOND);
+    cluster.checkpoint(3);
+    cluster.volumes = [(3, SMALL)].into();
+    cluster.run_until("the overdraft", |it| {
+        it.nodes[&3].space().state == SpaceState::Overdrawn
+    });
+    cluster
+}
+
+impl Cluster {
+    /// Adds to the WAL, but not to the data.
+    fn churn(&mut self, count: usize) {
+        for _ in 0..count {
+            self.put(1, "key", &value()).unwrap();
+            self.compact(1, self.status(1).revision.0, true).unwrap();
+        }
+    }
+
+    /// Reports a volume on which member 1 has only its checkpoint, and `free` bytes.
+    fn report_free(&mut self, free: u64) {
+        let checkpoint = self.disks[&1].files.file_bytes(DATABASE).unwrap();
+        let space = DiskSpace {
+            free,
+            checkpoint,
+            segment_max: 4096,
+            ..DiskSpace::default()
+        };
+        self.handle(1, Input::SpaceMeasured(space));
+        self.step();
+    }
+}
+
+#[test]
+fn every_full_state_ends_when_space_returns_or_data_is_deleted() {
+    use SpaceState::*;
+    for state in [Full, Overdrawn, Aside, LastResort] {
+        for deletes in [false, true] {
+            let mut cluster = cluster_with_an_overdrawn_follower();
+            match state {
+                Full => {
+                    cluster.volumes = [(3, cluster.status(3).size_bytes * 22 / 10 + 30_000)].into()
+                }
+                Aside => cluster.churn(80),
+                LastResort => drop(cluster.nodes.remove(&2)),
+                _ => {}
+            }
+            cluster.run_until(&format!("{state:?}"), |it| {
+                it.nodes[&3].space().state == state
+            });
+            if deletes {
+                cluster.delete_all_and_compact(1);
+                cluster.checkpoint(1);
+            } else {
+                cluster.volumes = [(3, 3 * SMALL)].into();
+            }
+            cluster.run_for(10 * SECOND);
+            assert_eq!(cluster.node(3).space().state, Normal, "{state:?} {deletes}");
+            cluster.put(3, "key", "value").unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_follower_that_no_snapshot_fits_keeps_storing_entries() {
+    let mut cluster = cluster_with_an_overdrawn_follower();
+    cluster.churn(20);
+    cluster.wait_until_caught_up(3);
+    cluster.checkpoint(1);
+    cluster.nodes.remove(&2);
+    cluster.delete_all_and_compact(1);
+}
+
+#[test]
+fn a_member_that_only_its_wal_keeps_full_rejoins_if_it_may_and_is_not_needed() {
+    for bits in 0..8 {
+        let [may_rejoin, has_peer, data_fits] = [1, 2, 4].map(|it| bits & it != 0);
+        let mut cluster = cluster_with_an_overdrawn_follower();
+        cluster.churn(80);
+        if may_rejoin {
+            cluster.node(3).enable_rejoin_for_space();
+        }
+        cluster.nodes.retain(|id, _| has_peer || *id != 2);
+        if data_fits {
+            cluster.volumes = [(3, cluster.status(3).size_bytes * 22 / 10 + 45_000)].into();
+        }
+        cluster.run_for(20 * SECOND);
+        assert_eq!(cluster.stopped.contains_key(&3), bits == 7, "{bits}");
+    }
+}
+
+#[test]
+fn defragment_waits_for_the_replaced_checkpoint_which_its_readers_must_release() {
+    let mut cluster = Cluster::new(1);
+    cluster.put_keys(80, &value());
+    cluster.checkpoint(1);
+    cluster.report_free(SMALL);
+    cluster.put(1, "key", "1").unwrap();
+    cluster.checkpoint(1);
+    let release = (
+        1,
+        SpaceCommand::ReleaseReplacedFiles(cluster.status(1).applied),
+    );
+    let started = cluster.checkpoints.len();
+    cluster.put(1, "key", "2").unwrap();
+    let (ticket, request) = (quorate_core::types::Ticket(u64::MAX), Request::Checkpoint);
+    cluster.handle(1, Input::Request { ticket, request });
+    cluster.run_steps(5);
+    assert!(!cluster.space_commands.contains(&release));
+    cluster.report_free(SMALL / 2);
+    assert!(cluster.space_commands.contains(&release));
+    assert_eq!(cluster.checkpoints.len(), started);
+    cluster.report_free(SMALL);
+    cluster.run_until("the checkpoint", |it| it.checkpoints.len() > started);
+}
+
+#[test]
+fn a_long_wait_for_a_checkpoint_is_reported_without_an_alarm() {
+    let mut cluster = Cluster::new(1);
+    cluster.put_keys(80, &value());
+    // A snapshot that never finishes holds the checkpoint's space.
+    let unfinished = cluster.status(1).size_bytes + 30_000;
+    let space = DiskSpace {
+        unfinished,
+        closed_segments: SMALL,
+        segment_max: 4096,
+        ..DiskSpace::default()
+    };
+    for _ in 0..5 {
+        cluster.handle(1, Input::SpaceMeasured(space));
+        cluster.run_for(SECOND);
+    }
+    let status = cluster.node(1).space();
+    assert_eq!(
+        (status.state, status.shortage),
+        (SpaceState::Stalled, Some(Shortage::Checkpoints))
+    );
+    assert!(status.is_stalled && !cluster.has_alarm(1));
+    cluster.volumes = [(1, 3 * SMALL)].into();
+    cluster.put(1, "key", "value").unwrap();
+    assert!(!cluster.node(1).space().is_stalled);
+}
+
+#[test]
+fn an_operators_alarm_outlasts_an_earlier_or_later_shortage() {
+    for (is_first, restarts) in [(true, false), (false, false), (false, true)] {
+        let mut cluster = Cluster::new(1);
+        if !is_first {
+            cluster.exhaust_memory(1);
+        }
+        cluster.set_no_space(1, 1, true);
+        cluster.exhaust_memory(1);
+        cluster.handle(1, Input::MemoryMeasured(MemoryPressure::None));
+        if restarts {
+            cluster.restart(1);
+        }
+        cluster.run_for(20 * SECOND);
+        assert!(cluster.has_alarm(1));
+    }
+}
+
+#[test]
+fn the_marker_of_an_older_version_ends_its_alarm() {
+    let mut cluster = Cluster::new(1);
+    // Version 0.1.2 raises its alarm with the same entry as an operator.
+    cluster.set_no_space(1, 1, true);
+    cluster.restart(1);
+    cluster.node(1).adopt_alarm();
+    cluster.run_for(5 * SECOND);
+    assert!(!cluster.has_alarm(1));
+    assert!(
+        cluster
+            .space_commands
+            .contains(&(1, SpaceCommand::RecordAlarm(false)))
+    );
 }

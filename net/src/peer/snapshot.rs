@@ -67,7 +67,7 @@ pub(crate) async fn upload(
     let bytes: u64 = parts.iter().map(|it| it.len() as u64).sum();
     let body = Upload::new(parts, tunable("snapshot slice", SNAPSHOT_SLICE_BYTES, 1000))
         .with_processing_time(Duration::from_secs(bytes / LOAD_BYTES_PER_SECOND_MIN));
-    let progress = body.progress();
+    let (progress, _data) = (body.progress(), body.revoke_on_drop());
     let response = client.request(request(Method::POST, uri, headers, body));
     let response = progress.unless_stalled(stall_timeout, response).await;
     let response = response.ok_or_else(CallError::timed_out)?;

@@ -22,7 +22,7 @@ use quorate_core::{LeaseId, MemberId};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tracing::{info, warn};
 
 use super::client::{CallError, PeerClient};
@@ -70,6 +70,8 @@ pub struct Transport {
     shared: Arc<Shared>,
     peers: Mutex<Peers>,
     snapshots: SnapshotClient,
+    /// The transfer of a snapshot with a lower index is canceled.
+    snapshot_index_min: watch::Sender<u64>,
 }
 
 /// State shared by all tasks of the transport.
@@ -120,6 +122,7 @@ impl Transport {
             shared: Arc::new(shared),
             peers: Mutex::default(),
             snapshots,
+            snapshot_index_min: watch::channel(0).0,
         }
     }
 
@@ -228,12 +231,22 @@ impl Transport {
         let shared = Arc::clone(&self.shared);
         let client = self.snapshots.clone();
         let bytes = snapshot.len();
+        let index = message.snapshot.as_ref().map_or(0, |it| it.metadata.index);
+        let mut index_min = self.snapshot_index_min.subscribe();
         self.shared.runtime.spawn(async move {
             let peer = format!("{:x}", to.0);
             info!(peer, bytes, %endpoint, "sending database snapshot");
             let uri = endpoint.uri("/raft/snapshot");
             let headers = shared.headers.clone();
-            let sent = snapshot::send(&client, uri, headers, &message, snapshot).await;
+            let is_canceled = async { index_min.wait_for(|it| index < *it).await.is_ok() };
+            let sent = tokio::select! {
+                biased;
+                sent = snapshot::send(&client, uri, headers, &message, snapshot) => sent,
+                true = is_canceled => {
+                    warn!(peer, "disk space is short; canceled the transfer of an old snapshot");
+                    return done(false);
+                }
+            };
             match &sent {
                 Ok(()) => {
                     status.activate();
@@ -250,6 +263,12 @@ impl Transport {
             }
             done(sent.is_ok());
         });
+    }
+
+    /// Fails the transfers of snapshots before `index`, which frees their data.
+    #[doc(hidden, alias = "unstable")]
+    pub fn cancel_snapshots_before(&self, index: u64) {
+        self.snapshot_index_min.send_replace(index);
     }
 
     /// Returns the status of the link to each peer.

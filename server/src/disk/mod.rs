@@ -19,6 +19,7 @@ mod mapped;
 mod mappings;
 mod ownership;
 mod pager;
+mod quota;
 pub(crate) mod sigbus;
 pub(crate) mod space;
 mod truncation;
@@ -41,6 +42,7 @@ use self::handles::{Handles, Location};
 pub use self::mapped::Mapped;
 use self::mappings::Mapping;
 use self::ownership::{Database, LastWalWrite, OwnFiles};
+use self::quota::Quota;
 use self::zeros::WriteMode;
 use crate::host::{lock, platform};
 use crate::vitals::Activity;
@@ -66,7 +68,9 @@ struct DirectoryLocks {
     /// directory holds this mutex, so that no other thread mistakes that for a restore.
     files: Mutex<OwnFiles>,
     last_wal_write: Arc<LastWalWrite>,
-    handles: Handles,
+    handles: Arc<Handles>,
+    /// One for each of the member's volumes.
+    quotas: OnceLock<Vec<Arc<Quota>>>,
 }
 
 impl Drop for DirectoryLocks {
@@ -109,7 +113,8 @@ impl MmapDisk {
             wal_directory: OnceLock::new(),
             files: Mutex::new(files),
             last_wal_write: Arc::default(),
-            handles,
+            handles: Arc::new(handles),
+            quotas: OnceLock::new(),
         };
         Ok(Self {
             locks: Arc::new(locks),
@@ -160,7 +165,17 @@ impl MmapDisk {
             let opened = self.locks.handles.open(self.full_path(path));
             opened.map_err(|error| failed("open", path, &error))?;
         }
+        let paths = [checkpoint::DIRECTORY, wal_directory].map(|it| self.full_path(it));
+        let is_shared = self.is_one_volume(checkpoint::DIRECTORY, wal_directory);
+        let volumes = paths.chunks(if is_shared { 2 } else { 1 });
+        let quotas = volumes.map(|it| Arc::new(Quota::new(&self.locks.handles, it.to_vec())));
+        self.locks.quotas.get_or_init(|| quotas.collect());
         Ok(())
+    }
+
+    fn quota(&self, directory: &str) -> Option<&Arc<Quota>> {
+        let (path, quotas) = (self.full_path(directory), self.locks.quotas.get()?);
+        quotas.iter().find(|it| it.directories.contains(&path))
     }
 
     fn locate(&self, path: &str) -> Location {
@@ -216,6 +231,9 @@ impl MmapDisk {
             write_mode: WriteMode::detect(&file),
             file,
             path: path.to_owned(),
+            quota: path
+                .rsplit_once('/')
+                .and_then(|it| self.quota(it.0).cloned()),
             length: metadata.len(),
             zeros_from: metadata.len(),
             segment: is_segment.then(|| (metadata.ino(), Arc::clone(&self.locks.last_wal_write))),
@@ -264,7 +282,8 @@ impl Disk for MmapDisk {
 
     fn allocate(&mut self, path: &str, length: u64) -> Result<MmapFile, DiskError> {
         self.create_with(path, |file| {
-            if !file.write_mode.reserve(&file.file, length)? {
+            let reserve = || file.write_mode.reserve(&file.file, length);
+            if !Quota::observe(file.quota.as_deref(), reserve)? {
                 return file.extend(length);
             }
             file.length = length;
@@ -273,8 +292,15 @@ impl Disk for MmapDisk {
     }
 
     fn free_bytes(&self, directory: &str) -> Option<u64> {
+        let hidden = self.quota(directory).and_then(|it| it.free_bytes());
         let directory = self.locate(directory).open(OFlags::RDONLY).ok()?;
-        space::available(platform::volume_stats(directory)?)
+        let reported = space::available(platform::volume_stats(directory)?)?;
+        Some(reported.min(hidden.unwrap_or(u64::MAX)))
+    }
+
+    fn probe_free_space(&self) {
+        let quotas = self.locks.quotas.get().into_iter().flatten();
+        quotas.for_each(|it| it.refresh());
     }
 
     fn is_one_volume(&self, directory: &str, other: &str) -> bool {
@@ -392,6 +418,7 @@ pub struct MmapFile {
     /// because each file is written through only one handle.
     zeros_from: u64,
     write_mode: WriteMode,
+    quota: Option<Arc<Quota>>,
     /// For a WAL segment, its inode number and the record of its writes.
     segment: Option<(u64, Arc<LastWalWrite>)>,
     /// Whether `sync` calls fsync. Copied from the [`MmapDisk`].
@@ -421,8 +448,9 @@ impl DiskFile for MmapFile {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let (end, zeros) = (offset + bytes.len() as u64, self.zeros_from..self.length);
         self.zeros_from = self.zeros_from.max(end);
+        let write = || zeros::write(&self.file, offset, bytes, zeros.clone());
         self.check_reserve(end)
-            .and_then(|()| zeros::write(&self.file, offset, bytes, zeros))
+            .and_then(|()| Quota::observe(self.quota.as_deref(), write))
             .map_err(|error| failed("write", &self.path, &error))?;
         self.length = self.length.max(end);
         if let Some((inode, last_write)) = &self.segment {
@@ -464,7 +492,9 @@ impl MmapFile {
     /// Extends the file to `length` with zeros.
     fn extend(&mut self, length: u64) -> io::Result<()> {
         let zeros = self.length..length;
-        self.write_mode.extend(&self.file, zeros, &self.activity)?;
+        let mode = self.write_mode;
+        let extend = || mode.extend(&self.file, zeros.clone(), &self.activity);
+        Quota::observe(self.quota.as_deref(), extend)?;
         self.length = length;
         Ok(())
     }

@@ -324,6 +324,7 @@ impl Consensus {
             Output::Compared(findings) => {
                 corruption_check::log_findings(self.state.member, &findings)
             }
+            Output::Space(command) => self.state.space_commands.push(command),
             Output::StoreAdvanced => self.store_advanced = true,
             Output::Token(_) => unreachable!("token changes are removed before routing"),
             Output::Peers(peers) => self.sinks.peers.update(peers),

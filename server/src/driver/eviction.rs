@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate_core::replica::{CacheBudget, Offloader};
@@ -72,6 +73,10 @@ impl<D: SharedDisk> Worker for EvictionWorker<D> {
         self.offloader.set_budget(budget);
         if now >= self.next_poll {
             self.next_poll = now + POLL_INTERVAL;
+            let space = &self.state.vitals.space;
+            if space.needs_replaced_files.swap(false, Ordering::Relaxed) {
+                self.offloader.release_replaced_files();
+            }
             self.offloader.poll();
             memory.set_cache(budget, self.state.view.value_usage());
         }

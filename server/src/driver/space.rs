@@ -1,11 +1,13 @@
-//! The space thread: measures the disk for the node, and deletes optional files when space is
-//! short.
+//! The space thread: measures the disk for the node, and executes its [`SpaceCommand`] values.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use quorate_core::internal::interface::Input;
+use quorate_core::disk::DiskError;
+use quorate_core::internal::interface::{Input, SpaceCommand};
 use quorate_core::internal::{Shortage, SpaceMonitor, SpaceStatus};
+use quorate_net::peer::Transport;
 use tracing::{info, warn};
 
 use crate::host::queue::Queue;
@@ -18,91 +20,73 @@ const WRITE_BYTES_PER_MS: u64 = 1 << 20;
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// The state of the space thread. An item in its queue makes it act at once.
+/// The state of the space thread.
 #[derive(Debug)]
 pub(crate) struct SpaceWorker<D> {
-    monitor: SpaceMonitor<D>,
-    state: Arc<ServerState>,
-    inbox: Arc<Queue<Input>>,
-    due: Instant,
-    /// Whether the last deletion or marker write failed. Only the first failure is logged.
-    is_failing: bool,
+    pub(crate) disk: D,
+    pub(crate) monitor: SpaceMonitor<D>,
+    pub(crate) state: Arc<ServerState>,
+    pub(crate) inbox: Arc<Queue<Input>>,
+    pub(crate) transport: Arc<Transport>,
+    pub(crate) due: Instant,
 }
 
 impl<D: SharedDisk> SpaceWorker<D> {
-    /// Takes the first measurement, so that the node has it before its first request.
-    pub(crate) fn new(
-        monitor: SpaceMonitor<D>,
-        state: Arc<ServerState>,
-        inbox: Arc<Queue<Input>>,
-    ) -> Self {
-        let worker = Self {
-            monitor,
-            state,
-            inbox,
-            due: Instant::now() + INTERVAL_MIN,
-            is_failing: false,
-        };
-        worker.measure();
-        worker
+    pub(crate) fn measure(&mut self) {
+        let (shared, mut interval) = (&self.state.vitals.space, INTERVAL_MAX);
+        if let Some(mut space) = self.monitor.measure(shared.wal_tail_bytes.load(Relaxed)) {
+            space.optional += shared.spools.bytes();
+            let allowance = shared.status().allowance_bytes.min(space.free);
+            interval = Duration::from_millis(allowance / WRITE_BYTES_PER_MS);
+            self.inbox.push(Input::SpaceMeasured(space));
+        }
+        self.due = Instant::now() + interval.clamp(INTERVAL_MIN, INTERVAL_MAX);
     }
 
-    /// Returns whether the disk reports its free space.
-    fn measure(&self) -> bool {
+    fn execute(&mut self, command: SpaceCommand) -> Result<(), DiskError> {
         let shared = &self.state.vitals.space;
-        let Some(mut space) = self.monitor.measure(shared.wal_tail_bytes()) else {
-            return false;
-        };
-        space.optional += shared.spools.bytes();
-        self.inbox.push(Input::SpaceMeasured(space));
-        true
+        match command {
+            SpaceCommand::Measure => self.measure(),
+            SpaceCommand::Preallocate(is_on) => shared.drops_spare.store(!is_on, Relaxed),
+            SpaceCommand::DeleteOptionalFiles => {
+                let bytes = shared.spools.revoke_all() + self.monitor.delete_optional_files()?;
+                warn!(
+                    bytes,
+                    "disk space is short; deleted the copies of old files and snapshots"
+                );
+            }
+            SpaceCommand::ReleaseReplacedFiles(index) => {
+                self.transport.cancel_snapshots_before(index.0);
+                shared.needs_replaced_files.store(true, Relaxed);
+                self.disk.probe_free_space();
+            }
+            SpaceCommand::ReleaseHistory => _ = shared.history_requests.fetch_add(1, Relaxed),
+            SpaceCommand::RecordAlarm(is_owned) => {
+                self.monitor.record_alarm(is_owned)?;
+                self.inbox.push(Input::AlarmRecorded(is_owned));
+            }
+        }
+        Ok(())
     }
 }
 
 impl<D: SharedDisk> Worker for SpaceWorker<D> {
-    type Item = ();
+    type Item = SpaceCommand;
 
     fn deadline(&self) -> Option<Instant> {
         Some(self.due)
     }
 
-    fn work(&mut self, wakeups: &mut Vec<()>) {
-        wakeups.clear();
-        let shared = &self.state.vitals.space;
-        let status = shared.status();
-        if status.is_short && shared.spools.revoke_all() {
-            warn!(
-                "disk space is short; canceled the snapshots that were buffered for slow clients"
-            );
-        }
-        let was_recorded = self.monitor.owns_alarm();
-        let executed = self.monitor.execute(&status);
-        if self.monitor.owns_alarm() != was_recorded {
-            self.inbox.push(Input::AlarmRecorded(!was_recorded));
-        }
-        match &executed {
-            Ok(0) => {}
-            Ok(bytes) => warn!(
-                bytes,
-                "disk space is short; deleted the copies from before a rejoin and of torn WAL segments"
-            ),
-            Err(_) if self.is_failing => {}
-            Err(error) => {
-                warn!(%error, "cannot delete an optional file, or record the cause of an alarm")
+    fn work(&mut self, commands: &mut Vec<SpaceCommand>) {
+        commands.extend((self.due <= Instant::now()).then_some(SpaceCommand::Measure));
+        for command in commands.drain(..) {
+            if let Err(error) = self.execute(command) {
+                warn!(%error, "cannot delete an optional file, or record the cause of an alarm");
             }
         }
-        self.is_failing = executed.is_err();
-        let interval = match self.measure() {
-            true => Duration::from_millis(status.allowance_bytes / WRITE_BYTES_PER_MS),
-            false => INTERVAL_MAX,
-        };
-        self.due = Instant::now() + interval.clamp(INTERVAL_MIN, INTERVAL_MAX);
     }
 
-    fn on_close(mut self) {
-        // If this fails, the alarm may wait for an operator after the next start.
-        let _ = self.monitor.execute(&self.state.vitals.space.status());
-    }
+    fn on_close(self) {}
 }
 
 /// Publishes the node's decisions to the other threads, and logs the changes since `published`.
@@ -112,9 +96,6 @@ pub(super) fn publish(status: SpaceStatus, published: &mut SpaceStatus, state: &
         return;
     }
     state.vitals.space.publish(status);
-    if (status.owns_alarm, status.is_short) != (before.owns_alarm, before.is_short) {
-        state.space_wakeups.push(());
-    }
     let rejects_writes = status.rejects_writes;
     match status.shortage {
         _ if (status.shortage, rejects_writes) == (before.shortage, before.rejects_writes) => {}
@@ -127,7 +108,7 @@ pub(super) fn publish(status: SpaceStatus, published: &mut SpaceStatus, state: &
         Some(Shortage::Checkpoints) => warn!(
             "rejects-writes" = rejects_writes,
             remedy = "search this log for \"cannot write a checkpoint\"",
-            "checkpoints keep failing, so the WAL cannot be purged"
+            "checkpoints keep failing or stall, so the WAL cannot be purged"
         ),
         Some(Shortage::Memory) => warn!(
             "rejects-writes" = rejects_writes,

@@ -140,6 +140,10 @@ pub(super) async fn check(
             }
         }
     }
+    // As in etcd, NOSPACE fails no check: an unready member would get no reads or deletes either.
+    if checks.checks.contains(&Check::DurableWrite) && member.has_shortage() {
+        report.push_str("[!]space warning: disk space or memory is short, so puts can fail\n");
+    }
     let path = uri.path();
     if failed {
         error!(

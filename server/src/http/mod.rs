@@ -51,7 +51,12 @@ pub trait Member {
         !self.gauges().is_learner
     }
 
-    /// Fails if a hung disk keeps the member from helping to commit a write.
+    /// Whether disk space or memory limits the member's writes.
+    fn has_shortage(&self) -> bool {
+        false
+    }
+
+    /// Fails if a hung or full disk keeps the member from helping to commit a write.
     fn can_write_durably(&self) -> Result<(), String> {
         Ok(())
     }

@@ -75,8 +75,16 @@ impl Member for LocalMember<'_> {
     }
 
     fn can_write_durably(&self) -> Result<(), String> {
+        if self.0.state().vitals.space.status().is_stalled {
+            return Err("writes are waiting for disk space".to_owned());
+        }
         let fault = self.0.state().availability().disk_fault();
         fault.map_or(Ok(()), |it| Err(it.to_string()))
+    }
+
+    fn has_shortage(&self) -> bool {
+        let status = self.0.state().vitals.space.status();
+        status.shortage.is_some() || status.rejects_writes
     }
 
     async fn linearizable_read(&self) -> Result<(), String> {

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::checkpoint;
-use quorate_core::internal::interface::{self, Input, RequestIds, StopReason};
+use quorate_core::internal::interface::{self, Input, RequestIds, SpaceCommand, StopReason};
 use quorate_core::internal::{PurgeDelay, SpaceMonitor};
 use quorate_core::lease;
 use quorate_core::lifecycle::start_node;
@@ -88,7 +88,7 @@ struct Driver {
     snapshot_queue: Arc<Queue<snapshots::Work>>,
     eviction_queue: Arc<Queue<Infallible>>,
     scrub_queue: Arc<Queue<quorate_core::repair::FileDamage>>,
-    space_queue: Arc<Queue<()>>,
+    space_queue: Arc<Queue<SpaceCommand>>,
     /// The flag that shutdown sets to cancel a checkpoint in progress. Finishing a large checkpoint
     /// could exceed the shutdown timeout.
     cancel_checkpoint: CancelFlag,
@@ -180,6 +180,7 @@ impl Member {
         }
         if config.repair.auto_rejoin {
             node.stop_if_diverged();
+            node.enable_rejoin_for_space();
             node.pre_vote_at_bootstrap();
         }
         if let Some(peer) = mismatched_peer {
@@ -372,8 +373,17 @@ impl Driver {
         let (wal_inbox, wal_state) = (Arc::clone(&inbox), Arc::clone(&state));
         let writer =
             wal_writer::WalWriter::new(replica, disk.clone(), wal_inbox, wal_state, links.copies);
-        let space_queue = Arc::clone(&state.space_wakeups);
-        let space = SpaceWorker::new(monitor, Arc::clone(&state), Arc::clone(&inbox));
+        let space_queue = Arc::clone(&state.space_commands);
+        let mut space = SpaceWorker {
+            disk: disk.clone(),
+            monitor,
+            state: Arc::clone(&state),
+            inbox: Arc::clone(&inbox),
+            transport: Arc::clone(&links.transport),
+            due: std::time::Instant::now(),
+        };
+        // The node needs a measurement before its first request.
+        space.measure();
         let metrics = Arc::clone(&state.metrics);
         let checkpointer = checkpointer::Checkpointer {
             disk: IncrementalSyncDisk::with_metrics(disk.clone(), Arc::clone(&metrics)),

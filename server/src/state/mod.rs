@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use quorate_core::internal::interface::SpaceCommand;
 use quorate_core::mvcc::View;
 use quorate_core::node::Status;
 use quorate_core::repair::FileDamage;
@@ -85,7 +86,7 @@ pub struct ServerState {
     /// The scrubber thread's queue. Any thread reports the damage that it runs into here.
     pub(crate) damage_reports: Arc<Queue<FileDamage>>,
     /// The space thread's queue.
-    pub(crate) space_wakeups: Arc<Queue<()>>,
+    pub(crate) space_commands: Arc<Queue<SpaceCommand>>,
     /// The exporter of RPC trace spans, if distributed tracing is enabled.
     pub spans: Option<CallTracer>,
     status: watch::Sender<Arc<Status>>,
@@ -152,7 +153,7 @@ impl ServerState {
             claimed_keys: Mutex::default(),
             is_removed: watch::Sender::new(false),
             damage_reports: Arc::default(),
-            space_wakeups: Arc::default(),
+            space_commands: Arc::default(),
             spans: None,
             status: watch::Sender::new(Arc::new(status.clone())),
             leader_sender: watch::Sender::new(status.leader),

@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write as _};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, Weak};
 
 use quorate_core::internal::SpaceStatus;
@@ -14,33 +14,23 @@ use crate::host::lock;
 #[derive(Debug, Default)]
 pub(crate) struct SharedSpace {
     status: Mutex<SpaceStatus>,
-    /// The WAL thread reads this after every batch, without a lock.
-    drops_spare: AtomicBool,
-    wal_tail_bytes: AtomicU64,
+    /// Whether the WAL thread must not keep a preallocated segment.
+    pub(crate) drops_spare: AtomicBool,
+    /// Passes `SpaceCommand::ReleaseReplacedFiles` to the eviction thread, which resets it.
+    pub(crate) needs_replaced_files: AtomicBool,
+    /// Counts `SpaceCommand::ReleaseHistory`, for the snapshot writers.
+    pub(crate) history_requests: AtomicU64,
+    pub(crate) wal_tail_bytes: AtomicU64,
     pub(crate) spools: Spools,
 }
 
 impl SharedSpace {
     pub(crate) fn publish(&self, status: SpaceStatus) {
         *lock(&self.status) = status;
-        self.drops_spare
-            .store(status.drops_spare, Ordering::Relaxed);
     }
 
     pub(crate) fn status(&self) -> SpaceStatus {
         *lock(&self.status)
-    }
-
-    pub(crate) fn drops_spare(&self) -> bool {
-        self.drops_spare.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_wal_tail_bytes(&self, bytes: u64) {
-        self.wal_tail_bytes.store(bytes, Ordering::Relaxed);
-    }
-
-    pub(crate) fn wal_tail_bytes(&self) -> u64 {
-        self.wal_tail_bytes.load(Ordering::Relaxed)
     }
 }
 
@@ -67,10 +57,10 @@ impl Spools {
         self.open().into_iter().filter_map(size).sum()
     }
 
-    /// Closes all files, which frees their space. Returns whether there were any.
-    pub(crate) fn revoke_all(&self) -> bool {
+    /// Closes all files, which frees their space. Returns their size.
+    pub(crate) fn revoke_all(&self) -> u64 {
         let files = self.open().into_iter().filter_map(|it| lock(&it).take());
-        files.count() > 0
+        files.filter_map(|it| Some(it.metadata().ok()?.len())).sum()
     }
 
     fn open(&self) -> Vec<Arc<SpoolFile>> {
@@ -118,7 +108,7 @@ mod tests {
         spool.rewind().unwrap();
         spool.read_exact(&mut [0; 50]).unwrap();
         assert_eq!(spools.bytes(), 100);
-        assert!(spools.revoke_all() && !spools.revoke_all());
+        assert_eq!([spools.revoke_all(), spools.revoke_all()], [100, 0]);
         assert_eq!(spools.bytes(), 0);
         assert!(spool.read(&mut [0; 50]).is_err() && spool.append(&[7]).is_err());
     }

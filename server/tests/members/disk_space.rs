@@ -153,6 +153,37 @@ async fn a_member_outlasts_another_program_that_fills_its_volume() {
     retry::until_accepted(NO_SPACE, async || put(&member, 3).await).await;
 }
 
+#[tokio::test]
+#[ignore = "needs strace and network namespaces"]
+async fn a_quota_that_statfs_hides_leaves_space_for_deletes_and_can_be_raised() {
+    if !in_network_namespace() {
+        return;
+    }
+    let mut member = on_tmpfs(Member::single(), "size=120m");
+    // The start of a `statfs` result for a tmpfs with 64 GiB free.
+    let fields = [0x0102_1994_u64, 4096, 1 << 25, 1 << 24, 1 << 24];
+    let report = fields.map(|it| format!("{:016x}", it.to_be())).concat();
+    let trace = "strace -D -f --seccomp-bpf -o /dev/null -e trace=fstatfs";
+    let wrapper = format!("{trace} -e inject=fstatfs:poke_exit=@arg2={report}");
+    member.wrapper = wrapper.split(' ').map(str::to_owned).collect();
+    member.start();
+    let error = loop {
+        if let Err(error) = put(&member, 1).await {
+            break error;
+        }
+    };
+    assert_eq!(error.message(), NO_SPACE);
+    let ready = http::get(&member.client_address(), "/readyz?verbose").text;
+    assert!(ready.contains("[!]space warning"), "{ready}");
+    member
+        .kv()
+        .delete_range(requests::delete("k", "l"))
+        .await
+        .unwrap();
+    mount_tmpfs(&member.data_dir, "remount,size=400m");
+    retry::until_accepted(NO_SPACE, async || put(&member, 2).await).await;
+}
+
 /// Returns whether `check migration` accepts the member, whose volume it must have measured.
 fn passes_migration_check(member: &Member) -> bool {
     let mut check = Command::new(quorate().with_file_name("quoratectl"));

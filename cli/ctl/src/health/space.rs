@@ -27,8 +27,8 @@ fn check_shortage(metrics: &Metrics<'_>) -> Option<Finding> {
             FREE_SPACE,
         ),
         "checkpoints" => (
-            "failing checkpoints: the WAL cannot be purged, and has reached its limit",
-            "search the member's log for \"cannot write a checkpoint\", and fix that cause",
+            "failing checkpoints: the WAL has reached its limit, and no checkpoint has freed it",
+            "check the disk's speed, and search the member's log for \"cannot write a checkpoint\"",
         ),
         "memory" => (
             "memory limit reached: writes are rejected",
@@ -36,7 +36,10 @@ fn check_shortage(metrics: &Metrics<'_>) -> Option<Finding> {
         ),
         _ => return None,
     };
-    let remedy = format!("{remedy}; the member then recovers and clears its alarm");
+    let mut remedy = format!("{remedy}; the member then recovers and clears its alarm");
+    if cause == "disk" {
+        remedy += ". If only this member stays full, restart it with --auto-rejoin";
+    }
     Some(Finding {
         is_about_space: cause != "checkpoints",
         ..finding(problem, remedy).critical()

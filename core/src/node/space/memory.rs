@@ -16,7 +16,7 @@ const EVICTION_TIME: Duration = Duration::from_secs(1);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
-pub(super) struct MemoryRelief {
+pub(in crate::node) struct MemoryRelief {
     pressure: MemoryPressure,
     has_changed: bool,
     /// When a checkpoint was last seen in progress.
@@ -28,7 +28,7 @@ pub(super) struct MemoryRelief {
 }
 
 impl MemoryRelief {
-    pub(super) fn set_pressure(&mut self, pressure: MemoryPressure) {
+    pub(in crate::node) fn set_pressure(&mut self, pressure: MemoryPressure) {
         self.has_changed |= std::mem::replace(&mut self.pressure, pressure) != pressure;
     }
 

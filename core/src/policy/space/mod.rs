@@ -1,18 +1,14 @@
 //! The plan for disk space. It keeps one invariant: the next checkpoint fits.
 //!
-//! A checkpoint is written next to the previous one, and only then can the WAL be purged. As space
-//! runs low, a member therefore takes these steps, in order:
-//!
-//! 1. It gives up optional files, such as the copies from before a rejoin.
-//! 2. It checkpoints early, once that would free more space than is left.
-//! 3. It delays new entries until a checkpoint has freed space.
-//! 4. It is *full* once the data leaves no room for that cycle. The way out still fits then,
-//!    because deleting keys and compacting never enlarges a checkpoint.
-//!
-//! `node/space` carries out the plan, and decides what a full member means for its cluster.
+//! A checkpoint is written next to the previous one, and only then can the WAL be purged. This
+//! module computes how much fits, `state` decides what follows, and `node/space` carries that out.
+
+mod state;
 
 use std::time::Duration;
 
+pub(crate) use self::state::Facts;
+pub use self::state::SpaceState;
 use crate::types::Time;
 use crate::wal;
 
@@ -29,6 +25,8 @@ const FLOOR_BYTES_MIN: i64 = 1 << 10;
 /// [`RELEASE_BYTES_PER_SECOND`] of data. Its values must first be pointed at the new checkpoint.
 const RELEASE_TIME_MIN: Duration = Duration::from_secs(10);
 const RELEASE_BYTES_PER_SECOND: u64 = 32 << 20;
+/// A member that no snapshot fits leaves space for one of this fraction of its volume.
+const SMALL_SNAPSHOT_DIVISOR: u64 = 16;
 
 /// One measurement of a member's files and volumes, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,8 +58,8 @@ pub struct DiskSpace {
 pub(crate) struct Demand {
     /// The size of a checkpoint of the applied state.
     pub(crate) data: u64,
-    /// The size of the leader's data, which may arrive as a snapshot, or else the same as `data`.
-    pub(crate) leader_data: u64,
+    /// The size of the leader's data, which may arrive as a snapshot, if the leader reports it.
+    pub(crate) leader_data: Option<u64>,
     /// The size of the checkpoint that is being written.
     pub(crate) writing: Option<u64>,
     /// How much smaller than the current checkpoint a new one would be.
@@ -77,7 +75,9 @@ pub(crate) struct Plan {
     pub(crate) wal_limit: u64,
     /// How much the data can grow before the member is full. It is negative beyond that.
     pub(crate) room: i64,
-    /// Whether a checkpoint would free enough space, and fits once pending deletions are done.
+    /// Whether a checkpoint fits once pending deletions are done.
+    pub(crate) will_fit: bool,
+    /// Whether it would also free enough space.
     pub(crate) wants_checkpoint: bool,
     /// Whether to give up the optional files, and the WAL that a checkpoint covers.
     pub(crate) is_short: bool,
@@ -88,11 +88,13 @@ pub(crate) struct Plan {
 /// Makes plans. It remembers the capacity of the volumes while replaced files still use space.
 #[derive(Debug, Default)]
 pub(crate) struct Planner {
-    space: DiskSpace,
+    pub(crate) space: DiskSpace,
     /// The space that the member's files can use on the checkpoint's volume and on the WAL's.
     capacity: [i64; 2],
     /// Until this time, a sudden loss of capacity is attributed to the member's own deleted files.
     releases_until: Time,
+    /// The most space that those files can hold.
+    releasable: i64,
 }
 
 /// Returns the smallest volume on which a member can keep `data_bytes` up to date.
@@ -133,6 +135,9 @@ impl Planner {
     pub(crate) fn on_replacing(&mut self, now: Time, data_bytes: u64) {
         let extra = Duration::from_secs(data_bytes / RELEASE_BYTES_PER_SECOND);
         self.releases_until = now.after(RELEASE_TIME_MIN + extra);
+        let it = &self.space;
+        let files = it.checkpoint + it.unfinished + it.closed_segments + it.active_segment;
+        self.releasable = self.releasable.max(signed(files + data_bytes));
     }
 
     pub(crate) fn was_replacing(&self, now: Time) -> bool {
@@ -140,11 +145,14 @@ impl Planner {
     }
 
     pub(crate) fn on_measured(&mut self, now: Time, space: DiskSpace) {
-        let is_trusted = self.was_replacing(now);
+        if !self.was_replacing(now) {
+            self.releasable = 0;
+        }
         for (known, measured) in self.capacity.iter_mut().zip(space.capacity()) {
             // The member's files are larger than half a segment. A smaller loss is another
             // program's.
-            if !is_trusted || measured + space.next_segment(measured) / 2 >= *known {
+            let loss = *known - measured;
+            if loss <= space.next_segment(measured) / 2 || loss > self.releasable {
                 *known = measured;
             }
         }
@@ -156,17 +164,28 @@ impl Planner {
         signed(self.space.free) >= signed(data_bytes) + reserve(self.space.segment_max) / 2
     }
 
-    /// Returns whether more space is about to become free.
-    pub(crate) fn is_releasing(&self) -> bool {
-        self.capacity != self.space.capacity() || self.space.optional > 0
-    }
-
-    pub(crate) fn space(&self) -> &DiskSpace {
-        &self.space
+    /// Returns the allowance of a follower without a checkpoint in sight. It leaves the space for
+    /// the leader's snapshot. If that does not fit anyway, only entries can keep the member current.
+    pub(crate) fn overdraft(&self, demand: Demand) -> u64 {
+        let beside = |data| self.plan(Demand { data, ..demand });
+        let plan = beside(demand.leader_data.unwrap_or(demand.data));
+        match plan.will_fit && (demand.leader_data.is_some() || plan.room >= 0) {
+            true => plan.allowance,
+            false => beside(self.capacity[0] as u64 / SMALL_SNAPSHOT_DIVISOR).allowance,
+        }
     }
 
     pub(crate) fn plan(&self, demand: Demand) -> Plan {
-        let (space, [capacity, wal_capacity]) = (&self.space, self.capacity);
+        self.plan_for(self.capacity, demand)
+    }
+
+    /// Returns the plan for the case that the replaced files are never released.
+    pub(crate) fn plan_without_releases(&self, demand: Demand) -> Plan {
+        self.plan_for(self.space.capacity(), demand)
+    }
+
+    fn plan_for(&self, [capacity, wal_capacity]: [i64; 2], demand: Demand) -> Plan {
+        let space = &self.space;
         let (data, reserve) = (signed(demand.data), reserve(space.segment_max));
         let writing = demand.writing.map(signed);
         let unwritten = writing.map_or(data, |it| (it - signed(space.unfinished)).max(0));
@@ -185,7 +204,7 @@ impl Planner {
         // On one volume, a new value takes space twice: in the WAL and in the next checkpoint.
         let allowance = slack.min(wal_slack / if is_shared { 2 } else { 1 });
         let will_fit = slack + unwritten / PACING_DIVISOR + reserve / 2 >= 0;
-        let snapshot_excess = signed(demand.leader_data.saturating_sub(demand.data));
+        let snapshot_excess = signed(demand.leader_data.unwrap_or(0).saturating_sub(demand.data));
         let left = (slack - snapshot_excess).min(wal_slack);
         let reclaimable = signed(space.closed_segments + demand.shrinkage);
 
@@ -195,6 +214,7 @@ impl Planner {
             allowance: allowance.max(0) as u64,
             wal_limit: space.wal_limit(if_shared(writing.map_or(0, |_| unwritten))),
             room,
+            will_fit,
             wants_checkpoint: will_fit && reclaimable > left.max(0),
             is_short: left - signed(space.optional) < reclaimable.max(segment) || room < 0,
             drops_spare: is_shared && will_fit && slack < segment.max(signed(space.spare_segment)),
@@ -219,9 +239,14 @@ impl DiskSpace {
         signed(wal::segment_bytes(self.segment_max, capacity as u64))
     }
 
+    /// Returns the space that no entry may use, which is also about the largest request.
+    pub(crate) fn floor(&self) -> i64 {
+        (signed(self.segment_max) / 32).max(FLOOR_BYTES_MIN)
+    }
+
     /// Returns the bytes of entries that the WAL can store, if `promised` bytes stay free.
     fn wal_limit(&self, promised: i64) -> u64 {
-        let floor = (signed(self.segment_max) / 32).max(FLOOR_BYTES_MIN);
+        let floor = self.floor();
         let free = signed(self.wal_free.unwrap_or(self.free)) - promised - floor;
         (signed(self.tail + self.spare_segment) + free.max(0) - floor / 2).max(0) as u64
     }

@@ -25,7 +25,6 @@ fn volume(capacity: u64, checkpoint: u64, closed: u64) -> DiskSpace {
 fn demand(data: u64) -> Demand {
     Demand {
         data,
-        leader_data: data,
         ..Demand::default()
     }
 }
@@ -73,7 +72,7 @@ fn optional_files_go_before_they_cost_a_checkpoint() {
 #[test]
 fn a_follower_keeps_space_for_its_leaders_snapshot() {
     let space = volume(3000 * MB, 1000 * MB, 0);
-    let leader_data = 1400 * MB;
+    let leader_data = Some(1400 * MB);
     assert!(plan(space, demand(1000 * MB)).room > 0);
     assert!(
         plan(
@@ -115,6 +114,62 @@ fn a_replaced_file_that_is_still_mapped_does_not_count_as_lost_space() {
         planner.plan(demand(1000 * MB)).room < 0,
         "another program has the space"
     );
+}
+
+#[test]
+fn a_loss_that_no_replaced_file_explains_counts_at_once() {
+    let mut planner = Planner::default();
+    planner.on_measured(Time(0), volume(64_000 * MB, 1000 * MB, 0));
+    planner.on_replacing(Time(0), 1000 * MB);
+    planner.on_measured(Time(1), volume(2000 * MB, 1000 * MB, 0));
+    assert!(planner.plan(demand(1000 * MB)).room < 0);
+}
+
+/// `core/tests/node/space.rs` shows that more space, or less data, leads to the inputs of a recovery.
+#[test]
+fn every_state_and_input_keeps_the_quorum_and_leads_back_to_normal() {
+    use SpaceState::*;
+    let states = [Normal, Stalled, Full, Overdrawn, Aside, LastResort];
+    let mut reached = std::collections::BTreeSet::new();
+    for (state, bits) in states
+        .into_iter()
+        .flat_map(|it| (0..=u8::MAX).map(move |bits| (it, bits)))
+    {
+        let bit = |number: u8| bits >> number & 1 == 1;
+        let facts = Facts {
+            is_outgrown: bit(0),
+            is_shrinking: bit(1),
+            can_cycle: bit(2),
+            is_purging: bit(3),
+            can_overdraw: bit(4),
+            is_stalled: bit(5),
+            is_leader: bit(6),
+            is_needed: bit(7),
+        };
+        let next = state.next(facts);
+        reached.insert(next);
+        let check =
+            |holds: bool, rule| assert!(holds, "{rule}: {state:?} to {next:?} on {facts:?}");
+        check(next.next(facts) == next, "no state oscillates");
+        check(!facts.is_stalled || next != Normal, "a stall is reported");
+        let is_essential = facts.is_needed || facts.is_leader && facts.is_stalled;
+        check(
+            !is_essential || !matches!(next, Overdrawn | Aside),
+            "the quorum comes first",
+        );
+        check(
+            next != LastResort || next.needs_alarm(true),
+            "the last space is for deletes",
+        );
+        let recovered = Facts {
+            is_outgrown: false,
+            can_cycle: true,
+            is_stalled: false,
+            ..facts
+        };
+        check(next.next(recovered) == Normal, "a shortage ends");
+    }
+    assert!(reached.into_iter().eq(states) && !Normal.needs_alarm(false));
 }
 
 proptest! {

@@ -92,6 +92,12 @@ impl<D: Disk> Offloader<D> {
         self
     }
 
+    /// Executes `SpaceCommand::ReleaseReplacedFiles` for the unfinished range responses.
+    #[doc(hidden, alias = "unstable")]
+    pub fn release_replaced_files(&mut self) {
+        self.relocator.on_space_needed();
+    }
+
     /// Refreshes the list of WAL and checkpoint files from which values can be read, and
     /// unmaps files that are no longer used. Call this a few times per second.
     pub fn poll(&mut self) {

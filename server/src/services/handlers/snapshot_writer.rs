@@ -13,6 +13,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -38,6 +39,11 @@ const QUEUED_CHUNKS_MAX: usize = if cfg!(madsim) { 1 << 20 } else { 4 };
 /// How long a client may read nothing if the disk has no room for a spill file.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const STALLED: &str = "the client has stopped reading, and the disk has no room to buffer the rest";
+
+/// A client that has kept the writer waiting for this long loses its snapshot if the member needs
+/// the space of the history that the snapshot pins.
+const RECLAIM_AFTER: Duration = Duration::from_millis(250);
+const RECLAIMED: &str = "the member is short of disk space, and must finish a compaction; retry";
 
 /// A message from the snapshot writer. The sequence is `Length`, any number of `Data`, optionally
 /// `Spilled`, then `Digest`. `Failed` ends the sequence at any point.
@@ -188,13 +194,31 @@ impl SnapshotWriter {
         let header = self.job.stream_header()?;
         send(SnapshotChunk::Length(header.bytes))?;
         let (mut digest, mut remaining) = (Sha256::new(), header.bytes);
+        let space = &self.vitals.space;
+        let requests = || space.history_requests.load(Ordering::Relaxed);
+        let (requests_before, mut waited) = (requests(), Duration::ZERO);
+        let mut reserve = |budget: &mut Duration| loop {
+            let step = RECLAIM_AFTER.min(*budget);
+            let mut left = step;
+            let is_queued = self.backpressure.reserve(&mut left)?;
+            (*budget, waited) = (*budget - (step - left), waited + (step - left));
+            if waited >= RECLAIM_AFTER && requests() != requests_before {
+                let message = RECLAIMED.to_owned();
+                return Err(DiskError {
+                    message,
+                    ..disconnected()
+                });
+            }
+            if is_queued || budget.is_zero() {
+                return Ok(is_queued);
+            }
+        };
         self.job.stream(&header, |bytes| {
             digest.update(bytes);
-            let space = &self.vitals.space;
             if self.spill.file.is_none() {
-                let mut is_queued = self.backpressure.reserve(&mut self.wait_budget)?;
+                let mut is_queued = reserve(&mut self.wait_budget)?;
                 if !is_queued && !has_room(space, remaining) {
-                    is_queued = self.backpressure.reserve(&mut { STALL_TIMEOUT })?;
+                    is_queued = reserve(&mut { STALL_TIMEOUT })?;
                     if !is_queued {
                         return Err(self.spill.failed(&io::Error::other(STALLED)));
                     }
@@ -290,7 +314,7 @@ impl SpillFile {
 /// Returns whether the node's plan for the disk leaves `bytes` for a spill file.
 fn has_room(space: &SharedSpace, bytes: u64) -> bool {
     let status = space.status();
-    status.room_bytes.is_none() || !status.is_short && bytes <= status.allowance_bytes
+    status.room_bytes.is_none() || status.shortage.is_none() && bytes <= status.allowance_bytes
 }
 
 fn disconnected() -> DiskError {
@@ -431,6 +455,24 @@ mod tests {
         }
         assert_eq!(history_of(receive_all(&mut receiver)).len(), 12_000);
         writer.join().unwrap();
+    }
+
+    #[test]
+    fn stalled_client_loses_its_snapshot_when_the_history_must_be_released() {
+        let (store, metrics) = (store(), Arc::new(Metrics::for_test()));
+        let (path, vitals) = ("/nonexistent/spill".into(), Arc::new(Vitals::default()));
+        let (writer, mut receiver) =
+            snapshot_channel(job(&store), path, NEVER, Arc::clone(&vitals), metrics);
+        let writer = thread::spawn(move || writer.run());
+        while !writer.is_finished() {
+            vitals
+                .space
+                .history_requests
+                .fetch_add(1, Ordering::Relaxed);
+            thread::yield_now();
+        }
+        let last = std::iter::from_fn(|| receiver.chunks.blocking_recv()).last();
+        assert!(matches!(last, Some(SnapshotChunk::Failed(it)) if it.contains(RECLAIMED)));
     }
 
     #[test]

@@ -339,7 +339,7 @@ pub(super) const ALL: &[Property] = &[
     property(
         "repair.justified",
         "Needless rejoin",
-        "A member gives up its data only if a fault has damaged it.",
+        "A member gives up its data only if a fault has damaged it, or its WAL leaves no space for a checkpoint.",
     ),
     property(
         "repair.quorum",

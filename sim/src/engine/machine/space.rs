@@ -3,7 +3,7 @@
 //! The disk is measured during node steps, so measuring adds no events and consumes no random
 //! values.
 
-use quorate_core::internal::interface::{Input, MemoryPressure};
+use quorate_core::internal::interface::{Input, MemoryPressure, SpaceCommand};
 use quorate_core::internal::{DiskSpace, SpaceMonitor};
 use quorate_core::node::Node;
 use quorate_core::replica::Work;
@@ -24,6 +24,9 @@ pub(crate) struct SpaceThread {
     disk_version: (u64, Option<u64>),
     /// The pressure that an injected fault has reported to the node.
     pub(crate) memory: MemoryPressure,
+    /// The commands that wait for the disk.
+    commands: Vec<SpaceCommand>,
+    pub(super) drops_spare: bool,
     is_scheduled: bool,
 }
 
@@ -38,12 +41,30 @@ impl SpaceThread {
             measured: None,
             disk_version: (0, None),
             memory: MemoryPressure::None,
+            commands: Vec::new(),
+            drops_spare: false,
             is_scheduled: false,
         }
     }
 }
 
 impl<S, E> Machine<S, E> {
+    pub(super) fn queue_space_command(&mut self, command: SpaceCommand) {
+        let thread = &mut self.process_mut().space;
+        match command {
+            SpaceCommand::Preallocate(is_on) => thread.drops_spare = !is_on,
+            SpaceCommand::DeleteOptionalFiles | SpaceCommand::RecordAlarm(_) => {
+                thread.commands.push(command);
+                thread.commands.dedup();
+            }
+            // Every step measures. A simulated file is freed when it is deleted, and a simulated
+            // download never stalls.
+            SpaceCommand::Measure
+            | SpaceCommand::ReleaseReplacedFiles(_)
+            | SpaceCommand::ReleaseHistory => {}
+        }
+    }
+
     /// Reports a memory pressure to the node, if the member is running.
     pub(crate) fn set_memory_pressure(&mut self, now_ns: u64, pressure: MemoryPressure) {
         if let Some(process) = &mut self.process {
@@ -88,12 +109,9 @@ impl<S, E> Machine<S, E> {
 
     /// Schedules [`Self::manage_space`] if the node's decisions call for it.
     pub(super) fn wake_space_thread(&mut self, now_ns: u64) {
-        let process = self.process_mut();
-        let (status, thread) = (process.node.space(), &mut process.space);
-        let space = thread.measured.unwrap_or_default();
-        let has_work = status.owns_alarm != thread.monitor.owns_alarm()
-            || status.is_short && space.optional > 0
-            || status.drops_spare && space.spare_segment > 0;
+        let thread = &mut self.process_mut().space;
+        let has_spare = thread.measured.is_some_and(|it| it.spare_segment > 0);
+        let has_work = !thread.commands.is_empty() || thread.drops_spare && has_spare;
         if has_work && !std::mem::replace(&mut thread.is_scheduled, true) {
             self.schedule_disk_task(now_ns, self.settings.disk.sync_ns, 0, Task::ManageSpace);
         }
@@ -103,18 +121,23 @@ impl<S, E> Machine<S, E> {
     /// files.
     pub(crate) fn manage_space(&mut self, now_ns: u64) -> u64 {
         let process = self.process_mut();
-        let status = process.node.space();
         process.space.is_scheduled = false;
-        // The server only logs these errors, and tries again.
-        if status.drops_spare {
+        // The server only logs these errors, and the node repeats its commands.
+        if process.space.drops_spare {
             let _ = process.replica.drop_spare();
         }
-        let monitor = &mut process.space.monitor;
-        let (was_recorded, deleted) = (monitor.owns_alarm(), monitor.execute(&status));
-        if monitor.owns_alarm() != was_recorded {
-            self.push_input(now_ns, Input::AlarmRecorded(!was_recorded));
+        let mut deleted = 0;
+        for command in std::mem::take(&mut process.space.commands) {
+            let monitor = &mut self.process_mut().space.monitor;
+            let SpaceCommand::RecordAlarm(is_owned) = command else {
+                deleted += monitor.delete_optional_files().unwrap_or(0);
+                continue;
+            };
+            if monitor.record_alarm(is_owned).is_ok() {
+                self.push_input(now_ns, Input::AlarmRecorded(is_owned));
+            }
         }
-        deleted.unwrap_or(0)
+        deleted
     }
 
     /// Reports the files that have been deleted under the running member.

@@ -140,6 +140,7 @@ impl<S, E> Machine<S, E> {
                 self.queue_wal_work(now_ns, read);
             }
             Output::Checkpoint(job) => self.queue_checkpoint(now_ns, job),
+            Output::Space(command) => self.queue_space_command(command),
             Output::StoreAdvanced => self.notify_watches(now_ns),
             // Simulated clients present an identity instead of a token.
             Output::Token(_) => {}

@@ -139,7 +139,7 @@ impl<S, E> Machine<S, E> {
     }
 
     fn request_segment(&mut self, now_ns: u64) {
-        if !self.settings.storage.prepares_segments || self.process().node.space().drops_spare {
+        if !self.settings.storage.prepares_segments || self.process().space.drops_spare {
             return;
         }
         let process = self.process_mut();

@@ -255,6 +255,7 @@ fn start_process(cx: &mut Context, member: MemberId, startup: StartupState) {
     node.set_policies(policies);
     if cx.setup.auto_rejoin {
         node.stop_if_diverged();
+        node.enable_rejoin_for_space();
         node.pre_vote_at_bootstrap();
     }
     if let Some(rows) = cx.setup.rows_per_flush(member) {

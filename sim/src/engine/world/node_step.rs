@@ -3,7 +3,7 @@
 
 use quorate_core::availability::Extension;
 use quorate_core::checkpoint::DATABASE;
-use quorate_core::internal::interface::{Input, Output, StopReason};
+use quorate_core::internal::interface::{Input, Output, SpaceCommand, StopReason};
 use quorate_core::policy::Step;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
@@ -95,6 +95,9 @@ impl World {
             .checks
             .check_step_timing(at, &self.cx.machines, member, &outputs, &decisions)?;
         for output in outputs.drain(..) {
+            if matches!(output, Output::Space(SpaceCommand::RecordAlarm(false))) {
+                self.cx.count("alarm ended with its shortage");
+            }
             self.execute_output(member, output)?;
             if !self.cx.machines.is_running(member) {
                 return Ok(());

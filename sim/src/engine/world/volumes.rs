@@ -4,15 +4,15 @@
 //! `small-disks`, the workload fills the volumes, and the operator must free space. The sizes come
 //! from the documented limits, and never from the node's own plan.
 
-use quorate_core::internal::Shortage;
 use quorate_core::internal::interface::MemoryPressure;
+use quorate_core::internal::{Shortage, SpaceState};
 use quorate_core::mvcc::Store;
 use quorate_core::types::MemberId;
 
-use super::World;
 use super::checks::Checkers;
 use super::machine::{Machine, Machines};
 use super::setup::Setup;
+use super::{Context, World};
 use crate::case::plan::Action;
 use crate::check::outcome::Checked;
 use crate::check::show;
@@ -107,19 +107,14 @@ impl World {
         for (is_now, was, event) in [
             (is_new, false, "member became full"),
             (
-                status.is_aside,
-                before.is_aside,
+                status.state == SpaceState::Aside,
+                before.state == SpaceState::Aside,
                 "full member stepped aside",
             ),
             (
                 status.allowance_bytes == 0,
                 before.allowance_bytes == 0,
                 "entries delayed for space",
-            ),
-            (
-                !status.owns_alarm,
-                !before.owns_alarm,
-                "alarm ended with its shortage",
             ),
         ] {
             if is_now && !was {
@@ -134,6 +129,17 @@ impl World {
 /// no other program uses it.
 pub(super) fn lacked_space(disk: &SimDisk, refusals: u64) -> bool {
     disk.counts().full > refusals && !disk.is_filled()
+}
+
+/// Returns whether a checkpoint would fit on the member's volume, but only without its WAL.
+pub(super) fn is_trapped_by_wal(cx: &Context, member: MemberId) -> bool {
+    let machine = &cx.machines[&member];
+    let (Some(process), Some(capacity)) = (&machine.process, machine.disk.capacity()) else {
+        return false;
+    };
+    let mut processes = cx.machines.values().filter_map(|it| it.process.as_ref());
+    processes.any(|it| 2 * it.node.size_bytes() < capacity)
+        && capacity < machine.disk.bytes_used() + process.node.size_bytes() + RESERVE_BYTES / 2
 }
 
 /// Returns the size of the largest store.

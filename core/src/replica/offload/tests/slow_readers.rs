@@ -136,6 +136,22 @@ fn a_slow_reader_of_compacted_values_gets_all_of_them_and_releases_its_files() {
 }
 
 #[test]
+fn no_reader_keeps_a_replaced_checkpoint_whose_space_is_needed() {
+    let mut member = Member::with_file_backed_values();
+    let [stalled, mut slow] = [(); 2].map(|()| Reader::begin(&member, false));
+    member.overwrite_and_checkpoint(KEYS);
+    for _ in 0..CLEANUP_POLLS {
+        slow.read_row();
+        member.offloader.release_replaced_files();
+        member.offloader.poll();
+        while member.offloader.step() {}
+    }
+    assert_eq!(member.disk.live_maps(), 1);
+    assert!(stalled.stream.with_rows(|_| ()).is_err());
+    slow.assert_complete();
+}
+
+#[test]
 fn a_stalled_reader_of_keys_needs_no_file() {
     let mut member = Member::with_file_backed_values();
     let reader = Reader::begin(&member, true);

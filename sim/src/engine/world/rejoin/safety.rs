@@ -9,7 +9,7 @@ use super::{Data, Rejoins};
 use crate::check::outcome::Checked;
 use crate::check::symptoms::Symptom;
 use crate::check::{Facts, show, state};
-use crate::engine::world::Context;
+use crate::engine::world::{Context, volumes};
 
 impl Rejoins {
     /// Returns the members whose disks prove that the cluster exists.
@@ -246,7 +246,7 @@ pub(super) fn check_cause(cx: &mut Context, member: MemberId, cause: &Cause) -> 
         Cause::Diverged(_) => {
             cx.checks.corruption.is_altered(member) || is_outvoted_by_altered(cx, member)
         }
-        _ => is_damaged,
+        _ => is_damaged || volumes::is_trapped_by_wal(cx, member),
     };
     let problem = format!("gave up its intact data: {cause}");
     expect_of(cx, "repair.justified", member, is_justified, &problem)
