@@ -255,7 +255,7 @@ impl Cluster {
         }
     }
 
-    fn execute(&mut self, id: u64, output: Output) {
+    pub(crate) fn execute(&mut self, id: u64, output: Output) {
         match output {
             Output::Send { to, message } => match self.delays.get(&(id, to.0)) {
                 Some(delay) => self.delayed.push((self.now.after(*delay), message)),

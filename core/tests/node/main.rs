@@ -16,6 +16,7 @@ mod entries;
 mod etcd_checkpoints;
 mod force_new_cluster;
 mod fuzz_seeds;
+mod joiner;
 mod large_requests;
 mod leader_moves;
 mod leases;
