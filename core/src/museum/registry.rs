@@ -82,6 +82,11 @@ bugs! {
     MajorityBootstrap = "majority-bootstrap", None, "an empty member bootstraps a cluster once a majority of the initial members is empty";
     DuplicatedProposal = "duplicated-proposal", None, "a member ignores the term of a fenced proposal, so a late copy commits as well as the retry";
     EarlyAcknowledgment = "early-acknowledgment", None, "the leader takes a receipt for an acknowledgment, so a write succeeds before it is durable";
+    UncommittedApply = "uncommitted-apply", None, "a member with a slow disk applies entries that are not committed";
+    EarlyCheckpoint = "early-checkpoint", None, "a checkpoint is written before the WAL has the entries that it includes";
+    EarlyCommitRecord = "early-commit-record", None, "a checkpoint's WAL record carries a commit index that covers entries in a later write";
+    EarlyRetry = "early-retry", None, "a member proposes a write again as soon as it learns of a later term";
+    RetryAfterSnapshot = "retry-after-snapshot", None, "a member proposes a write again although an installed snapshot may include it";
 }
 
 impl Bug {
