@@ -46,6 +46,7 @@ fn dependencies_point_down() {
         ("scheduler", "client"),
         ("sim-search", ""),
         ("sim", "client sim-search backup core proto"),
+        ("model", "core proto"),
         ("mutants", ""),
         ("sim-threads", "sim-search core proto"),
         ("sim-chaos", "sim testkit net core proto"),
