@@ -48,7 +48,7 @@ pub(crate) type Path = stateright::Path<State, Action>;
 pub(crate) fn spec(text: &str) -> Result<Spec, String> {
     let mut bounds = Bounds::default();
     for word in text.split_whitespace() {
-        let invalid = || format!("invalid bound {word:?}\n\n{}", crate::USAGE);
+        let invalid = || format!("invalid bound {word:?}; run `cargo model` to list the bounds");
         let (name, value) = word.split_once('=').ok_or_else(invalid)?;
         let (bound, max) = match name {
             "slow-disks" => (&mut bounds.slow_disks, 3),
