@@ -16,6 +16,7 @@ use http::HeaderMap;
 use http::header::USER_AGENT;
 use quorate_net::rt::Remote;
 
+use super::probe::Probe;
 use crate::telemetry::metrics::{Client, Cost, Costs};
 
 static NEXT_CONNECTION: AtomicU64 = AtomicU64::new(1);
@@ -34,6 +35,7 @@ struct Account {
     client: Arc<Client>,
     remote: Remote,
     source: Source,
+    probe: Arc<Probe>,
     spent: Cost,
     /// The total resource usage of every client. After each poll of this connection, `spent` is
     /// added to the total for `client`.
@@ -61,6 +63,7 @@ pub(crate) async fn charge<F: Future>(
         client: Arc::new(Client::anonymous(&address, "")),
         remote,
         source: source_at(remote),
+        probe: Arc::default(),
         spent: Cost::default(),
         costs,
     });
@@ -101,6 +104,11 @@ pub(crate) fn current_remote() -> Option<Remote> {
 /// Returns the client of the connection that this thread is currently polling.
 pub(crate) fn current_client() -> Option<Arc<Client>> {
     CURRENT_ACCOUNT.with_borrow(|account| account.as_ref().map(|it| Arc::clone(&it.client)))
+}
+
+pub(crate) fn current_probe() -> Arc<Probe> {
+    let probe = CURRENT_ACCOUNT.with_borrow(|it| it.as_ref().map(|it| Arc::clone(&it.probe)));
+    probe.unwrap_or_default()
 }
 
 fn hash(identity: impl Hash) -> u64 {

@@ -12,6 +12,8 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::time::Instant;
 
+use super::accounting::current_probe;
+use super::probe::Probe;
 use crate::host::lock;
 
 thread_local! {
@@ -24,7 +26,7 @@ pub(crate) struct Scope(Option<Holder>);
 
 /// A handle to a call that holds something scarce.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Holder(Arc<Mutex<State>>);
+pub(crate) struct Holder(Arc<Mutex<State>>, Arc<Probe>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -32,6 +34,7 @@ struct State {
     waits: usize,
     /// The peer's last progress, while there is such a guard.
     stalled_since: Option<Instant>,
+    sent_bytes: u64,
     is_repeatable: bool,
     is_reclaimed: bool,
     on_reclaimed: Option<Waker>,
@@ -89,7 +92,8 @@ impl Scope {
 impl Holder {
     /// Returns the holder of the current scope. The member's own work gets one that never stalls.
     pub(crate) fn current() -> Self {
-        let holder = |scope: &mut Scope| scope.0.get_or_insert_default().clone();
+        let new = || Self(Arc::default(), current_probe());
+        let holder = |scope: &mut Scope| scope.0.get_or_insert_with(new).clone();
         CURRENT.with_borrow_mut(|scope| scope.as_mut().map(holder).unwrap_or_default())
     }
 
@@ -105,6 +109,14 @@ impl Holder {
 
     pub(super) fn is_repeatable(&self) -> bool {
         lock(&self.0).is_repeatable
+    }
+
+    pub(super) fn is_client_alive(&self) -> bool {
+        self.1.is_alive()
+    }
+
+    pub(super) fn sent_bytes(&self) -> u64 {
+        lock(&self.0).sent_bytes
     }
 
     pub(crate) fn wait_for_peer(self) -> PeerWait {
@@ -137,8 +149,10 @@ impl Holder {
 }
 
 impl PeerWait {
-    pub(crate) fn on_progress(&self) {
-        lock(&self.0.0).stalled_since = Some(Instant::now());
+    pub(crate) fn on_progress(&self, bytes: usize) {
+        let mut state = lock(&self.0.0);
+        state.sent_bytes += bytes as u64;
+        state.stalled_since = Some(Instant::now());
     }
 }
 

@@ -9,6 +9,7 @@ mod charge;
 mod gate;
 pub(crate) mod holder;
 mod policy;
+mod probe;
 mod reclaim;
 
 use quorate_core::internal::Footprint;
@@ -75,7 +76,7 @@ impl Gates {
             responses: queued(shared("response memory", response_bytes)),
             // A rejection would end a watch for good, and each stream waits only once.
             events: Gate::new(shared("watch memory", response_bytes)),
-            snapshots: Gate::new(Rules::new(SNAPSHOTS).reclaimed_after("snapshots", 10, 600)),
+            snapshots: Gate::new(Rules::new(SNAPSHOTS).reclaimed_after("snapshots", 10, 50)),
         }
     }
 }

@@ -134,11 +134,9 @@ impl<T> FairQueue<T> {
         !self.waiting.flows.is_empty()
     }
 
-    /// Returns whether any request waits for a part of what `holder` has.
-    pub(super) fn is_delayed_by(&self, holder: Source) -> bool {
-        let client = self.waiting.flows.get(&holder.client);
-        client.is_some_and(|it| it.queue.flows.contains_key(&holder.connection))
-            || self.delays_others_than(holder)
+    pub(super) fn is_waiting(&self, source: Source) -> bool {
+        let client = self.waiting.flows.get(&source.client);
+        client.is_some_and(|it| it.queue.flows.contains_key(&source.connection))
     }
 
     /// Returns whether another connection waits although it is below its maximum share.

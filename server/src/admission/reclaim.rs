@@ -11,6 +11,8 @@ use super::holder::Holder;
 /// The streams of a connection take turns. While one of them progresses, the stall timeout of the
 /// others is this many times as long.
 const SHARED_LINK_FACTOR: u32 = 5;
+/// A holder is on schedule if it sends as many bytes as it holds within this many slow timeouts.
+const SCHEDULE_FACTOR: u32 = 12;
 
 /// The rules for a resource that clients can hold for as long as they like.
 #[derive(Clone, Copy, Debug)]
@@ -19,7 +21,7 @@ pub(super) struct Timeouts {
     pub(super) resource: &'static str,
     /// How long a holder may make no progress.
     pub(super) stalled: Duration,
-    /// How long holders that do progress may leave no room for a waiting request.
+    /// How long holders that are behind schedule may leave no room for a waiting request.
     pub(super) slow: Duration,
 }
 
@@ -29,7 +31,8 @@ pub(super) struct Holding {
     pub(super) source: Source,
     pub(super) cost: u64,
     pub(super) holder: Holder,
-    pub(super) since: Instant,
+    /// The time of the admission, and the bytes that the holder had sent by then.
+    pub(super) since: (Instant, u64),
 }
 
 /// The holdings by ID, and therefore in the order of their admission.
@@ -56,9 +59,14 @@ impl Timeouts {
 
     /// Returns the slow holdings: repeatable calls first, and then the newest. The oldest can
     /// therefore finish however slow they are, even if the others keep retrying.
-    pub(super) fn slow(self, holdings: &Holdings) -> Vec<u64> {
-        let is_slow =
-            |it: &Holding| it.since.elapsed() >= self.slow && it.holder.stalled_since().is_some();
+    pub(super) fn slow(self, holdings: &Holdings, full_for: Duration) -> Vec<u64> {
+        let schedule = SCHEDULE_FACTOR * self.slow;
+        let is_slow = |it: &Holding| {
+            let (age, sent) = (it.since.0.elapsed(), it.holder.sent_bytes() - it.since.1);
+            let is_behind = (sent as f64) < it.cost as f64 * age.div_duration_f64(schedule);
+            let timeout = if is_behind { self.slow } else { schedule };
+            age.min(full_for) >= timeout && it.holder.stalled_since().is_some()
+        };
         let mut slow: Vec<u64> = holdings.keys().rev().copied().collect();
         slow.retain(|id| is_slow(&holdings[id]));
         slow.sort_by_cached_key(|id| !holdings[id].holder.is_repeatable());

@@ -390,16 +390,15 @@ impl CoalescingStream {
             }
             return Poll::Ready(Err(kind.into()));
         }
+        self.blocked = Holder::existing().map(Holder::wait_for_peer);
         if outgoing.buffer.len() >= write_buffer_limit() {
             outgoing.blocked = Some(context.waker().clone());
             assert!(
                 outgoing.scheduled,
                 "a non-empty buffer is always scheduled for writing"
             );
-            self.blocked = Holder::existing().map(Holder::wait_for_peer);
             return Poll::Pending;
         }
-        self.blocked = None;
         let mut appended = 0;
         for slice in slices {
             // The buffer outlives a reclaimed connection, so it must not take a whole response.
@@ -407,6 +406,7 @@ impl CoalescingStream {
             outgoing.append(slice);
             appended += slice.len();
         }
+        self.blocked.take().inspect(|it| it.on_progress(appended));
         accounting::count_sent(appended);
         self.count(|thread| &thread.client_sent_bytes, appended);
         if appended > 0 {

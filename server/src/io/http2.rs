@@ -18,7 +18,7 @@ use http::header::{CONTENT_TYPE, DATE};
 use quorate_net::grpc::deadline::Deadline;
 use quorate_net::http2::{self, HeaderBudget};
 use tokio::sync::watch;
-use tokio::time::{sleep_until, timeout};
+use tokio::time::{Instant, timeout};
 use tonic::body::Body;
 
 use super::exchange::{self, RequestBody, Unsent};
@@ -27,6 +27,7 @@ use super::{ClientIdentity, Traffic, endpoints};
 use crate::admission::accounting;
 use crate::event_loop::scheduler::{self, Preemptible};
 use crate::event_loop::{CoalescingStream, LastRead};
+use crate::host::lock;
 use crate::rpc::Rpc;
 use crate::services::unary::{self, Reply};
 use crate::services::{CertificateName, Diverter, Services};
@@ -95,21 +96,24 @@ fn settings(limits: &Limits) -> Builder {
     builder
 }
 
-/// Pings the client whenever it has been idle for the keepalive interval. Returns only if a ping
-/// times out.
+/// Pings the client whenever it has been idle for the keepalive interval, or a gate asks whether it
+/// is alive. Returns only if a ping times out.
 async fn keepalive(mut pings: PingPong, last_read: LastRead, limits: &Limits) {
-    let Some(interval) = limits.keepalive_interval else {
-        return pending().await;
-    };
-    let ping_timeout = limits.keepalive_timeout.unwrap_or(FOREVER);
+    let probe = accounting::current_probe();
+    let [interval, ping_timeout] = [limits.keepalive_interval, limits.keepalive_timeout]
+        .map(|it| it.unwrap_or(FOREVER).min(FOREVER));
     loop {
         let last = last_read.get();
-        sleep_until(last + interval.min(FOREVER)).await;
-        if last_read.get() > last {
-            continue;
-        }
-        match timeout(ping_timeout, pings.ping(Ping::opaque())).await {
-            Ok(Ok(_)) => {}
+        let idle_in = interval.saturating_sub(last.elapsed());
+        let limit = match timeout(idle_in, probe.requested.notified()).await {
+            // A probe must not close the connection sooner than a keepalive would.
+            Ok(()) => interval + ping_timeout,
+            Err(_) if last_read.get() > last => continue,
+            Err(_) => ping_timeout,
+        };
+        let sent = Instant::now();
+        match timeout(limit, pings.ping(Ping::opaque())).await {
+            Ok(Ok(_)) => *lock(&probe.confirmed) = Some(sent),
             // The connection has failed. Wait forever, because returning would signal a ping
             // timeout. The code that polls the connection reports the actual error.
             Ok(Err(_)) => return pending().await,

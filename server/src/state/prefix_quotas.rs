@@ -4,7 +4,7 @@
 //! depend on the quotas. A write reserves its size until a measurement includes it. A write that
 //! finds the rest of the quota reserved waits, because the writes before it may still fail.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -19,6 +19,7 @@ use quorate_core::request::put_cost_bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::ServerState;
@@ -28,6 +29,8 @@ use crate::host::lock;
 
 /// The shortest time between two measurements.
 const INTERVAL: Duration = Duration::from_millis(10);
+/// How long a canceled or failed write keeps its space, because it may still be applied.
+const UNCERTAIN_FOR: Duration = Duration::from_secs(1);
 
 /// The quotas, and how much of them is used or reserved.
 #[derive(Debug, Default)]
@@ -36,6 +39,8 @@ pub(crate) struct PrefixQuotas {
     quotas: Vec<Quota>,
     /// The permits that the next measurement replaces: those of ended writes, and of the last one.
     outdated: Mutex<Vec<Permit>>,
+    /// The permits of writes with an unknown outcome, and when those ended.
+    uncertain: Mutex<VecDeque<(Instant, Vec<Permit>)>>,
     write_ended: Notify,
 }
 
@@ -54,7 +59,7 @@ pub(crate) struct Growth<'a> {
     bytes: BTreeMap<usize, u64>,
 }
 
-/// The space for one write. Drop it once the write has been applied or has failed.
+/// The space for one write.
 #[derive(Debug)]
 pub(crate) struct Reserved<'a>(&'a PrefixQuotas, Vec<Permit>);
 
@@ -90,7 +95,14 @@ impl PrefixQuotas {
     }
 
     fn measure(&self, sizes: &mut PrefixSizes, view: &View) {
-        let _replaced = std::mem::take(&mut *lock(&self.outdated));
+        let mut replaced = std::mem::take(&mut *lock(&self.outdated));
+        let mut uncertain = lock(&self.uncertain);
+        let expired = uncertain.partition_point(|it| it.0.elapsed() >= UNCERTAIN_FOR);
+        replaced.extend(uncertain.drain(..expired).flat_map(|it| it.1));
+        if !uncertain.is_empty() {
+            self.write_ended.notify_one();
+        }
+        drop(uncertain);
         for (quota, &size) in self.quotas.iter().zip(sizes.update(view)) {
             let (prefix, is_full) = (&quota.prefix, size >= quota.bytes);
             match (quota.is_full.swap(is_full, Ordering::Relaxed), is_full) {
@@ -157,9 +169,17 @@ impl<'a> Growth<'a> {
     }
 }
 
+impl Reserved<'_> {
+    pub(crate) fn on_applied(mut self) {
+        lock(&self.0.outdated).append(&mut self.1);
+    }
+}
+
 impl Drop for Reserved<'_> {
     fn drop(&mut self) {
-        lock(&self.0.outdated).append(&mut self.1);
+        if !self.1.is_empty() {
+            lock(&self.0.uncertain).push_back((Instant::now(), std::mem::take(&mut self.1)));
+        }
         self.0.write_ended.notify_one();
     }
 }
@@ -195,8 +215,8 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_write_waits_for_earlier_ones_and_fails_only_if_they_fill_the_prefix() {
+    #[tokio::test(start_paused = true)]
+    async fn a_write_waits_for_earlier_ones_and_fails_only_if_they_fill_the_prefix() {
         let (mut store, quotas) = (Store::new(), PrefixQuotas::new(&[("a".into(), 15_000)]));
         let (view, mut sizes) = (store.view(), PrefixSizes::new(quotas.prefixes.clone()));
         let put = quorate_testkit::requests::put("a", vec![7; 10_000]);
@@ -209,8 +229,12 @@ mod tests {
                 let mut txn = store.begin();
                 txn.put(&put.key, &put.value, LeaseId(0));
                 txn.end();
+                reserved.on_applied();
+            } else {
+                drop(reserved);
+                quotas.measure(&mut sizes, &view);
+                tokio::time::advance(UNCERTAIN_FOR).await;
             }
-            drop(reserved);
             assert!(next.as_mut().now_or_never().is_none());
             quotas.measure(&mut sizes, &view);
         }
