@@ -24,6 +24,10 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["migration::check_migration_space"],
     ),
     (
+        "A simulated file frees its space when it is deleted, even while a response reads it.",
+        &["Offloader::release_replaced_files"],
+    ),
+    (
         "They only report sizes for `check space`, and decide nothing.",
         &[
             "VersionScan::new",
