@@ -94,6 +94,7 @@ impl Node {
         self.queries.check(cx);
         let is_busy = self.checkpoints.is_writing() || !self.backlog.is_empty();
         self.snapshots.check(cx, in_flight, is_busy);
+        self.space.check();
         self.upkeep.check(cx);
         self.value_repairs.check(cx, in_flight);
         self.check_requests(in_flight);

@@ -35,6 +35,16 @@ impl Hub {
         }
     }
 
+    /// If a compaction waits for unsent events, lets it remove the history up to the revision that
+    /// `needed` returns. The driver calls this so that slow clients never cause a shortage.
+    #[doc(hidden, alias = "unstable")]
+    pub fn release_history(&mut self, view: &View, needed: impl FnOnce() -> i64) {
+        let compacted = view.compact_revision().0.min(self.revision);
+        if self.pinned() < compacted {
+            self.release_until(compacted.min(needed()));
+        }
+    }
+
     /// Moves the pin to the last dispatched revision, if no watcher has anything to send.
     pub(super) fn release_if_sent(&mut self) {
         if self.pending == 0 && self.watchers().1 == 0 {

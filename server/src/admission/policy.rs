@@ -208,6 +208,24 @@ impl<T> FairQueue<T> {
         Some((claim, notifier))
     }
 
+    /// Lets a client's other connections overtake those whose first request `is_suspect`.
+    pub(super) fn postpone(&mut self, is_suspect: impl Fn(&T) -> bool) {
+        for Turns { flows, order, .. } in self.waiting.flows.values_mut().map(|it| &mut it.queue) {
+            for (key, flow) in flows {
+                if flow
+                    .queue
+                    .values()
+                    .next()
+                    .is_some_and(|it| is_suspect(&it.1))
+                {
+                    order.remove(&(flow.turn, *key));
+                    flow.turn.0 = flow.turn.0.saturating_add(self.rules.capacity);
+                    order.insert((flow.turn, *key));
+                }
+            }
+        }
+    }
+
     /// Admits the waiting request whose turn it is, if there is room for one. The returned claim's
     /// cost is the amount to release.
     pub(super) fn admit_next(&mut self) -> Option<(Claim, T)> {

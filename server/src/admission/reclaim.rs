@@ -11,6 +11,8 @@ use super::holder::Holder;
 /// The streams of a connection take turns. While one of them progresses, the stall timeout of the
 /// others is this many times as long.
 const SHARED_LINK_FACTOR: u32 = 5;
+/// The response to a write cannot be requested again, so it may stall this many times as long.
+const WRITE_FACTOR: u32 = 3;
 /// A holder is on schedule if it sends as many bytes as it holds within this many slow timeouts.
 const SCHEDULE_FACTOR: u32 = 12;
 
@@ -49,9 +51,10 @@ impl Timeouts {
                 *latest = since.max(*latest);
             }
         }
-        stalls.retain(|(_, since, _, connection)| {
-            links[connection].elapsed() >= self.stalled
-                || since.elapsed() >= SHARED_LINK_FACTOR * self.stalled
+        stalls.retain(|(is_write, since, _, connection)| {
+            let timeout = self.stalled * if *is_write { WRITE_FACTOR } else { 1 };
+            links[connection].elapsed() >= timeout
+                || since.elapsed() >= SHARED_LINK_FACTOR * timeout
         });
         stalls.sort_unstable();
         stalls.into_iter().map(|(_, _, id, _)| id).collect()

@@ -228,6 +228,8 @@ impl EventLoop {
         loop {
             self.wait().await;
             self.local().dispatch_delivery(&mut delivery, &mut wakers);
+            let needed = || self.state().needed_history();
+            self.local().watches.borrow_mut().release_history(needed);
             // Let the tasks that were just woken run first, so that their requests and socket
             // writes are part of the batches below.
             scheduler::yield_to_ready().await;

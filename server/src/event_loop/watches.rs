@@ -148,6 +148,11 @@ impl Watches {
         self.hub.set_client_waiting(id, is_waiting);
     }
 
+    /// See [`Hub::release_history`].
+    pub(crate) fn release_history(&mut self, needed: impl FnOnce() -> i64) {
+        self.hub.release_history(&self.view, needed);
+    }
+
     fn after_pull<T>(&mut self, id: StreamId, response: Option<T>, waker: &Waker) -> Option<T> {
         self.publish_counts();
         if response.is_none() {

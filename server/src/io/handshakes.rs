@@ -157,6 +157,7 @@ async fn establish(
     let (reader, writer) = tokio::io::split(stream);
     let prefixed = tokio::io::join(io::Cursor::new(first).chain(reader), writer);
     let address = remote.address().map(|address| address.ip());
+    Holder::current().set_repeatable();
     let wait = Holder::current().wait_for_peer();
     let accepted = tls_config.tls.accept(prefixed, address).await?;
     drop((handshake, wait));

@@ -14,7 +14,7 @@ mod watch_counts;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use quorate_core::internal::interface::SpaceCommand;
 use quorate_core::mvcc::View;
 use quorate_core::node::Status;
 use quorate_core::repair::FileDamage;
+use quorate_core::request::fits_quota;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::wal::Metadata;
 use quorate_proto::etcdserverpb::RangeRequest;
@@ -78,6 +79,8 @@ pub struct ServerState {
     pub(crate) prefix_load: PrefixLoad,
     /// Allows one scan of the prefixes' sizes at a time, which bounds the memory of such scans.
     pub(crate) space_scan_permit: Semaphore,
+    /// The revision of the latest physical compaction whose caller has waited too long.
+    pub(crate) overdue_compaction: AtomicI64,
     /// The keys on which the predicted branches of the transactions in flight depend.
     pub(crate) claimed_keys: Mutex<BTreeSet<Bytes>>,
     /// Whether a peer has reported that this member was removed from the cluster. The report can
@@ -150,6 +153,7 @@ impl ServerState {
             database,
             backup_permit: Arc::new(Semaphore::new(1)),
             cold_reads: Arc::new(Semaphore::new(COLD_READS_MAX)),
+            overdue_compaction: AtomicI64::new(0),
             claimed_keys: Mutex::default(),
             is_removed: watch::Sender::new(false),
             damage_reports: Arc::default(),
@@ -218,6 +222,18 @@ impl ServerState {
     /// Returns the database size that counts toward the quota.
     pub(crate) fn size_bytes(&self) -> u64 {
         self.size_bytes.load(Ordering::Acquire)
+    }
+
+    /// Returns the revision up to which a compaction must not wait for unsent watch events.
+    pub(crate) fn needed_history(&self) -> i64 {
+        let (size, room) = (self.size_bytes(), self.vitals.space.status().room_bytes);
+        let is_short = !fits_quota(size, size / 3, self.limits.quota_bytes)
+            || room.is_some_and(|it| it < size / 8)
+            || self.vitals.memory.is_full();
+        match is_short {
+            true => i64::MAX,
+            false => self.overdue_compaction.load(Ordering::Relaxed),
+        }
     }
 
     /// Returns the number of live keys. The key index counts them without visiting each one.

@@ -73,7 +73,9 @@ async fn large_revision_arrives_whole_in_every_encoding_despite_a_compaction() {
             .delete_range(requests::delete("k", "l"))
             .await
             .unwrap();
-        compact(&member).await;
+        let (revision, physical) = (member.put("other", "").await, false);
+        let compaction = pb::CompactionRequest { revision, physical };
+        member.kv().compact(compaction).await.unwrap();
         member.put("k", vec![7; 100_000]).await;
     };
     tokio::join!(write, join_all(readers));
@@ -88,4 +90,23 @@ async fn stalled_watcher_does_not_block_a_compaction() {
     }
     compact(&member).await;
     while stalled.message().await.unwrap().unwrap().compact_revision == 0 {}
+}
+
+#[tokio::test]
+async fn slow_watcher_does_not_fill_the_storage_quota() {
+    let member = Member::single()
+        .with_flag("--quota-backend-bytes", 40_000_000)
+        .started();
+    let (mut slow, mut is_canceled) = (watch(&member, false, false).await, false);
+    for round in 0..80 {
+        let (revision, physical) = (member.put("k", vec![7; 1_000_000]).await, false);
+        let compaction = pb::CompactionRequest { revision, physical };
+        member.kv().compact(compaction).await.unwrap();
+        if round % 8 == 0 && !is_canceled {
+            is_canceled = slow.message().await.unwrap().unwrap().canceled;
+        }
+    }
+    while !is_canceled {
+        is_canceled = slow.message().await.unwrap().unwrap().canceled;
+    }
 }

@@ -316,6 +316,23 @@ impl Space {
         }
     }
 
+    pub(super) fn check(&self) {
+        let status = self.status;
+        assert_eq!(
+            status.shortage.is_some(),
+            self.memory.is_full() || status.state != SpaceState::Normal,
+            "status_shows_the_shortage"
+        );
+        assert!(
+            !self.needs_alarm || status.shortage.is_some() && status.rejects_writes,
+            "alarm_needs_a_shortage"
+        );
+        assert!(
+            !self.memory.holds_entries() || status.allowance_bytes == 0,
+            "memory_pressure_holds_entries"
+        );
+    }
+
     pub(super) fn report(&self, cx: &Context) -> SpaceReport {
         SpaceReport {
             is_full: self.status.state != SpaceState::Normal,

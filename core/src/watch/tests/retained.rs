@@ -64,6 +64,16 @@ fn slow_client_delays_a_compaction_only_until_it_is_overdue() {
 }
 
 #[test]
+fn needed_history_is_released_at_once() {
+    let mut world = compacted_after(20, "x");
+    for (needed, finishes) in [(0, false), (i64::MAX, true)] {
+        world.hub.release_history(&world.store.view(), || needed);
+        assert_eq!(world.finishes_compaction(), finishes);
+    }
+    world.check(expect!["0 rev 0 canceled compacted 24"]);
+}
+
+#[test]
 fn pause_of_the_hubs_thread_is_not_a_stall() {
     let mut world = compacted_after(20, "x");
     world.now = world.now.after(Duration::from_secs(100));

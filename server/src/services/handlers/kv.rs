@@ -1,7 +1,10 @@
 //! The KV service: ranges, puts, deletes, transactions, compaction.
 
 use std::future::ready;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
 use prost::Message;
@@ -14,6 +17,7 @@ use quorate_net::grpc::compression;
 use quorate_net::grpc::etcdserverpb::kv_server;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::response_op::Response as Operation;
+use tokio::time::timeout;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::{Api, range_stream};
@@ -41,6 +45,9 @@ const INLINE_FILE_BACKED_KEYS_MAX: i64 = 32;
 /// which is cheaper for small responses. A larger response is encoded in chunks, directly from the
 /// store, while it is being sent.
 const MATERIALIZED_KEYS_MAX: i64 = 4;
+
+/// How long a physical compaction waits for slow watchers. `etcdctl` times out after five seconds.
+const PHYSICAL_COMPACTION_DELAY: Duration = Duration::from_secs(3);
 
 #[async_trait]
 impl kv_server::Kv for Api {
@@ -130,8 +137,15 @@ impl kv_server::Kv for Api {
         let _span = TraceContext::of(&request).begin(request.get_ref());
         let caller = self.authorize(&request, Rpc::Compact).await?;
         let compaction = request.into_inner();
-        let response = propose(&caller, |internal| internal.compaction = Some(compaction)).await?;
-        Ok(Response::new(response))
+        let mut compacting = pin!(propose(&caller, |it| it.compaction = Some(compaction)));
+        loop {
+            if let Ok(response) = timeout(PHYSICAL_COMPACTION_DELAY, &mut compacting).await {
+                return response.map(Response::new);
+            }
+            let state = self.state();
+            let revision = state.view.compact_revision().0;
+            state.overdue_compaction.store(revision, Ordering::Relaxed);
+        }
     }
 }
 

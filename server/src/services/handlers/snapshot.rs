@@ -15,7 +15,6 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use quorate_core::checkpoint::SharedJob;
-use quorate_core::error::RequestError;
 use quorate_core::internal::interface::{Request, Response};
 use quorate_net::rt::tunable;
 use quorate_proto::etcdserverpb as pb;
@@ -27,7 +26,7 @@ use super::snapshot_writer::{
 use crate::event_loop::EventLoop;
 use crate::host;
 use crate::services::pipeline::leader_watch::ResponseStream;
-use crate::services::pipeline::{OrStatus as _, large, mismatch, status};
+use crate::services::pipeline::{OrStatus as _, large, mismatch};
 use crate::state::is_v38_client;
 use crate::telemetry::metrics::Metrics;
 use crate::vitals::Spool;
@@ -191,6 +190,5 @@ impl BlobStream {
 }
 
 fn snapshot_error(reason: impl Display) -> Status {
-    let message = format!("quorate: cannot create the snapshot: {reason}");
-    status(&RequestError::Other(message.into()))
+    Status::unavailable(format!("quorate: cannot create the snapshot: {reason}"))
 }

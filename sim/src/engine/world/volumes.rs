@@ -58,7 +58,11 @@ impl World {
         if let Some(bytes) = volume_bytes(&cx.setup, machine, &cx.checks) {
             machine.disk.grow_volume(bytes);
         }
-        let pressure = pressure(machine, cx.checks.data_bytes_max);
+        let mut pressure = pressure(machine, cx.checks.data_bytes_max);
+        // A member that has just rejoined has few files, but is full if its peers' data cannot fit.
+        if small_volume(&cx.setup, machine).is_some_and(|limit| limit < data) {
+            pressure = pressure.max(Pressure::Moderate);
+        }
         cx.machines.process_mut(member).pressure = pressure;
         if pressure == Pressure::High {
             // `on_wal_error` fails the run if the member exits.

@@ -60,6 +60,10 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["Hub::finish_large", "LargeRevision::read_responses"],
     ),
     (
+        "It only ends a watch's retention sooner, as the simulator's stalled watchers do.",
+        &["Hub::release_history"],
+    ),
+    (
         "It only informs the diversion of lease renewals, which is the server's own code.",
         &["Hub::may_await_lock"],
     ),
