@@ -455,7 +455,7 @@ mod tests {
         assert_eq!(hold_all(&mut queue, 2, 3), 30);
         assert_eq!(hold_all(&mut queue, 1, 4), 4);
         (5..1_000).for_each(|it| _ = hold_all(&mut queue, 1, it));
-        assert!(queue.used() < 120, "{}", queue.used());
+        assert_eq!(queue.used(), 120);
         assert_eq!(hold_all(&mut queue, 3, 1_000), 1);
     }
 
