@@ -347,8 +347,8 @@ impl Hub {
             .or(watcher.is_live().then_some(next_undispatched))
     }
 
-    /// Returns whether a stream watches a single key from a start revision, as a client does that
-    /// waits for its predecessor in the queue of a lock or an election.
+    /// Returns whether a stream watches a key `…/<lease ID>` from a start revision, as a client does
+    /// that waits for its predecessor in the queue of a lock or an election.
     #[doc(hidden, alias = "unstable")]
     pub fn may_await_lock(&self, id: StreamId) -> bool {
         let keys = self
@@ -356,8 +356,17 @@ impl Hub {
             .get(&id)
             .into_iter()
             .flat_map(|it| it.watches.values());
-        keys.map(|key| &self.watchers[key])
-            .any(|it| it.has_start_revision && matches!(it.keys, KeyRange::Key(_)))
+        let ends_in_id = |key: &[u8]| {
+            let digits = key
+                .iter()
+                .rev()
+                .take_while(|it| it.is_ascii_hexdigit())
+                .count();
+            (1..=16).contains(&digits) && key[..key.len() - digits].ends_with(b"/")
+        };
+        keys.map(|key| &self.watchers[key]).any(|it| {
+            it.has_start_revision && matches!(&it.keys, KeyRange::Key(key) if ends_in_id(key))
+        })
     }
 
     /// Returns the last revision of which any row has been dispatched. A watcher must read the

@@ -144,9 +144,13 @@ async fn renewals_of_a_lock_waiter_stay_with_its_watch() {
     members[0].grant_lease(1).await;
     let revision = members[0].put("lock/1", "").await;
     let mut clients = Vec::new();
-    for (start_revision, expected) in [(revision, NO_LEADER), (0, DIVERTED)] {
+    for (key, start_revision, expected) in [
+        ("lock/1", revision, NO_LEADER),
+        ("lock/1", 0, DIVERTED),
+        ("app/config", revision, DIVERTED),
+    ] {
         let channel = requests::channel(&members[0].client_address());
-        let mut watch = requests::open_watch(channel.clone(), "lock/1", start_revision).await;
+        let mut watch = requests::open_watch(channel.clone(), key, start_revision).await;
         assert!(watch.message().await.unwrap().unwrap().created);
         clients.push((watch, go_keep_alive(channel).await, expected));
     }
