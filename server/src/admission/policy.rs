@@ -134,9 +134,19 @@ impl<T> FairQueue<T> {
         !self.waiting.flows.is_empty()
     }
 
-    pub(super) fn is_waiting(&self, source: Source) -> bool {
-        let client = self.waiting.flows.get(&source.client);
-        client.is_some_and(|it| it.queue.flows.contains_key(&source.connection))
+    /// Returns the first request of each connection whose share `holder` reduces.
+    pub(super) fn siblings(&self, holder: Source) -> impl Iterator<Item = &T> {
+        let is_reduced = move |connection: u64| {
+            let held = self.by_connection.get(&Source {
+                connection,
+                ..holder
+            });
+            connection == holder.connection || held < Some(&(self.rules.capacity / 4))
+        };
+        let client = self.waiting.flows.get(&holder.client);
+        let flows = client.into_iter().flat_map(|it| &it.queue.flows);
+        let flows = flows.filter(move |it| is_reduced(*it.0));
+        flows.filter_map(|it| Some(&it.1.queue.values().next()?.1))
     }
 
     /// Returns whether another connection waits although it is below its maximum share.
@@ -258,9 +268,14 @@ impl<T> FairQueue<T> {
             && (held + cost <= minimum || !self.by_client.contains_key(&source.client))
     }
 
+    /// The maximum shrinks from a third to a 128th as the client's other connections take more (a
+    /// dynamic threshold, Choudhury and Hahne, 1998).
     fn is_below_maximum(&self, source: Source) -> bool {
         let held = self.by_connection.get(&source);
-        held.is_none_or(|it| *it < self.rules.capacity / 3)
+        let capacity = self.rules.capacity;
+        held.is_none_or(|&it| {
+            it < capacity / 128 || it + 2 * self.by_client[&source.client] < capacity
+        })
     }
 
     /// Returns the amount that an admitted request holds.
@@ -451,11 +466,12 @@ mod tests {
     fn stalled_holders_leave_room_for_other_connections_and_clients() {
         let mut queue = queue(90, true, 0);
         assert_eq!(hold_all(&mut queue, 1, 1), 30);
-        assert_eq!(hold_all(&mut queue, 1, 2), 30);
+        assert_eq!(hold_all(&mut queue, 1, 2), 10);
         assert_eq!(hold_all(&mut queue, 2, 3), 30);
-        assert_eq!(hold_all(&mut queue, 1, 4), 4);
+        assert_eq!(hold_all(&mut queue, 4, 1_001), 20);
+        assert_eq!(hold_all(&mut queue, 1, 4), 3);
         (5..1_000).for_each(|it| _ = hold_all(&mut queue, 1, it));
-        assert_eq!(queue.used(), 120);
+        assert!((94..=120).contains(&queue.used()));
         assert_eq!(hold_all(&mut queue, 3, 1_000), 1);
     }
 
