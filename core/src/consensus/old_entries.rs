@@ -21,13 +21,13 @@ impl Consensus {
         }
     }
 
-    /// Makes `follower` get a snapshot if its next entry may be purged. A busy leader would
-    /// otherwise keep offering that entry from memory.
-    pub(crate) fn prefer_snapshot(&mut self, follower: MemberId) {
+    /// Makes `follower` get a snapshot if the `checkpoint` includes its next entry. A leader would
+    /// otherwise keep offering that entry.
+    pub(crate) fn prefer_snapshot(&mut self, follower: MemberId, checkpoint: Index) {
         let raft = &self.raw.raft;
         if let Some(next) = raft.prs().get(follower.0).map(|it| it.next_idx)
             && self.is_leader()
-            && next < self.retained_from.0
+            && next <= checkpoint.0
             && next <= raft.raft_log.applied
         {
             let log = self.raw.mut_store();

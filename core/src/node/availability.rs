@@ -148,8 +148,7 @@ impl Node {
         }
         for to in sample.members.into_keys().filter(|id| *id != me) {
             if adaptive.monitor.wants_snapshot(to) {
-                self.checkpoints.purges.release_all(cx);
-                cx.consensus.prefer_snapshot(to);
+                self.checkpoints.on_snapshot_wanted(cx, to);
             }
             let message = Extension::Report.wrap(Message {
                 from: me.0,

@@ -11,7 +11,7 @@ use crate::checkpoint::SharedJob;
 use crate::error::RequestError;
 use crate::interface::{InFlight, Output, Response, SnapshotRecord, SpaceCommand};
 use crate::repair::{DamagedData, FileDamage};
-use crate::types::{Index, Ticket, Time};
+use crate::types::{Index, MemberId, Ticket, Time};
 
 /// A checkpoint is written once a change has been missing from the checkpoint file for this long. A
 /// large store waits longer. This timer keeps the file up to date even on a cluster with few
@@ -227,6 +227,16 @@ impl Checkpoints {
         }
         let before = self.recorded_index.next();
         self.recorded_index > Index(0) && cx.consensus.purge_before(before, &mut cx.out)
+    }
+
+    /// Serves a follower that has space for a snapshot of the current data, but for no entry.
+    pub(super) fn on_snapshot_wanted(&mut self, cx: &mut Context, follower: MemberId) {
+        self.purges.release_all(cx);
+        // After a deletion, the next regular checkpoint can be far off, and the last one too large.
+        if cx.consensus.is_leader() && cx.state.store.size_bytes() < self.data_bytes / 8 * 7 {
+            self.entries_left = 0;
+        }
+        cx.consensus.prefer_snapshot(follower, self.recorded_index);
     }
 
     pub(super) fn in_progress(&self) -> Option<Index> {

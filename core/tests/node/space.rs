@@ -102,8 +102,8 @@ fn one_small_volume_stops_only_its_member_until_the_data_shrinks() {
         cluster.node(1).availability().condition,
         Condition::DiskFull
     );
-    cluster.delete_all_and_compact(2);
     cluster.checkpoint(cluster.leader());
+    cluster.delete_all_and_compact(2);
     cluster.wait_until_caught_up(1);
     cluster.run_until("the recovery", |it| it.nodes[&1].space().shortage.is_none());
     cluster.put(1, "key", &value()).unwrap();

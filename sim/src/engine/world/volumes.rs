@@ -59,8 +59,11 @@ impl World {
             machine.disk.grow_volume(bytes);
         }
         let mut pressure = pressure(machine, cx.checks.data_bytes_max);
-        // A member that has just rejoined has few files, but is full if its peers' data cannot fit.
         if small_volume(&cx.setup, machine).is_some_and(|limit| limit < data) {
+            cx.checks.outgrown_until_ns = cx.now_ns + cx.setup.election_ns();
+        }
+        // A member with few files is still full until a health report shows that the data fits.
+        if small_volume(&cx.setup, machine).is_some() && cx.now_ns < cx.checks.outgrown_until_ns {
             pressure = pressure.max(Pressure::Moderate);
         }
         cx.machines.process_mut(member).pressure = pressure;

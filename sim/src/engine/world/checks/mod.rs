@@ -67,6 +67,8 @@ pub(crate) struct Checkers {
     pub(crate) were_short: BTreeSet<MemberId>,
     /// The largest size of any store so far, in runs with finite volumes.
     pub(crate) data_bytes_max: u64,
+    /// An election timeout after the data last exceeded a small volume.
+    pub(crate) outgrown_until_ns: u64,
     /// The same for WAL segments. A follower must store all of the leader's uncommitted entries, so
     /// a segment that enlarges one volume enlarges all.
     pub(crate) segment_bytes_max: u64,
@@ -105,6 +107,7 @@ impl Checkers {
             is_quota_bypassed: false,
             were_short: BTreeSet::new(),
             data_bytes_max: 0,
+            outgrown_until_ns: 0,
             segment_bytes_max: 0,
             timeliness: Timeliness::new(setup),
             hashes: Hashes::default(),
