@@ -229,7 +229,7 @@ impl Checkpoints {
         self.recorded_index > Index(0) && cx.consensus.purge_before(before, &mut cx.out)
     }
 
-    /// Serves a follower that has space for a snapshot of the current data, but for no entry.
+    /// Serves a follower that has space for a snapshot of the current data, but not for entries.
     pub(super) fn on_snapshot_wanted(&mut self, cx: &mut Context, follower: MemberId) {
         self.purges.release_all(cx);
         // After a deletion, the next regular checkpoint can be far off, and the last one too large.
