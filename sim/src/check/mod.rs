@@ -6,6 +6,8 @@
 
 pub mod addresses;
 pub mod auth;
+#[doc(hidden, alias = "unstable")]
+pub mod client;
 pub mod commitment;
 pub mod configuration;
 pub mod contract;

@@ -392,6 +392,11 @@ pub(super) const ALL: &[Property] = &[
         "A leader that a healthy majority follows stays leader, whatever happens to the other members.",
     ),
     property(
+        "majority.election",
+        "No leader despite a healthy majority",
+        "A healthy majority elects a leader, whatever has happened before and happens to the other members.",
+    ),
+    property(
         "majority.progress",
         "Stalled majority",
         "A healthy majority responds to reads, writes and lease renewals, whatever happens to the other members.",

@@ -130,6 +130,7 @@ const DEFAULTS: &[(&str, &str, &[Module])] = &[
     ("contract.retention", "auto-compaction", &[POLICY]),
     ("contract.error", "request handling", &[NODE, APPLY]),
 
+    ("majority.election", "election", &[CONSENSUS, NODE_LEADERSHIP]),
     ("majority.available", "failover", &[CONSENSUS, NODE, POLICY]),
     ("majority.stable", "health comparison", &[POLICY, NODE, CONSENSUS]),
     ("majority.condition", "health comparison", &[POLICY, NODE, CONSENSUS]),
