@@ -15,6 +15,8 @@ use super::{Facts, Violation, show};
 #[derive(Debug, Default)]
 pub struct Corruption {
     corrupted: BTreeSet<MemberId>,
+    /// Whether the operator has restored the data. An alarm from before that can still commit.
+    pub(crate) is_repaired: bool,
 }
 
 impl Corruption {
@@ -27,10 +29,10 @@ impl Corruption {
     /// Returns whether the member is affected by injected corruption. If so, its data can differ
     /// from the result of applying the committed log.
     pub fn is_altered(&self, member: MemberId) -> bool {
-        self.corrupted.contains(&member)
+        !self.is_repaired && self.corrupted.contains(&member)
     }
 
-    /// Returns whether any member's data was corrupted.
+    /// Returns whether any member's data was ever corrupted.
     pub fn any_altered(&self) -> bool {
         !self.corrupted.is_empty()
     }
@@ -94,7 +96,7 @@ impl Corruption {
         })?;
         let mut corrupted = self.corrupted.iter();
         let is_raised_by_corrupted = corrupted.any(|corrupted| corrupted.0 & 0xffff == id >> 48);
-        let is_right = self.is_altered(member)
+        let is_right = self.corrupted.contains(&member)
             || member == MemberId(0)
             || is_raised_by_corrupted
             || self.at_least_half_corrupted(voters);

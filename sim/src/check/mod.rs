@@ -14,6 +14,7 @@ pub mod contract;
 pub mod convergence;
 pub mod corruption;
 pub mod durability;
+pub(crate) mod exemptions;
 #[cfg(test)]
 mod fixtures;
 pub mod history;

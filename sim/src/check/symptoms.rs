@@ -149,6 +149,7 @@ symptoms! {
     WrongWatchAccess: "auth.decision" => "permission check", [AUTH, WATCH];
     WrongEditedPermission: "auth.decision" => "permission check", [AUTH, APPLY];
     UnderestimatedSize: "quota.refused", "Database size underestimated" => "size accounting", [MVCC];
+    AlarmClearedByMember: "quota.space", "Alarm cleared without an operator";
     AlarmWithoutQuota: "quota.space" => "alarm handling", [NODE_UPKEEP, APPLY];
     WrongAlarmList: "corruption.refusal", "Wrong alarm list";
 
@@ -166,6 +167,7 @@ symptoms! {
 
     // A full check first waits for a read index.
     LateFullCheck: "timely.hash-check" => "corruption check", [CORRUPTION, NODE_CORRUPTION, CONSENSUS];
+    WriteOutage: "timely.request", "Write outage" => "proposal", [NODE_PROPOSALS, CONSENSUS];
     LateRenewal: "timely.request" => "lease renewal", [NODE_LEASES, LEASE, CONSENSUS];
     LatePolicyAction: "timely.policy" => "membership policy", [POLICY, NODE_POLICIES, CONSENSUS];
     LatePublication: "timely.lifecycle" => "member startup", [NODE_UPKEEP, CONSENSUS];

@@ -2,4 +2,5 @@
 
 #[cfg(feature = "client")]
 mod client;
+mod contract;
 mod released;

@@ -33,19 +33,17 @@ fn run(step: u64) -> Vec<SeedReport> {
 fn random_seeds_pass_cover_every_property_and_are_deterministic() {
     catch_panics();
     let (mut facts, mut counts) = (Facts::new(), BTreeMap::new());
-    let (mut hashes, mut available) = (BTreeMap::new(), 0);
+    let (mut hashes, mut available, mut converged) = (BTreeMap::new(), 0, 0);
     for report in run(1) {
         let seed = report.seed;
         if let Some(failure) = report.failure {
             panic!("seed {seed}: {failure}\ncargo run --release -p quorate-sim -- repro {seed}");
         }
         facts.add(&report.facts);
-        available += u64::from(
-            report
-                .facts
-                .iter()
-                .any(|(name, count)| name == "majority.progress" && count > 0),
-        );
+        let checks =
+            |property| u64::from(report.facts.iter().any(|it| it.0 == property && it.1 > 0));
+        available += checks("majority.progress");
+        converged += checks("converge.images");
         hashes.insert(seed, report.hash);
         for (kind, count) in report.counts {
             *counts.entry(kind).or_insert(0) += count;
@@ -55,6 +53,7 @@ fn random_seeds_pass_cover_every_property_and_are_deterministic() {
         available * 100 >= 65 * SEEDS,
         "{available} seeds check availability"
     );
+    assert!(converged * 100 >= 95 * SEEDS, "{converged} seeds converge");
     assert_eq!(facts.iter().count(), PROPERTIES.len());
     for (name, count) in facts.iter() {
         assert!(

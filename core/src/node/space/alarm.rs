@@ -51,6 +51,7 @@ impl Alarm {
         if !is_known && alarm.action() != AlarmAction::Get && alarm.member_id == cx.config.member.0
         {
             let is_for_shortage = request.id != 0 && request.header.is_some();
+            crate::museum::failpoint!(AlarmCleared => let is_for_shortage = alarm.action() == AlarmAction::Activate);
             self.is_owned = is_for_shortage && (self.is_owned || !is_raised(cx));
             self.proposal_due = Time(0);
         }

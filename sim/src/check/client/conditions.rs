@@ -70,7 +70,7 @@ conditions! {
     BadClock: "wrong clock rate" => [Unavailable, LostLease];
     Damage: "damaged data" => [Unavailable, LostLease, EndedWatch];
     Reconfiguration: "membership change" => [Unavailable, LostLease, EndedWatch];
-    Transfer: "requested leadership transfer" => [Unavailable];
+    Transfer: "leadership transfer" => [Unavailable];
     UnstableSettings: "unstable election settings" => [Unavailable, LostLease];
     FullVolume: "full volume" => [Unavailable, LostLease, NoSpace];
     LowMemory: "low memory" => [Unavailable, LostLease, NoSpace, Throttled, EndedWatch];

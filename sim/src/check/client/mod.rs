@@ -66,6 +66,17 @@ impl Contract {
         found.is_some()
     }
 
+    /// Returns whether a condition has held on `member` or on one of its links since the latest
+    /// observation.
+    pub fn is_impaired(&self, member: u64) -> bool {
+        let involves = |on: Scope| match on {
+            Scope::Link(one, other) => one == member || other == member,
+            _ => on == Scope::Member(member),
+        };
+        self.find(self.observed_ns..=u64::MAX, |on, _| involves(on))
+            .is_some()
+    }
+
     /// Returns the cause of a `failure` that `client` saw on `member`, or `None` if the failure
     /// breaks the contract. [`Self::observe`] must have seen the end of the interval.
     pub fn explain(

@@ -88,7 +88,7 @@ impl Contract {
     }
 
     /// Returns the cause of an outage of `member` that explains `failure`.
-    pub(super) fn outage(
+    pub(crate) fn outage(
         &self,
         failure: Failure,
         member: u64,

@@ -8,6 +8,7 @@ use quorate_proto::raftpb::Message;
 
 use super::event::ProcessEvent;
 use super::{Context, World};
+use crate::check::client::{Condition, Scope};
 use crate::check::outcome::Checked;
 use crate::runtime::network::{Sent, is_proposal};
 use crate::runtime::record::notes::Note;
@@ -22,6 +23,7 @@ impl World {
         cx.disturb();
         self.majority.on_peer_down(member, peer);
         if cx.machines.is_running(peer) {
+            cx.hold(Condition::MessageLoss, Scope::Link(member.0, peer.0));
             self.majority.on_automatic_move(cx);
         }
         cx.drive(member, |it, now_ns| {
@@ -77,6 +79,7 @@ impl World {
             cx.recorder.note(Note::YieldsLeadership, member, 0);
             self.majority
                 .check_leader_move(cx, member, &decision.reason)?;
+            cx.hold(Condition::Transfer, Scope::Cluster);
             cx.checks.timeliness.on_leader_move(cx.now_ns, member);
         }
         Ok(())

@@ -14,7 +14,8 @@ use super::healing::POLL_NS;
 use super::trace_event::{ClusterEvent, MemberEvent};
 use super::workload::call::Call;
 use super::workload::client::OPERATOR;
-use super::{World, backup, healing, lifecycle, operator, rejoin};
+use super::{World, backup, contract, healing, lifecycle, operator, rejoin};
+use crate::check::exemptions;
 use crate::check::outcome::Checked;
 use crate::engine::machine::StartupState;
 use crate::runtime::network::LinkFault;
@@ -46,6 +47,8 @@ pub(crate) enum Command {
     Condemn(MemberId, Cause),
     /// Ends the process of a member that has given up its data, and schedules a restart.
     ExitCondemned(MemberId),
+    /// Restarts the cluster with correct data on the members that a fault has altered.
+    RestoreAlteredData,
     /// Stops a member that the operator has removed.
     SwitchOff(MemberId),
     /// Makes the operator add a voter with these peer URLs.
@@ -92,6 +95,7 @@ impl World {
                     self.abort_startup(member);
                     self.rejoins.on_condemned_exit(&self.cx, member);
                 }
+                Command::RestoreAlteredData => self.restore_altered_data()?,
                 Command::SwitchOff(member) => self.switch_off(member),
                 Command::AddAgain(peer_urls) => self.operator.add_again(&mut self.cx, peer_urls),
                 Command::StartProbeWatcher(member) => {
@@ -250,12 +254,12 @@ impl World {
         if self.healing.check_stranded(&mut self.cx) {
             return Ok(false);
         }
+        contract::poll(&mut self.cx)?;
         self.healing.include_new_members(&self.cx);
         self.execute_healing()?;
         for member in self.cx.machines.members() {
             if has_lost_value(&self.cx, member) {
-                self.cx
-                    .count("exempt: value repair, for a value that no member can supply");
+                self.cx.count(exemptions::MANUAL_REPAIR);
                 self.crash(member);
                 self.cx.machines[&member].repair_disk();
                 self.cx.schedule_boot(0, member);

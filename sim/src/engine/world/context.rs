@@ -1,6 +1,6 @@
 //! The parts of a run that all components share.
 
-use quorate_core::internal::interface::Input;
+use quorate_core::internal::interface::{Input, Request};
 use quorate_core::types::{MemberId, Time};
 
 use super::checks::Checkers;
@@ -9,6 +9,7 @@ use super::machine::{Machine, Machines};
 use super::recorder::Recorder;
 use super::setup::Setup;
 use super::trace_event::{ClusterEvent, MemberEvent};
+use crate::check::client::{Condition, Scope};
 use crate::check::members::Members;
 use crate::engine::machine::Task;
 use crate::runtime::network::{Delivery, LinkFault, Network};
@@ -100,6 +101,15 @@ impl Context {
             let step_ns = self.setup.options.storage.turn_ns;
             let timeliness = &mut self.checks.timeliness;
             timeliness.on_input(self.now_ns, step_ns, member, &input);
+            if let Input::Request { request, .. } = &input {
+                match request {
+                    Request::TransferLeader(_) => self.hold(Condition::Transfer, Scope::Cluster),
+                    Request::ChangeMembers(_) => {
+                        self.hold(Condition::Reconfiguration, Scope::Cluster)
+                    }
+                    _ => {}
+                }
+            }
         }
         self.drive(member, |it, now_ns| it.push_input(now_ns, input));
     }
@@ -188,16 +198,25 @@ impl Context {
             | Event::Process(_, _, ProcessEvent::Task(Task::AppendWal | Task::FinishWal)) => {
                 self.checks.timeliness.on_delay(at_ns, at_ns - self.now_ns);
             }
-            Event::Process(_, _, ProcessEvent::Task(Task::Checkpoint | Task::PurgeSegment))
-                if at_ns - self.now_ns > self.setup.election_ns() / 4 =>
-            {
-                let until_ns = &mut self.checks.timeliness.slow_cleanup_until_ns;
-                *until_ns = at_ns.max(*until_ns);
-            }
             Event::Process(_, _, ProcessEvent::ReadWatchStream(watcher)) => {
                 self.checks.on_watch_read_scheduled(*watcher, at_ns);
             }
             _ => {}
+        }
+        let slow_link = |it: &Delivery| (Condition::SlowLink, Scope::Link(it.from.0, it.to.0));
+        let (condition, scope) = match event {
+            Event::Deliver(delivery) => slow_link(delivery),
+            Event::Snapshot(transfer) => slow_link(&transfer.delivery),
+            Event::Process(_, _, ProcessEvent::Task(Task::NodeStep)) => return,
+            Event::Process(member, _, ProcessEvent::Task(_)) => {
+                (Condition::SlowDisk, Scope::Member(member.0))
+            }
+            _ => return,
+        };
+        if at_ns - self.now_ns > self.setup.slow_ns() {
+            self.checks
+                .contract
+                .hold(condition, scope, self.now_ns..=at_ns);
         }
     }
 }

@@ -11,6 +11,7 @@ use super::machine::ProcessState;
 use super::trace_event::MemberEvent;
 use super::volumes::lacked_space;
 use super::{Context, World, auto_compaction, availability};
+use crate::check::client::{Condition, Scope};
 use crate::check::durability::RecoveredLog;
 use crate::check::outcome::{Checked, Diagnose, violation};
 use crate::check::show;
@@ -188,6 +189,7 @@ impl World {
         if process.is_some() && exit == Exit::Crash {
             availability::report_exit(&mut self.cx, member);
         }
+        self.cx.hold(Condition::Down, Scope::Member(member.0));
         self.majority.end_episode();
         self.cx.checks.on_exit(member);
         self.cx.recorder.exit(member);
@@ -214,6 +216,7 @@ impl World {
 
     /// Resumes a paused process and schedules all events that became due during the pause.
     pub(crate) fn resume(&mut self, member: MemberId) {
+        self.cx.hold(Condition::Paused, Scope::Member(member.0));
         for event in self.cx.machines[&member].resume() {
             self.cx.schedule_in_process(self.cx.now_ns, member, event);
         }
@@ -231,6 +234,7 @@ impl World {
 /// Starts the member's process. If the initial corruption check is enabled, the member must
 /// already have passed it.
 pub(super) fn start(cx: &mut Context, member: MemberId, startup: StartupState) -> Checked {
+    cx.hold(Condition::Down, Scope::Member(member.0));
     start_process(cx, member, startup);
     let machine = &cx.machines[&member];
     cx.checks

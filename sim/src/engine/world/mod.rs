@@ -27,6 +27,7 @@ mod cancellation;
 mod checks;
 mod command;
 mod context;
+mod contract;
 mod drills;
 mod event;
 mod faults;
@@ -361,7 +362,10 @@ impl World {
                 self.execute(commands)?
             }
             Event::RejoinQuery(query) => self.rejoins.on_query(&mut self.cx, *query)?,
-            Event::CheckMajority => self.majority.check(&mut self.cx)?,
+            Event::CheckMajority => {
+                contract::poll(&mut self.cx)?;
+                self.majority.check(&mut self.cx)?
+            }
             Event::PollLinks => node_step::poll_links(&mut self.cx),
             Event::Reconfigure => self.reconfigure()?,
             Event::OperatorStep => self.run_operator()?,

@@ -15,6 +15,7 @@ use super::links::{LINK_POLL_NS, link_changes};
 use super::machine::Promotion;
 use super::trace_event::MemberEvent;
 use super::{Command, Context, World, batching, cancellation};
+use crate::check::client::{Condition, Scope};
 use crate::check::outcome::{Checked, Diagnose, violation};
 use crate::check::purging::CheckpointIndexes;
 use crate::check::show;
@@ -142,7 +143,7 @@ impl World {
         {
             checks.coverage.mark("run with changes under faults");
         }
-        checks.on_progress(machines, member, before)?;
+        checks.on_progress(self.cx.now_ns, machines, member, before)?;
         self.cx
             .recorder
             .member_event(member, MemberEvent::Step(position, outputs.len()));
@@ -166,6 +167,7 @@ impl World {
         match step {
             Step::Remove(id) => self.rejoins.on_dismissed(id),
             Step::HandOver(_) => {
+                self.cx.hold(Condition::Transfer, Scope::Cluster);
                 self.majority.on_transfer();
                 self.majority.on_automatic_move(&self.cx);
             }
@@ -272,6 +274,9 @@ impl World {
         cx.recorder
             .member_event(from, MemberEvent::Sends(to, message, &sent));
         cx.recorder.sent((from, to), message, &cx.network, before);
+        if sent.first.is_none() {
+            cx.on_undelivered(from, to);
+        }
         if sent.is_refused {
             maybe_report_unreachable(cx, from, to);
         }
@@ -302,6 +307,9 @@ impl World {
         let message = self.cx.network.arrive(delivery);
         let counts = (before, self.cx.network.counts());
         self.cx.recorder.arrival(link, counts, is_up);
+        if message.is_none() {
+            self.cx.on_undelivered(link.0, link.1);
+        }
         if !is_up {
             self.rejoins.deliver_to_fork(&mut self.cx, link.1, message?);
             return None;

@@ -15,6 +15,7 @@ use quorate_core::types::{LeaseId, MemberId, Ticket, Time};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
+use super::contract::{check_reply, expect_cause};
 use super::event::Event;
 use super::faults::bit_rot::depends_on_damage;
 use super::machine::PendingRequest;
@@ -22,6 +23,7 @@ use super::workload::call::{Call, alarm_call};
 use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
 use super::{Context, World, auto_compaction, cancellation, slow_reads};
 use crate::case::load::Work;
+use crate::check::client::{Condition, Failure};
 use crate::check::outcome::Checked;
 use crate::check::symptoms::Symptom;
 use crate::check::{contract, show};
@@ -57,15 +59,21 @@ impl World {
         let Some((member, call)) = client.awaited(operation).cloned() else {
             return Ok(());
         };
-        let member = match call {
+        let server = match call {
             Call::Renew(_) | Call::TimeToLive(_) => self.forward_to_leader(member),
             _ => Some(member),
         };
-        let member = member.filter(|member| self.cx.machines.is_running(*member));
-        match member {
-            Some(member) => self.submit(member, client.operation_id(), call),
-            None => self.finish_client_operation(number, &call, &ClientResult::Failed),
+        if let Some(server) = server.filter(|it| self.cx.machines.is_running(*it)) {
+            return self.submit(server, client.operation_id(), call);
         }
+        let (failure, now_ns) = (
+            (Failure::Unavailable, Symptom::NeedlessRenewalError),
+            self.cx.now_ns,
+        );
+        expect_cause(&mut self.cx, failure, member, now_ns, || {
+            format!("had no leader to forward a request ({call}) to")
+        })?;
+        self.finish_client_operation(number, &call, &ClientResult::Failed)
     }
 
     /// Returns the leader, so that `member` can forward a request that only the leader can serve,
@@ -270,6 +278,7 @@ impl World {
             return Ok(false);
         }
         self.cx.count("refused: over the quota");
+        self.cx.count(Condition::Quota.counter());
         let raise = alarm_call(AlarmAction::Activate, member.0, pb::AlarmType::Nospace);
         self.submit_as(OPERATOR, member, raise)?;
         Ok(true)
@@ -293,7 +302,7 @@ impl World {
         cancellation::check_canceled_write(cx, member, ticket, &pending, &result)?;
         let is_fault_free = cx.is_injecting_faults
             && cx.setup.is_fault_free
-            && cx.checks.were_short.is_empty()
+            && cx.checks.cause_of_alarm(pending.arrived_ns).is_none()
             && self.application.is_none();
         let (checks, machine) = (&mut cx.checks, &cx.machines[&member]);
         checks.check_response(
@@ -313,7 +322,8 @@ impl World {
         let mut read_result = None;
         match (&pending.call, &result) {
             (Call::Propose(request), _) => {
-                checks.check_write_result(process, ticket, &pending, request, &result)?;
+                checks
+                    .check_write_result(cx.now_ns, process, ticket, &pending, request, &result)?;
                 if result.is_ok() {
                     self.healing.count_served(member, true);
                 }
@@ -342,6 +352,7 @@ impl World {
             (_, Ok(Response::Image(job))) => self.begin_backup(member, job.clone()),
             _ => {}
         }
+        check_reply(&mut self.cx, member, &pending, &result)?;
         self.reply_to_application(member, pending.operation, &pending.call, &result);
         let client = self.workload.clients.get(pending.client);
         if client.is_some_and(|client| client.awaited(pending.operation).is_some()) {

@@ -24,6 +24,9 @@ const STRICT_RECONFIG_PPM: u32 = 600_000;
 /// changes until the members have been connected for 5 s, which is longer than most faults last.
 const STRICT_RESIZE_PPM: u32 = 250_000;
 
+/// A request may take an election timeout plus this long, which covers one ReadIndex retry.
+pub(super) const RETRY_NS: u64 = 600_000_000;
+
 /// No delay exceeds this many typical delays without a fault.
 pub(super) const OUTLIER_DELAYS: u64 = 8;
 

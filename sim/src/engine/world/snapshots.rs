@@ -88,6 +88,7 @@ impl World {
         let delivery = cx.network.send(cx.now_ns, from, to, &message).first;
         cx.recorder.sent((from, to), &message, &cx.network, before);
         let Some(delivery) = delivery else {
+            cx.on_undelivered(from, to);
             cx.push_input(from, Input::SnapshotSent { to, done: false });
             return Ok(());
         };

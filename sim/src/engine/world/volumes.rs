@@ -14,8 +14,9 @@ use super::machine::{Machine, Machines};
 use super::setup::Setup;
 use super::{Context, World};
 use crate::case::plan::Action;
+use crate::check::client::Condition;
 use crate::check::outcome::Checked;
-use crate::check::show;
+use crate::check::{exemptions, show};
 use crate::runtime::disk::SimDisk;
 
 /// The space that a member keeps free in addition to its WAL segments, with a margin.
@@ -54,29 +55,39 @@ impl World {
             machine.disk.grow_volume(0);
         }
         machine.measure_disk();
-        cx.checks.segment_bytes_max = cx.checks.segment_bytes_max.max(segment_bytes(machine));
         if let Some(bytes) = volume_bytes(&cx.setup, machine, &cx.checks) {
             machine.disk.grow_volume(bytes);
         }
-        let mut pressure = pressure(machine, cx.checks.data_bytes_max);
-        if small_volume(&cx.setup, machine).is_some_and(|limit| limit < data) {
-            cx.checks.outgrown_until_ns = cx.now_ns + cx.setup.election_ns();
+        let pressure = pressure(machine, cx.checks.data_bytes_max);
+        let (limit, memory) = (
+            small_volume(&cx.setup, machine),
+            machine.process().space.memory,
+        );
+        let is_full = machine.disk.is_filled()
+            || limit.is_some_and(|it| it < data)
+            || pressure == Pressure::High && (limit.is_some() || cannot_purge(cx, member));
+        if is_full || !matches!(memory, MemoryPressure::None | MemoryPressure::Releasable) {
+            let condition = if is_full {
+                Condition::FullVolume
+            } else {
+                Condition::LowMemory
+            };
+            cx.checks.on_shortage(cx.now_ns, member, condition);
+            self.majority.on_shortage(member);
         }
         // A member with few files is still full until a health report shows that the data fits.
-        if small_volume(&cx.setup, machine).is_some() && cx.now_ns < cx.checks.outgrown_until_ns {
-            pressure = pressure.max(Pressure::Moderate);
-        }
-        cx.machines.process_mut(member).pressure = pressure;
-        if pressure == Pressure::High {
+        let was_full = limit.is_some() && cx.holds(Condition::FullVolume, member);
+        cx.machines.process_mut(member).pressure = if was_full {
+            pressure.max(Pressure::Moderate)
+        } else {
+            pressure
+        };
+        if pressure == Pressure::High || is_full {
             // `on_wal_error` fails the run if the member exits.
             cx.checks.facts.check("space.exit", true, String::new)?;
-            cx.checks.were_short.insert(member);
             cx.disturb();
             // Waiting for a checkpoint on a healthy disk exceeds only the usual latency.
-            match cx.now_ns < cx.checks.timeliness.slow_cleanup_until_ns {
-                true => self.majority.on_shortage(),
-                false => self.majority.end_episode(),
-            }
+            self.majority.end_episode();
         }
         Ok(())
     }
@@ -95,8 +106,10 @@ impl World {
             || small_volume(&cx.setup, &cx.machines[&member]).is_some()
             || cx.machines[&member].disk.is_filled()
             || cx.checks.coverage.exempts(
-                is_new && cx.machines.process(member).is_purging(),
-                "exempt: a full volume, while the disk delays a deletion",
+                is_new
+                    && (cx.machines.process(member).is_purging()
+                        || has_uncommitted_segment(cx, member)),
+                exemptions::UNPURGEABLE_WAL,
             );
         cx.checks
             .expect("space.shortage", !is_new || is_justified, || {
@@ -106,11 +119,6 @@ impl World {
                     show::member(member)
                 )
             })?;
-        if status.shortage.is_some() {
-            cx.checks.were_short.insert(member);
-            cx.disturb();
-            self.majority.on_shortage();
-        }
         for (is_now, was, event) in [
             (is_new, false, "member became full"),
             (
@@ -130,6 +138,23 @@ impl World {
         }
         Ok(())
     }
+}
+
+/// Returns whether something other than the member keeps it from freeing its WAL.
+fn cannot_purge(cx: &Context, member: MemberId) -> bool {
+    let delays = [Condition::SlowDisk, Condition::Paused, Condition::Damage];
+    delays.iter().any(|it| cx.holds(*it, member)) || has_uncommitted_segment(cx, member)
+}
+
+/// Returns whether the entries that the member cannot apply yet fill a WAL segment.
+fn has_uncommitted_segment(cx: &Context, member: MemberId) -> bool {
+    let (log, position) = (
+        &cx.checks.raft.shadow(member).memory,
+        cx.checks.raft.position(member),
+    );
+    let entries = (position.committed + 1..=log.last()).filter_map(|it| log.entry(it));
+    entries.map(|it| it.payload().len() as u64).sum::<u64>()
+        > cx.setup.options.storage.segment_bytes
 }
 
 /// Returns whether `disk` has refused more than `refusals` operations for lack of space, although
@@ -175,7 +200,7 @@ fn volume_bytes(setup: &Setup, machine: &Machine, checks: &Checkers) -> Option<u
     }
     setup.volumes.iter().find_map(|action| match action {
         Action::FiniteDisks { percent } => {
-            Some(checks.data_bytes_max * percent / 100 + 3 * checks.segment_bytes_max + rest)
+            Some(checks.data_bytes_max * percent / 100 + 3 * segment_bytes(machine) + rest)
         }
         _ => None,
     })

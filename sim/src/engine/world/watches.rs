@@ -10,7 +10,8 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use super::event::{Event, ProcessEvent};
 use super::trace_event::MemberEvent;
 use super::workload::watcher::watcher_on;
-use super::{World, watch_admission};
+use super::{World, contract, watch_admission};
+use crate::check::client::Failure;
 use crate::check::outcome::{Checked, violation};
 use crate::check::show;
 use crate::check::symptoms::Symptom;
@@ -125,7 +126,13 @@ impl World {
             // The server ends the stream, and the client resumes its watches.
             if is_damaged && process.awaits_values() {
                 self.reconnect(member, stream, number);
-                return Ok(());
+                let (failure, now_ns) = (
+                    (Failure::EndedWatch, Symptom::SpuriousCancellation),
+                    self.cx.now_ns,
+                );
+                return contract::expect_cause(&mut self.cx, failure, member, now_ns, || {
+                    format!("ended the stream of watcher {number}")
+                });
             }
             self.cx
                 .recorder

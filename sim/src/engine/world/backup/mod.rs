@@ -37,6 +37,7 @@ use self::state::{Backups, Slot, TICK_MS};
 use super::Context;
 use super::event::Event;
 use crate::case::plan::Action;
+use crate::check::exemptions;
 use crate::check::outcome::Checked;
 use crate::runtime::random::Stream;
 pub(crate) use scripts::script_name;
@@ -138,7 +139,6 @@ impl BackupRun {
     /// Starts the liveness check after the cluster's own last phase. Returns whether it started.
     pub(super) fn begin_liveness(&mut self, cx: &mut Context, has_converged: bool) -> bool {
         if !has_converged {
-            cx.count("exempt: backup liveness without a working cluster");
             return false;
         }
         // A restart since the end of the faults may have reset a wall clock.
@@ -153,7 +153,7 @@ impl BackupRun {
     fn step(&mut self, cx: &mut Context) -> Checked<bool> {
         let corruption = &cx.checks.corruption;
         if cx.leader().is_some_and(|it| corruption.is_altered(it)) {
-            cx.count("exempt: backup of a leader with altered data");
+            cx.count(exemptions::DAMAGED_DATA);
             return Ok(true);
         }
         let now_ms = cx.now_ns / MILLISECOND;

@@ -6,6 +6,7 @@ use quorate_backup::{Catalog, Kind, RestoreError, RestorePoint};
 use super::restore::Listing;
 use super::state::Backups;
 use super::store::Store;
+use crate::check::exemptions;
 use crate::check::outcome::{Checked, violation};
 
 /// Restores the oldest, the newest and a random promised state of each timeline.
@@ -48,9 +49,7 @@ fn check_index(
             .compare_keys(&restored.state.replay.view(), revision, revision)
             .err(),
         Err(RestoreError::Damaged(_)) => {
-            backups
-                .journal
-                .count("exempt: restore of a damaged backup object");
+            backups.journal.count(exemptions::DAMAGED_BACKUP);
             return Ok(());
         }
         Err(error) => Some(error.to_string()),
@@ -63,9 +62,7 @@ fn check_index(
     let store = backups.store.borrow();
     let (_, name) = timeline.rsplit_once('/').unwrap_or_default();
     if store.tampered.iter().any(|path| path.contains(name)) {
-        backups
-            .journal
-            .count("exempt: restore of a lost backup object");
+        backups.journal.count(exemptions::DAMAGED_BACKUP);
         return Ok(());
     }
     let cause = explain(&store, timeline, index);

@@ -13,6 +13,7 @@ use super::promises;
 use super::restore::{Listing, RestoreResult, Verified};
 use super::site::{START_UNIX_MS, wall_clock};
 use super::state::{Backups, TICK_MS};
+use crate::check::exemptions;
 use crate::check::outcome::{Checked, violation};
 
 /// The documented accuracy of `--time`, apart from clock skew.
@@ -67,9 +68,7 @@ fn check_listing(backups: &mut Backups, listing: &Listing, summary: &Summary) ->
                     .as_ref()
                     .is_ok_and(|it| it.revision() == end && ends_at_purge(backups, it)) =>
             {
-                backups
-                    .journal
-                    .count("exempt: listed end of a timeline that a WAL purge cut short");
+                backups.journal.count(exemptions::TRUNCATED_TIMELINE);
             }
             Err(error) => return false_offer(name, point, &error),
         }
@@ -85,9 +84,7 @@ fn check_listing(backups: &mut Backups, listing: &Listing, summary: &Summary) ->
         Err(RestoreError::UnknownTime { .. } | RestoreError::ClockWentBack { .. })
             if backups.has_disturbed_members =>
         {
-            backups
-                .journal
-                .count("exempt: restore to an ambiguous time");
+            backups.journal.count(exemptions::AMBIGUOUS_TIME);
         }
         Err(error) => return false_offer(name, RestorePoint::Moment(wall_clock(time_ms)), &error),
     }

@@ -14,7 +14,7 @@ use super::Checkers;
 use crate::check::outcome::{Checked, Diagnose, DiagnosedViolation, violation};
 use crate::check::snapshot::{self, CheckpointChecker};
 use crate::check::symptoms::Symptom;
-use crate::check::{Facts, configuration, durability, show};
+use crate::check::{Facts, configuration, durability, exemptions, show};
 use crate::engine::world::machine::{Machine, Process};
 use crate::runtime::disk::SimDisk;
 
@@ -41,10 +41,10 @@ impl Checkers {
     /// Checks that the member's WAL would keep all synced entries if power were lost now.
     pub(crate) fn audit_durable_wal(&mut self, machine: &Machine) -> Checked {
         let (member, disk) = (machine.id, &machine.disk);
-        if self.coverage.exempts(
-            machine.has_lost_files,
-            "exempt: one audit of a WAL whose files were tampered with",
-        ) {
+        if self
+            .coverage
+            .exempts(machine.has_lost_files, exemptions::DAMAGED_DATA)
+        {
             return Ok(());
         }
         let options = self.setup.wal_options();

@@ -14,7 +14,7 @@ mod steps;
 mod timeliness;
 mod watches;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::corruption::{Finding, MemberHash, PeerHash};
 use quorate_core::lease;
@@ -23,9 +23,10 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::machine::{Machine, Machines};
 use super::recorder::Recorder;
-use super::setup::Setup;
+use super::setup::{RETRY_NS, Setup};
 use super::workload::call::Call;
 use super::workload::client::ClientResult;
+use crate::check::client::{Condition, Contract};
 use crate::check::corruption::Corruption;
 use crate::check::history::{self, Recorder as HistoryRecorder, TamperVerdict};
 use crate::check::lease::Leases;
@@ -39,7 +40,7 @@ use crate::check::scrubbing::Scrubbing;
 use crate::check::snapshot::CheckpointChecker;
 use crate::check::state::Hashes;
 use crate::check::symptoms::Symptom;
-use crate::check::{Facts, show};
+use crate::check::{Facts, exemptions, show};
 use crate::engine::world::trace_event::MemberEvent;
 use crate::oracle::model::Model;
 use crate::runtime::random::{Purpose, Stream};
@@ -63,15 +64,13 @@ pub(crate) struct Checkers {
     /// This is set while the run tests corruption detection. In that phase, the CORRUPT alarm must
     /// be raised, and writes must then be rejected because of that alarm.
     pub(crate) is_quota_bypassed: bool,
-    /// The members that have been short of disk space or memory.
-    pub(crate) were_short: BTreeSet<MemberId>,
+    pub(crate) contract: Contract,
+    /// Each member's latest shortage, and the time by which its alarm must have ended.
+    shortages: BTreeMap<MemberId, (Condition, u64)>,
+    /// The members with an alarm for the quota, and whether only an operator may clear it.
+    quota_alarms: BTreeMap<MemberId, bool>,
     /// The largest size of any store so far, in runs with finite volumes.
     pub(crate) data_bytes_max: u64,
-    /// An election timeout after the data last exceeded a small volume.
-    pub(crate) outgrown_until_ns: u64,
-    /// The same for WAL segments. A follower must store all of the leader's uncommitted entries, so
-    /// a segment that enlarges one volume enlarges all.
-    pub(crate) segment_bytes_max: u64,
     pub(crate) timeliness: Timeliness,
     hashes: Hashes,
     metadata: Metadata,
@@ -105,10 +104,10 @@ impl Checkers {
             leases: lease_checker(setup),
             history: HistoryRecorder::default(),
             is_quota_bypassed: false,
-            were_short: BTreeSet::new(),
+            contract: Contract::new(setup.election_ns(), 2 * setup.election_ns() + RETRY_NS),
+            shortages: BTreeMap::new(),
+            quota_alarms: BTreeMap::new(),
             data_bytes_max: 0,
-            outgrown_until_ns: 0,
-            segment_bytes_max: 0,
             timeliness: Timeliness::new(setup),
             hashes: Hashes::default(),
             metadata: Metadata::default(),
@@ -144,10 +143,8 @@ impl Checkers {
 
     /// Returns whether to skip a check of the member's data, because a fault has altered that data.
     pub(crate) fn exempts_altered(&mut self, member: MemberId) -> bool {
-        self.coverage.exempts(
-            self.corruption.is_altered(member),
-            "exempt: one check of the data of an altered member",
-        )
+        self.coverage
+            .exempts(self.corruption.is_altered(member), exemptions::DAMAGED_DATA)
     }
 
     /// Returns the member that acts as leader in the highest term, if any.
@@ -280,7 +277,7 @@ impl Checkers {
         if self.exempts_altered(member)
             || self
                 .coverage
-                .exempts(!has_stable_hash, "exempt: one hash of a store without keys")
+                .exempts(!has_stable_hash, exemptions::EMPTY_HASH)
         {
             return Ok(());
         }

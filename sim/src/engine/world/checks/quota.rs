@@ -6,15 +6,19 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::Checkers;
+use crate::check::client::{Condition, Failure, Scope};
 use crate::check::outcome::{Checked, Diagnose};
 use crate::check::quota::{self, QuotaUsage};
 use crate::check::symptoms::Symptom;
 use crate::check::{show, state};
-use crate::engine::world::machine::{Machines, PendingRequest, Process};
+use crate::engine::world::machine::{PendingRequest, Process};
 
 /// A constant for estimating database growth: applying an entry adds at most
 /// `2 * payload size + ROW_BYTES_MAX` bytes.
 const ROW_BYTES_MAX: u64 = 4096;
+
+/// The time in which a member that has recovered ends its alarm, including one lost proposal.
+const ALARM_END_NS: u64 = 3_000_000_000;
 
 impl Checkers {
     /// Checks that a successful write was allowed by the quota.
@@ -47,6 +51,7 @@ impl Checkers {
     /// that moment.
     pub(crate) fn check_no_space_error(
         &mut self,
+        now_ns: u64,
         process: &Process,
         id: u64,
         request: &pb::InternalRaftRequest,
@@ -73,6 +78,8 @@ impl Checkers {
         let peak = process.size_before_step.bytes.max(size_bytes) + added;
         let quota = self.setup.quota_bytes() as u64;
         quota::check_no_space(&mut self.facts, member, request, peak, quota)?;
+        self.contract
+            .hold(Condition::Quota, Scope::Cluster, now_ns..=now_ns);
         let later = indexes.iter().max().map_or(last, |it| *it)..=self.ledger.last();
         self.count("done, and said to be refused");
         // A lagging member owes no alarm if a later entry has already raised one.
@@ -102,22 +109,84 @@ impl Checkers {
         quota::check_size(&mut self.facts, member, sizes, &kvs).shows(Symptom::UnderestimatedSize)
     }
 
-    /// Checks that a committed NOSPACE alarm is plausible: it must name a known member that has a
-    /// storage quota, or that has been short of disk space or memory.
+    /// Lets each shortage explain NOSPACE until its member has been able to end the alarm.
+    pub(crate) fn prolong_shortages(&mut self, now_ns: u64) {
+        let until_ns = now_ns + ALARM_END_NS + 3 * self.setup.election_ns();
+        let members = self.raft.history.last();
+        for (member, (_, end_ns)) in self.shortages.iter_mut().filter(|it| it.1.1 >= now_ns) {
+            // The leader ends the alarm of a removed member.
+            let is_out = |it: &MemberId| {
+                self.contract
+                    .explain(Failure::Unavailable, None, it.0, now_ns..=now_ns)
+                    .is_some()
+            };
+            if is_out(member) && members.contains(*member) || members.voters.iter().all(is_out) {
+                *end_ns = until_ns;
+            }
+        }
+    }
+
+    pub(crate) fn on_shortage(&mut self, now_ns: u64, member: MemberId, condition: Condition) {
+        self.contract
+            .hold(condition, Scope::Member(member.0), now_ns..=now_ns);
+        self.shortages.insert(
+            member,
+            (condition, now_ns + ALARM_END_NS + self.setup.election_ns()),
+        );
+    }
+
+    /// Returns a condition whose NOSPACE alarm may have lasted until `at_ns`.
+    pub(crate) fn cause_of_alarm(&self, at_ns: u64) -> Option<Condition> {
+        let shortage = self
+            .shortages
+            .values()
+            .find(|it| it.1 >= at_ns)
+            .map(|it| it.0);
+        shortage.or((!self.quota_alarms.is_empty()).then_some(Condition::Quota))
+    }
+
+    /// Checks that a committed NOSPACE alarm has a cause, and that no member clears an operator's.
     pub(crate) fn check_no_space_alarm(
         &mut self,
-        machines: &Machines,
-        member: MemberId,
+        now_ns: u64,
+        request: &pb::InternalRaftRequest,
+        alarm: &pb::AlarmRequest,
     ) -> Checked {
-        let is_possible = self.setup.has_quota() && machines.contains_key(&member)
-            || self.were_short.contains(&member);
-        self.facts
-            .check(Symptom::AlarmWithoutQuota, is_possible, || {
-                let member = show::member(member);
-                format!("NOSPACE was raised for {member}, which has no quota and no shortage")
-            })?;
-        self.owes_alarm.clear();
-        self.count("alarm: NOSPACE");
+        let (member, name) = (
+            MemberId(alarm.member_id),
+            show::member(MemberId(alarm.member_id)),
+        );
+        let is_short = self.shortages.get(&member).is_some_and(|it| it.1 >= now_ns);
+        if alarm.action() == AlarmAction::Activate {
+            // Only the alarm for a shortage repeats its ID outside of the header.
+            let is_for_quota = request.id == 0 && self.setup.has_quota();
+            if is_for_quota {
+                // A member may already have proposed the end of its own alarm.
+                self.quota_alarms.entry(member).or_insert(!is_short);
+            }
+            self.owes_alarm.clear();
+            self.count("alarm: NOSPACE");
+            return self
+                .facts
+                .check(Symptom::AlarmWithoutQuota, is_for_quota || is_short, || {
+                    format!("NOSPACE was raised for {name}, which has no quota and no shortage")
+                });
+        }
+        if alarm.action() == AlarmAction::Deactivate
+            && let Some(must_stay) = self.quota_alarms.remove(&member)
+        {
+            self.contract
+                .hold(Condition::Quota, Scope::Cluster, now_ns..=now_ns);
+            let is_by_client = request
+                .header
+                .as_ref()
+                .is_some_and(|it| it.id.is_multiple_of(2));
+            let is_allowed = is_by_client || !must_stay || self.is_removed(member);
+            self.facts
+                .check(Symptom::AlarmClearedByMember, is_allowed, || {
+                    format!("the quota alarm of {name} ended, but no operator disarmed it")
+                })?;
+        }
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::Checkers;
 use crate::case::options::Options;
+use crate::check::client::{Condition, Scope};
 use crate::check::contract::{self, RequestCategory};
 use crate::check::lease::Promise;
 use crate::check::lease_queries::{check_attached, check_listed, check_remaining_ttl};
@@ -128,10 +129,9 @@ impl Checkers {
         let is_lost = process.damage_search.has_bit_rot
             && *error == RequestError::Timeout
             && matches!(pending.call, Call::Propose(_));
-        if self.coverage.exempts(
-            is_lost || is_excused,
-            "exempt: one request that needs a damaged value",
-        ) {
+        if is_lost || is_excused {
+            self.contract
+                .hold(Condition::Damage, Scope::Member(member.0), now_ns..=now_ns);
             return Ok(());
         }
         let kind = match &pending.call {
@@ -299,6 +299,7 @@ impl Checkers {
     /// Checks the response to a proposal against the committed log.
     pub(crate) fn check_write_result(
         &mut self,
+        now_ns: u64,
         process: &Process,
         ticket: Ticket,
         pending: &PendingRequest,
@@ -308,12 +309,11 @@ impl Checkers {
         // A write that exceeds the quota can take effect even though its response is a no-space
         // error. `check_no_space_error` handles that case, and returns `true` for it.
         let is_no_space = matches!(result, Err(RequestError::NoSpace));
-        if is_no_space && self.check_no_space_error(process, ticket.0, request)? {
+        if is_no_space && self.check_no_space_error(now_ns, process, ticket.0, request)? {
             return Ok(());
         }
-        // A member that is short of space, or whose peer is, rejects a write before proposing it.
-        let is_unproposed = is_no_space && self.ledger.indexes_of(ticket.0).is_empty();
-        if is_unproposed && !self.were_short.is_empty() {
+        // A member rejects this write before proposing it. The client contract checks the cause.
+        if is_no_space && self.ledger.indexes_of(ticket.0).is_empty() {
             return Ok(());
         }
         if !self.exempts_altered(process.member) {

@@ -14,7 +14,7 @@ use crate::check::members::Members;
 use crate::check::outcome::{Checked, Diagnose, DiagnosedViolation};
 use crate::check::raft::Position;
 use crate::check::symptoms::Symptom;
-use crate::check::{Facts, configuration, contract, show, state};
+use crate::check::{Facts, configuration, contract, exemptions, show, state};
 use crate::engine::world::machine::{Machine, Machines, PendingRequest, Process, Promotion};
 use crate::engine::world::recorder::Recorder;
 use crate::engine::world::trace_event::MemberEvent;
@@ -157,6 +157,7 @@ impl Checkers {
     /// the member's term, role, commit index and applied index from before that batch.
     pub(crate) fn on_progress(
         &mut self,
+        now_ns: u64,
         machines: &Machines,
         member: MemberId,
         before: Position,
@@ -167,10 +168,10 @@ impl Checkers {
             self.coverage.on_new_leader(member, leaders);
         }
         let mut indexes = self.coverage.newly_committed(self.ledger.last());
-        indexes.try_for_each(|index| self.on_committed(machines, index, position))
+        indexes.try_for_each(|index| self.on_committed(now_ns, index, position))
     }
 
-    fn on_committed(&mut self, machines: &Machines, index: u64, position: Position) -> Checked {
+    fn on_committed(&mut self, now_ns: u64, index: u64, position: Position) -> Checked {
         let committed = self.ledger.get(index).expect("the index is committed");
         let entry = &committed.entry;
         let is_of_earlier_term = position.leads && entry.term < position.term;
@@ -197,15 +198,20 @@ impl Checkers {
             self.count("compaction done");
         }
         if let Some(alarm) = &request.alarm {
-            let id = request.header.as_ref().map_or(request.id, |it| it.id);
-            self.check_alarm(machines, id, alarm)?;
+            self.check_alarm(now_ns, &request, alarm)?;
         }
         Ok(())
     }
 
     /// If a committed request raises a CORRUPT or NOSPACE alarm, checks that the alarm is
     /// justified.
-    fn check_alarm(&mut self, machines: &Machines, id: u64, alarm: &pb::AlarmRequest) -> Checked {
+    fn check_alarm(
+        &mut self,
+        now_ns: u64,
+        request: &pb::InternalRaftRequest,
+        alarm: &pb::AlarmRequest,
+    ) -> Checked {
+        let id = request.header.as_ref().map_or(request.id, |it| it.id);
         let is_raised = alarm.action() == pb::alarm_request::AlarmAction::Activate;
         let member = MemberId(alarm.member_id);
         match alarm.alarm() {
@@ -216,7 +222,7 @@ impl Checkers {
                     .corruption
                     .on_alarm(&mut self.facts, voters, id, member)?)
             }
-            pb::AlarmType::Nospace if is_raised => self.check_no_space_alarm(machines, member),
+            pb::AlarmType::Nospace => self.check_no_space_alarm(now_ns, request, alarm),
             _ => Ok(()),
         }
     }
@@ -390,10 +396,10 @@ impl Checkers {
                 .check_status(facts, known, member, &node.status())?;
         }
         self.audit_auth(process)?;
-        if self.coverage.exempts(
-            process.has_damaged_value(),
-            "exempt: one audit of a store with a damaged value",
-        ) {
+        if self
+            .coverage
+            .exempts(process.has_damaged_value(), exemptions::DAMAGED_DATA)
+        {
             return Ok(());
         }
         let view = process.node.view();

@@ -12,9 +12,8 @@ use quorate_proto::raftpb::MessageType;
 
 use super::Checkers;
 use crate::check::members::Members;
-use crate::check::outcome::{Checked, Diagnose};
+use crate::check::outcome::{Checked, Diagnose, DiagnosedViolation};
 use crate::check::raft::Position;
-use crate::check::show;
 use crate::check::symptoms::Symptom;
 use crate::check::timely::NodeStep;
 use crate::check::timely::checkpoints::CheckpointSchedule;
@@ -24,6 +23,7 @@ use crate::check::timely::leases::{LeaseClock, LeaseTimers};
 use crate::check::timely::policies::PolicyTimers;
 use crate::check::timely::purges::Retention;
 use crate::check::timely::watches::OwedResponses;
+use crate::check::{exemptions, show};
 use crate::engine::world::machine::{Machine, Machines, PendingRequest, Process};
 use crate::engine::world::setup::{OUTLIER_DELAYS, Setup};
 use crate::engine::world::volumes::Pressure;
@@ -41,8 +41,6 @@ pub(crate) struct Timeliness {
     /// The end of the last message or WAL operation that took longer than `outlier_ns`.
     pub(crate) delayed_until_ns: u64,
     pub(crate) outlier_ns: u64,
-    /// The end of the last slow checkpoint or deletion, for which a short volume must wait.
-    pub(crate) slow_cleanup_until_ns: u64,
     leases: LeaseTimers,
     /// The timers of each member's latest process.
     pub(super) processes: MemberMap<ProcessTimers>,
@@ -85,7 +83,6 @@ impl Timeliness {
         Self {
             health: Health::new(setup.options.tick, setup.options.election()),
             delayed_until_ns: 0,
-            slow_cleanup_until_ns: 0,
             outlier_ns: OUTLIER_DELAYS * setup.typical_delay_ns(),
             leases: LeaseTimers::new(setup.lease_checkpoints),
             processes: MemberMap::default(),
@@ -117,6 +114,11 @@ impl Timeliness {
     pub(crate) fn on_leader_move(&mut self, now_ns: u64, leader: MemberId) {
         self.health.on_disturbance(now_ns);
         self.processes[&leader].policies.on_transfer();
+    }
+
+    /// Returns the commit index at `at_ns`.
+    pub(crate) fn committed_by(&self, at_ns: u64) -> u64 {
+        self.committed_ns.partition_point(|it| *it <= at_ns) as u64
     }
 
     pub(super) fn on_exit(&mut self) {
@@ -216,15 +218,10 @@ impl Checkers {
         }
         let incidents = mishandled + self.raft.history.changes() as u64 + self.timeliness.exits;
         let is_new = std::mem::replace(&mut self.timeliness.incidents, incidents) != incidents;
-        let is_corrupt = self.coverage.exempts(
-            self.has_corrupt_alarm(),
-            "exempt: deadlines in one step, while CORRUPT is raised",
-        );
-        let is_stalled = self.coverage.exempts(
-            machine.process().awaits_values(),
-            "exempt: deadlines in one step, while a value is fetched",
-        );
-        if is_corrupt {
+        let is_blocked = self.has_corrupt_alarm() || machine.process().awaits_values();
+        self.coverage
+            .exempts(is_blocked, exemptions::BLOCKED_BY_DAMAGE);
+        if self.has_corrupt_alarm() {
             self.timeliness.corrupt_index = Some(self.ledger.last());
         }
         // A member that catches up can apply an alarm and its end in one step.
@@ -235,7 +232,7 @@ impl Checkers {
         {
             self.timeliness.processes[&member].hash_checks.on_repair();
         }
-        if is_new || !decisions.is_empty() || is_corrupt || is_stalled {
+        if is_new || !decisions.is_empty() || is_blocked {
             self.timeliness.health.on_disturbance(now_ns);
         }
         self.update_health(machines, step)?;
@@ -246,7 +243,9 @@ impl Checkers {
             self.check_lease_timers(machine.process(), step)?;
         }
         if is_poll_due && self.timeliness.health.since_ns().is_some() && !self.is_removed(member) {
-            self.poll_timers(machines, step)?;
+            // An outage also delays the timers, but a client would notice its own request first.
+            self.poll_timers(machines, step)
+                .map_err(|it| self.stalled_request(now_ns, machines).unwrap_or(it))?;
         }
         Ok(())
     }
@@ -445,6 +444,32 @@ impl Checkers {
                 show::member(step.member)
             )
         })
+    }
+
+    /// Describes a request that has been pending for longer than a healthy cluster needs.
+    fn stalled_request(&self, now_ns: u64, machines: &Machines) -> Option<DiagnosedViolation> {
+        let processes = machines.values().filter_map(|it| it.process.as_ref());
+        let pending =
+            processes.flat_map(|it| it.pending.values().map(|request| (it.member, request)));
+        let health = &self.timeliness.health;
+        let is_write = |it: &PendingRequest| matches!(it.call, Call::Propose(_));
+        let (member, request) = pending
+            .filter(|(id, it)| {
+                !self.is_removed(*id) && it.has_timeout() && health.covers(it.arrived_ns)
+            })
+            .filter(|(_, it)| now_ns - it.arrived_ns > health.latency_ns(it.arrived_ns))
+            .min_by_key(|(_, it)| (!is_write(it), it.arrived_ns))?;
+        let symptom = if is_write(request) {
+            Symptom::WriteOutage
+        } else {
+            "timely.request".into()
+        };
+        let (member, time) = (show::member(member), show::time(request.arrived_ns));
+        let detail = format!(
+            "{member} has not responded in a healthy cluster to a request ({}) from {time}",
+            request.call
+        );
+        Some(DiagnosedViolation::new(symptom, detail))
     }
 
     /// Checks that none of the member's timers is overdue. The cluster must be healthy.

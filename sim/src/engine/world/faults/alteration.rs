@@ -4,20 +4,71 @@
 //! The file stays valid, so only a hash comparison with other members can reveal the change.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 
 use prost::Message as _;
 use quorate_core::checkpoint::{self, DATABASE};
 use quorate_core::disk::{Disk, DiskError, DiskFile as _};
 use quorate_core::mvcc::Row;
+use quorate_core::offline::Replay;
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::case::plan::Alteration;
+use crate::check::outcome::{Checked, OrViolation};
+use crate::check::symptoms::Symptom;
+use crate::engine::world::{Context, World};
+use crate::runtime::disk::SimDisk;
 use crate::runtime::random::Stream;
 
 /// The temporary file for a deliberately corrupted checkpoint. The file is then renamed over the
 /// member's real checkpoint.
 const TEMP_CHECKPOINT: &str = "member/snap/altered";
 const SNAP_DIRECTORY: &str = "member/snap";
+
+impl World {
+    /// Restarts all members, so that no comparison of the old data is left, and gives the altered
+    /// ones the data of the committed log.
+    pub(in crate::engine::world) fn restore_altered_data(&mut self) -> Checked {
+        for member in self.cx.machines.members() {
+            self.crash(member);
+            let cx = &mut self.cx;
+            for peer in cx.machines.peers_of(member) {
+                cx.network.reset(member, peer);
+            }
+            if cx.checks.corruption.is_altered(member) {
+                cx.machines[&member].repair_disk();
+                rebuild_checkpoint(cx, cx.machines[&member].disk.clone())
+                    .or_violation(Symptom::FailedDrillStep)?;
+            }
+            cx.machines[&member].failed_initial_check = false;
+            cx.boot_later(member);
+        }
+        (
+            self.cx.checks.corruption.is_repaired,
+            self.cx.checks.is_quota_bypassed,
+        ) = (true, false);
+        self.cx.count("altered data restored");
+        Ok(())
+    }
+}
+
+fn rebuild_checkpoint(cx: &Context, mut disk: SimDisk) -> Result<(), Box<dyn Error>> {
+    // A member that is rejoining has no usable checkpoint.
+    let Some(Ok(altered)) = disk.read_file(DATABASE).map(checkpoint::load) else {
+        return Ok(());
+    };
+    let mut replay = Replay::begin(None, cx.setup.lease_config(), cx.setup.learners_max)?;
+    for committed in
+        (1..=altered.contents.consistent_index.0).filter_map(|it| cx.checks.ledger.get(it))
+    {
+        replay.apply(&committed.entry)?;
+    }
+    // The volume may have no room for both files.
+    drop(altered);
+    disk.remove(DATABASE)?;
+    replay.checkpoint().write(&mut disk)?;
+    Ok(())
+}
 
 /// Durably replaces the member's checkpoint with one that holds `rows`.
 pub(crate) fn replace_checkpoint(

@@ -7,9 +7,10 @@ use quorate_core::types::MemberId;
 
 use super::state::{FaultStage, Faults};
 use crate::case::plan::{Target, Trigger};
+use crate::check::client::{Condition, Scope};
 use crate::check::outcome::Checked;
 use crate::engine::world::event::Event;
-use crate::engine::world::{Context, World};
+use crate::engine::world::{Context, World, contract};
 
 /// The fraction of event-triggered faults that start before any other step, in parts per million.
 const IMMEDIATE_PPM: u32 = 300_000;
@@ -23,6 +24,7 @@ impl World {
     pub(in crate::engine::world) fn after_step(&mut self, source: Option<MemberId>) -> Checked {
         let cx = &mut self.cx;
         if self.application.is_none() && self.operator.follow_membership(cx, &mut self.rejoins)? {
+            cx.hold(Condition::Reconfiguration, Scope::Cluster);
             self.healing.extend_convergence_deadline(cx);
         }
         if let Some(member) = source {
@@ -56,6 +58,9 @@ impl World {
         };
         if is_disturbance {
             cx.disturb();
+        }
+        if matches!(event, Event::FaultEnds(_) | Event::Heal) {
+            contract::sample_conditions(cx);
         }
     }
 }

@@ -1,17 +1,20 @@
 //! Checks that the cluster detects silent data corruption.
 //!
 //! A corrupted member can return wrong data, so its responses cannot be checked. A run with such a
-//! member therefore skips the usual convergence checks, and ends with these steps:
+//! member therefore takes these steps before the usual convergence checks:
 //!
 //! - All faults end, and all members catch up.
 //! - The simulator restarts the corrupted members and requests a compaction, so that each of the
 //!   cluster's corruption checks can run.
 //! - If the members' hashes differ, the cluster must raise the CORRUPT alarm.
 //! - Once the alarm is raised, all members must reject writes.
+//! - The operator stops the cluster, restores the corrupted data and disarms the alarm.
 
 use std::collections::BTreeMap;
 
 use quorate_core::types::{MemberId, Revision};
+use quorate_proto::etcdserverpb::AlarmType;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::heal_network_and_disks;
 use super::state::{DETECTION_STEPS, Detection, Healing, Phase};
@@ -20,7 +23,7 @@ use crate::check::show;
 use crate::check::state::everything;
 use crate::check::symptoms::Symptom;
 use crate::engine::world::workload::call::{
-    Call, compact, delete_key, grant_lease, probe_key, probe_put,
+    Call, alarm_call, compact, delete_key, grant_lease, probe_key, probe_put,
 };
 use crate::engine::world::{Command, Context};
 
@@ -42,7 +45,7 @@ impl Healing {
 
     /// Checks whether the cluster has detected the injected corruption. If not, this method takes
     /// the next step that could expose the corruption. The four steps are a checkpoint, a restart,
-    /// a write and a compaction. Returns `false` when the run is over.
+    /// a write and a compaction. Returns `false` when the phase is over.
     ///
     /// `steps` is the number of steps taken so far. `compacted` is the revision at which the last
     /// step compacted the store, or `None` until that compaction has happened.
@@ -52,7 +55,6 @@ impl Healing {
         steps: u64,
         compacted: Option<Revision>,
     ) -> Checked<bool> {
-        self.schedule_poll();
         if cx.checks.has_corrupt_alarm() {
             cx.checks.pass("corruption.found");
             return self.check_writes_rejected(cx);
@@ -204,6 +206,20 @@ impl Healing {
                 )
             })?;
         Ok(true)
+    }
+
+    pub(super) fn disarm_after_repair(&mut self, cx: &Context) {
+        if cx.checks.corruption.is_repaired
+            && let Some(leader) = cx.leader().filter(|it| cx.machines.can_be_probed(*it))
+        {
+            let alarms = cx.checks.ledger.model().alarms();
+            for alarm in alarms.iter().filter(|it| it.alarm() == AlarmType::Corrupt) {
+                self.send_probe(
+                    leader,
+                    alarm_call(AlarmAction::Deactivate, alarm.member_id, alarm.alarm()),
+                );
+            }
+        }
     }
 
     fn send_rejection_probes(&mut self, cx: &Context, member: MemberId) {

@@ -11,8 +11,8 @@
 //! 5. The idle cluster must serve a few requests promptly; see `quiet.rs`.
 //! 6. The remaining leases must expire on time.
 //!
-//! A run with injected data corruption ends differently; see `corruption.rs`. A run with
-//! `--auto-rejoin` replaces phase 1; see `repair.rs`.
+//! A run with injected data corruption or with `--auto-rejoin` replaces phase 1; see
+//! `corruption.rs` and `repair.rs`.
 //!
 //! The healed members have *converged* when:
 //!
@@ -42,7 +42,7 @@ use super::{Command, Context};
 use crate::check::outcome::Checked;
 use crate::check::state::everything;
 use crate::check::symptoms::Symptom;
-use crate::check::{convergence, show};
+use crate::check::{convergence, exemptions, show};
 use crate::engine::world::trace_event::ClusterEvent;
 use crate::runtime::network::LinkFault;
 use crate::runtime::record::notes::Note;
@@ -75,7 +75,6 @@ impl Healing {
         if cx.setup.auto_rejoin {
             self.begin_self_repair(cx);
         } else if cx.checks.corruption.any_altered() {
-            cx.count("exempt: convergence, with altered data and no --auto-rejoin");
             self.begin_corruption_detection(cx);
         } else if cx.setup.options.core_first && members > 2 && has_fixed_membership(cx, operator) {
             return self.choose_quorum(cx, members / 2 + 1);
@@ -126,7 +125,7 @@ impl Healing {
         let (intact, members) = (cx.machines.intact().len(), cx.machines.members().len());
         convergence::check_stall_is_justified(&mut cx.checks.facts, intact, members)?;
         cx.count("liveness excused by damage");
-        cx.count("exempt: progress of a quorum alone, while most disks are damaged");
+        cx.count(exemptions::NO_INTACT_QUORUM);
         self.heal_all(cx);
         Ok(())
     }
@@ -223,6 +222,7 @@ impl Healing {
         operator: &Operator,
         rejoins: &Rejoins,
     ) -> Checked<bool> {
+        self.disarm_after_repair(cx);
         match &self.phase {
             Phase::FaultInjection => Ok(true),
             Phase::Repairing { possible_ns } => self
@@ -232,7 +232,13 @@ impl Healing {
                 .poll_convergence(cx, workload, operator, &round.clone())
                 .map(|()| true),
             Phase::DetectingCorruption(detection) => {
-                self.poll_corruption_detection(cx, detection.steps, detection.compacted)
+                if self.poll_corruption_detection(cx, detection.steps, detection.compacted)? {
+                    self.schedule_poll();
+                } else {
+                    self.commands.push(Command::RestoreAlteredData);
+                    self.heal_all(cx);
+                }
+                Ok(true)
             }
             Phase::Checkpointing { is_final } => self.compare_final_checkpoints(cx, *is_final),
             Phase::Releasing { is_final, held } => {

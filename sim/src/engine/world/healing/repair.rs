@@ -8,16 +8,22 @@ use quorate_core::wal::{self, WalError};
 
 use super::state::{Healing, Phase};
 use crate::check::outcome::Checked;
-use crate::check::show;
-use crate::engine::world::Context;
+use crate::check::{exemptions, show};
 use crate::engine::world::machine::Machine;
 use crate::engine::world::operator::Operator;
 use crate::engine::world::rejoin::Rejoins;
+use crate::engine::world::{Command, Context};
 
 /// The extra time for the delays between repeated rejoins of one member, in election timeouts.
 const BACKOFF_ELECTIONS: u64 = 120;
 /// A cluster that cannot recover is observed for this long, which lets its joiners give up.
 const OBSERVATION_NS: u64 = 12_000_000_000;
+
+enum Obstacle {
+    NoQuorum,
+    /// The members with correct data cannot outvote the others, or cannot compare hashes with them.
+    AlteredData,
+}
 
 impl Healing {
     pub(super) fn begin_self_repair(&mut self, cx: &mut Context) {
@@ -50,8 +56,17 @@ impl Healing {
         };
         self.schedule_poll();
         if let Some(obstacle) = permanent_obstacle(cx, rejoins) {
-            if cx.now_ns > possible_ns + OBSERVATION_NS {
-                cx.end_early(obstacle);
+            match obstacle {
+                _ if cx.now_ns <= possible_ns + OBSERVATION_NS => {}
+                Obstacle::NoQuorum => cx.end_early(exemptions::NO_QUORUM),
+                Obstacle::AlteredData => {
+                    cx.count(exemptions::MANUAL_REPAIR);
+                    self.commands.push(Command::RestoreAlteredData);
+                    self.phase = Phase::Repairing {
+                        possible_ns: cx.now_ns,
+                    };
+                    self.reset_deadline(cx);
+                }
             }
             return Ok(());
         }
@@ -67,20 +82,20 @@ impl Healing {
 
     fn finish_self_repair(&mut self, cx: &mut Context) {
         let members = cx.machines.members();
-        if members
+        // No hash check can see the remaining altered data, and nothing rewrites the active segment.
+        let is_altered = members
             .iter()
-            .any(|it| cx.checks.corruption.is_altered(*it))
-        {
-            return cx
-                .end_early("exempt: convergence, with altered data that no hash check can see");
-        }
-        if members
+            .any(|it| cx.checks.corruption.is_altered(*it));
+        let is_damaged = members
             .iter()
-            .any(|it| damaged_file(&cx.machines[it]).is_some())
-        {
-            cx.count("exempt: local repair, for damage in the active WAL segment");
+            .any(|it| damaged_file(&cx.machines[it]).is_some());
+        cx.checks
+            .coverage
+            .exempts(is_altered || is_damaged, exemptions::MANUAL_REPAIR);
+        match is_altered {
+            true => self.commands.push(Command::RestoreAlteredData),
+            false => cx.count("cluster repaired itself"),
         }
-        cx.count("cluster repaired itself");
         self.heal_all(cx);
     }
 }
@@ -123,7 +138,7 @@ fn unrepaired(cx: &Context, operator: &Operator, rejoins: &Rejoins) -> Option<St
 }
 
 /// Returns the reason why the cluster cannot be expected to recover, if there is one.
-fn permanent_obstacle(cx: &Context, rejoins: &Rejoins) -> Option<&'static str> {
+fn permanent_obstacle(cx: &Context, rejoins: &Rejoins) -> Option<Obstacle> {
     let (raft, corruption) = (&cx.checks.raft, &cx.checks.corruption);
     // Once data has been lost, a voter that has not started may have to be replaced too.
     let has_data =
@@ -148,26 +163,19 @@ fn permanent_obstacle(cx: &Context, rejoins: &Rejoins) -> Option<&'static str> {
     let is_current = |id| running.contains(&id) && revisions(raft.position(id).applied) == latest;
     // An initial member that missed the bootstrap cannot prove that it has lost nothing.
     let has_started = |id| rejoins.uses_data(cx, id) || cx.machines[&id].joins;
-    if !raft.history.last().have_quorum(has_data) {
-        Some("exempt: convergence, after a majority lost its data")
-    } else if cx.machines.keys().any(|it| cx.checks.is_removed(*it))
-        && !raft.history.last().have_quorum(has_started)
+    let (members, has_removal) = (
+        raft.history.last(),
+        cx.machines.keys().any(|it| cx.checks.is_removed(*it)),
+    );
+    if !members.have_quorum(has_data)
+        || has_removal && !members.have_quorum(has_started)
+        || cx.leader().is_none() && running.iter().any(is_blocked)
     {
-        Some("exempt: convergence, after a removal left no quorum of started members")
-    } else if is_disputed
-        && !raft
-            .history
-            .last()
-            .have_quorum(|id| is_current(id) && !corruption.is_altered(id))
-    {
-        Some("exempt: convergence, with no quorum of unaltered members")
-    } else if cx.leader().is_none() && running.iter().any(is_blocked) {
-        Some("exempt: convergence, after the quorum was lost during a membership change")
-    } else if running.iter().any(is_incomparable) {
-        Some("exempt: convergence, with an altered member at revisions that no peer can hash")
-    } else {
-        None
+        return Some(Obstacle::NoQuorum);
     }
+    let is_outvoted =
+        is_disputed && !members.have_quorum(|id| is_current(id) && !corruption.is_altered(id));
+    (is_outvoted || running.iter().any(is_incomparable)).then_some(Obstacle::AlteredData)
 }
 
 /// Returns the path of the machine's first damaged file. This does not depend on the scrubber, and

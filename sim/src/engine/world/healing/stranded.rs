@@ -9,6 +9,7 @@
 use quorate_core::types::MemberId;
 
 use super::state::Healing;
+use crate::check::exemptions;
 use crate::engine::world::Context;
 
 /// A cluster counts as stranded only after this many election timeouts without a leader.
@@ -38,7 +39,7 @@ impl Healing {
         let is_stranded = self.is_stranded(cx);
         if is_stranded {
             cx.count("cluster stranded by a removal");
-            cx.count("exempt: convergence, after a leader exited before its removal was known");
+            cx.count(exemptions::NO_QUORUM);
         }
         is_stranded
     }

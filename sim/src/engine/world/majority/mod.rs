@@ -2,8 +2,8 @@
 //!
 //! The `timely.*` properties need a cluster in which nothing goes wrong. These checks ignore whatever
 //! happens to the other members: a leader and the healthy voters that follow it must keep that
-//! leader, and must respond to requests, including lease renewals. `single_fault` has the tighter
-//! bounds for one fault, which may also hit the leader.
+//! leader. `single_fault` tightens the bounds of the client contract for one fault, which may also
+//! hit the leader.
 
 mod move_rate;
 mod single_fault;
@@ -20,15 +20,12 @@ use super::setup::{OUTLIER_DELAYS, Setup};
 use crate::case::plan::Action;
 use crate::check::outcome::Checked;
 use crate::check::show;
-use crate::check::symptoms::Symptom;
 use single_fault::Episode;
 
 /// The checks need an election timeout of this many typical delays, so that no outlier reaches it.
 const DELAYS_PER_ELECTION_MIN: u64 = 100;
 /// The election timeouts for which a voter must have followed the leader before it counts.
 const SETTLING_ELECTIONS: u64 = 2;
-/// A request may take an election timeout plus this long, which covers one ReadIndex retry.
-const RETRY_NS: u64 = 600_000_000;
 /// The longest pause after a first automatic move, in election timeouts, with a margin for slow
 /// clocks. Each further move may double it.
 const MOVE_PAUSE_ELECTIONS: u64 = 45;
@@ -56,7 +53,6 @@ pub(crate) struct Majority {
     /// must have let go of them.
     moves: (u32, u64),
     last_move: Option<move_rate::Move>,
-    had_slow_disk: bool,
     /// The time by which the delays from before the stable period have passed.
     stable_ns: u64,
     episode: Option<Episode>,
@@ -66,7 +62,6 @@ struct Sickness {
     /// The number of the sick machine, or `None` if the fault affects all of them.
     machine: Option<u64>,
     is_active: bool,
-    is_cpu_throttle: bool,
 }
 
 impl Majority {
@@ -145,9 +140,9 @@ impl Majority {
         self.end_episode();
     }
 
-    /// Suspends the checks until the voters have settled again, because a member may delay entries.
-    pub(super) fn on_shortage(&mut self) {
-        self.voters.clear();
+    /// Stops counting on `member`, which may delay entries.
+    pub(super) fn on_shortage(&mut self, member: MemberId) {
+        self.voters.remove(&member);
         self.end_episode();
     }
 
@@ -244,9 +239,7 @@ impl Majority {
                     machine: (*action != Action::LateProposals)
                         .then(|| cx.machines[&target].number),
                     is_active: !action.is_momentary(),
-                    is_cpu_throttle: matches!(action, Action::CpuThrottle { .. }),
                 };
-                self.had_slow_disk |= matches!(action, Action::SlowDisk(_));
                 self.sick.insert(number, sickness);
             }
         }
@@ -329,7 +322,7 @@ impl Majority {
         }
         self.drop_unhealthy_voters(cx);
         if let Some((leader, term, _)) = self.tenure
-            && self.had_majority_at(cx, cx.now_ns)
+            && self.has_majority(cx)
         {
             let position = cx.checks.raft.position(leader);
             let voters = show::members(self.voters.keys().copied());
@@ -344,7 +337,6 @@ impl Majority {
                     )
                 },
             )?;
-            self.check_majority_requests(cx)?;
             self.check_majority_conditions(cx)?;
         }
         self.check_episode(cx)?;
@@ -355,41 +347,12 @@ impl Majority {
         Ok(())
     }
 
-    fn had_majority_at(&self, cx: &Context, at_ns: u64) -> bool {
-        let counts = |id| self.voters.get(&id).is_some_and(|it| it.1 <= at_ns);
-        cx.checks.raft.history.last().have_quorum(counts)
-    }
-
-    fn check_majority_requests(&mut self, cx: &mut Context) -> Checked {
-        // The renewal of an expired lease waits for a revocation, which CORRUPT rejects.
-        if cx.checks.has_corrupt_alarm() {
-            return Ok(());
-        }
-        let due_ns = cx.now_ns.saturating_sub(cx.setup.election_ns() + RETRY_NS);
-        // Until then, no request can be late, so the check must not count as evaluated.
-        if !self.had_majority_at(cx, due_ns) {
-            return Ok(());
-        }
-        for (&member, &(_, since_ns)) in &self.voters {
-            let mut pending = cx.machines.process(member).pending.values();
-            let late = pending.find(|it| {
-                it.has_timeout()
-                    && (since_ns..due_ns).contains(&it.arrived_ns)
-                    && self.had_majority_at(cx, it.arrived_ns)
-            });
-            cx.checks
-                .expect(Symptom::SlowMajorityRequest, late.is_none(), || {
-                    let late = late.expect("only a late request fails the check");
-                    format!(
-                        "{} is in a healthy majority, but has not responded to a \
-                     request ({}) from {}",
-                        show::member(member),
-                        late.call,
-                        show::time(late.arrived_ns)
-                    )
-                })?;
-        }
-        Ok(())
+    fn has_majority(&self, cx: &Context) -> bool {
+        cx.checks
+            .raft
+            .history
+            .last()
+            .have_quorum(|id| self.includes(cx, id))
     }
 
     fn check_majority_conditions(&mut self, cx: &mut Context) -> Checked {
@@ -416,7 +379,7 @@ impl Majority {
             .map(|it| (it, raft.position(it).term, raft.history.changes()));
         // A member that has reached a higher term rightly deposes the leader when it returns.
         let is_highest = |term| cx.machines.keys().all(|it| raft.position(*it).term <= term);
-        let tenure = tenure.filter(|it| is_highest(it.1) || self.had_majority_at(cx, cx.now_ns));
+        let tenure = tenure.filter(|it| is_highest(it.1) || self.has_majority(cx));
         let tenure = tenure.filter(|it| it.1 > self.yielded_term);
         if std::mem::replace(&mut self.tenure, tenure) != tenure {
             self.voters.clear();

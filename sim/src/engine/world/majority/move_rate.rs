@@ -4,6 +4,7 @@ use quorate_core::availability::Availability;
 use quorate_core::types::MemberId;
 
 use super::Majority;
+use crate::check::client::Condition::{FullVolume, LowMemory, Paused, SlowDisk};
 use crate::check::outcome::Checked;
 use crate::check::show;
 use crate::engine::world::Context;
@@ -36,19 +37,16 @@ impl Majority {
         let (machine, election_ns) = (&cx.machines[&member], cx.setup.election_ns());
         let (incarnation, term) = (machine.incarnation, machine.process().node.term().0);
         let transfers = after.leader_moves > before.leader_moves;
-        // CPU throttling can delay the WAL writer for as long as a hung disk does.
-        let is_starved = after.condition.is_blocked_by_disk()
-            && self
-                .sick
-                .values()
-                .any(|it| it.is_cpu_throttle && it.machine == Some(machine.number));
-        // A leader whose disk hangs or is full may always leave.
-        let has_disk_fault = machine.stalls > 0
-            || cx.checks.were_short.contains(&member)
-            || self.had_slow_disk
-            || is_starved;
+        // A leader whose disk hangs or is full may always leave. CPU throttling can delay the WAL
+        // writer for as long as a hung disk does.
+        let may_leave = || {
+            [SlowDisk, FullVolume, LowMemory]
+                .iter()
+                .any(|it| cx.holds(*it, member))
+                || after.condition.is_blocked_by_disk() && cx.holds(Paused, member)
+        };
         let is_limited =
-            after.early_elections > before.early_elections || transfers && !has_disk_fault;
+            after.early_elections > before.early_elections || transfers && !may_leave();
         if let Some(last) = &mut self.last_move
             && (last.leader, last.incarnation) == (member, incarnation)
         {

@@ -21,8 +21,8 @@ use quorate_core::types::MemberId;
 use super::Majority;
 use crate::case::plan::{Action, Direction, Shape};
 use crate::check::outcome::Checked;
-use crate::check::show;
 use crate::check::timely::health::DELAYS_PER_OPERATION;
+use crate::check::{exemptions, show};
 use crate::engine::world::Context;
 use crate::engine::world::machine::PendingRequest;
 use crate::engine::world::setup::OUTLIER_DELAYS;
@@ -176,9 +176,7 @@ impl Majority {
             episode.candidate = (term, member);
         } else if episode.candidate != (term, member) && episode.awaits_leader && may_split {
             episode.elected_ns = cx.now_ns + FAILOVER_ELECTIONS * cx.setup.election_ns();
-            cx.checks
-                .coverage
-                .mark("exempt: the failover bound, in an election with two candidates");
+            cx.checks.coverage.mark(exemptions::SLOW_FAILOVER);
         }
     }
 
@@ -205,7 +203,7 @@ impl Majority {
                 || it.failure == Failure::SlowLinks && !it.is_faulty(follower)
         };
         if self.episode.take_if(has_missed).is_some() {
-            cx.count("exempt: the failover bound, after a follower needed a snapshot");
+            cx.count(exemptions::SLOW_FAILOVER);
         }
     }
 

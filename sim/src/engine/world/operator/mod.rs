@@ -18,6 +18,7 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use super::event::Event;
 use super::workload::call::{Call, alarm_call, compact, delete, key};
 use super::{Command, Context};
+use crate::check::exemptions;
 use crate::runtime::random::{Purpose, Stream};
 use membership::Job;
 
@@ -118,10 +119,9 @@ impl Operator {
         }
         let since_ns = *self.orphaned_since_ns.get_or_insert(cx.now_ns);
         let is_orphaned = cx.now_ns > since_ns + ORPHAN_ELECTIONS * cx.setup.election_ns();
-        cx.checks.coverage.exempts(
-            is_orphaned,
-            "exempt: automatic end of an absent member's alarm",
-        )
+        cx.checks
+            .coverage
+            .exempts(is_orphaned, exemptions::ORPHANED_ALARM)
     }
 
     /// Returns the requests that disarm the NOSPACE alarms. If a member `is_full`, returns a

@@ -25,6 +25,7 @@ use super::checks::Checkers;
 use super::machine::Machines;
 use super::recorder::Recorder;
 use super::setup::Setup;
+use crate::check::exemptions;
 use crate::check::outcome::{Checked, violation};
 use crate::check::symptoms::Symptom;
 use crate::engine::world::trace_event::MemberEvent;
@@ -174,9 +175,7 @@ impl<'a> Recovery<'a> {
         let is_available =
             |id| id == survivor.own().id || hosts.get(&id).is_some_and(|it| it.1.is_some());
         if !self.knows_membership(survivor) {
-            self.checks
-                .coverage
-                .count("exempt: quorum check of a recovery from an outdated member list");
+            self.checks.coverage.count(exemptions::OUTDATED_MEMBERS);
         } else if self.checks.raft.history.last().have_quorum(is_available) {
             return Some("the running voters can still form a quorum".to_owned());
         }

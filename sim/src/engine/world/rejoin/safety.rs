@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb as pb;
 use super::{Data, Rejoins};
 use crate::check::outcome::Checked;
 use crate::check::symptoms::Symptom;
-use crate::check::{Facts, show, state};
+use crate::check::{Facts, exemptions, show, state};
 use crate::engine::world::{Context, volumes};
 
 impl Rejoins {
@@ -150,7 +150,7 @@ impl Rejoins {
         let attempt = &self.site(cx, member).attempt;
         // The leader cannot tell this member from one that has never started.
         if attempt.is_listed_as_new && has_promised(cx, id) {
-            cx.end_early("exempt: rest of the run, after an added member lost its data before it published its name");
+            cx.end_early(exemptions::UNDETECTABLE_LOSS);
             return Ok(false);
         }
         let mut old = cx.machines[&member].files();
@@ -204,11 +204,9 @@ impl Rejoins {
             .map(|it| it.id)
             .eq([self.site(cx, member).newest_id]);
         if holders.is_empty() {
-            cx.end_early("exempt: rest of the run, after every disk was lost");
+            cx.end_early(exemptions::NO_QUORUM);
         } else if !was_alone || cx.checks.is_removed(member) {
-            cx.end_early(
-                "exempt: rest of the run, after a bootstrap that the first cluster cannot stop",
-            );
+            cx.end_early(exemptions::UNDETECTABLE_LOSS);
         }
         Ok(!cx.is_over)
     }
@@ -259,10 +257,9 @@ fn is_outvoted_by_altered(cx: &mut Context, member: MemberId) -> bool {
         .history
         .since(cx.machines[&member].checkpoint_index)
         .any(|it| it.have_quorum(|id| corruption.is_altered(id)));
-    cx.checks.coverage.exempts(
-        is_outvoted,
-        "exempt: one hash vote, because a quorum has altered data",
-    )
+    cx.checks
+        .coverage
+        .exempts(is_outvoted, exemptions::DAMAGED_DATA)
 }
 
 /// Returns whether `member` has handled a message from `peer` within an election timeout.

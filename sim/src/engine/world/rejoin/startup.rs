@@ -8,8 +8,8 @@ use quorate_core::types::MemberId;
 use super::safety::{check_amnesia, check_cause, has_promised};
 use super::{Attempt, Data, Rejoins};
 use crate::check::outcome::Checked;
-use crate::check::show;
 use crate::check::symptoms::Symptom;
+use crate::check::{exemptions, show};
 use crate::engine::machine::{Boot, JoinStep, StartupState};
 use crate::engine::world::{Command, Commands, Context};
 use crate::runtime::record::notes::Note;
@@ -181,7 +181,7 @@ impl Rejoins {
                 show::member(member)
             )
         })?;
-        cx.count("exempt: rejoin, for a member that lost its journal between two IDs");
+        cx.count(exemptions::MANUAL_REPAIR);
         Ok(vec![exit, Command::AddAgain(peer_urls)])
     }
 
@@ -208,7 +208,7 @@ impl Rejoins {
         for member in cx.machines.members_where(|_, it| it.joiner.is_some()) {
             let id = self.site(cx, member).newest_id;
             if self.dismissed.contains(&id) && cx.checks.is_removed(id) {
-                cx.count("exempt: rejoin, for a member that the operator has removed");
+                cx.count(exemptions::REMOVED_JOINER);
                 commands.extend([Command::AbortStartup(member), Command::SwitchOff(member)]);
             }
         }
