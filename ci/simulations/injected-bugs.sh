@@ -6,5 +6,5 @@ cd "$(dirname "$0")/../.."
 
 build=(--release --quiet --package quorate-sim --features museum)
 cargo test "${build[@]}" --bins
-cargo test "${build[@]}" --lib --test simulations -- museum:: shrink:: disaster::
+cargo test "${build[@]}" --lib --test simulations -- museum:: shrink:: disaster:: suites::injected
 cargo run "${build[@]}" -- museum --trails "${TRAILS:-1}" --jobs "${JOBS:-$(nproc)}"

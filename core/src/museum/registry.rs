@@ -90,7 +90,6 @@ bugs! {
     PreVoteDropped = "pre-vote-dropped", Some("etcd#8243"), "a member drops a pre-vote request for any term but its next one";
     EventsUnretained = "events-unretained", None, "a compaction removes events that the server has yet to send to an up-to-date watch";
     AlarmCleared = "alarm-cleared", None, "a member ends a NOSPACE alarm that only an operator may disarm";
-    AsideWhenNeeded = "aside-when-needed", None, "a full member stops storing entries although the quorum needs it";
 }
 
 impl Bug {

@@ -49,3 +49,31 @@ fn repro_replays_the_run_of_a_suite_command() {
         simulate("repro 1 --suite repair")
     );
 }
+
+#[cfg(feature = "museum")]
+#[test]
+fn injected_bugs_that_fail_a_client_are_caught() {
+    for (runs, bug, anomaly) in [
+        ("--suite=random", "events-unretained", "Spurious watch"),
+        ("--suite=random", "alarm-cleared", "Alarm cleared"),
+        (
+            "../scenarios/two-faults-in-turn.toml",
+            "pre-vote-dropped",
+            "No leader",
+        ),
+    ] {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate-sim"));
+        command.args([
+            "run",
+            runs,
+            "--seeds",
+            "0..300",
+            "--fail-fast",
+            "--bug",
+            bug,
+        ]);
+        command.args(["--no-shrink", "--out", env!("CARGO_TARGET_TMPDIR")]);
+        let text = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        assert!(text.lines().next().unwrap().contains(anomaly), "{text}");
+    }
+}

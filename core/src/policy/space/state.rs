@@ -50,7 +50,6 @@ impl SpaceState {
                 (false, false) => Self::Normal,
             };
         }
-        crate::museum::failpoint!(AsideWhenNeeded => return Self::Aside);
         let has_no_successor = it.is_leader && (it.is_stalled || self == Self::LastResort);
         if it.is_needed || has_no_successor {
             Self::LastResort
