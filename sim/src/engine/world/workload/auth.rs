@@ -47,22 +47,22 @@ impl Client {
             7 | 8 => return self.sample_grant(role),
             _ => {}
         }
-        if !self.stream.chance(400_000) {
-            self.user = *self.stream.pick(&USERS);
+        if !self.kv.stream.chance(400_000) {
+            self.user = *self.kv.stream.pick(&USERS);
         }
         if self.group.work == Work::Login && self.operation.is_multiple_of(6) {
             return self.sample_lease_permission();
         }
-        match self.stream.below(13) {
+        match self.kv.stream.below(13) {
             0 | 1 if self.group.work == Work::Login => self.sample_login_call(),
             0..=3 => self.sample_admin_call(),
-            4 => Call::SerializableRead(self.sample_range()),
-            5 => Call::Read(self.sample_range()),
-            6 => delete(self.sample_delete()),
-            7 => txn(self.sample_txn()),
-            8 => Call::ReadTxn(self.sample_read_txn()),
+            4 => Call::SerializableRead(self.kv.sample_range()),
+            5 => Call::Read(self.kv.sample_range()),
+            6 => delete(self.kv.sample_delete()),
+            7 => txn(self.kv.sample_txn()),
+            8 => Call::ReadTxn(self.kv.sample_read_txn()),
             9 | 10 => self.sample_lease_call(2),
-            _ => put(self.sample_put()),
+            _ => put(self.kv.sample_put()),
         }
     }
 
@@ -71,7 +71,7 @@ impl Client {
     /// single lease, picks one of the first three clients, and then one of that client's first
     /// eight lease IDs.
     fn sample_lease_permission(&mut self) -> Call {
-        let stream = &mut self.stream;
+        let stream = &mut self.kv.stream;
         let (client, lease) = (stream.between(1, 3), stream.between(1, 8));
         let is_single_lease = stream.chance(800_000);
         let lease = is_single_lease.then_some((client * LEASES_PER_CLIENT + lease) as i64);
@@ -79,7 +79,7 @@ impl Client {
     }
 
     fn sample_admin_call(&mut self) -> Call {
-        let stream = &mut self.stream;
+        let stream = &mut self.kv.stream;
         let (mut user, mut role) = (
             *stream.pick(&["ann", "bob", "bob", ROOT]),
             *stream.pick(&ROLES),
@@ -102,7 +102,7 @@ impl Client {
             8 => propose(|it| it.auth_role_delete = Some(pb::AuthRoleDeleteRequest { role })),
             9..=11 => self.sample_grant(role),
             12 => {
-                let (key, range_end) = self.sample_key_range();
+                let (key, range_end) = self.kv.sample_key_range();
                 let revoke = pb::AuthRoleRevokePermissionRequest {
                     role,
                     key,
@@ -112,7 +112,7 @@ impl Client {
             }
             13 => propose(|it| it.auth_user_get = Some(pb::AuthUserGetRequest { name })),
             14 => propose(|it| it.auth_enable = Some(pb::AuthEnableRequest {})),
-            _ if self.stream.chance(300_000) => {
+            _ if self.kv.stream.chance(300_000) => {
                 propose(|it| it.auth_disable = Some(pb::AuthDisableRequest {}))
             }
             _ => propose(|it| it.auth_role_add = Some(pb::AuthRoleAddRequest { name: role })),
@@ -121,7 +121,7 @@ impl Client {
 
     /// Generates a request that sets a password, authenticates, or queries users and roles.
     fn sample_login_call(&mut self) -> Call {
-        let stream = &mut self.stream;
+        let stream = &mut self.kv.stream;
         let name = (*stream.pick(&["ann", "bob", "bob", "eve", ROOT])).to_owned();
         let role = (*stream.pick(&["one", "two", ROOT])).to_owned();
         let hashed_password = (*stream.pick(&PASSWORD_HASHES)).to_owned();
@@ -167,16 +167,16 @@ impl Client {
     }
 
     fn sample_grant(&mut self, name: String) -> Call {
-        let (mut key, mut range_end) = self.sample_key_range();
+        let (mut key, mut range_end) = self.kv.sample_key_range();
         if range_end.len() > 1 && self.operation.is_multiple_of(3) {
             std::mem::swap(&mut key, &mut range_end); // Swapping the bounds makes the range invalid, so the member must reject it.
         }
         let mut perm = Some(Permission {
-            perm_type: self.stream.below(3) as i32,
+            perm_type: self.kv.stream.below(3) as i32,
             key,
             range_end,
         });
-        match (self.stream.below(40), &mut perm) {
+        match (self.kv.stream.below(40), &mut perm) {
             (0, _) => perm = None,
             (1, Some(perm)) => perm.key.clear(),
             (2 | 3, Some(perm)) => (perm.key, perm.range_end) = ("\0".into(), "\0".into()),

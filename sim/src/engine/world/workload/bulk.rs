@@ -15,23 +15,23 @@ const TXN_KEYS_MAX: u64 = 100;
 impl Client {
     /// Generates a write, delete or read that covers many keys.
     pub(crate) fn sample_bulk_call(&mut self) -> Call {
-        let parent = key(self.stream.below(self.group.keys));
-        let first = self.stream.below(BULK_KEYS);
-        let count = self.stream.between(1, TXN_KEYS_MAX);
+        let parent = key(self.kv.stream.below(self.group.keys));
+        let first = self.kv.stream.below(BULK_KEYS);
+        let count = self.kv.stream.between(1, TXN_KEYS_MAX);
         let range_end = child_key(&parent, first + 3 * count);
         let range = get_range(child_key(&parent, first), range_end);
-        match self.stream.below(20) {
+        match self.kv.stream.below(20) {
             0..=12 => txn(self.sample_bulk_put(&parent, first, count)),
             13 => delete(pb::DeleteRangeRequest {
                 key: range.key,
                 range_end: range.range_end,
-                prev_kv: self.stream.chance(300_000),
+                prev_kv: self.kv.stream.chance(300_000),
             }),
             14 | 15 => Call::Read(range),
             shape => {
-                let back = self.stream.below(60) as i64;
+                let back = self.kv.stream.below(60) as i64;
                 let everything = pb::RangeRequest {
-                    revision: (self.revision_seen - back).max(0),
+                    revision: (self.kv.revision_seen - back).max(0),
                     count_only: shape == 16,
                     limit: if shape == 17 { 200 } else { 0 },
                     ..get_range(key(0), Bytes::from_static(b"\0"))
@@ -44,8 +44,8 @@ impl Client {
     /// Generates a transaction that puts `count` numbered keys under `parent`. The numbers start at
     /// `first` and increase by a fixed step, which is chosen at random.
     fn sample_bulk_put(&mut self, parent: &Bytes, first: u64, count: u64) -> pb::TxnRequest {
-        let step = self.stream.between(1, 5);
-        let length = self.stream.below(self.group.value_bytes_max + 1) as usize;
+        let step = self.kv.stream.between(1, 5);
+        let length = self.kv.stream.below(self.group.value_bytes_max + 1) as usize;
         let value = Bytes::from(vec![b'0' + (self.operation % 10) as u8; length]);
         let put = |number| put_key(child_key(parent, first + number * step), value.clone(), 0);
         let puts = (0..count).map(put).map(Request::RequestPut);

@@ -183,12 +183,19 @@ impl fmt::Display for Call {
 }
 
 /// The prefix of the keys that most simulated clients share. One letter follows it, as in `key-a`.
-const KEY_PREFIX: &str = "key-";
+pub(super) const KEY_PREFIX: &str = "key-";
 
 /// Returns the shared workload key with this number: `key-a` for 0, `key-b` for 1, and so on.
 pub(crate) fn key(number: u64) -> Bytes {
-    let letter = char::from(b'a' + u8::try_from(number).expect("the key number fits in a byte"));
-    Bytes::from(format!("{KEY_PREFIX}{letter}"))
+    numbered_key(KEY_PREFIX, number)
+}
+
+/// Returns `prefix` followed by the character that comes `number` after `a`.
+pub fn numbered_key(prefix: &str, number: u64) -> Bytes {
+    let letter = ('a'..)
+        .nth(number as usize)
+        .expect("the key number is small");
+    Bytes::from(format!("{prefix}{letter}"))
 }
 
 /// Builds a call that is proposed through the Raft log. `fill` sets one field of an empty
@@ -241,7 +248,7 @@ pub(crate) fn alarm_call(action: AlarmAction, member_id: u64, alarm: pb::AlarmTy
 }
 
 /// Returns a request that writes one key. A `lease` of 0 means no lease.
-pub(crate) fn put_key(key: Bytes, value: impl Into<Bytes>, lease: i64) -> pb::PutRequest {
+pub fn put_key(key: Bytes, value: impl Into<Bytes>, lease: i64) -> pb::PutRequest {
     pb::PutRequest {
         key,
         value: value.into(),
@@ -251,7 +258,7 @@ pub(crate) fn put_key(key: Bytes, value: impl Into<Bytes>, lease: i64) -> pb::Pu
 }
 
 /// Returns a request that reads one key at the current revision.
-pub(crate) fn get_key(key: Bytes) -> pb::RangeRequest {
+pub fn get_key(key: Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         key,
         ..pb::RangeRequest::default()
@@ -259,7 +266,7 @@ pub(crate) fn get_key(key: Bytes) -> pb::RangeRequest {
 }
 
 /// Returns a request that reads a key range at the current revision.
-pub(crate) fn get_range(key: Bytes, range_end: Bytes) -> pb::RangeRequest {
+pub fn get_range(key: Bytes, range_end: Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         range_end,
         ..get_key(key)
@@ -284,7 +291,8 @@ pub(crate) fn equals(key: Bytes, operand: TargetUnion) -> pb::Compare {
     }
 }
 
-pub(crate) fn operation(request: Request) -> pb::RequestOp {
+/// Wraps `request` for a branch of a transaction.
+pub fn operation(request: Request) -> pb::RequestOp {
     pb::RequestOp {
         request: Some(request),
     }

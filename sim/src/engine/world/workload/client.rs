@@ -7,9 +7,9 @@ use bytes::Bytes;
 use quorate_core::internal::interface::Response;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::mvccpb::KeyValue;
 
-use super::call::Call;
+use super::call::{Call, KEY_PREFIX};
+use super::generator::Generator;
 use super::sessions::Session;
 use crate::case::load::Group;
 use crate::check::lock::LockAcquisition;
@@ -30,7 +30,7 @@ pub(crate) struct OperationId {
 /// The state of one simulated client.
 pub(crate) struct Client {
     pub(crate) number: u64,
-    pub(crate) stream: Stream,
+    pub(crate) kv: Generator,
     /// The settings that this client shares with the other clients of its group, such as the type
     /// of requests and the number of keys.
     pub(crate) group: Group,
@@ -40,19 +40,10 @@ pub(crate) struct Client {
     pub(crate) current: Option<(MemberId, Call)>,
     /// The target of the latest retry storm, and the last operation that belongs to it.
     pub(crate) storm: Option<(MemberId, u64)>,
-    /// The highest revision that the client has seen.
-    pub(crate) revision_seen: i64,
-    /// The last mod revision that the client saw for each key.
-    pub(crate) mod_revisions: BTreeMap<Bytes, i64>,
-    /// The last key-value pair that the client has read.
-    pub(super) last_read: KeyValue,
     /// The last lease that the client has revoked.
     pub(super) revoked: Option<i64>,
     /// The TTL that the client requested for each lease.
     pub(super) ttls: BTreeMap<i64, i64>,
-    /// The IDs of all leases that the client has requested, whether or not they were granted or
-    /// still exist.
-    pub(crate) leases: Vec<i64>,
     /// The key that the client has just read and will compare-and-swap next.
     pub(crate) cas_key: Option<Bytes>,
     /// The user that the client acts as in an auth workload.
@@ -91,19 +82,21 @@ impl<'a> From<Option<&'a ReadResult>> for ClientResult<'a> {
 
 impl Client {
     pub(crate) fn new(seed: u64, number: u64, group: &Group) -> Self {
+        let stream = Stream::new(seed, Purpose::Client, number);
         Self {
             number,
-            stream: Stream::new(seed, Purpose::Client, number),
+            kv: Generator::new(
+                stream,
+                (KEY_PREFIX, "\0"),
+                group.keys,
+                group.value_bytes_max,
+            ),
             group: group.clone(),
             operation: 0,
             current: None,
             storm: None,
-            revision_seen: 1,
-            mod_revisions: BTreeMap::new(),
-            last_read: KeyValue::default(),
             revoked: None,
             ttls: BTreeMap::new(),
-            leases: Vec::new(),
             cas_key: None,
             user: "",
             session: Session::new(number, &group.work),
@@ -114,7 +107,7 @@ impl Client {
         self.storm.take_if(|(_, last)| *last <= self.operation);
         match self.storm {
             Some(_) => 0,
-            None => self.stream.with_tail(self.group.think_ns),
+            None => self.kv.stream.with_tail(self.group.think_ns),
         }
     }
 
@@ -126,9 +119,10 @@ impl Client {
         leader: Option<MemberId>,
     ) -> (MemberId, Call) {
         let (target, number) = (self.group.target, self.number as usize);
-        let member = super::choose_member(target, number, members, leader, &mut self.stream);
+        let member = super::choose_member(target, number, members, leader, &mut self.kv.stream);
         let member = self.storm.map_or(member, |(target, _)| target);
         self.operation += 1;
+        self.kv.request_id = (self.number, self.operation);
         let call = self.next_call(now_ns);
         self.current = Some((member, call.clone()));
         (member, call)
@@ -166,20 +160,14 @@ impl Client {
                 }
             }
             ClientResult::Response(response) => self.track_revision(response),
-            ClientResult::Read(response) => {
-                if let Call::Read(request) = call
-                    && request.revision == 0
-                {
-                    // Assume that the key is absent (mod revision 0). If the response contains the
-                    // key, `track_range_revisions` overwrites this.
-                    self.mod_revisions.insert(request.key.clone(), 0);
-                }
-                self.track_range_revisions(response);
-            }
+            ClientResult::Read(response) => match call {
+                Call::Read(request) => self.kv.on_read(Some(request), response),
+                _ => self.kv.on_read(None, response),
+            },
             ClientResult::Failed => {}
         }
         let session = self.session.as_mut()?;
-        session.on_result(now_ns, call, client_result, &mut self.stream)
+        session.on_result(now_ns, call, client_result, &mut self.kv.stream)
     }
 
     fn track_revision(&mut self, response: &Response) {
@@ -191,16 +179,6 @@ impl Client {
             _ => None,
         };
         let revision = revision.map_or(0, |header| header.revision);
-        self.revision_seen = self.revision_seen.max(revision);
-    }
-
-    fn track_range_revisions(&mut self, response: &pb::RangeResponse) {
-        if let Some(kv) = response.kvs.first() {
-            self.last_read = kv.clone();
-        }
-        for kv in &response.kvs {
-            self.revision_seen = self.revision_seen.max(kv.mod_revision);
-            self.mod_revisions.insert(kv.key.clone(), kv.mod_revision);
-        }
+        self.kv.revision_seen = self.kv.revision_seen.max(revision);
     }
 }

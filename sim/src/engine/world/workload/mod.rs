@@ -4,10 +4,10 @@ pub(super) mod auth;
 mod bulk;
 pub(crate) mod call;
 pub(super) mod client;
+pub mod generator;
 mod sampling;
 mod sessions;
 mod side_watch;
-mod values;
 pub(super) mod watcher;
 
 use quorate_core::auth::Identity;

@@ -121,7 +121,7 @@ impl Session {
             SessionState::Waiting { create_revision } => Call::Read(pb::RangeRequest {
                 max_create_revision: create_revision - 1,
                 limit: 1,
-                ..self.all_contenders(SortOrder::Descend)
+                ..contenders(self.prefix(), SortOrder::Descend)
             }),
             SessionState::Confirming { .. } => Call::Read(get_key(self.own_key(&lease))),
             SessionState::Holding {
@@ -321,18 +321,8 @@ impl Session {
 
     fn acquire(&mut self, lease: &Lease) -> Call {
         self.state = SessionState::Acquiring;
-        let own_key = self.own_key(lease);
-        let put = put_key(own_key.clone(), self.number.to_string(), lease.id);
-        let first = pb::RangeRequest {
-            limit: 1,
-            ..self.all_contenders(SortOrder::Ascend)
-        };
-        let first = operation(Request::RequestRange(first));
-        txn(pb::TxnRequest {
-            compare: vec![equals(own_key.clone(), TargetUnion::CreateRevision(0))],
-            success: vec![operation(Request::RequestPut(put)), first.clone()],
-            failure: vec![operation(Request::RequestRange(get_key(own_key))), first],
-        })
+        let put = put_key(self.own_key(lease), self.number.to_string(), lease.id);
+        txn(lock_txn(self.prefix(), put))
     }
 
     /// Returns a transaction like etcd's `Election.Proclaim`. It updates the value of the session's
@@ -378,17 +368,30 @@ impl Session {
         key.extend(format!("{:x}", lease.id).bytes());
         key.into()
     }
+}
 
-    /// Returns a range request for the keys of all clients that compete for this lock or election,
-    /// sorted by create revision.
-    fn all_contenders(&self, order: SortOrder) -> pb::RangeRequest {
-        let prefix = self.prefix();
-        let mut range_end = prefix.to_vec();
-        *range_end.last_mut().expect("a prefix is not empty") += 1;
-        pb::RangeRequest {
-            sort_order: order as i32,
-            sort_target: SortTarget::Create as i32,
-            ..get_range(prefix, range_end.into())
-        }
+/// Returns the transaction that queues a contender with `put`, unless its key exists. The second
+/// operation of either branch reads the lock's owner.
+pub fn lock_txn(prefix: Bytes, put: pb::PutRequest) -> pb::TxnRequest {
+    let own_key = put.key.clone();
+    let first = operation(Request::RequestRange(pb::RangeRequest {
+        limit: 1,
+        ..contenders(prefix, SortOrder::Ascend)
+    }));
+    pb::TxnRequest {
+        compare: vec![equals(own_key.clone(), TargetUnion::CreateRevision(0))],
+        success: vec![operation(Request::RequestPut(put)), first.clone()],
+        failure: vec![operation(Request::RequestRange(get_key(own_key))), first],
+    }
+}
+
+/// Returns a read of the keys that compete for a lock or an election, sorted by create revision.
+pub fn contenders(prefix: Bytes, order: SortOrder) -> pb::RangeRequest {
+    let mut range_end = prefix.to_vec();
+    *range_end.last_mut().expect("a prefix is not empty") += 1;
+    pb::RangeRequest {
+        sort_order: order as i32,
+        sort_target: SortTarget::Create as i32,
+        ..get_range(prefix, range_end.into())
     }
 }
