@@ -103,6 +103,7 @@ pub mod internal {
     pub use crate::check::outcome::{Checked, DiagnosedViolation, Diagnosis};
     pub use crate::check::symptoms::Symptom;
     pub use crate::engine::run;
+    pub use crate::engine::world::workload::generator;
     pub use crate::report::page;
     pub use crate::runtime::record::notes::Note;
     pub use crate::scenario::write::write as write_scenario;

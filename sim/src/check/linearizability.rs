@@ -136,7 +136,8 @@ pub struct ObservedRead<'a> {
 /// committed data, and must match the reference model, which `ledger` builds from the committed
 /// Raft log. `floor_revision` is the lowest revision at which the member was allowed to serve the
 /// read.
-pub(crate) fn check_read(
+#[doc(hidden, alias = "unstable")]
+pub fn check_read(
     facts: &mut Facts,
     property: &'static str,
     ledger: &Ledger,

@@ -70,6 +70,13 @@ impl WatchChecker {
         changes.iter().filter(|change| self.matches_filter(change))
     }
 
+    /// Returns the first undelivered change that the watch is owed. `no_put` filters out puts.
+    #[doc(hidden, alias = "unstable")]
+    pub fn first_missing<'a>(&'a self, ledger: &'a Ledger, no_put: bool) -> Option<&'a Change> {
+        self.outstanding(ledger)
+            .find(|it| !no_put || is_lasting_deletion(ledger, it))
+    }
+
     /// Returns the first change within `revisions` that this watch must still receive.
     pub(crate) fn first_undelivered<'a>(
         &self,
@@ -93,6 +100,18 @@ impl WatchChecker {
         ledger: &Ledger,
         response: &pb::WatchResponse,
     ) -> Checked<WatchOutcome> {
+        self.check_filtered(facts, ledger, response, false)
+    }
+
+    /// Like [`Self::check_response`], for a watch that may have the `NOPUT` filter.
+    #[doc(hidden, alias = "unstable")]
+    pub fn check_filtered(
+        &mut self,
+        facts: &mut Facts,
+        ledger: &Ledger,
+        response: &pb::WatchResponse,
+        no_put: bool,
+    ) -> Checked<WatchOutcome> {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if response.canceled {
             return self.on_cancel(facts, ledger, response.compact_revision);
@@ -104,9 +123,9 @@ impl WatchChecker {
             return Ok(WatchOutcome::Going);
         }
         if response.events.is_empty() {
-            self.on_progress(facts, ledger, revision)?;
+            self.on_progress(facts, ledger, revision, no_put)?;
         } else {
-            self.on_events(facts, ledger, &response.events, revision)?;
+            self.on_events(facts, ledger, &response.events, revision, no_put)?;
         }
         Ok(WatchOutcome::Going)
     }
@@ -186,12 +205,15 @@ impl WatchChecker {
         ledger: &Ledger,
         events: &[Event],
         header: i64,
+        no_put: bool,
     ) -> Checked {
-        let mut expected = self.outstanding(ledger).peekable();
+        let expected = self.outstanding(ledger).filter(|it| !no_put || it.deleted);
+        let mut expected = expected.peekable();
         let mut last = 0;
         for (number, event) in events.iter().enumerate() {
             let fits = |change: &&Change| self.event_matches(ledger, event, change);
-            let is_omitted = |change: &&Change| self.is_omitted(ledger, change, &events[number..]);
+            let is_omitted =
+                |change: &&Change| self.is_omitted(ledger, change, &events[number..], no_put);
             while expected.next_if(is_omitted).is_some() {}
             let change = expected.next();
             facts.check("watch.delivery", change.as_ref().is_some_and(fits), || {
@@ -216,7 +238,8 @@ impl WatchChecker {
             })?;
             last = change.map_or(0, |change| change.kv.mod_revision);
         }
-        let next = expected.next().map(|change| change.kv.mod_revision);
+        let next = expected.find(|it| !no_put || is_lasting_deletion(ledger, it));
+        let next = next.map(|change| change.kv.mod_revision);
         drop(expected);
         let symptom = match next == Some(last) {
             true => Symptom::SplitRevision,
@@ -245,7 +268,7 @@ impl WatchChecker {
     /// proves nothing. The method therefore counts the events that have the key and revision of
     /// `change`. The change is missing if `events` has fewer such events than the reference model
     /// still expects.
-    fn is_omitted(&self, ledger: &Ledger, change: &Change, events: &[Event]) -> bool {
+    fn is_omitted(&self, ledger: &Ledger, change: &Change, events: &[Event], no_put: bool) -> bool {
         if !is_compacted_away(ledger, change) {
             return false;
         }
@@ -255,8 +278,8 @@ impl WatchChecker {
         let delivered = delivered.filter(|kv| is_same(kv)).count();
         let expected = self.outstanding(ledger).skip_while(|it| *it != change);
         let expected = expected.take_while(|other| other.kv.mod_revision == change.kv.mod_revision);
-        let expected = expected.filter(|other| is_same(&other.kv)).count();
-        expected > delivered
+        let expected = expected.filter(|it| is_same(&it.kv) && (!no_put || it.deleted));
+        expected.count() > delivered
     }
 
     /// Returns whether `event` is the correct event for `change`, including its `prev_kv`.
@@ -280,8 +303,14 @@ impl WatchChecker {
         event.r#type == kind as i32 && event.kv.as_ref() == Some(&change.kv) && prev_kv_matches
     }
 
-    fn on_progress(&mut self, facts: &mut Facts, ledger: &Ledger, revision: i64) -> Checked {
-        let missed = self.outstanding(ledger).next();
+    fn on_progress(
+        &mut self,
+        facts: &mut Facts,
+        ledger: &Ledger,
+        revision: i64,
+        no_put: bool,
+    ) -> Checked {
+        let missed = self.first_missing(ledger, no_put);
         let missed = missed.filter(|change| change.kv.mod_revision <= revision);
         let fits = missed.is_none() && revision + 1 >= self.next;
         let symptom = missed.map_or("watch.progress".into(), |_| Symptom::ProgressBeforeEvent);
@@ -337,6 +366,10 @@ fn is_compacted_away(ledger: &Ledger, change: &Change) -> bool {
         .skip_while(|other| *other != change)
         .skip(1);
     revision <= ledger.model().compacted() && later.any(|other| other.kv.key == change.kv.key)
+}
+
+fn is_lasting_deletion(ledger: &Ledger, change: &Change) -> bool {
+    change.deleted && !is_compacted_away(ledger, change)
 }
 
 /// Describes a watch event in the format in which a [`Change`] is displayed.

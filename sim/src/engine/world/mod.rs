@@ -54,7 +54,7 @@ mod trace_event;
 mod volumes;
 mod watch_admission;
 mod watches;
-mod workload;
+pub(crate) mod workload;
 
 use std::collections::BTreeMap;
 

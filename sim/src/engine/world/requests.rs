@@ -37,11 +37,11 @@ impl World {
         let client = &mut self.workload.clients[number];
         let (member, call) = client.start_operation(cx.now_ns, members, leader);
         let operation = client.operation;
-        let timeout_ns = client.stream.with_tail(match client.storm {
+        let timeout_ns = client.kv.stream.with_tail(match client.storm {
             Some(_) => cx.setup.election_ns() / 20,
             None => cx.setup.request_timeout_ns(),
         });
-        let latency_ns = client.stream.with_tail(200_000);
+        let latency_ns = client.kv.stream.with_tail(200_000);
         if client.group.work == Work::Register {
             cx.checks.history_invoke(cx.now_ns, client.number, &call);
         }

@@ -32,7 +32,7 @@ impl World {
     }
 
     pub(super) fn reseed(&mut self, skip: u64) {
-        let clients = self.workload.clients.iter_mut().map(|it| &mut it.stream);
+        let clients = self.workload.clients.iter_mut().map(|it| &mut it.kv.stream);
         for stream in clients.chain(self.cx.network.streams()) {
             stream.skip(skip);
         }
