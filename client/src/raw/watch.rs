@@ -139,7 +139,9 @@ impl Watches {
     }
 
     /// Returns only complete responses, so that resuming never repeats part of a revision.
-    pub(crate) fn merging_fragments(mut self) -> Self {
+    #[doc(hidden, alias = "unstable")]
+    #[must_use]
+    pub fn merging_fragments(mut self) -> Self {
         self.merges_fragments = true;
         self
     }

@@ -41,6 +41,14 @@ impl Watches<'_> {
         self
     }
 
+    /// Returns only complete responses to a watcher that has the `fragment` option.
+    #[doc(hidden, alias = "unstable")]
+    #[must_use]
+    pub fn merging_fragments(mut self) -> Self {
+        self.raw = self.raw.merging_fragments();
+        self
+    }
+
     /// Adds a watcher and returns its index, starting at zero.
     pub async fn add(&mut self, request: pb::WatchCreateRequest) -> usize {
         self.raw.add(request)

@@ -41,6 +41,7 @@ use quorate_core::internal::interface::{Input, Request, RequestIds, Response};
 use quorate_core::types::{Ticket, Time};
 use quorate_core::watch::HubConfig;
 use quorate_net::peer::Transport;
+use quorate_net::rt::tunable;
 
 use self::mailbox::{Delivery, Mailbox};
 use self::requests::OpenRequests;
@@ -119,7 +120,7 @@ impl EventLoop {
     pub(crate) fn new(parts: LoopParts) -> Self {
         let limits = &parts.state.limits;
         let watch_config = HubConfig {
-            response_bytes_max: limits.receive_bytes_max(),
+            response_bytes_max: tunable("watch response", limits.receive_bytes_max(), 200),
             progress_interval: limits.watch_progress_interval,
             seed: parts.seed,
         };
