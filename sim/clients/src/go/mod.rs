@@ -1,27 +1,32 @@
 //! A model of etcd's Go client 3.7 on grpc-go, which Kubernetes and most other programs use.
 //!
 //! The model keeps that client's weaknesses, because a server must work with them. It leaves out
-//! TLS, jitter and the growth of flow-control windows, and gives each watch and lease a stream.
+//! TLS, jitter and the growth of flow-control windows.
 
 mod balancer;
 mod call;
+mod lease;
+mod mutex;
 pub mod retry;
-mod streams;
+mod watch;
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use quorate_client::proto::Rpc;
 use quorate_core::error::RequestError;
 use quorate_net::client::{ClientError, User};
+use quorate_net::rt::JoinSet;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::internal::errors;
+use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use self::balancer::Balancer;
 pub use self::call::{Call, is_disconnect};
-pub use self::streams::{KEEP_ALIVE_PATH, WATCH_PATH, Watch, WatchEvent};
+pub use self::lease::KEEP_ALIVE_PATH;
+pub use self::watch::{WATCH_PATH, Watch, WatchEvent};
 
 /// grpc-go's initial flow-control window for a stream.
 pub const WINDOW_BYTES: u32 = 65_535;
@@ -30,9 +35,19 @@ pub const WINDOW_BYTES: u32 = 65_535;
 #[derive(Debug)]
 pub struct Client {
     urls: Vec<String>,
-    balancer: Balancer,
+    balancer: Arc<Balancer>,
     user: Option<User>,
-    token: Mutex<Option<String>>,
+    token: Arc<Mutex<Option<String>>>,
+    background: Mutex<Background>,
+}
+
+/// The tasks that own the shared streams. They start on first use, and end with the client.
+#[derive(Debug, Default)]
+struct Background {
+    tasks: JoinSet<()>,
+    /// Indexed by [`Context::requires_leader`], which is a context's only metadata.
+    watches: [Option<UnboundedSender<watch::Command>>; 2],
+    leases: Option<UnboundedSender<lease::Lease>>,
 }
 
 /// The parts of a Go `context.Context` that a server sees.
@@ -68,10 +83,26 @@ impl Client {
     pub(crate) fn new(urls: &[String], user: Option<User>, window_bytes: u32) -> Self {
         Self {
             urls: urls.to_vec(),
-            balancer: Balancer::new(urls, window_bytes),
+            balancer: Arc::new(Balancer::new(urls, window_bytes)),
             user,
-            token: Mutex::default(),
+            token: Arc::default(),
+            background: Mutex::default(),
         }
+    }
+
+    /// Returns a client with the same connections and token, which keeps no background task alive.
+    fn for_task(&self) -> Self {
+        Self {
+            urls: self.urls.clone(),
+            balancer: Arc::clone(&self.balancer),
+            user: self.user.clone(),
+            token: Arc::clone(&self.token),
+            background: Mutex::default(),
+        }
+    }
+
+    fn background(&self) -> MutexGuard<'_, Background> {
+        self.background.lock().expect("no task panics")
     }
 
     /// Returns the URLs that calls currently rotate over.
