@@ -18,8 +18,7 @@ use quorate_sim::history::{History, Operation};
 
 use crate::history::{Call, CallResponse, Outcome, Request};
 
-/// The prefix of the keys that the key-value clients share. Puts to other keys are left out of the
-/// history that is checked for linearizability.
+/// The prefix of the keys that are checked for linearizability. Calls on other keys are left out.
 const CHECKED_PREFIX: &[u8] = b"k";
 
 /// Converts `calls` to the history format of the black-box linearizability checker, which sees only
@@ -37,7 +36,7 @@ fn operations(call: &Call) -> Vec<Operation> {
     };
     let mut request = pb::InternalRaftRequest::default();
     match &call.request {
-        Request::Range(range) => {
+        Request::Range(range) if is_checked(&range.key) => {
             let is_checkable = range.limit == 0 && range.revision == 0 && !range.serializable;
             let Some(CallResponse::Range(range_response)) = response.filter(|_| is_checkable)
             else {
@@ -46,9 +45,9 @@ fn operations(call: &Call) -> Vec<Operation> {
             let operation = read(call.client, call.invoked, range);
             return vec![with_read_response(operation, call.returned, range_response)];
         }
-        Request::Put(put) if put.key.starts_with(CHECKED_PREFIX) => request.put = Some(put.clone()),
-        Request::Delete(delete) => request.delete_range = Some(delete.clone()),
-        Request::Txn(txn) => {
+        Request::Put(put) if is_checked(&put.key) => request.put = Some(put.clone()),
+        Request::Delete(it) if is_checked(&it.key) => request.delete_range = Some(it.clone()),
+        Request::Txn(txn) if txn.success.iter().chain(&txn.failure).any(has_checked_key) => {
             return match simplify_txn(txn, response) {
                 Some(txn) => vec![write_operation(call, &transaction(txn), response)],
                 None => [&txn.success, &txn.failure]
@@ -65,6 +64,19 @@ fn operations(call: &Call) -> Vec<Operation> {
         _ => return Vec::new(),
     }
     vec![write_operation(call, &request, response)]
+}
+
+fn is_checked(key: &[u8]) -> bool {
+    key.starts_with(CHECKED_PREFIX)
+}
+
+fn has_checked_key(operation: &pb::RequestOp) -> bool {
+    match &operation.request {
+        Some(pb::request_op::Request::RequestPut(it)) => is_checked(&it.key),
+        Some(pb::request_op::Request::RequestRange(it)) => is_checked(&it.key),
+        Some(pb::request_op::Request::RequestDeleteRange(it)) => is_checked(&it.key),
+        _ => false,
+    }
 }
 
 fn transaction(txn: pb::TxnRequest) -> pb::InternalRaftRequest {

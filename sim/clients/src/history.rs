@@ -2,6 +2,7 @@
 
 pub use crate::compat::history::*;
 use quorate_core::internal::interface::Response;
+use quorate_core::request::is_read_only;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::v3lockpb;
 
@@ -23,7 +24,7 @@ pub struct Call {
 /// A request that a workload client can issue.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
-    /// A `Put`. Every put in a run writes a unique value.
+    /// A `Put`. Its value is empty, or unique in the run.
     Put(pb::PutRequest),
     /// A `DeleteRange`.
     Delete(pb::DeleteRangeRequest),
@@ -46,6 +47,12 @@ pub enum Request {
 }
 
 impl Request {
+    /// Returns whether this is a range read or a read-only transaction.
+    #[doc(hidden, alias = "unstable")]
+    pub fn is_read(&self) -> bool {
+        matches!(self, Self::Range(_)) || matches!(self, Self::Txn(txn) if is_read_only(txn))
+    }
+
     /// Returns this request as the payload of a Raft entry. Returns `None` for reads, keep-alives,
     /// locks and unlocks, because no Raft entry carries those requests directly.
     pub fn proposal(&self) -> Option<pb::InternalRaftRequest> {

@@ -5,17 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
+use quorate_core::request::check_range_stream;
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use quorate_proto::etcdserverpb::request_op::Request as Operation;
-use quorate_sim::random::Stream;
+use quorate_sim::internal::generator::{
+    Generator, KeySpace, get_key, get_range, numbered_key, put_key,
+};
 use tokio::time::sleep;
 
 pub use crate::compat::kv_clients::*;
 use crate::history::{CallResponse, Outcome, Request};
 use crate::recorder::HistoryRecorder;
+use crate::requests;
 use crate::workload::{ClientWorkload, RequestMix};
 
 /// Delay before a client's next request after a failed one.
@@ -23,18 +24,17 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The number of distinct keys that [`run_black_box_client`] uses. Few keys make conflicts
 /// frequent.
 const BLACK_BOX_KEYS: u64 = 8;
+/// The prefix of the registers, which get only requests that the black-box checker can verify.
+pub(crate) const REGISTERS: &str = "key-";
+/// The keys for all other requests. They sort last, so open-ended deletes hit no other workload.
+pub(crate) const KEY_SPACE: KeySpace = ("~key-", "\0");
+/// Outside the simulator, the server can be etcd.
+const MAY_BE_ETCD: bool = !cfg!(madsim);
 
 struct KvClient<'w> {
     recorder: &'w HistoryRecorder,
-    number: u64,
-    /// The number of requests sent so far.
-    calls: u64,
-    rng: Stream,
     client: Client,
-    keys: u64,
-    value_bytes_max: u64,
-    /// The highest revision that this client has seen in a response.
-    revision: i64,
+    kv: Generator,
 }
 
 /// Runs one key-value client until the workload is stopped.
@@ -46,19 +46,15 @@ pub async fn run_kv_client(
 ) {
     let mut rng = recorder.stream(number);
     let client = recorder.connect(&mut rng);
-    let mut caller = KvClient {
-        recorder: &recorder,
-        number,
-        calls: 0,
-        rng,
-        client,
-        keys: workload.keys,
-        value_bytes_max: workload.value_bytes_max,
-        revision: 1,
-    };
+    let (keys, bytes_max) = (workload.keys, workload.value_bytes_max);
+    let kv = Generator::new(rng, KEY_SPACE, keys, bytes_max);
+    let mut caller = KvClient::new(&recorder, number, client, kv);
     while recorder.is_running() {
         caller.think(mix.think).await;
-        let request = caller.sample_request(mix);
+        let mut request = requests::sample(&mut caller.kv, mix);
+        if caller.kv.stream.chance(300_000) || (MAY_BE_ETCD && !requests::suits_etcd(&request)) {
+            request = caller.on_register(request, keys, bytes_max).await;
+        }
         caller.call(request).await;
     }
 }
@@ -79,33 +75,22 @@ pub async fn run_black_box_client(
 ) {
     let first = number as usize % urls.len();
     urls.rotate_left(first);
-    let mut caller = KvClient {
-        recorder: &recorder,
-        number,
-        calls: 0,
-        rng: recorder.stream(number),
-        client: recorder.connect_to(&urls),
-        keys: BLACK_BOX_KEYS,
-        value_bytes_max: 1,
-        revision: 1,
+    let kv = Generator::new(recorder.stream(number), KEY_SPACE, 1, 1);
+    let mut caller = KvClient::new(&recorder, number, recorder.connect_to(&urls), kv);
+    let mix = RequestMix {
+        delete: 5,
+        range: 40,
+        ..RequestMix::balanced(think)
     };
     while recorder.is_running() && !stop.load(Ordering::Relaxed) {
         caller.think(think).await;
-        let request = match caller.rng.below(20) {
-            0..7 => Request::Put(caller.sample_put()),
-            7..11 => Request::Txn(caller.sample_cas().await),
-            11 => Request::Delete(caller.sample_delete()),
-            _ => Request::Range(caller.sample_keys()),
-        };
+        let request = requests::sample(&mut caller.kv, mix);
+        let request = caller.on_register(request, BLACK_BOX_KEYS, 1).await;
         caller.call(request).await;
     }
 }
 
-/// Sends a key-value request through `client`, and records the call in the history under the client
-/// ID `number`.
-///
-/// # Panics
-/// Panics if `request` is a lease or lock request.
+/// Sends a request through `client`, and records the call under the client ID `number`.
 pub async fn send(
     recorder: &HistoryRecorder,
     number: u64,
@@ -119,176 +104,72 @@ pub async fn send(
             Request::Txn(txn) => client.txn(txn).await.map(CallResponse::Txn),
             Request::Range(range) => client.range(range).await.map(CallResponse::Range),
             Request::Compact(compact) => client.compact(compact).await.map(CallResponse::Compact),
-            other => panic!("not a key-value request: {other:?}"),
+            Request::Grant(grant) => client.lease_grant(grant).await.map(CallResponse::Grant),
+            Request::Revoke(revoke) => client.lease_revoke(revoke).await.map(CallResponse::Revoke),
+            Request::KeepAlive(id) => {
+                Ok(CallResponse::KeepAlive(client.lease_renew(id).await?.ttl))
+            }
+            Request::Lock(it) => client.lock(it.name, it.lease).await.map(CallResponse::Lock),
+            Request::Unlock(it) => client.unlock(it.key).await.map(CallResponse::Unlock),
         }
     };
     recorder.record(number, request.clone(), future).await
 }
 
-impl KvClient<'_> {
+impl<'w> KvClient<'w> {
+    fn new(recorder: &'w HistoryRecorder, number: u64, client: Client, mut kv: Generator) -> Self {
+        kv.request_id.0 = number;
+        Self {
+            recorder,
+            client,
+            kv,
+        }
+    }
+
     async fn think(&mut self, mean: Duration) {
-        let delay = self.rng.with_tail(mean.as_nanos() as u64);
+        let delay = self.kv.stream.with_tail(mean.as_nanos() as u64);
         sleep(Duration::from_nanos(delay)).await;
     }
 
     /// Sends and records a request, and backs off if it fails.
-    async fn call(&mut self, request: Request) -> Outcome {
-        self.calls += 1;
-        let outcome = send(self.recorder, self.number, &self.client, request).await;
-        match &outcome {
-            Outcome::Answered(response) => self.revision = self.revision.max(response.revision()),
-            _ => sleep(RETRY_DELAY).await,
-        }
-        outcome
-    }
-
-    fn sample_request(&mut self, mix: RequestMix) -> Request {
-        let (put, delete, txn, range) = (mix.put, mix.delete, mix.txn, mix.range);
-        match self.rng.below(100) {
-            roll if roll < put => Request::Put(self.sample_put()),
-            roll if roll < put + delete => Request::Delete(self.sample_delete()),
-            roll if roll < put + delete + txn => Request::Txn(self.sample_txn()),
-            roll if roll < put + delete + txn + range => Request::Range(self.sample_range()),
-            _ => Request::Compact(pb::CompactionRequest {
-                revision: (self.revision - self.rng.below(20) as i64).max(1),
-                physical: self.rng.chance(300_000),
-            }),
-        }
-    }
-
-    /// Reads a key, and returns a compare-and-swap transaction that succeeds only if the key has
-    /// not changed since the read. If the read fails, the transaction succeeds only if the key does
-    /// not exist.
-    async fn sample_cas(&mut self) -> pb::TxnRequest {
-        let key = self.key();
-        let mod_revision = match self.call(Request::Range(get(&key))).await {
-            Outcome::Answered(CallResponse::Range(read)) => {
-                read.kvs.first().map(|kv| kv.mod_revision)
+    async fn call(&mut self, request: Request) {
+        let (number, client) = (self.kv.request_id.0, &self.client);
+        let streams = !MAY_BE_ETCD && self.kv.stream.chance(300_000);
+        let outcome = match &request {
+            Request::Range(it) if streams && check_range_stream(it).is_ok() => {
+                let read =
+                    async { Ok(CallResponse::Range(client.range_stream(it.clone()).await?)) };
+                self.recorder.record(number, request.clone(), read).await
             }
-            _ => None,
+            _ => send(self.recorder, number, client, request.clone()).await,
         };
-        let unchanged = pb::Compare {
-            target: CompareTarget::Mod.into(),
-            key: key.clone(),
-            target_union: Some(TargetUnion::ModRevision(mod_revision.unwrap_or(0))),
-            ..pb::Compare::default()
-        };
-        let put = pb::PutRequest {
-            key,
-            ..self.sample_put()
-        };
-        pb::TxnRequest {
-            compare: vec![unchanged],
-            success: vec![operation(Operation::RequestPut(put))],
-            failure: Vec::new(),
+        requests::observe(&mut self.kv, &request, &outcome);
+        if !matches!(outcome, Outcome::Answered(_)) {
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    fn key(&mut self) -> Bytes {
-        Bytes::from(format!("k{:02}", self.rng.below(self.keys)))
-    }
-
-    /// Returns a value that is unique to this client and call, so the checker can identify the
-    /// write.
-    fn value(&mut self) -> Bytes {
-        let mut value = format!("c{}-{}", self.number, self.calls + 1).into_bytes();
-        let padding = self.rng.below(self.value_bytes_max) as usize;
-        value.resize(value.len() + padding, b'.');
-        Bytes::from(value)
-    }
-
-    fn sample_put(&mut self) -> pb::PutRequest {
-        pb::PutRequest {
-            key: self.key(),
-            value: self.value(),
-            prev_kv: self.rng.chance(300_000),
-            ..pb::PutRequest::default()
+    /// Reduces `request` to a request of the same kind on one of `keys` registers.
+    async fn on_register(&mut self, request: Request, keys: u64, bytes_max: u64) -> Request {
+        let key = numbered_key(REGISTERS, self.kv.stream.below(keys));
+        let padding = "-".repeat(self.kv.stream.below(bytes_max) as usize);
+        let mut put = put_key(key.clone(), self.kv.tag() + &padding, 0);
+        put.prev_kv = self.kv.stream.chance(300_000);
+        match request {
+            Request::Put(_) => Request::Put(put),
+            Request::Delete(mut delete) => {
+                if !delete.range_end.is_empty() {
+                    delete.range_end = numbered_key(REGISTERS, 5);
+                }
+                Request::Delete(pb::DeleteRangeRequest { key, ..delete })
+            }
+            Request::Txn(_) if !request.is_read() => {
+                self.call(Request::Range(get_key(key))).await;
+                Request::Txn(self.kv.compare_and_swap(put))
+            }
+            Request::Compact(compaction) if compaction.revision != 0 => request,
+            _ if self.kv.stream.below(3) == 0 => Request::Range(get_range("k".into(), "l".into())),
+            _ => Request::Range(get_key(key)),
         }
     }
-
-    fn sample_delete(&mut self) -> pb::DeleteRangeRequest {
-        let range_end = if self.rng.chance(200_000) { "k05" } else { "" };
-        pb::DeleteRangeRequest {
-            key: self.key(),
-            range_end: Bytes::from(range_end),
-            prev_kv: self.rng.chance(300_000),
-        }
-    }
-
-    /// Returns a random conditional transaction. Its comparison tests a key's `mod_revision`
-    /// against the highest revision that this client has seen, or tests whether the key exists.
-    fn sample_txn(&mut self) -> pb::TxnRequest {
-        let put = self.sample_put();
-        let (target, target_union) = if self.rng.chance(500_000) {
-            let last_seen = TargetUnion::ModRevision(self.revision);
-            (CompareTarget::Mod, last_seen)
-        } else {
-            (CompareTarget::Create, TargetUnion::CreateRevision(0))
-        };
-        let result = *self.rng.pick(&[
-            CompareResult::Equal,
-            CompareResult::Less,
-            CompareResult::NotEqual,
-        ]);
-        let compare = pb::Compare {
-            result: result.into(),
-            target: target.into(),
-            key: put.key.clone(),
-            target_union: Some(target_union),
-            ..pb::Compare::default()
-        };
-        let read = get(&put.key);
-        pb::TxnRequest {
-            compare: vec![compare],
-            success: vec![
-                operation(Operation::RequestPut(put.clone())),
-                operation(Operation::RequestRange(read.clone())),
-            ],
-            failure: vec![
-                operation(Operation::RequestRange(read)),
-                operation(Operation::RequestPut(pb::PutRequest {
-                    key: Bytes::from(format!("{}-else", self.number)),
-                    ..put
-                })),
-            ],
-        }
-    }
-
-    /// Returns a linearizable read of one random key, or of all keys with the prefix `k`.
-    fn sample_keys(&mut self) -> pb::RangeRequest {
-        match self.rng.below(3) {
-            0 => pb::RangeRequest {
-                range_end: "l".into(),
-                ..get(&"k".into())
-            },
-            _ => get(&self.key()),
-        }
-    }
-
-    fn sample_range(&mut self) -> pb::RangeRequest {
-        let keys = self.sample_keys();
-        let revision = if self.rng.chance(100_000) {
-            (self.revision - self.rng.below(30) as i64).max(1)
-        } else {
-            0
-        };
-        pb::RangeRequest {
-            revision,
-            serializable: self.rng.chance(250_000),
-            limit: if self.rng.chance(200_000) { 3 } else { 0 },
-            ..keys
-        }
-    }
-}
-
-fn get(key: &Bytes) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.clone(),
-        ..pb::RangeRequest::default()
-    }
-}
-
-fn operation(request: Operation) -> pb::RequestOp {
-    let request = Some(request);
-    pb::RequestOp { request }
 }

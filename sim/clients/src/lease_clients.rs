@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
+use quorate_sim::internal::generator::put_key;
 use quorate_sim::load::SessionWork;
 use quorate_sim::random::Stream;
 use tokio::sync::mpsc;
@@ -15,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 pub use crate::compat::lease_clients::*;
 use crate::history::{CallResponse, Outcome, Request};
-use crate::kv_clients::RETRY_DELAY;
+use crate::kv_clients::{RETRY_DELAY, send};
 use crate::recorder::HistoryRecorder;
 use crate::workload::ClientWorkload;
 
@@ -43,21 +44,15 @@ impl<'w> LeaseClient<'w> {
         }
     }
 
+    async fn call(&self, request: Request) -> Outcome {
+        send(self.recorder, self.number, &self.client, request).await
+    }
+
     async fn grant(&mut self, ttl: i64) -> Option<i64> {
         self.grants += 1;
         let id = self.number as i64 * 10_000 + self.grants;
         let grant = pb::LeaseGrantRequest { ttl, id };
-        let granted = async {
-            self.client
-                .lease_grant(grant)
-                .await
-                .map(CallResponse::Grant)
-        };
-        let outcome = self
-            .recorder
-            .record(self.number, Request::Grant(grant), granted)
-            .await;
-        if matches!(outcome, Outcome::Answered(_)) {
+        if let Outcome::Answered(_) = self.call(Request::Grant(grant)).await {
             return Some(id);
         }
         sleep(RETRY_DELAY).await;
@@ -66,15 +61,7 @@ impl<'w> LeaseClient<'w> {
 
     async fn revoke(&self, id: i64) {
         let revoke = pb::LeaseRevokeRequest { id };
-        let revoked = async {
-            self.client
-                .lease_revoke(revoke)
-                .await
-                .map(CallResponse::Revoke)
-        };
-        self.recorder
-            .record(self.number, Request::Revoke(revoke), revoked)
-            .await;
+        self.call(Request::Revoke(revoke)).await;
     }
 
     /// Renews a lease repeatedly over one keep-alive stream. For each element of `delays`, waits
@@ -122,22 +109,9 @@ pub async fn run_lease_client(
         let Some(id) = lease_client.grant(ttl).await else {
             continue;
         };
-        let put = pb::PutRequest {
-            key: Bytes::from(format!("lease-{}", id % 4)),
-            value: Bytes::from(format!("l{number}-{}", lease_client.grants)),
-            lease: id,
-            ..pb::PutRequest::default()
-        };
-        let written = async {
-            lease_client
-                .client
-                .put(put.clone())
-                .await
-                .map(CallResponse::Put)
-        };
-        recorder
-            .record(number, Request::Put(put.clone()), written)
-            .await;
+        let value = format!("l{number}-{}", lease_client.grants);
+        let put = put_key(format!("lease-{}", id % 4).into(), value, id);
+        lease_client.call(Request::Put(put)).await;
         let rng = &mut lease_client.rng;
         let renewals = rng.below(6);
         let delays = (0..renewals).map(|_| rng.between(50, ttl as u64 * 700));
@@ -162,13 +136,7 @@ pub async fn run_lock_client(recorder: Arc<HistoryRecorder>, work: SessionWork, 
             name: Bytes::from_static(LOCK),
             lease,
         };
-        let waiting = async {
-            let locked = lease_client.client.lock(request.name.clone(), lease).await;
-            locked.map(CallResponse::Lock)
-        };
-        let locked = recorder
-            .record(number, Request::Lock(request.clone()), waiting)
-            .await;
+        let locked = lease_client.call(Request::Lock(request)).await;
         let Outcome::Answered(CallResponse::Lock(locked)) = locked else {
             lease_client.revoke(lease).await;
             continue;
@@ -181,13 +149,7 @@ pub async fn run_lock_client(recorder: Arc<HistoryRecorder>, work: SessionWork, 
             continue; // Keep the lock until the lease expires.
         }
         let request = UnlockRequest { key: locked.key };
-        let unlocking = async {
-            let unlocked = lease_client.client.unlock(request.key.clone()).await;
-            unlocked.map(CallResponse::Unlock)
-        };
-        recorder
-            .record(number, Request::Unlock(request.clone()), unlocking)
-            .await;
+        lease_client.call(Request::Unlock(request)).await;
         lease_client.revoke(lease).await;
     }
 }

@@ -48,6 +48,8 @@ pub mod member_log;
 pub mod partition;
 pub mod plan;
 pub mod recorder;
+#[doc(hidden, alias = "unstable")]
+pub mod requests;
 pub mod watchers;
 pub mod workload;
 pub use self::compat::root::*;

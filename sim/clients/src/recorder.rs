@@ -162,6 +162,16 @@ fn is_definite_failure(message: &str) -> bool {
         errors::FUTURE_REV,
         errors::LEASE_NOT_FOUND,
         errors::LEASE_EXIST,
+        errors::KEY_NOT_FOUND,
+        errors::EMPTY_KEY,
+        errors::VALUE_PROVIDED,
+        errors::LEASE_PROVIDED,
+        errors::TOO_MANY_OPS,
+        errors::DUPLICATE_KEY,
+        errors::INVALID_SORT_OPTION,
+        errors::INVALID_CLIENT_API_VERSION,
+        errors::LEASE_TTL_TOO_LARGE,
+        errors::REQUEST_TOO_LARGE,
     ]
     .contains(&message)
 }

@@ -7,29 +7,53 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::watch_create_request::FilterType;
+use quorate_sim::internal::generator::{get_key, numbered_key};
 use quorate_sim::load::WatchStart;
 use quorate_sim::random::Stream;
 use tokio::time::{sleep, timeout};
 
 use crate::history::WatchHistory;
-use crate::kv_clients::RETRY_DELAY;
+use crate::kv_clients::{KEY_SPACE, REGISTERS, RETRY_DELAY};
 use crate::recorder::HistoryRecorder;
 
 /// Watches a randomly chosen key range until the task is aborted.
 pub async fn watch(recorder: Arc<HistoryRecorder>, start: Option<WatchStart>, number: u64) {
     let mut rng = recorder.stream(number);
     let client = recorder.connect(&mut rng);
-    let everything = rng.chance(500_000);
-    let start_revision = choose_start_revision(&client, &mut rng, start).await;
-    let request = pb::WatchCreateRequest {
-        key: Bytes::from(if everything { "\0" } else { "k03" }),
-        range_end: Bytes::from(if everything { "\0" } else { "k08" }),
-        start_revision,
-        prev_kv: rng.chance(300_000),
-        progress_notify: rng.chance(500_000),
-        ..pb::WatchCreateRequest::default()
+    let prefix = *rng.pick(&[REGISTERS, KEY_SPACE.0, KEY_SPACE.0]);
+    let mut request = match rng.chance(500_000) {
+        true => sample_watch(&mut rng, "\0".into(), "\0".into(), 500_000),
+        false => sample_watch(
+            &mut rng,
+            numbered_key(prefix, 3),
+            numbered_key(prefix, 8),
+            500_000,
+        ),
     };
+    request.start_revision = choose_start_revision(&client, &mut rng, start).await;
     run_watch(&recorder, &client, &mut rng, number, request, 50_000).await;
+}
+
+/// Returns a watch from "now" with random options. Its client must merge fragments.
+#[doc(hidden, alias = "unstable")]
+pub fn sample_watch(
+    rng: &mut Stream,
+    key: Bytes,
+    range_end: Bytes,
+    progress_ppm: u32,
+) -> pb::WatchCreateRequest {
+    let mut filters = vec![FilterType::Noput as i32, FilterType::Nodelete as i32];
+    filters.retain(|_| rng.chance(150_000));
+    pb::WatchCreateRequest {
+        key,
+        range_end,
+        filters,
+        prev_kv: rng.chance(300_000),
+        progress_notify: rng.chance(progress_ppm),
+        fragment: rng.chance(500_000),
+        ..pb::WatchCreateRequest::default()
+    }
 }
 
 /// Watches all keys from revision 1. Unlike [`watch`], this client never simulates a slow consumer.
@@ -69,11 +93,7 @@ async fn choose_start_revision(
     // Let the other clients write first, so there are past revisions to watch.
     sleep(Duration::from_millis(rng.between(0, 1_000))).await;
     let newest = loop {
-        let read = pb::RangeRequest {
-            key: Bytes::from_static(b"k00"),
-            ..pb::RangeRequest::default()
-        };
-        match client.range(read).await {
+        match client.range(get_key(REGISTERS.into())).await {
             Ok(response) => break response.header.map_or(1, |header| header.revision),
             Err(_) => sleep(RETRY_DELAY).await,
         }
@@ -101,7 +121,7 @@ async fn run_watch(
 ) {
     let index = record_watch(recorder, number, request.clone());
     loop {
-        let mut watches = client.watches();
+        let mut watches = client.watches().merging_fragments();
         watches.add(request.clone()).await;
         while watches.has_watchers() {
             if recorder.is_running() && rng.chance(slow_ppm) {

@@ -37,9 +37,9 @@ pub struct RequestMix {
     pub put: u64,
     /// Percentage of deletes.
     pub delete: u64,
-    /// Percentage of compare-and-swap transactions.
+    /// Percentage of transactions that write.
     pub txn: u64,
-    /// Percentage of range reads.
+    /// Percentage of range reads and read-only transactions.
     pub range: u64,
     /// Think time: the approximate mean delay between two requests.
     pub think: Duration,

@@ -6,6 +6,7 @@
 //! - If write A completed before an acknowledged write B was invoked, A precedes B in the Raft log.
 //! - A read matches the model at the revision in its header. A linearizable read is no older than
 //!   any response that completed before the read was invoked.
+//! - A refusal is the model's result for the request, and a refused write has no effect.
 //! - A watch delivers each event once, in order and without gaps.
 //! - A lease does not expire until its TTL has passed since the last renewal, and its keys are
 //!   deleted with it.
@@ -17,16 +18,20 @@
 //! The committed log consists of the entries that the members appended, up to the index that every
 //! member applied. It must contain every acknowledged write, regardless of crashes and power loss.
 
+mod refusals;
+
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use prost::Message as _;
 use quorate_core::error::RequestError;
 use quorate_core::internal::interface::Response;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::raftpb::{Entry, EntryType};
 use quorate_sim::check::Facts;
 use quorate_sim::check::ledger::{Committed, Ledger};
-use quorate_sim::check::linearizability::{self, Read};
+use quorate_sim::check::linearizability::{self, ObservedRead, Reading, may_be_stale};
 use quorate_sim::check::lock::{LockAcquisition, Locks};
 use quorate_sim::check::watch::{WatchChecker, WatchOutcome};
 use quorate_sim::internal::{Checked, DiagnosedViolation, Symptom};
@@ -63,8 +68,7 @@ pub struct LogChecker {
     /// For each Raft entry, the latest time at which it can have been appended, or `None` if that
     /// time is unknown.
     appended_by_ns: Vec<Option<u64>>,
-    /// Maps each encoded request to the indexes of the Raft entries that contain it. Every put and
-    /// transaction writes a unique value, so no two such requests have the same encoding.
+    /// Maps each encoded request to the indexes of the Raft entries that contain it.
     by_request: BTreeMap<Vec<u8>, Vec<u64>>,
     /// How often each property that `quorate-sim` defines was checked.
     pub facts: Facts,
@@ -144,14 +148,20 @@ impl LogChecker {
         // read must see at least that revision.
         let mut completed: Vec<(u64, u64, i64)> = Vec::new();
         let (mut index_max, mut revision_max) = (0, 0);
+        let earliest_ns = self.check_effects(calls)?;
+        let entries = (0..=self.ledger.last()).filter_map(|it| self.ledger.revisions_at(it));
+        let revisions: Vec<_> = entries.map(|it| it.0).collect();
         for (position, call) in calls.iter().enumerate() {
             let before = completed.partition_point(|(returned, _, _)| *returned < call.invoked);
             let (acked_index, acked_revision) = match before.checked_sub(1) {
-                Some(position) => (completed[position].1, completed[position].2),
-                None => (0, 0),
+                Some(it) if !is_serializable(&call.request) => (completed[it].1, completed[it].2),
+                _ => (0, 0),
             };
+            let first =
+                acked_index.max(revisions.partition_point(|it| *it < acked_revision) as u64);
+            let last = earliest_ns.partition_point(|it| *it <= call.returned) as u64;
             self.blamed = Some(position);
-            let entry_index = self.check_call(call, acked_index, acked_revision)?;
+            let entry_index = self.check_call(call, first..=last, acked_revision)?;
             self.blamed = None;
             if let Some(index) = entry_index {
                 index_max = index_max.max(index);
@@ -166,51 +176,41 @@ impl LogChecker {
         Ok(())
     }
 
-    /// Checks one client call. `acked_index` and `acked_revision` are the highest Raft index and
-    /// the highest revision that had been acknowledged to clients before the call started. If the
-    /// call is an acknowledged write, returns the index of its Raft entry.
+    /// Checks one call. `states` are the applied indexes that the call may have observed, and
+    /// `acked_revision` is the lowest such revision. Returns the index of an acknowledged write.
     fn check_call(
         &mut self,
         call: &Call,
-        acked_index: u64,
+        states: RangeInclusive<u64>,
         acked_revision: i64,
     ) -> Checked<Option<u64>> {
-        let entries = self.entries_of(&call.request).to_vec();
-        let is_unique = matches!(call.request, Request::Put(_) | Request::Txn(_));
-        if is_unique {
-            self.own.expect("write.once", entries.len() <= 1, || {
-                format!("one request was committed more than once, at Raft indexes {entries:?}: {call:?}")
-            })?;
-        }
         match &call.outcome {
-            Outcome::NotSent if is_unique => {
-                self.own.expect("write.not-sent", entries.is_empty(), || {
-                    format!("a request that was reported as not sent is in the Raft log at indexes {entries:?}: \
-                         {call:?}")
-                })?;
-                Ok(None)
+            Outcome::Refused(error) => self.check_refusal(call, error, states)?,
+            Outcome::Answered(CallResponse::KeepAlive(..=0)) => {
+                self.check_refusal(call, RequestError::LeaseNotFound.message(), states)?;
             }
-            Outcome::Answered(CallResponse::Range(response)) => {
-                self.check_read(call, response, acked_revision)?;
-                Ok(None)
+            Outcome::Answered(response) if call.request.is_read() => {
+                self.check_read(call, response, *states.start(), acked_revision)?;
             }
             Outcome::Answered(
                 CallResponse::KeepAlive(_) | CallResponse::Lock(_) | CallResponse::Unlock(_),
-            ) => Ok(None),
-            Outcome::Answered(call_response) => self
-                .check_write(call, call_response, &entries, acked_index)
-                .map(Some),
-            _ => Ok(None),
+            )
+            | Outcome::NotSent
+            | Outcome::Unknown(_) => {}
+            Outcome::Answered(response) => {
+                return self.check_write(call, response, *states.start()).map(Some);
+            }
         }
+        Ok(None)
     }
 
     fn check_write(
         &mut self,
         call: &Call,
         response: &CallResponse,
-        entries: &[u64],
         acked_index: u64,
     ) -> Checked<u64> {
+        let entries = self.entries_of(&call.request).to_vec();
         let received = normalize(response);
         let ledger = &self.ledger;
         let explains_response = |index: &&u64| {
@@ -244,43 +244,52 @@ impl LogChecker {
     fn check_read(
         &mut self,
         call: &Call,
-        response: &pb::RangeResponse,
+        response: &CallResponse,
+        acked_index: u64,
         acked_revision: i64,
     ) -> Checked {
-        let Request::Range(request) = &call.request else {
-            let detail =
-                format!("a request that is not a range read received a range response: {call:?}");
-            return Err(DiagnosedViolation::new("contract.answer", detail));
+        let (range, txn);
+        let header = response.header().map(only_revision);
+        let reading = match (&call.request, response.clone()) {
+            (Request::Range(request), CallResponse::Range(response)) => {
+                range = Ok(pb::RangeResponse { header, ..response });
+                Reading::Range(request, &range)
+            }
+            (Request::Txn(request), CallResponse::Txn(response)) => {
+                txn = Ok(pb::TxnResponse { header, ..response });
+                Reading::Txn(request, &txn)
+            }
+            _ => {
+                let detail = format!("a read received a response of another type: {call:?}");
+                return Err(DiagnosedViolation::new("contract.answer", detail));
+            }
         };
-        let revision = response.header.as_ref().map_or(0, |header| header.revision);
-        let mut normalized = response.clone();
-        normalized.header = normalized.header.map(|header| only_revision(&header));
-        let read = Read {
-            request,
-            result: &Ok(normalized),
-            revision,
-            // The compact revision at the time of the read is unknown. Assume that nothing was
-            // compacted: the read succeeded, so the revision that it requested was still available.
-            compacted: -1,
+        let read = ObservedRead {
+            reading,
+            revision: response.revision(),
+            // The read succeeded, so assume only the compactions that certainly preceded it.
+            compacted: self.ledger.get(acked_index).map_or(-1, |it| it.compacted),
         };
-        let (property, floor) = if request.serializable {
-            ("serializable.read", 0)
-        } else {
-            ("linearizable.read", acked_revision)
+        let property = match is_serializable(&call.request) {
+            true => "serializable.read",
+            false => "linearizable.read",
         };
-        linearizability::check_range(&mut self.facts, property, &self.ledger, &read, floor)
+        let (facts, ledger) = (&mut self.facts, &self.ledger);
+        linearizability::check_read(facts, property, ledger, &read, acked_revision)
     }
 
     fn check_watch(&mut self, watch_history: &WatchHistory) -> Checked {
+        let [no_put, no_delete] = [FilterType::Noput, FilterType::Nodelete]
+            .map(|it| watch_history.request.filters.contains(&(it as i32)));
         let mut checker = WatchChecker {
             key: watch_history.request.key.clone(),
             range_end: watch_history.request.range_end.clone(),
             prev_kv: watch_history.request.prev_kv,
-            no_delete: false,
+            no_delete,
             next: watch_history.request.start_revision,
         };
         for (_, response) in &watch_history.responses {
-            match checker.check_response(&mut self.facts, &self.ledger, response)? {
+            match checker.check_filtered(&mut self.facts, &self.ledger, response, no_put)? {
                 WatchOutcome::Going => {}
                 WatchOutcome::Compacted(revision) => checker.next = revision,
                 WatchOutcome::Cancelled => {
@@ -295,7 +304,7 @@ impl LogChecker {
                 }
             }
         }
-        let missed = checker.outstanding(&self.ledger).next().cloned();
+        let missed = checker.first_missing(&self.ledger, no_put);
         self.facts
             .check(Symptom::UndeliveredEvent, missed.is_none(), || {
                 format!(
@@ -387,6 +396,7 @@ fn matches_applied(received: &Response, applied: &Response) -> bool {
 
 fn is_serializable(request: &Request) -> bool {
     matches!(request, Request::Range(range) if range.serializable)
+        || matches!(request, Request::Txn(txn) if may_be_stale(txn))
 }
 
 pub(crate) fn only_revision(header: &pb::ResponseHeader) -> pb::ResponseHeader {

@@ -1,18 +1,16 @@
 //! Tests for the checker that verifies a client history against the committed Raft log. For each
 //! property, a test confirms that the checker reports a violation.
 
-use quorate_proto::v3lockpb;
+use quorate_proto::internal::errors;
+use quorate_proto::{mvccpb, v3lockpb};
+use quorate_sim::internal::generator::{get_key, put_key};
 
 use super::*;
 
 const SECOND: u64 = 1_000_000_000;
 
 fn put(value: &'static str) -> pb::PutRequest {
-    pb::PutRequest {
-        key: "k".into(),
-        value: value.into(),
-        ..pb::PutRequest::default()
-    }
+    put_key("k".into(), value, 0)
 }
 
 fn entry_of(index: u64, fill: impl FnOnce(&mut pb::InternalRaftRequest)) -> Entry {
@@ -101,10 +99,7 @@ fn detects_lost_write_and_wrong_response() {
 #[test]
 fn detects_stale_read() {
     let read = |revision| {
-        let request = pb::RangeRequest {
-            key: "k".into(),
-            ..pb::RangeRequest::default()
-        };
+        let request = get_key("k".into());
         let response = CallResponse::Range(pb::RangeResponse {
             header: header(revision),
             ..pb::RangeResponse::default()
@@ -195,12 +190,7 @@ fn detects_early_lease_expiry() {
 #[test]
 fn detects_two_holders_of_one_lock() {
     let enter = |index: u64, key: &'static str| {
-        entry_of(index, |it| {
-            it.put = Some(pb::PutRequest {
-                key: key.into(),
-                ..pb::PutRequest::default()
-            });
-        })
+        entry_of(index, |it| it.put = Some(put_key(key.into(), "", 0)))
     };
     let lock = |key: &'static str, revision| {
         let request = v3lockpb::LockRequest {
@@ -225,4 +215,110 @@ fn detects_two_holders_of_one_lock() {
         check_history(entries(), vec![lock("lock/3", 3)]),
         Err("lock.own-key")
     );
+}
+
+fn log(requests: &[&Request]) -> Vec<Entry> {
+    let entry = |(index, it): (u64, &&Request)| entry_of(index, |to| *to = it.proposal().unwrap());
+    (1..).zip(requests).map(entry).collect()
+}
+
+#[test]
+fn a_refusal_must_be_true_during_its_call() {
+    let read = |revision| {
+        Request::Range(pb::RangeRequest {
+            revision,
+            ..get_key("k".into())
+        })
+    };
+    let grant = Request::Grant(pb::LeaseGrantRequest { ttl: 1, id: 7 });
+    let revoke = Request::Revoke(pb::LeaseRevokeRequest { id: 7 });
+    let compact = Request::Compact(pb::CompactionRequest {
+        revision: 2,
+        physical: false,
+    });
+    let [a, b] = ["a", "b"].map(|it| Request::Put(put(it)));
+    let entries = log(&[&grant, &a, &b, &compact, &revoke, &revoke]);
+    let refused = |error: &str| Outcome::Refused(error.to_owned());
+    let expired = Outcome::Answered(CallResponse::KeepAlive(0));
+    // The puts are at the times 10 and 30.
+    for (request, outcome, true_at) in [
+        (read(2), refused(errors::FUTURE_REV), &[0][..]),
+        (read(1), refused(errors::COMPACTED), &[40]),
+        (read(0), refused(errors::EMPTY_KEY), &[]),
+        (Request::KeepAlive(7), expired, &[0, 40]),
+        (revoke, refused(errors::LEASE_NOT_FOUND), &[40]),
+        (grant, refused(errors::LEASE_EXIST), &[]),
+    ] {
+        for at in [0, 20, 40] {
+            let mut calls = vec![acknowledged_put("a", 2)];
+            calls.push(call(b.clone(), Outcome::Unknown(String::new()), 30));
+            calls.push(call(request.clone(), outcome.clone(), at));
+            calls.sort_by_key(|it| it.returned);
+            let found = check_history(entries.clone(), calls).err();
+            let expected = (!true_at.contains(&at)).then_some("refusal.true");
+            assert_eq!(found, expected, "{request:?} at {at}");
+        }
+    }
+}
+
+#[test]
+fn only_nospace_may_refuse_an_applied_write() {
+    let write = Request::Put(put("a"));
+    let check = |outcome| check_history(log(&[&write]), vec![call(write.clone(), outcome, 0)]);
+    assert_eq!(check(Outcome::Unknown(errors::NO_SPACE.into())), Ok(()));
+    for outcome in [
+        Outcome::Unknown(errors::TOO_MANY_REQUESTS.into()),
+        Outcome::Refused(errors::KEY_NOT_FOUND.into()),
+    ] {
+        assert_eq!(check(outcome), Err("write.refused"));
+    }
+}
+
+#[test]
+fn detects_stale_or_wrong_read_only_transaction() {
+    let check = |revision, succeeded| {
+        let response = CallResponse::Txn(pb::TxnResponse {
+            header: header(revision),
+            succeeded,
+            responses: Vec::new(),
+        });
+        let txn = Request::Txn(pb::TxnRequest::default());
+        let read = call(txn, Outcome::Answered(response), 20);
+        let write = acknowledged_put("a", 2);
+        check_history(log(&[&write.request]), vec![write, read])
+    };
+    assert_eq!(check(2, true), Ok(()));
+    assert_eq!(check(1, true), Err("linearizable.read"));
+    assert_eq!(check(2, false), Err("linearizable.read"));
+}
+
+#[test]
+fn a_watch_receives_a_put_unless_it_filters_puts() {
+    let mut checker = new_checker(log(&[&Request::Put(put("a"))]));
+    let event = mvccpb::Event {
+        kv: checker.ledger.model().get(b"k", 2).cloned(),
+        ..Default::default()
+    };
+    for (filter, owed) in [(FilterType::Noput, 0), (FilterType::Nodelete, 1)] {
+        for count in [0, 1] {
+            let request = pb::WatchCreateRequest {
+                key: "k".into(),
+                start_revision: 1,
+                filters: vec![filter as i32],
+                ..Default::default()
+            };
+            let response = pb::WatchResponse {
+                header: header(2),
+                events: vec![event.clone(); count],
+                ..Default::default()
+            };
+            let watch = WatchHistory {
+                client: 2,
+                request,
+                responses: vec![(0, response)],
+                reached: 2,
+            };
+            assert_eq!(checker.check_watch(&watch).is_ok(), count == owed);
+        }
+    }
 }
