@@ -21,9 +21,11 @@ const ANOMALIES: &[(&str, &str)] = &[
     ("members.listed", "Wrong member list"),
     ("panic", "Panic"),
     ("process", "Hang or abort"),
+    ("refusal.true", "False refusal"),
     ("watch.survives", "Watch ended without cause"),
     ("write.not-sent", "Failed write took effect"),
     ("write.once", "Duplicate write"),
+    ("write.refused", "Refused write took effect"),
 ];
 
 /// Evidence can quote values of many kilobytes. The JSON result has all of it.

@@ -89,6 +89,8 @@ impl RequestTracker {
                 };
                 Some(("lease.renewal", found.map(|_| ()).ok_or_else(stale)))
             }
+            // Without a value, the submission may belong to an equal put of another call.
+            (Request::Put(put), _) if put.value.is_empty() => None,
             (Request::Put(_) | Request::Txn(_), Outcome::Unknown(error))
                 if *error == ClientError::Deadline.to_string() =>
             {

@@ -6,18 +6,17 @@ use std::time::Duration;
 use quorate_client::proto::Rpc;
 use quorate_net::client::ClientError;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 use quorate_sim_clients::go::Context;
 use quorate_sim_clients::history::{CallResponse, Outcome, Request};
+use quorate_sim_clients::requests;
+use quorate_sim_clients::workload::RequestMix;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-use super::{Application, Connection, sample_key};
+use super::{Application, Connection};
 use crate::machines::member_with_url;
 use crate::member::Role;
-use crate::workload::actor::{
-    AUTH_CHANGED, Actor, LATENCY_MAX, MONITOR_DELAY, get, now, transaction,
-};
+use crate::workload::actor::{AUTH_CHANGED, Actor, LATENCY_MAX, MONITOR_DELAY, now};
 use crate::world::{self, World};
 
 const INTERVAL: Duration = Duration::from_millis(400);
@@ -45,16 +44,15 @@ pub(super) async fn run(mut actor: Actor, application: &Rc<Application>) {
 }
 
 fn sample_request(actor: &mut Actor, application: &Application) -> Request {
-    let key = sample_key(actor);
+    let kv = &mut *application.kv.borrow_mut();
+    kv.leases = application.lease.get().into_iter().collect();
     match (actor.rng.below(40), application.lease.get()) {
         (0, _) => Request::Compact(pb::CompactionRequest {
-            revision: application.revision.get(),
+            revision: kv.revision_seen,
             physical: false,
         }),
         (1..11, Some(lease)) => Request::KeepAlive(lease),
-        (1..17, _) => Request::Range(get(key)),
-        (17..23, _) => Request::Txn(transaction(RequestPut(actor.put(key)), true)),
-        _ => Request::Put(actor.put(key)),
+        _ => requests::sample(kv, RequestMix::balanced(INTERVAL)),
     }
 }
 
@@ -114,10 +112,9 @@ impl Application {
     ) -> Outcome {
         let sent = timeout(limit, Box::pin(self.send(context, request.clone())));
         let sent = async { sent.await.unwrap_or(Err(ClientError::Deadline)) };
-        let outcome = actor.recorder.record(actor.number, request, sent).await;
-        if let Outcome::Answered(response) = &outcome {
-            self.revision.update(|it| it.max(response.revision()));
-        }
+        let recorded = actor.recorder.record(actor.number, request.clone(), sent);
+        let outcome = recorded.await;
+        requests::observe(&mut self.kv.borrow_mut(), &request, &outcome);
         outcome
     }
 
@@ -130,7 +127,11 @@ impl Application {
             Request::Compact(it) => CallResponse::Compact(self.unary(context, it).await?),
             Request::Grant(it) => CallResponse::Grant(self.unary(context, it).await?),
             Request::Revoke(it) => CallResponse::Revoke(self.unary(context, it).await?),
-            Request::Lock(it) => CallResponse::Lock(self.unary(context, it).await?),
+            Request::Lock(it) => CallResponse::Lock(match &self.connection {
+                // Every fourth session uses the Lock service, which must exclude a mutex too.
+                Connection::Go(client) if it.lease % 4 != 0 => client.lock(context, it).await?,
+                _ => self.unary(context, it).await?,
+            }),
             Request::Unlock(it) => CallResponse::Unlock(self.unary(context, it).await?),
             Request::KeepAlive(id) => CallResponse::KeepAlive(match &self.connection {
                 Connection::Go(client) => client.keep_alive_once(context, id).await?,

@@ -5,12 +5,13 @@ mod calls;
 mod sessions;
 mod watches;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_net::client::Client;
+use quorate_sim::internal::generator::Generator;
 use quorate_sim_clients::go;
 use tokio::task::spawn_local;
 
@@ -19,16 +20,16 @@ use crate::features::{Library, Route};
 use crate::machines::PROXY_ADDRESS;
 use crate::world::World;
 
-/// The applications share this many keys, and never delete one. Each is written every few seconds.
+/// The applications share this many keys. Each is written every few seconds.
 const KEYS: u64 = 16;
+const VALUE_BYTES_MAX: u64 = 200;
 
 struct Application {
     connection: Connection,
     route: Route,
     /// The lease of the latest session.
     lease: Cell<Option<i64>>,
-    /// The highest revision in any response.
-    revision: Cell<i64>,
+    kv: RefCell<Generator>,
 }
 
 enum Connection {
@@ -46,11 +47,13 @@ pub(super) async fn run(mut actor: Actor, library: Library, route: Route) {
         Library::Go => Connection::Go(actor.recorder.go_client(&urls, go::WINDOW_BYTES)),
         Library::Rust => Connection::Rust(actor.recorder.client(&urls, CALL_TIMEOUT)),
     };
+    let mut kv = Generator::new(actor.fork(5).rng, ("app/", "app0"), KEYS, VALUE_BYTES_MAX);
+    kv.request_id.0 = actor.number;
     let application = Rc::new(Application {
         connection,
         route,
         lease: Cell::new(None),
-        revision: Cell::new(1),
+        kv: RefCell::new(kv),
     });
     // The watches outlive the workload, because they must deliver its last events.
     watches::start(actor.fork(1), &application);
@@ -84,8 +87,4 @@ impl fmt::Display for Application {
             Route::Proxy => write!(f, "a {library} client of the proxy"),
         }
     }
-}
-
-fn sample_key(actor: &mut Actor) -> String {
-    format!("app/{}", actor.rng.below(KEYS))
 }

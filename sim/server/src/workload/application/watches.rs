@@ -5,17 +5,18 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_client::Update;
+use quorate_client::{EventType, Update};
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
+use quorate_sim::internal::generator::numbered_key;
 use quorate_sim_clients::go::{self, Context, WatchEvent};
 use quorate_sim_clients::history::{CallResponse, Request};
-use quorate_sim_clients::watchers::{record_response, record_watch};
+use quorate_sim_clients::watchers::{record_response, record_watch, sample_watch};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
-use super::{Application, Connection, sample_key};
+use super::{Application, Connection, KEYS};
 use crate::machines::member_with_url;
 use crate::workload::actor::{Actor, MONITOR_DELAY, get, now};
 use crate::world;
@@ -51,8 +52,8 @@ pub(super) fn start(actor: Actor, application: &Rc<Application>) {
 
 /// Multiplexes all watches on one stream.
 async fn run_rust(mut actor: Actor, client: &Client, interval: Duration) {
-    let (mut stream, mut watches) = (client.watches().waiting_for_leader(), BTreeMap::new());
-    let mut due = Instant::now();
+    let mut stream = client.watches().waiting_for_leader().merging_fragments();
+    let (mut watches, mut due) = (BTreeMap::new(), Instant::now());
     loop {
         let received = tokio::select! {
             biased;
@@ -99,8 +100,13 @@ async fn mirror(actor: Actor, client: &Client) {
             Ok(Update::Events {
                 revision, events, ..
             }) => {
-                let written = events.iter().filter_map(|it| it.kv());
-                copy.extend(written.map(|it| (it.key().to_vec(), it.clone())));
+                for event in &events {
+                    let kv = event.kv().expect("an event has a key");
+                    match event.event_type() {
+                        EventType::Delete => copy.remove(kv.key()),
+                        _ => copy.insert(kv.key().to_vec(), kv.clone()),
+                    };
+                }
                 revision
             }
             Err(error) => {
@@ -141,6 +147,7 @@ async fn run_go(mut actor: Actor, application: &Application, client: &go::Client
                 WatchEvent::Response(it)
                     if it.created && it.cancel_reason.ends_with("invalid auth token") =>
                 {
+                    client.replace_watcher();
                     break;
                 }
                 WatchEvent::Response(response) => {
@@ -211,17 +218,11 @@ async fn check_end(
 impl Watch {
     fn sample(actor: &mut Actor) -> Self {
         let (key, range_end) = match actor.rng.below(8) {
-            0 => ("app/".to_owned(), "app0"),
-            1 => (IDLE_KEY.to_owned(), ""),
-            _ => (sample_key(actor), ""),
+            0 | 2 => ("app/".into(), "app0"),
+            1 => (IDLE_KEY.into(), ""),
+            _ => (numbered_key("app/", actor.rng.below(KEYS)), ""),
         };
-        let request = pb::WatchCreateRequest {
-            key: key.into(),
-            range_end: range_end.into(),
-            prev_kv: actor.rng.chance(300_000),
-            progress_notify: actor.rng.chance(200_000),
-            ..Default::default()
-        };
+        let request = sample_watch(&mut actor.rng, key, range_end.into(), 200_000);
         Self {
             request,
             position: None,
