@@ -69,6 +69,31 @@ impl<'a> Search<'a> {
         Self { watchdog, ..self }
     }
 
+    /// Like [`Self::run`], for several scenarios that have `runs[scenario]` runs each. `run` gets
+    /// the scenario and the number of its run. The scenarios get equal shares of a time limit.
+    /// Without one, they run in order.
+    #[doc(hidden, alias = "unstable")]
+    pub fn run_each<T: Send>(
+        self,
+        runs: &[u64],
+        run: impl Fn(usize, u64) -> T + Sync,
+        on_result: impl FnMut(T) -> bool,
+    ) -> Totals {
+        let is_fair = self.time_limit.is_some();
+        let shares = Mutex::new(vec![Share::default(); runs.len()]);
+        let lock = || shares.lock().expect("no run holds the lock");
+        let run_next = |_| {
+            let (scenario, number) = Share::claim(&mut lock(), runs, is_fair);
+            let (start, result) = (Instant::now(), run(scenario, number));
+            let share = &mut lock()[scenario];
+            share.running -= 1;
+            share.time += start.elapsed();
+            result
+        };
+        let total = runs.iter().copied().fold(0, u64::saturating_add);
+        self.run(total, run_next, on_result)
+    }
+
     /// Calls `run` for each number in `0..runs`. Passes the results to `on_result` in order of
     /// completion, on the calling thread. `on_result` returns whether the run failed.
     pub fn run<T: Send>(
@@ -124,9 +149,37 @@ impl<'a> Search<'a> {
     }
 }
 
+/// The part of a search that one scenario has had. The smallest share gets the next run.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Share {
+    running: u64,
+    time: Duration,
+    started: u64,
+}
+
+impl Share {
+    /// Returns the scenario and the number of the next run.
+    fn claim(shares: &mut [Self], runs: &[u64], is_fair: bool) -> (usize, u64) {
+        let unfinished = (0..runs.len()).filter(|it| shares[*it].started < runs[*it]);
+        let next = unfinished.min_by_key(|it| is_fair.then_some(shares[*it]));
+        let next = next.expect("a search starts no more runs than there are");
+        shares[next].running += 1;
+        shares[next].started += 1;
+        (next, shares[next].started - 1)
+    }
+}
+
+impl Totals {
+    /// Returns whether at least one seed ran, and none failed.
+    #[doc(hidden, alias = "unstable")]
+    pub fn passed(self) -> bool {
+        self.runs > 0 && self.failed == 0
+    }
+}
+
 impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (verdict, seeds) = (verdict(self.failed == 0), count(self.runs, "seed"));
+        let (verdict, seeds) = (verdict(self.passed()), count(self.runs, "seed"));
         match self.failed {
             0 => write!(f, "{verdict}: {seeds}"),
             failed => write!(f, "{verdict}: {} of {seeds}", number(failed)),
@@ -149,7 +202,18 @@ mod tests {
         );
         assert_eq!(
             run(Search::new(2).time_limit(Some(Duration::ZERO)), 50),
-            "PASSED: 0 seeds"
+            "FAILED: 0 seeds"
         );
+    }
+
+    #[test]
+    fn the_scenario_that_has_had_the_least_time_runs_next() {
+        let mut shares = [Share::default(); 3];
+        for _ in 0..24 {
+            let (next, _) = Share::claim(&mut shares, &[99, 99, 2], true);
+            shares[next].running -= 1;
+            shares[next].time += Duration::from_secs([10, 1, 1][next]);
+        }
+        assert_eq!(shares.map(|it| it.started), [2, 20, 2]);
     }
 }

@@ -9,6 +9,8 @@ mod arguments;
 mod corpus;
 mod cpu_timer;
 mod driver;
+#[doc(hidden, alias = "unstable")]
+pub mod junit;
 mod minimize;
 pub mod output;
 mod report;

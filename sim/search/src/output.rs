@@ -1,6 +1,7 @@
 //! Helpers for formatting and printing text output.
 
 use std::io::Write as _;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// The time between progress lines.
@@ -62,6 +63,29 @@ pub fn list(items: &[String], max: usize) -> String {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
     }
+}
+
+/// Escapes control characters, so that text cannot change the terminal, break XML or stop `grep`.
+#[doc(hidden, alias = "unstable")]
+pub fn printable(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character {
+            '\t' => escaped.push(' '),
+            '\u{fffe}' | '\u{ffff}' => escaped.extend(character.escape_default()),
+            _ if character.is_control() => escaped.extend(character.escape_default()),
+            _ => escaped.push(character),
+        }
+    }
+    escaped
+}
+
+/// Writes a file, and creates its directory if necessary.
+#[doc(hidden, alias = "unstable")]
+pub fn write_file(path: &Path, content: &str) -> Result<(), String> {
+    let directory = path.parent().unwrap_or(Path::new(""));
+    let written = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(path, content));
+    written.map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
 /// Quotes a word for a POSIX shell, if necessary.

@@ -102,5 +102,5 @@ pub(crate) fn main() -> ExitCode {
     emit(format_args!(
         "{totals} ({steps} steps, trace hash {hash:016x})"
     ));
-    ExitCode::from(u8::from(totals.failed > 0))
+    ExitCode::from(u8::from(!totals.passed()))
 }
