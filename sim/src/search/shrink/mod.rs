@@ -9,6 +9,8 @@
 //! - The passes in `passes.rs` simplify its scenario, one change at a time. Any change can shift
 //!   the timing that the failure needs, so each is tried with the current seed and a few others.
 //!
+//! If they stall with many faults left, `reactions.rs` searches for another way to the failure.
+//!
 //! A candidate is simpler if it has fewer events, or if its scenario file is shorter and it has
 //! only slightly more events.
 //!
@@ -18,6 +20,7 @@
 mod knobs;
 mod leaps;
 mod passes;
+mod reactions;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +39,8 @@ pub use crate::search::parallel::parallel_map;
 const VARIANTS_MIN: u64 = 300;
 /// A round without progress doubles that number and the seeds per candidate, up to this factor.
 const EFFORT_MAX: u64 = 16;
+/// A failure that keeps more faults than this probably needs most of them only for their timing.
+const FAULTS_MAX: usize = 4;
 /// The number of seeds that are run to estimate a test case's failure rate.
 const SAMPLE_SEEDS: u64 = 8;
 /// The number of other seeds to try if a failure no longer reproduces with its original seed. That
@@ -189,6 +194,9 @@ impl Search<'_, '_> {
         let mut effort = 1;
         for _ in 0..ROUNDS_MAX {
             let events = self.events_min;
+            if effort > 1 && reactions::faults(&best.case).len() > FAULTS_MAX {
+                best = self.try_reactions(best, 16 * VARIANTS_MIN * effort);
+            }
             best = self.walk(best, VARIANTS_MIN * effort);
             for pass in passes::PASSES {
                 best = self.apply_pass(best, *pass, effort - 1);
@@ -228,6 +236,19 @@ impl Search<'_, '_> {
                 best = self.accept(current.clone());
             }
         }
+    }
+
+    /// Searches for a clearly shorter run whose faults are triggered by events.
+    fn try_reactions(&mut self, best: Failing, tries: u64) -> Failing {
+        let (budget, precursors) = (self.budget.share(60), reactions::precursors(&best));
+        let (first, events_max, run) = (self.variants, self.events_min * 2 / 3, self.shrinker.run);
+        self.variants += tries;
+        let found = budget.find_first(self.shrinker.jobs, tries, |number| {
+            let case = reactions::variant(&best, &precursors, first + number);
+            let trial = run(&case, events_max);
+            Failing::matching(case, trial, &best.failure)
+        });
+        found.map_or(best, |(_, shorter)| self.accept(shorter))
     }
 
     /// Tries to reproduce the failure without any faults, even if that takes a longer run.

@@ -201,3 +201,21 @@ fn every_random_variant_can_be_written_as_a_scenario() {
         }
     }
 }
+
+#[test]
+fn a_failure_that_survives_no_change_shrinks_once_events_trigger_its_faults() {
+    let mut rare = failing(1);
+    let plan = &mut rare.case.options.plan;
+    *plan = vec![plan[plan.len() - 1].clone(); 17];
+    let run = |case: &Case, _| {
+        let reacts = |it: &Fault| matches!(it.from, Trigger::Event { .. });
+        let fails = case.options.plan.iter().any(reacts);
+        Trial {
+            events: 1,
+            simulated_ns: 1,
+            failure: fails.then(|| rare.failure.clone()),
+        }
+    };
+    let minimized = shrink(&run, 1, u64::MAX, rare.clone());
+    assert_eq!(minimized.case.options.plan.len(), 1);
+}
