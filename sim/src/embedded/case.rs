@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-use crate::runtime::decisions::{RandomSources, SOURCES};
+use crate::runtime::decisions::RandomSources;
 
 /// The sources of randomness that a test case can replace with fixed values. The text form of a
 /// case lists the replaced sources after `plain=`. For example, `7,plain=network+disks` runs seed 7
@@ -102,9 +102,7 @@ impl FromStr for Case {
                 }
                 PLAIN_KEY => {
                     for name in value.split('+') {
-                        if !FIXABLE_SOURCES.contains(&name)
-                            || !SOURCES.iter().any(|(it, _)| *it == name)
-                        {
+                        if !FIXABLE_SOURCES.contains(&name) {
                             return Err(invalid(
                                 "is invalid: expected network, disks or network+disks",
                             ));

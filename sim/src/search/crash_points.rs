@@ -25,6 +25,8 @@ use crate::compat::run::Failure;
 use crate::engine::run::run_options;
 use crate::runtime::record::{Record, record};
 use crate::search::cause::Headline;
+use crate::search::parallel::parallel_map;
+use SweepFault::{BitRot, PowerLoss, PowerLossAll};
 
 const SECOND: u64 = 1_000_000_000;
 /// The seed that generates the workload.
@@ -48,8 +50,8 @@ pub struct Sweep {
 
 #[derive(Clone, Copy, Debug)]
 enum SweepFault {
-    /// Cuts power on one machine.
-    PowerLossOne { member: u64 },
+    /// Cuts power on the member with this number.
+    PowerLoss(u64),
     /// Cuts power on all machines at once. Each run picks one disk operation of member 1, and the
     /// power fails at that operation.
     PowerLossAll,
@@ -60,28 +62,12 @@ enum SweepFault {
 /// The sweeps that `cargo sim crash-points` runs. A sweep repeats one workload many times, and
 /// injects the same fault at a different moment each time.
 pub const SWEEPS: [Sweep; 6] = [
-    Sweep::new(
-        "power loss, single-member cluster",
-        1,
-        SweepFault::PowerLossOne { member: 1 },
-    ),
-    Sweep::new(
-        "power loss on member 1 of 3",
-        3,
-        SweepFault::PowerLossOne { member: 1 },
-    ),
-    Sweep::new(
-        "power loss on member 2 of 3",
-        3,
-        SweepFault::PowerLossOne { member: 2 },
-    ),
-    Sweep::new(
-        "power loss on member 3 of 3",
-        3,
-        SweepFault::PowerLossOne { member: 3 },
-    ),
-    Sweep::new("power loss on all 3 members", 3, SweepFault::PowerLossAll),
-    Sweep::new("bit rot on 2 of 3 members", 3, SweepFault::BitRot),
+    Sweep::new("power loss, single-member cluster", 1, PowerLoss(1)),
+    Sweep::new("power loss on member 1 of 3", 3, PowerLoss(1)),
+    Sweep::new("power loss on member 2 of 3", 3, PowerLoss(2)),
+    Sweep::new("power loss on member 3 of 3", 3, PowerLoss(3)),
+    Sweep::new("power loss on all 3 members", 3, PowerLossAll),
+    Sweep::new("bit rot on 2 of 3 members", 3, BitRot),
 ];
 
 /// The result of a sweep: a series of runs of one workload, each with the fault at a different
@@ -112,14 +98,8 @@ impl Sweep {
     /// Runs the workload once for each selected crash point, on `jobs` threads. `every` selects the
     /// crash points: 1 tests all of them, and 10 tests every tenth.
     pub fn run(self, every: u64, jobs: u64) -> SweepResult {
-        let parts = std::thread::scope(|scope| {
-            let part = |job| scope.spawn(move || self.run_part(every * job, every * jobs));
-            let parts: Vec<_> = (0..jobs).map(part).collect();
-            let done = parts.into_iter().map(|part| part.join());
-            done.map(|part| part.expect("each run catches its own panics"))
-                .collect::<Vec<_>>()
-        });
-        let mut parts = parts.into_iter();
+        let part = |job| self.run_part(every * job, every * jobs);
+        let mut parts = parallel_map(jobs as usize, jobs, part).into_iter();
         let mut result = parts.next().expect("there is at least one job");
         for part in parts {
             result.runs += part.runs;
@@ -140,7 +120,7 @@ impl Sweep {
             failures: Vec::new(),
         };
         let end = match self.fault {
-            SweepFault::BitRot => BIT_ROT_RUNS,
+            BitRot => BIT_ROT_RUNS,
             _ => POINTS_MAX,
         };
         for point in (first..end).step_by(step as usize) {
@@ -152,7 +132,7 @@ impl Sweep {
             result.operations = result.operations.max(count("operation"));
             if let Some(failure) = report.failure {
                 result.failures.push((point, failure.into()));
-            } else if !was_reached && !matches!(self.fault, SweepFault::BitRot) {
+            } else if !was_reached && !matches!(self.fault, BitRot) {
                 break; // The workload ended before this crash point, so no later one can be reached either.
             }
         }
@@ -176,11 +156,9 @@ impl Sweep {
         options.disk.stall_ppm = 0;
         options.disk.torn_ppm = 0;
         match self.fault {
-            SweepFault::PowerLossOne { member } => {
-                options.crash_point = Some(crash_point(member, point, false))
-            }
-            SweepFault::PowerLossAll => options.crash_point = Some(crash_point(1, point, true)),
-            SweepFault::BitRot => options.plan = bit_rot_plan(point),
+            PowerLoss(member) => options.crash_point = Some(crash_point(member, point, false)),
+            PowerLossAll => options.crash_point = Some(crash_point(1, point, true)),
+            BitRot => options.plan = bit_rot_plan(point),
         }
         options
     }

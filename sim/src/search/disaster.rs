@@ -61,31 +61,24 @@ impl Simulation {
 
     /// Runs one seed. With `is_verbose`, prints every event.
     pub fn run(self, seed: u64, is_verbose: bool) -> Report {
-        match self {
-            Self::Backup => run_suite(Suite::Backup, seed, is_verbose),
-            Self::Recover => run_suite(Suite::Recover, seed, is_verbose),
-            Self::Repair => run_suite(Suite::Repair, seed, is_verbose),
+        let suite = Suite::named(self.name()).expect("each simulation is a suite");
+        let report = run_at_most(suite.sample(seed), is_verbose, u64::MAX);
+        let mut recent_events = Vec::new();
+        if report.failure.is_some() {
+            let (_, record) = record(|| run_at_most(suite.sample(seed), false, u64::MAX));
+            let recent = record.events.len().saturating_sub(RECENT_EVENTS_MAX)..record.events.len();
+            recent_events.extend(recent.map(|index| record.describe(index)));
         }
-    }
-}
-
-fn run_suite(suite: Suite, seed: u64, is_verbose: bool) -> Report {
-    let report = run_at_most(suite.sample(seed), is_verbose, u64::MAX);
-    let mut recent_events = Vec::new();
-    if report.failure.is_some() {
-        let (_, record) = record(|| run_at_most(suite.sample(seed), false, u64::MAX));
-        let recent = record.events.len().saturating_sub(RECENT_EVENTS_MAX)..record.events.len();
-        recent_events.extend(recent.map(|index| record.describe(index)));
-    }
-    let finding = report.failure.map(|failure| Finding {
-        anomaly: failure.known_anomaly().unwrap_or("Panic"),
-        component: source_paths(&failure.checker).first().unwrap_or(&"unknown"),
-        evidence: failure.message,
-    });
-    Report {
-        hash: report.hash.unwrap_or(TraceHash(0)),
-        counts: report.counts,
-        recent_events,
-        finding,
+        let finding = report.failure.map(|failure| Finding {
+            anomaly: failure.known_anomaly().unwrap_or("Panic"),
+            component: source_paths(&failure.checker).first().unwrap_or(&"unknown"),
+            evidence: failure.message,
+        });
+        Report {
+            hash: report.hash.unwrap_or(TraceHash(0)),
+            counts: report.counts,
+            recent_events,
+            finding,
+        }
     }
 }

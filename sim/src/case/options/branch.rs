@@ -33,14 +33,8 @@ impl Case {
 }
 
 impl Options {
-    fn branch(
-        &mut self,
-        Branch {
-            at_ns,
-            member,
-            salt,
-        }: Branch,
-    ) {
+    fn branch(&mut self, branch: Branch) {
+        let (at_ns, member, salt) = (branch.at_ns, branch.member, branch.salt);
         let stream = &mut Stream::new(salt ^ at_ns << 16, Purpose::Plan, 40);
         let (election_ns, mut from_ns) = (self.election_ns(), at_ns.min(self.safety_ns) + 1);
         // The planned faults can help to reach the next state, or can hide its effects.

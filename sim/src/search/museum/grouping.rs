@@ -1,6 +1,8 @@
 //! Measures how accurately failures are grouped by cause. Ideally, all failures from one injected
 //! bug form one group, and no group mixes failures from different bugs.
 
+use std::collections::BTreeMap;
+
 use quorate_core::museum::BugInfo;
 
 use super::{BugTarget, parallel_for_each};
@@ -47,14 +49,11 @@ impl Grouping {
     /// Returns the ID of each injected bug that caused failures in `group`, with the number of
     /// those failures. The bug with the most failures comes first.
     pub fn bugs_of(&self, group: usize) -> Vec<(&'static str, usize)> {
-        let mut counts: Vec<(&'static str, usize)> = Vec::new();
+        let mut counts = BTreeMap::<_, usize>::new();
         for failure in &self.groups[group].failures {
-            let id = self.bugs[*failure].id;
-            match counts.iter_mut().find(|(known, _)| *known == id) {
-                Some((_, count)) => *count += 1,
-                None => counts.push((id, 1)),
-            }
+            *counts.entry(self.bugs[*failure].id).or_default() += 1;
         }
+        let mut counts = Vec::from_iter(counts);
         counts.sort_by_key(|(id, count)| (usize::MAX - count, *id));
         counts
     }
@@ -66,16 +65,12 @@ impl Grouping {
     /// keeps it. A failure is in the correct group if the group's label is the bug that caused the
     /// failure.
     pub fn correct_count(&self) -> usize {
-        let mut assigned = Vec::new();
-        let mut groups: Vec<_> = (0..self.groups.len())
-            .filter_map(|group| self.bugs_of(group).first().copied())
-            .collect();
-        groups.sort_by_key(|(id, count)| (usize::MAX - count, *id));
-        let counts = groups.into_iter().map(|(id, count)| {
-            let is_first = !assigned.contains(&id);
-            assigned.push(id);
-            if is_first { count } else { 0 }
-        });
-        counts.sum()
+        let mut largest = BTreeMap::new();
+        for (id, count) in (0..self.groups.len()).filter_map(|it| self.bugs_of(it).first().copied())
+        {
+            let known = largest.entry(id).or_insert(0);
+            *known = count.max(*known);
+        }
+        largest.values().sum()
     }
 }

@@ -79,46 +79,22 @@ pub(super) fn fault_free(failing: &Failing) -> Option<Case> {
 /// `defaults`.
 type ResetSetting = fn(&mut Options, &Options);
 
-pub(super) const RESETS: &[ResetSetting] = &[
-    |options, defaults| options.quota_room_bytes = defaults.quota_room_bytes,
-    |options, defaults| options.comparisons.at_start = defaults.comparisons.at_start,
-    |options, defaults| options.comparisons.everything = defaults.comparisons.everything,
-    |options, defaults| options.comparisons.compactions = defaults.comparisons.compactions,
-    |options, defaults| options.final_power_loss = defaults.final_power_loss,
-    |options, defaults| options.core_first = defaults.core_first,
-    |options, defaults| options.pre_vote = defaults.pre_vote,
-    |options, defaults| options.clocks = defaults.clocks,
-    |options, defaults| options.network.loss_ppm = defaults.network.loss_ppm,
-    |options, defaults| options.network.repeat_ppm = defaults.network.repeat_ppm,
-    |options, defaults| options.network.overtake_ppm = defaults.network.overtake_ppm,
-    |options, defaults| options.network.hold = defaults.network.hold,
-    |options, defaults| options.network.bandwidth = defaults.network.bandwidth,
-    |options, defaults| options.network.queue_max = defaults.network.queue_max,
-    |options, defaults| options.network.delay_ns = defaults.network.delay_ns,
-    |options, defaults| options.disk.stall_ppm = defaults.disk.stall_ppm,
-    |options, defaults| options.disk.torn_ppm = defaults.disk.torn_ppm,
-    |options, defaults| options.disk.write_ns = defaults.disk.write_ns,
-    |options, defaults| options.disk.sync_ns = defaults.disk.sync_ns,
-    |options, defaults| options.restart_ns = defaults.restart_ns,
-    |options, defaults| options.storage.turn_ns = defaults.storage.turn_ns,
-    |options, defaults| options.storage.prepares_segments = defaults.storage.prepares_segments,
-    |options, defaults| options.storage.segment_bytes = defaults.storage.segment_bytes,
-    |options, defaults| options.storage.append_bytes_max = defaults.storage.append_bytes_max,
-    |options, defaults| {
-        options.storage.log_bytes_in_memory_max = defaults.storage.log_bytes_in_memory_max;
-    },
-    |options, defaults| {
-        options.storage.checkpoint_bytes_min = defaults.storage.checkpoint_bytes_min
-    },
-    |options, defaults| {
-        options.load.watch_response_bytes_max = defaults.load.watch_response_bytes_max
-    },
-    |options, defaults| {
-        options.tick = defaults.tick;
-        options.election_ticks = defaults.election_ticks;
-        options.request_timeout = defaults.request_timeout;
-    },
-];
+macro_rules! resets {
+    ($($($($path:ident).+)&+),+) => {
+        &[$(|options, defaults| { $(options.$($path).+ = defaults.$($path).+;)+ }),+]
+    };
+}
+
+/// The settings that `&` joins depend on each other, and are reset together.
+pub(super) const RESETS: &[ResetSetting] = resets! {
+    quota_room_bytes, comparisons.at_start, comparisons.everything, comparisons.compactions,
+    final_power_loss, core_first, pre_vote, clocks, network.loss_ppm, network.repeat_ppm,
+    network.overtake_ppm, network.hold, network.bandwidth, network.queue_max, network.delay_ns,
+    disk.stall_ppm, disk.torn_ppm, disk.write_ns, disk.sync_ns, restart_ns, storage.turn_ns,
+    storage.prepares_segments, storage.segment_bytes, storage.append_bytes_max,
+    storage.log_bytes_in_memory_max, storage.checkpoint_bytes_min, load.watch_response_bytes_max,
+    tick & election_ticks & request_timeout
+};
 
 fn default_settings(failing: &Failing) -> Vec<Case> {
     let defaults = plain();
