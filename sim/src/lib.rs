@@ -105,8 +105,11 @@ pub mod internal {
     pub use crate::engine::run;
     pub use crate::report::page;
     pub use crate::runtime::record::notes::Note;
+    pub use crate::scenario::availability::Availability;
+    pub use crate::scenario::coverage::FaultCoverage;
     pub use crate::scenario::write::write as write_scenario;
     #[cfg(feature = "museum")]
     pub use crate::search::museum;
     pub use crate::search::{cause, guide, shrink};
+    pub use quorate_sim_search::{junit, output};
 }

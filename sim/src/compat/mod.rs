@@ -9,18 +9,18 @@
 macro_rules! mirror {
     ($(#[$meta:meta])* $name:ident = $internal:ty {
         $($(#[$doc:meta])* $field:ident: $type:ty $(=> $convert:path)?,)+
-    }) => {
+    } $(..$rest:expr)?) => {
         $(#[$meta])*
         pub struct $name {
             $($(#[$doc])* pub $field: $type,)+
         }
-        mirror!($name => $internal: $($field $($convert)?),+);
+        mirror!($name => $internal: $($field $($convert)?),+ $(; $rest)?);
         mirror!($internal => $name: $($field $($convert)?),+);
     };
-    ($from:ty => $to:ty: $($field:ident $($convert:path)?),+) => {
+    ($from:ty => $to:ty: $($field:ident $($convert:path)?),+ $(; $rest:expr)?) => {
         impl From<$from> for $to {
             fn from(it: $from) -> Self {
-                Self { $($field: $($convert)?(it.$field),)+ }
+                Self { $($field: $($convert)?(it.$field),)+ $(..$rest)? }
             }
         }
     };

@@ -32,7 +32,7 @@ mirror! {
         counts: BTreeMap<&'static str, u64>,
         /// The failure, or `None` if the run passed.
         failure: Option<Failure> => optional,
-    }
+    } ..Default::default()
 }
 
 /// The reason why a seed failed.

@@ -253,6 +253,9 @@ impl World {
                 .local_read(process, call, last_read_revision)?;
             slow_reads::maybe_start(&mut self.cx, member, call)?;
         }
+        if !self.cx.machines[&member].is_paused {
+            self.cx.recorder.served(client, None);
+        }
         self.finish_client_operation(client, call, &result.as_ref().into())
     }
 
@@ -345,6 +348,8 @@ impl World {
         self.reply_to_application(member, pending.operation, &pending.call, &result);
         let client = self.workload.clients.get(pending.client);
         if client.is_some_and(|client| client.awaited(pending.operation).is_some()) {
+            let error = result.as_ref().err();
+            self.cx.recorder.served(pending.client, error);
             return self.finish_client_operation(pending.client, &pending.call, &client_result);
         }
         Ok(())
