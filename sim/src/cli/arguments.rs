@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use quorate_sim::internal::FaultCoverage;
 use quorate_sim::internal::options::{Branch, Suite};
 use quorate_sim::scenario::{self, Scenario, ScenarioError};
 pub(crate) use quorate_sim_search::{parse_duration, parse_seeds};
@@ -15,10 +16,7 @@ const DEFAULT_SEEDS: Range<u64> = 0..1000;
 /// The default seeds of the other suites.
 const SUITE_SEEDS: Range<u64> = 0..200;
 /// The default seeds for each scenario.
-///
-/// A scenario can list faults and situations that must occur in at least one of its runs. If fewer
-/// seeds were run than this range contains, an unmet requirement is not reported as a failure.
-pub(crate) const SCENARIO_SEEDS: Range<u64> = 0..20;
+const SCENARIO_SEEDS: Range<u64> = 0..FaultCoverage::SEEDS_MIN;
 
 /// The arguments that select a single run.
 #[derive(Debug, clap::Args)]
@@ -95,7 +93,7 @@ pub(crate) struct RunArguments {
     /// timeouts, 20 operations per second, and random faults.
     #[arg(long, conflicts_with = "scenarios")]
     pub(crate) standard: bool,
-    /// Do not start new seeds after this much time, such as 90s or 10m.
+    /// Do not start new seeds after this much time, such as 90s or 10m; scenarios share it equally.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) time_limit: Option<Duration>,
     /// Stop after the first failure.

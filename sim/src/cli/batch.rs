@@ -51,10 +51,10 @@ pub(crate) struct FinishedRun {
 }
 
 impl Batch<'_> {
-    /// Returns the total number of runs.
-    pub(crate) fn len(&self) -> usize {
-        let sources = 0..self.sources.len();
-        sources.map(|source| self.count(source)).sum()
+    /// Returns the number of runs for each source.
+    pub(crate) fn runs(&self) -> Vec<u64> {
+        let seeds = (0..self.sources.len()).map(|source| self.seeds_of(source));
+        seeds.map(|it| it.end - it.start).collect()
     }
 
     /// Returns the seeds to run for `self.sources[source]`.
@@ -67,21 +67,14 @@ impl Batch<'_> {
         }
     }
 
-    fn count(&self, source: usize) -> usize {
-        let seeds = self.seeds_of(source);
-        (seeds.end - seeds.start) as usize
-    }
-
-    /// Runs every seed of each scenario or configuration in `sources`. Runs are started in the
-    /// order of `sources`, but execute in parallel. Calls `on_result` for each run, in order of
-    /// completion.
+    /// Runs the seeds of all sources, and calls `on_result` for each run in order of completion.
     pub(crate) fn run(&self, mut on_result: impl FnMut(FinishedRun)) {
         let search = Search::new(self.jobs)
             .time_limit(self.time_limit)
             .fail_fast(self.fail_fast);
         let guides: Vec<_> = self.sources.iter().map(|_| Guide::default()).collect();
-        let run = |number| {
-            let (source, seed) = self.locate(number as usize);
+        let run = |source, number| {
+            let seed = self.seeds_of(source).start + number;
             self.run_one(source, seed, self.is_guided.then(|| &guides[source]))
         };
         let on_result = |finished: FinishedRun| {
@@ -89,18 +82,7 @@ impl Batch<'_> {
             on_result(finished);
             has_failed
         };
-        search.run(self.len() as u64, run, on_result);
-    }
-
-    /// Takes `number`, the position of a run in the batch. Returns the index in `sources` of the
-    /// run's scenario or configuration, and the run's seed.
-    fn locate(&self, number: usize) -> (usize, u64) {
-        let (mut source, mut offset) = (0, number);
-        while offset >= self.count(source) {
-            offset -= self.count(source);
-            source += 1;
-        }
-        (source, self.seeds_of(source).start + offset as u64)
+        search.run_each(&self.runs(), run, on_result);
     }
 
     fn run_one(&self, index: usize, seed: u64, guide: Option<&Guide>) -> FinishedRun {

@@ -2,7 +2,7 @@
 //! configuration or a scenario file. Also formats the commands that reproduce a run.
 
 use quorate_sim::internal::options::{Branch, Case, Options, Suite};
-use quorate_sim::internal::run::{SeedReport, run_at_most};
+use quorate_sim::internal::run::{SeedReport, run_at_most, run_scenario};
 use quorate_sim::scenario::Scenario;
 use quorate_sim_search::output::shell_quote;
 
@@ -92,7 +92,17 @@ impl CaseSource {
 
     /// Runs `seed` to completion. With `verbose`, prints the trace.
     pub(crate) fn run(&self, seed: u64, verbose: bool) -> SeedReport {
-        run_at_most(self.case(seed), verbose, u64::MAX)
+        match self {
+            Self::Scenario(scenario) => run_scenario(scenario, seed, verbose),
+            _ => run_at_most(self.case(seed), verbose, u64::MAX),
+        }
+    }
+
+    /// Prints a scenario's warnings on stderr.
+    pub(crate) fn warn(&self, seeds: impl Iterator<Item = u64>, checks_bounds: bool) {
+        let checks_bounds = checks_bounds && self.branches().is_none();
+        let warnings = self.scenario().map(|it| it.warnings(seeds, checks_bounds));
+        warnings.iter().flatten().for_each(|it| eprintln!("{it}"));
     }
 
     /// Returns the text of a report's "Suite" line.

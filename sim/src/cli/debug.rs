@@ -19,6 +19,7 @@ impl Debug {
     /// invalid command exits with code 2.
     pub(super) fn run(&self) -> CommandResult {
         let (source, seed) = self.run.resolve()?;
+        source.warn(seed..=seed, false);
         let mut session = Session::start(source.case(seed));
         let verdict = match session.failure() {
             Some(failure) => format!(

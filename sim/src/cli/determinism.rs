@@ -27,6 +27,9 @@ pub(crate) fn check(arguments: &RunArguments) -> CommandResult {
     let sources = sources.iter().filter(|source| source.skipped().is_none());
     let seeds = arguments.range();
     let runs = sources.count() as u64 * (seeds.end - seeds.start);
+    if runs == 0 {
+        return Err("no seed can run, because every scenario is skipped".into());
+    }
     let differing = compare(arguments, runs)
         .map_err(|error| format!("cannot run the simulator in a child process: {error}"))?;
     print_result(arguments, runs, &differing);

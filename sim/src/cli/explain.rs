@@ -25,7 +25,9 @@ pub(super) struct Explain {
 
 impl Explain {
     pub(super) fn run(&self) -> CommandResult {
-        emit(explain(&self.source.resolve()?, self.seed));
+        let source = self.source.resolve()?;
+        source.warn(self.seed..=self.seed, true);
+        emit(explain(&source, self.seed));
         Ok(ExitCode::SUCCESS)
     }
 }

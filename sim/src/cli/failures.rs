@@ -19,6 +19,9 @@ const FULL_REPORTS_MAX: usize = 3;
 /// The maximum number of failing seeds listed per cause without `--verbose`.
 const SEEDS_LISTED_MAX: usize = 8;
 
+/// The reason why a run that missed a bound is not minimized.
+pub(super) const MISSED_BOUND: &str = "a bound in [expect] applies only to the whole scenario";
+
 /// A seed that failed.
 pub(super) struct Failed {
     pub(super) source: CaseSource,
@@ -32,6 +35,9 @@ pub(super) struct Failed {
 impl Failed {
     /// Replays the run to find the phase and the modules that caused its failure.
     pub(super) fn attribute(&self, budget: Budget<'_>) -> Option<Attribution> {
+        if self.failure.is_missed_bound() {
+            return None;
+        }
         Attribution::of_case_within(&self.source.case(self.seed), budget)
     }
 
@@ -44,7 +50,7 @@ impl Failed {
     }
 
     /// Returns the best report that is possible without running the seed again.
-    fn report_without_rerun(&self, attribution: Option<Attribution>) -> InitialReport {
+    pub(super) fn report_without_rerun(&self, attribution: Option<Attribution>) -> InitialReport {
         let mut report = self.report.clone().unwrap_or_else(|| {
             let command = self.source.repro(self.seed);
             InitialReport {
@@ -109,7 +115,10 @@ impl<'a> Finding<'a> {
             headline: report.headline,
             attribution: report.attribution,
             rule: text::rule(&first.failure),
-            minimized: format!("no ({reason})"),
+            minimized: match first.failure.is_missed_bound() {
+                true => format!("no ({MISSED_BOUND})"),
+                false => format!("no ({reason})"),
+            },
             directory: report.directory,
             seeds,
         }

@@ -42,6 +42,8 @@ pub(crate) fn seed_line(
         "faults": faults.collect::<BTreeMap<_, _>>(),
         "facts": report.facts.iter().collect::<BTreeMap<_, _>>(),
         "points": reached_points(&report.counts),
+        "write_outage_seconds": report.availability.write_outage().map(|it| it.as_secs_f64()),
+        "failed_requests": report.availability.failed_share(),
         "repro": command,
     });
     if let Some(branches) = source.branches() {
@@ -88,7 +90,11 @@ pub(crate) fn summary_line(source: &CaseSource, summary: &Summary) -> String {
         "scenario": source.scenario().map(|scenario| &scenario.name),
         "summary": true,
         "simulator": version::current(),
-        "verdict": if summary.passed() { "pass" } else { "fail" },
+        "verdict": match summary.seeds {
+            0 => "not-run",
+            _ if summary.passed() => "pass",
+            _ => "fail",
+        },
         "seeds": summary.seeds,
         "failed": summary.failures,
         "unmet": summary.unmet,
@@ -98,6 +104,7 @@ pub(crate) fn summary_line(source: &CaseSource, summary: &Summary) -> String {
         "core_seconds": summary.cpu_time.as_secs_f64(),
         "faults": faults.collect::<BTreeMap<_, _>>(),
         "facts": summary.facts.iter().collect::<BTreeMap<_, _>>(),
+        "explained": summary.explained().collect::<BTreeMap<_, _>>(),
         "seeds_checked": summary.seeds_checked,
         "points": reached_points(&summary.counts),
     });

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use quorate_sim::internal::FaultCoverage;
 use quorate_sim::internal::cause::{Attribution, Headline, text};
 use quorate_sim::record::record;
 
@@ -28,6 +29,7 @@ impl Repro {
 }
 
 pub(super) fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode {
+    source.warn(seed..=seed, true);
     if !quiet {
         emit(explain(source, seed));
         emit(quorate_sim::trace::LEGEND);
@@ -40,6 +42,13 @@ pub(super) fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode
     let Some(failure) = &report.failure else {
         if quiet {
             emit(explain(source, seed));
+        }
+        if let CaseSource::Scenario(scenario) = source {
+            let mut coverage = FaultCoverage::default();
+            coverage.add(scenario.fault_names(seed), &report.injected);
+            for gap in coverage.gaps() {
+                emit_field("Not covered:", gap);
+            }
         }
         emit(format_args!(
             "PASSED: {name}, {events} events, trace hash {hash}"

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use quorate_sim::budget::Budget;
 use quorate_sim::internal::options::Suite;
+use quorate_sim_search::junit::{self, Status, TestCase};
+use quorate_sim_search::output::write_file;
 
 use super::arguments::parse_duration;
 use super::artifacts::InitialReport;
@@ -44,6 +46,9 @@ pub(super) struct Run {
     /// target directory].
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
+    /// Write the results to this file as JUnit XML, with one test case per scenario.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["real", "trace", "hashes"])]
+    junit: Option<PathBuf>,
     /// Report failures as they are, without minimizing them or finding the faults that they need.
     #[arg(long)]
     no_shrink: bool,
@@ -118,9 +123,15 @@ impl Run {
             batch.run(|finished| print_hash(&sources, &finished));
             return Ok(ExitCode::SUCCESS);
         }
+        for (index, source) in sources.iter().enumerate() {
+            source.warn(batch.seeds_of(index), !self.guided);
+        }
         let start = Instant::now();
         let (report, failed) = self.simulate(&batch, &out);
         let elapsed = start.elapsed();
+        // Written now in case the analysis is killed. An error must not suppress the other reports.
+        let write = |path: &Path| write_file(path, &junit_xml(&report, &failed, &skipped));
+        let written = self.junit.as_deref().map_or(Ok(()), write);
         if arguments.json {
             for (source, summary) in report.summaries() {
                 emit(json::summary_line(source, summary));
@@ -153,6 +164,7 @@ impl Run {
             }
             print_last_line(findings.first().map(|it| it.headline.command.clone()));
         }
+        written?;
         Ok(exit_code(report.passed()))
     }
 
@@ -188,8 +200,9 @@ impl Run {
             if self.runs.json {
                 emit(json::seed_line(source, &finished, initial.as_ref()));
             }
-            report.add(finished);
+            report.add(&finished);
         });
+        report.finish();
         (report, failed.into_values().collect())
     }
 }
@@ -212,6 +225,39 @@ fn report_immediately(out: &Path, failed: &Failed, is_announced: bool) -> Initia
         Err(error) => eprintln!("{seed} failed: {}; {error}", headline.anomaly),
     }
     report
+}
+
+fn junit_xml(report: &Report<'_>, failed: &[Failed], skipped: &[(String, String)]) -> String {
+    let ran = report.summaries().map(|(source, summary)| {
+        let is_own = |it: &&Failed| it.source.argument() == source.argument();
+        let failed = Vec::from_iter(failed.iter().filter(is_own));
+        let (seeds, gaps) = (summary.seeds, summary.unmet.join("; "));
+        let mut text = format!("{} of {seeds} seeds failed\n{gaps}", failed.len());
+        for it in failed.iter().take(REPORTS_MAX) {
+            text += &format!("\n{}\n", it.report_without_rerun(None).headline);
+        }
+        TestCase {
+            name: source.name().to_owned(),
+            time: summary.wall,
+            status: match seeds {
+                0 => Status::Skipped,
+                _ if summary.passed() => Status::Passed,
+                _ => Status::Failed,
+            },
+            message: failed
+                .first()
+                .map_or(gaps, |it| it.failure.anomaly().into()),
+            text,
+        }
+    });
+    let skipped = skipped.iter().cloned().map(|(name, message)| TestCase {
+        name,
+        time: Duration::ZERO,
+        status: Status::Skipped,
+        message,
+        text: String::new(),
+    });
+    junit::format("run", &Vec::from_iter(ran.chain(skipped)))
 }
 
 fn print_details(report: &Report<'_>, skipped: &[(String, String)]) {

@@ -9,6 +9,7 @@ use quorate_sim::internal::cause::text;
 use quorate_sim::internal::shrink::Failing;
 
 use super::arguments::{SeedArguments, cores, parse_duration};
+use super::failures::MISSED_BOUND;
 use super::limit::{self, Limit};
 use super::output::emit_field;
 use super::{CommandResult, artifacts, emit};
@@ -45,6 +46,9 @@ impl Shrink {
         let failure = original
             .failure
             .ok_or(format!("nothing to minimize: {name} passes"))?;
+        if failure.is_missed_bound() {
+            return Err(format!("cannot minimize {name}: {MISSED_BOUND}").into());
+        }
         let failing =
             shrink_limit.apply(|budget| Failing::find_within(source.case(seed), &failure, budget));
         let failing = failing.ok_or(format!(

@@ -1,6 +1,7 @@
 //! The tables that `run --verbose` prints.
 
 use quorate_sim::check::Property;
+use quorate_sim::check::client::Condition;
 use quorate_sim::points;
 use quorate_sim::scenario::Scenario;
 
@@ -40,21 +41,17 @@ fn print_random(summary: &Summary) {
             label => emit(format_args!("  {count:>12}  {kind} ({label})")),
         }
     }
-    emit("\nEvents counted:");
     let is_fault = |name: &str| summary.faults().any(|(kind, _)| kind == name);
+    let is_condition = |name: &str| Condition::ALL.iter().any(|it| it.counter() == name);
     let others = summary
         .counts
         .iter()
-        .filter(|(name, _)| !is_fault(name) && !name.starts_with(EXEMPT));
-    let mut rows: Vec<_> = others.map(|(name, count)| (label(name), count)).collect();
+        .filter(|(name, _)| !is_fault(name) && !is_condition(name) && !name.starts_with(EXEMPT));
+    let mut rows: Vec<_> = others.map(|(name, count)| (label(name), *count)).collect();
     rows.sort_by_key(|(label, _)| label.to_lowercase());
-    for (label, count) in rows {
-        emit(format_args!("  {count:>12}  {label}"));
-    }
-    emit("\nChecks suspended, by reason:");
-    for (reason, count) in exemptions(summary) {
-        emit(format_args!("  {count:>12}  {reason}"));
-    }
+    print_counts("Events counted", rows);
+    print_counts("Client failures, by cause", summary.explained());
+    print_counts("Checks suspended, by reason", exemptions(summary));
     emit("\nChecks per property, and the share of seeds that checked it:");
     for (id, count) in summary.facts.iter() {
         let description = Property::find(id).map_or("", |it| it.description());
@@ -63,6 +60,13 @@ fn print_random(summary: &Summary) {
         emit(format_args!(
             "  {count:>12}  {percent:>5.1} %  {id}: {description}"
         ));
+    }
+}
+
+fn print_counts<'n>(title: &str, rows: impl IntoIterator<Item = (&'n str, u64)>) {
+    emit(format_args!("\n{title}:"));
+    for (name, count) in rows {
+        emit(format_args!("  {count:>12}  {name}"));
     }
 }
 
@@ -81,6 +85,7 @@ fn print_scenario(scenario: &Scenario, summary: &Summary) {
     print_list("faults", faults);
     let checks = summary.facts.iter().filter(|(_, count)| *count > 0);
     print_list("checks", checks);
+    print_list("explained", summary.explained());
     print_list("suspended", exemptions(summary));
     let expected = &scenario.expectations.sometimes;
     let reached = points::reached(&summary.counts).filter(|(name, _)| expected.contains(name));

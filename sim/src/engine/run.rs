@@ -8,6 +8,8 @@ use std::fmt;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
+use quorate_sim_search::output::printable;
+
 use crate::case::options::{Case, Options};
 use crate::check::outcome::{DiagnosedViolation, Diagnosis};
 use crate::check::source_hints::Hint;
@@ -19,6 +21,7 @@ use crate::runtime::decisions;
 use crate::runtime::record;
 use crate::runtime::trace::TraceHash;
 use crate::scenario::Scenario;
+use crate::scenario::availability::{Availability, FAILED_REQUESTS, WRITE_OUTAGE};
 
 /// The maximum number of words of a failure's message that [`Failure::signature`] keeps. The
 /// signature is used to recognize the same failure in another run.
@@ -51,7 +54,7 @@ pub(crate) struct Panic {
 }
 
 /// The result of running one seed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct SeedReport {
     /// The seed of the run.
     pub seed: u64,
@@ -67,13 +70,17 @@ pub struct SeedReport {
     pub counts: BTreeMap<&'static str, u64>,
     /// The failure, or `None` if the run passed.
     pub failure: Option<Failure>,
+    /// The plan indexes of the faults that took effect.
+    pub injected: Vec<usize>,
+    /// The availability that the clients saw.
+    pub availability: Availability,
 }
 
 /// The reason why a seed failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The ID of the violated property. If the run failed in another way, this is [`PANICKED`] or
-    /// [`ASSERTED`].
+    /// The ID of the violated property. If the run failed in another way, this is [`PANICKED`],
+    /// [`ASSERTED`] or the name of a scenario's bound.
     pub checker: String,
     /// A description of the observed violation.
     pub message: String,
@@ -104,13 +111,29 @@ impl Failure {
     /// Like [`Self::anomaly`], but returns `None` for a checker that the simulator does not know.
     pub(crate) fn known_anomaly(&self) -> Option<&'static str> {
         match &*self.checker {
+            PANICKED if self.is_simulator_panic() => Some("Simulator panic"),
             PANICKED => Some("Panic"),
+            WRITE_OUTAGE => Some("Write outage"),
+            FAILED_REQUESTS => Some("Too many failed requests"),
             ASSERTED => Some("Failed assertion"),
             _ => self
                 .symptom()
                 .and_then(Symptom::anomaly)
                 .or(self.property().map(Property::anomaly)),
         }
+    }
+
+    /// Returns whether the run violated no property, but missed a bound in its scenario's
+    /// `[expect]`. Minimizing such a run would change the very settings that the bound tests.
+    pub fn is_missed_bound(&self) -> bool {
+        [WRITE_OUTAGE, FAILED_REQUESTS].contains(&&*self.checker)
+    }
+
+    /// Returns whether this is a panic in the code of one of the simulator's tiers.
+    pub(crate) fn is_simulator_panic(&self) -> bool {
+        // The directory is an absolute path if this crate is another project's dependency.
+        let directory = file!().trim_end_matches("src/engine/run.rs");
+        self.checker == PANICKED && self.signature().starts_with(directory)
     }
 
     pub(crate) fn symptom(&self) -> Option<Symptom> {
@@ -221,7 +244,14 @@ pub fn run_seed(seed: u64, verbose: bool) -> SeedReport {
 
 /// Runs one seed of `scenario`. With `verbose`, prints the trace.
 pub fn run_scenario(scenario: &Scenario, seed: u64, verbose: bool) -> SeedReport {
-    run_at_most(scenario.sample(seed), verbose, u64::MAX)
+    let mut report = run_at_most(scenario.sample(seed), verbose, u64::MAX);
+    if report.failure.is_none()
+        && let Some((bound, evidence)) = scenario.bounds.check(&report.availability)
+    {
+        record::add(|record| record.fail(bound, &evidence));
+        report.failure = Some(Failure::new(bound, evidence));
+    }
+    report
 }
 
 /// Runs `seed` with the given options. With `verbose`, prints the trace.
@@ -254,21 +284,21 @@ pub(crate) fn run_observed(
     if let Some(failure) = &failure {
         record::add(|record| record.fail(&failure.checker, &failure.message));
     }
-    *feedback = world.as_mut().and_then(|it| it.feedback.take());
-    let outcome = world.map(|world| world.finish(None));
-    budget::on_run(outcome.as_ref().map_or(0, |outcome| outcome.events));
-    let hash = outcome.as_ref().map(|outcome| outcome.hash);
-    SeedReport {
+    let mut report = SeedReport {
         seed,
-        hash: hash.filter(|_| !has_panicked),
-        events: outcome.as_ref().map_or(0, |outcome| outcome.events),
-        simulated_ns: outcome.as_ref().map_or(0, |outcome| outcome.simulated_ns),
-        counts: outcome
-            .as_ref()
-            .map_or_else(BTreeMap::new, |outcome| outcome.counts.clone()),
-        facts: outcome.map_or_else(Facts::new, |outcome| outcome.facts),
         failure,
+        ..SeedReport::default()
+    };
+    if let Some(mut world) = world {
+        *feedback = world.feedback.take();
+        (report.injected, report.availability) = (world.injected_faults(), world.availability());
+        let outcome = world.finish(None);
+        report.hash = (!has_panicked).then_some(outcome.hash);
+        (report.events, report.simulated_ns) = (outcome.events, outcome.simulated_ns);
+        (report.facts, report.counts) = (outcome.facts, outcome.counts);
     }
+    budget::on_run(report.events);
+    report
 }
 
 /// Calls `run` and converts a property violation or a panic into a [`Failure`].
@@ -277,7 +307,8 @@ pub(crate) fn failure_of(run: impl FnOnce() -> Option<DiagnosedViolation>) -> Op
         Ok(violation) => violation?.into(),
         Err(panic) => Failure::new(PANICKED, panic.message.replace('\n', " ")),
     };
-    failure.message = truncate_message(&failure.message);
+    let lines = Vec::from_iter(failure.message.lines().map(printable));
+    failure.message = truncate_message(&lines.join("\n"));
     Some(failure)
 }
 

@@ -7,6 +7,8 @@
 use std::fmt;
 use std::io::Write as _;
 
+use quorate_sim_search::output::printable;
+
 use crate::runtime::random::mix;
 use crate::runtime::record;
 
@@ -80,7 +82,7 @@ impl Trace {
         if !self.verbose && !self.recorded {
             return;
         }
-        let line = line().to_string();
+        let line = printable(&line().to_string());
         if self.recorded {
             record::add(|record| record.add_line(&line));
         }

@@ -10,8 +10,10 @@
 //! [`Scenario::parse`] validates a file once. [`Scenario::options`] then turns the result into the
 //! options of a run, once per seed.
 
+pub(crate) mod availability;
 #[doc(hidden)]
 pub mod chaos;
+pub(crate) mod coverage;
 mod expect;
 mod fault;
 mod files;
@@ -30,6 +32,7 @@ pub(crate) mod write;
 
 use toml::de::DeTable;
 
+use availability::Bounds;
 use fault::{FaultContext, FaultSpec};
 use load::LoadSpec;
 use plan::SwarmSpec;
@@ -73,6 +76,7 @@ pub struct Scenario {
     /// The coverage that the scenario requires: properties to check, situations to reach and faults
     /// to inject. Each requirement must be met by at least one run of the scenario.
     pub expectations: Expectations,
+    pub(crate) bounds: Bounds,
     random_sources: RandomSources,
     settings: Settings,
     loads: Vec<LoadSpec>,
@@ -108,7 +112,9 @@ impl Scenario {
         let swarm = root.table("swarm")?.map(SwarmSpec::read).transpose()?;
         let mut kinds: Vec<_> = faults.iter().map(FaultSpec::kind_name).collect();
         kinds.extend(swarm.iter().flat_map(|swarm| swarm.kinds.iter().copied()));
-        let expectations = Expectations::read(root.table("expect")?, kinds)?;
+        let mut expect = root.table("expect")?;
+        let bounds = expect.as_mut().map(Bounds::read).transpose()?;
+        let expectations = Expectations::read(expect, kinds)?;
         let (mut simulation, mut shell) = (None, None);
         if let Some(mut skip) = root.table("skip")? {
             let reason = |value: Value<'_>| value.text("a reason").map(str::to_owned);
@@ -130,6 +136,7 @@ impl Scenario {
             seed,
             random_sources: sources.unwrap_or(RandomSources::ALL),
             expectations,
+            bounds: bounds.unwrap_or_default(),
             settings,
             loads,
             faults,
@@ -141,7 +148,9 @@ impl Scenario {
     #[doc(hidden)]
     pub fn sample(&self, seed: u64) -> Case {
         let sampler = Sampler::new(seed);
-        let mut options = self.settings.options(seed, sampler);
+        let mut case = self.settings.sample(seed);
+        case.chance = self.random_sources;
+        let options = &mut case.options;
         let groups = (1..).zip(&self.loads);
         let groups = groups.map(|(number, load)| load.group(sampler, &format!("load.{number}")));
         options.load.groups = groups.collect();
@@ -150,18 +159,49 @@ impl Scenario {
             let swarm_faults = swarm.plan(sampler, options.members, options.safety_ns);
             options.plan.extend(swarm_faults);
         }
-        Case {
-            seed,
-            chance: self.random_sources,
-            policies: self.settings.policies(sampler),
-            options,
-        }
+        case
     }
 
     /// Returns the IDs of the faults that the scenario defines, but that `seed` leaves out.
     pub fn absent_faults(&self, seed: u64) -> Vec<String> {
         // The run's duration affects only when faults end.
         plan::plan(&self.faults, Sampler::new(seed), 0).1
+    }
+
+    /// Returns the name and the repeat of each fault in the plan of `seed`, followed by the faults
+    /// that the seed may have left out.
+    #[doc(hidden, alias = "unstable")]
+    pub fn fault_names(&self, seed: u64) -> Vec<(String, i64)> {
+        let (absent, mut names) = (self.absent_faults(seed), Vec::new());
+        for spec in self.faults.iter().filter(|it| !absent.contains(&it.id)) {
+            names.extend((1..=spec.repeats(Sampler::new(seed))).map(|it| (spec.id.clone(), it)));
+        }
+        let random = self.sample(seed).options.plan.split_off(names.len());
+        let kinds = random.iter().map(|it| it.action.name());
+        let kinds = kinds.chain(self.swarm.iter().flat_map(|it| it.kinds.clone()));
+        names.extend(kinds.map(|kind| (format!("{kind} of [swarm]"), 1)));
+        names.extend(absent.into_iter().map(|id| (id, 1)));
+        names
+    }
+
+    /// Returns the warnings to print before running `seeds`: one for each impossible setting, and
+    /// one if the scenario has bounds that the caller does not check.
+    #[doc(hidden, alias = "unstable")]
+    pub fn warnings(&self, seeds: impl Iterator<Item = u64>, checks_bounds: bool) -> Vec<String> {
+        /// Enough seeds to reach most values of a range, however many seeds will run.
+        const SEEDS_MAX: usize = 100;
+        let mut found = std::collections::BTreeMap::new();
+        for seed in seeds.take(SEEDS_MAX) {
+            for (key, problem) in settings::impossible(&self.settings.sample(seed).options) {
+                let text = format!("with seed {seed}, `{key}` {problem}");
+                found.entry(key).or_insert(text);
+            }
+        }
+        let mut all = Vec::from_iter(found.values().map(String::as_str));
+        if !checks_bounds && self.bounds != Bounds::default() {
+            all.push("the bounds in [expect] are not checked here; use plain `quorate-sim run`");
+        }
+        Vec::from_iter(all.iter().map(|it| format!("warning: {}: {it}", self.file)))
     }
 }
 

@@ -85,6 +85,10 @@ pub(super) fn plan(
 }
 
 impl FaultSpec {
+    pub(super) fn repeats(&self, sampler: Sampler) -> i64 {
+        sampler.number(&format!("fault.{}.repeat", self.id), &self.repeat)
+    }
+
     /// Appends one entry per repetition of this fault to `plan`, the list of faults to inject.
     ///
     /// This fault can refer to another fault, for example to target the same member. With some
@@ -98,10 +102,9 @@ impl FaultSpec {
         plan_indexes: &[Option<usize>],
         plan: &mut Vec<Fault>,
     ) -> Option<()> {
-        let repeat = sampler.number(&format!("{name}.repeat"), &self.repeat);
         let mut added = Vec::new();
         let mut shift_ns = 0;
-        for round in 0..repeat {
+        for round in 0..self.repeats(sampler) {
             let name = match round {
                 0 => name.to_owned(),
                 _ => format!("{name}.{round}"),

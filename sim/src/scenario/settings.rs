@@ -11,14 +11,15 @@
 use std::time::Duration;
 
 use quorate_core::internal::interface::APPEND_BYTES_MAX;
-use quorate_core::policy::Policies;
 
 use super::sampler::{Choice, Sampler};
 use super::slot::FieldRef;
 use super::source::Parsed;
 use super::table::Table;
 use crate::case::load::Load;
-use crate::case::options::{ClockOptions, ComparisonOptions, DiskOptions, Options, StorageOptions};
+use crate::case::options::{
+    Case, ClockOptions, ComparisonOptions, DiskOptions, Options, StorageOptions,
+};
 use crate::case::plan::VOTERS_MAX;
 use crate::runtime::network::NetworkOptions;
 use crate::runtime::units::{Number, Unit};
@@ -44,111 +45,101 @@ pub(super) enum Base {
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
     base: Base,
-    numbers: Vec<(&'static str, Number)>,
-    flags: Vec<(&'static str, Choice<bool>)>,
+    values: Vec<(&'static Setting, Number)>,
 }
 
-/// The numeric settings of a scenario file, as (TOML table, list of (setting name, unit)).
-const NUMBERS: &[(&str, &[(&str, Unit)])] = &[
-    (
-        "cluster",
-        &[
-            ("members", Unit::Count(1, VOTERS_MAX as i64)),
-            ("tick", Unit::Duration(1_000_000)),
-            ("election_ticks", Unit::Count(2, 50)),
-            ("request_timeout", Unit::Duration(1_000_000)),
-            ("promote_learners_after", Unit::Duration(1_000_000)),
-            ("replace_members_after", Unit::Duration(1_000_000)),
-            ("leave_slow_disk_after", Unit::Duration(1_000_000)),
-        ],
-    ),
-    (
-        "storage",
-        &[
-            ("checkpoint_bytes", Unit::Bytes(1, 1 << 40)),
-            ("log_memory_bytes", Unit::Bytes(0, 1 << 30)),
-            ("append_bytes", Unit::Bytes(0, 1 << 30)),
-            ("segment_bytes", Unit::Bytes(4096, 64 << 20)),
-            ("turn", Unit::Duration(1_000)),
-            ("quota", Unit::Bytes(8_000, 1 << 30)),
-            ("watch_response_bytes", Unit::Bytes(100, 64 << 20)),
-        ],
-    ),
-    (
-        "disk",
-        &[
-            ("write", Unit::Duration(1_000)),
-            ("sync", Unit::Duration(1_000)),
-            ("stalls", Unit::Fraction),
-            ("torn", Unit::Fraction),
-        ],
-    ),
-    (
-        "network",
-        &[
-            ("delay", Unit::Duration(1_000)),
-            ("loss", Unit::Fraction),
-            ("repeat", Unit::Fraction),
-            ("overtake", Unit::Fraction),
-            ("bytes_per_second", Unit::Bytes(1_000, 1 << 30)),
-            ("queue", Unit::Count(1, 1 << 20)),
-        ],
-    ),
-    (
-        "comparisons",
-        &[
-            ("everything", Unit::Duration(10_000_000)),
-            ("compactions", Unit::Duration(10_000_000)),
-        ],
-    ),
-    ("clocks", &[("deviation", Unit::Drift)]),
-    (
-        "time",
-        &[
-            ("safety", Unit::Duration(100_000_000)),
-            ("restart", Unit::Duration(1_000_000)),
-        ],
-    ),
-];
-/// The boolean settings of a scenario file, as (TOML table, list of setting names).
-const FLAGS: &[(&str, &[&str])] = &[
-    ("cluster", &["pre_vote"]),
-    ("storage", &["prepares_segments"]),
-    ("network", &["hold"]),
-    ("comparisons", &["at_start"]),
-    ("clocks", &["forget"]),
-    ("time", &["core_first", "power_loss_at_end"]),
-];
+#[derive(Debug)]
+struct Setting {
+    key: &'static str,
+    /// `None` for a boolean, whose values are 0 and 1.
+    unit: Option<Unit>,
+    field: fn(&mut Case) -> FieldRef<'_>,
+}
+
+/// Declares the settings of each TOML table from rows of `key: Type(field of Case), unit;`.
+macro_rules! settings {
+    (@unit) => { None };
+    (@unit $unit:expr) => { Some($unit) };
+    ($([$title:ident] $($key:ident: $type:ident($($path:ident).+) $(, $unit:expr)?;)+)+) => {
+        const TABLES: &[(&str, &[Setting])] = &[$((stringify!($title), &[$(Setting {
+            key: stringify!($key),
+            unit: settings!(@unit $($unit)?),
+            field: |case| FieldRef::$type(&mut case.$($path).+),
+        }),+])),+];
+    };
+}
+
+settings! {
+    [cluster]
+        members: U64(options.members), Unit::Count(1, VOTERS_MAX as i64);
+        tick: Time(options.tick), Unit::Duration(1_000_000);
+        election_ticks: U32(options.election_ticks), Unit::Count(2, 50);
+        request_timeout: Time(options.request_timeout), Unit::Duration(1_000_000);
+        promote_learners_after: Time(policies.promote_learners_after), Unit::Duration(1_000_000);
+        replace_members_after: Time(policies.replace_members_after), Unit::Duration(1_000_000);
+        leave_slow_disk_after: Time(policies.leave_slow_disk_after), Unit::Duration(1_000_000);
+        pre_vote: Flag(options.pre_vote);
+    [storage]
+        checkpoint_bytes: U64(options.storage.checkpoint_bytes_min), Unit::Bytes(1, 1 << 40);
+        log_memory_bytes: Usize(options.storage.log_bytes_in_memory_max), Unit::Bytes(0, 1 << 30);
+        append_bytes: U64(options.storage.append_bytes_max), Unit::Bytes(0, 1 << 30);
+        segment_bytes: U64(options.storage.segment_bytes), Unit::Bytes(4096, 64 << 20);
+        turn: U64(options.storage.turn_ns), Unit::Duration(1_000);
+        quota: OptionalU64(options.quota_room_bytes), Unit::Bytes(8_000, 1 << 30);
+        watch_response_bytes: Usize(options.load.watch_response_bytes_max), Unit::Bytes(100, 64 << 20);
+        prepares_segments: Flag(options.storage.prepares_segments);
+    [disk]
+        write: U64(options.disk.write_ns), Unit::Duration(1_000);
+        sync: U64(options.disk.sync_ns), Unit::Duration(1_000);
+        stalls: U32(options.disk.stall_ppm), Unit::Fraction;
+        torn: U32(options.disk.torn_ppm), Unit::Fraction;
+    [network]
+        delay: U64(options.network.delay_ns), Unit::Duration(1_000);
+        loss: U32(options.network.loss_ppm), Unit::Fraction;
+        repeat: U32(options.network.repeat_ppm), Unit::Fraction;
+        overtake: U32(options.network.overtake_ppm), Unit::Fraction;
+        bytes_per_second: U64(options.network.bandwidth), Unit::Bytes(1_000, 1 << 30);
+        queue: U32(options.network.queue_max), Unit::Count(1, 1 << 20);
+        hold: Flag(options.network.hold);
+    [comparisons]
+        everything: Time(options.comparisons.everything), Unit::Duration(10_000_000);
+        compactions: OptionalTime(options.comparisons.compactions), Unit::Duration(10_000_000);
+        at_start: Flag(options.comparisons.at_start);
+    [clocks]
+        deviation: U64(options.clocks.rate_ppm), Unit::Drift;
+        forget: Flag(options.clocks.forget);
+    [time]
+        safety: U64(options.safety_ns), Unit::Duration(100_000_000);
+        restart: U64(options.restart_ns), Unit::Duration(1_000_000);
+        core_first: Flag(options.core_first);
+        power_loss_at_end: Flag(options.final_power_loss);
+}
 
 impl Settings {
     pub(super) fn read(base: Base, root: &mut Table<'_>) -> Parsed<Self> {
-        let (mut numbers, mut flags) = (Vec::new(), Vec::new());
-        for (title, keys) in NUMBERS {
+        let as_number = |Choice(flags): Choice<bool>| match flags[..] {
+            [only] => Number::Fixed(only.into()),
+            _ => Number::OneOf(flags.into_iter().map(i64::from).collect()),
+        };
+        let mut values = Vec::new();
+        for (title, settings) in TABLES {
             let Some(mut table) = root.table(title)? else {
                 continue;
             };
-            for &(key, unit) in *keys {
-                if let Some(number) = table.number(key, unit)? {
-                    numbers.push((key, number));
-                }
-            }
-            let table_flags = FLAGS.iter().find(|(table_name, _)| table_name == title);
-            for key in table_flags.map_or(&[][..], |(_, keys)| keys) {
-                if let Some(choice) = table.flag(key)? {
-                    flags.push((*key, choice));
-                }
+            for setting in *settings {
+                let number = match setting.unit {
+                    Some(unit) => table.number(setting.key, unit)?,
+                    None => table.flag(setting.key)?.map(as_number),
+                };
+                values.extend(number.map(|it| (setting, it)));
             }
             table.finish()?;
         }
-        Ok(Self {
-            base,
-            numbers,
-            flags,
-        })
+        Ok(Self { base, values })
     }
 
     fn number(&self, key: &str) -> Option<&Number> {
-        let found = self.numbers.iter().find(|(known, _)| *known == key);
+        let found = self.values.iter().find(|(setting, _)| setting.key == key);
         found.map(|(_, number)| number)
     }
 
@@ -172,22 +163,8 @@ impl Settings {
         }
     }
 
-    /// Returns the policies for automatic membership management. If the scenario gives a range or a
-    /// list for a setting, `sampler` chooses the value from the run's seed.
-    pub(super) fn policies(&self, sampler: Sampler) -> Policies {
-        let after = |key| {
-            let number = self.number(key).map(|number| sampler.number(key, number));
-            Duration::from_nanos(number.unwrap_or(0) as u64)
-        };
-        Policies {
-            promote_learners_after: after("promote_learners_after"),
-            replace_members_after: after("replace_members_after"),
-            leave_slow_disk_after: after("leave_slow_disk_after"),
-        }
-    }
-
-    /// Returns the run options for one seed, without a workload or faults.
-    pub(super) fn options(&self, seed: u64, sampler: Sampler) -> Options {
+    /// Returns the test case for `seed`, without a workload or faults.
+    pub(super) fn sample(&self, seed: u64) -> Case {
         let mut options = Options::sample_without_faults(seed);
         options.load = Load::of(Vec::new());
         match self.base {
@@ -195,19 +172,38 @@ impl Settings {
             Base::Plain => options = plain(),
             Base::Swarm => {}
         }
-        let mut policies = Policies::default();
-        for (key, number) in &self.numbers {
-            let number = sampler.number(key, number) as u64;
-            number_field(&mut options, &mut policies, key).set(number);
-        }
-        for (key, choice) in &self.flags {
-            *flag_field(&mut options, key) = sampler.choice(key, choice);
+        let mut case = Case::new(seed, options);
+        for (Setting { key, field, .. }, number) in &self.values {
+            field(&mut case).set(Sampler::new(seed).number(key, number) as u64);
         }
         if self.number("request_timeout").is_none() {
-            options.request_timeout = default_request_timeout(&options);
+            case.options.request_timeout = default_request_timeout(&case.options);
         }
-        options
+        case
     }
+}
+
+/// Returns the key and the problem of each setting with which a cluster cannot serve its clients.
+pub(super) fn impossible(options: &Options) -> Vec<(&'static str, String)> {
+    let (election, has_peers) = (options.election(), options.members > 1);
+    let delay = Duration::from_nanos(options.network.delay_ns * u64::from(has_peers));
+    let [write, sync] = [options.disk.write_ns, options.disk.sync_ns].map(Duration::from_nanos);
+    let mut found = Vec::new();
+    for (key, time) in [("delay", delay), ("write", write), ("sync", sync)] {
+        let (name, timeout, effect) = match has_peers && time >= election {
+            true => ("`tick` times `election_ticks`", election, "elections"),
+            false => ("`request_timeout`", options.request_timeout, "writes"),
+        };
+        if time >= timeout {
+            let text =
+                format!("({time:?}) must be below {name} ({timeout:?}), or {effect} time out");
+            found.push((key, text));
+        }
+    }
+    if has_peers && options.network.loss_ppm >= 1_000_000 {
+        found.push(("loss", "must be below 1, or no message arrives".to_owned()));
+    }
+    found
 }
 
 const STEADY_SAFETY_NS: u64 = 10 * SECOND;
@@ -269,87 +265,21 @@ fn default_request_timeout(options: &Options) -> Duration {
     Duration::from_secs(2) + 2 * options.election()
 }
 
-/// Formats `options` and `policies` as the TOML tables that hold a scenario file's settings. Omits
-/// each setting that has its default value. The defaults are those that a scenario file selects
-/// with `base = "plain"`.
-pub(super) fn write(options: &Options, policies: &Policies) -> String {
-    let (mut options, mut policies) = (options.clone(), *policies);
-    let (mut plain, mut no_policies) = (plain(), Policies::default());
-    plain.request_timeout = default_request_timeout(&options);
-    let mut text = String::new();
-    for (title, keys) in NUMBERS {
-        let mut lines = Vec::new();
-        for &(key, unit) in *keys {
-            let number = number_field(&mut options, &mut policies, key).get();
-            let default = number_field(&mut plain, &mut no_policies, key).get();
-            if let Some(number) = number.filter(|_| number != default) {
-                lines.push(format!("{key} = {}\n", unit.format(number as i64)));
-            }
-        }
-        let table_flags = FLAGS.iter().filter(|(table_name, _)| table_name == title);
-        for key in table_flags.flat_map(|(_, keys)| *keys) {
-            let value = *flag_field(&mut options, key);
-            if value != *flag_field(&mut plain, key) {
-                lines.push(format!("{key} = {value}\n"));
-            }
-        }
+/// Formats the settings of `case` as TOML tables. Omits those that `base = "plain"` implies.
+pub(super) fn write(mut case: Case) -> String {
+    let (mut plain, mut text) = (Case::new(0, plain()), String::new());
+    plain.options.request_timeout = default_request_timeout(&case.options);
+    for (title, settings) in TABLES {
+        let lines = settings.iter().filter_map(|Setting { key, unit, field }| {
+            let default = field(&mut plain).get();
+            let number = field(&mut case).get().filter(|it| Some(*it) != default)?;
+            let value = unit.map_or((number == 1).to_string(), |it| it.format(number as i64));
+            Some(format!("{key} = {value}\n"))
+        });
+        let lines: String = lines.collect();
         if !lines.is_empty() {
-            text += &format!("\n[{title}]\n{}", lines.concat());
+            text += &format!("\n[{title}]\n{lines}");
         }
     }
     text
-}
-
-/// Returns the field of `options` that stores the boolean scenario setting named `key`.
-fn flag_field<'a>(options: &'a mut Options, key: &str) -> &'a mut bool {
-    match key {
-        "pre_vote" => &mut options.pre_vote,
-        "prepares_segments" => &mut options.storage.prepares_segments,
-        "hold" => &mut options.network.hold,
-        "at_start" => &mut options.comparisons.at_start,
-        "forget" => &mut options.clocks.forget,
-        "core_first" => &mut options.core_first,
-        _ => &mut options.final_power_loss,
-    }
-}
-
-/// Returns the field of `options` or `policies` that stores a numeric setting. `key` is the name of
-/// the setting in a scenario file.
-fn number_field<'a>(
-    options: &'a mut Options,
-    policies: &'a mut Policies,
-    key: &str,
-) -> FieldRef<'a> {
-    match key {
-        "members" => FieldRef::U64(&mut options.members),
-        "tick" => FieldRef::Time(&mut options.tick),
-        "election_ticks" => FieldRef::U32(&mut options.election_ticks),
-        "request_timeout" => FieldRef::Time(&mut options.request_timeout),
-        "promote_learners_after" => FieldRef::Time(&mut policies.promote_learners_after),
-        "replace_members_after" => FieldRef::Time(&mut policies.replace_members_after),
-        "leave_slow_disk_after" => FieldRef::Time(&mut policies.leave_slow_disk_after),
-        "checkpoint_bytes" => FieldRef::U64(&mut options.storage.checkpoint_bytes_min),
-        "log_memory_bytes" => FieldRef::Usize(&mut options.storage.log_bytes_in_memory_max),
-        "append_bytes" => FieldRef::U64(&mut options.storage.append_bytes_max),
-        "segment_bytes" => FieldRef::U64(&mut options.storage.segment_bytes),
-        "quota" => FieldRef::OptionalU64(&mut options.quota_room_bytes),
-        "turn" => FieldRef::U64(&mut options.storage.turn_ns),
-        "watch_response_bytes" => FieldRef::Usize(&mut options.load.watch_response_bytes_max),
-        "write" => FieldRef::U64(&mut options.disk.write_ns),
-        "sync" => FieldRef::U64(&mut options.disk.sync_ns),
-        "stalls" => FieldRef::U32(&mut options.disk.stall_ppm),
-        "torn" => FieldRef::U32(&mut options.disk.torn_ppm),
-        "delay" => FieldRef::U64(&mut options.network.delay_ns),
-        "loss" => FieldRef::U32(&mut options.network.loss_ppm),
-        "repeat" => FieldRef::U32(&mut options.network.repeat_ppm),
-        "overtake" => FieldRef::U32(&mut options.network.overtake_ppm),
-        "bytes_per_second" => FieldRef::U64(&mut options.network.bandwidth),
-        "queue" => FieldRef::U32(&mut options.network.queue_max),
-        "everything" => FieldRef::Time(&mut options.comparisons.everything),
-        "compactions" => FieldRef::OptionalTime(&mut options.comparisons.compactions),
-        "deviation" => FieldRef::U64(&mut options.clocks.rate_ppm),
-        "safety" => FieldRef::U64(&mut options.safety_ns),
-        "restart" => FieldRef::U64(&mut options.restart_ns),
-        other => unreachable!("{other} is not a scenario setting"),
-    }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 /// A mutable reference to the numeric field that stores one setting from a scenario file. Durations
 /// are read and written in nanoseconds.
 pub(super) enum FieldRef<'a> {
+    Flag(&'a mut bool),
     U32(&'a mut u32),
     U64(&'a mut u64),
     Usize(&'a mut usize),
@@ -19,6 +20,7 @@ impl FieldRef<'_> {
     /// Returns the field's value, or `None` if an optional field is unset.
     pub(super) fn get(self) -> Option<u64> {
         match self {
+            Self::Flag(field) => Some(u64::from(*field)),
             Self::U32(field) => Some(u64::from(*field)),
             Self::U64(field) => Some(*field),
             Self::Usize(field) => Some(*field as u64),
@@ -32,6 +34,7 @@ impl FieldRef<'_> {
     /// against the setting's valid range.
     pub(super) fn set(self, number: u64) {
         match self {
+            Self::Flag(field) => *field = number == 1,
             Self::U32(field) => *field = number as u32,
             Self::U64(field) => *field = number,
             Self::Usize(field) => *field = number as usize,

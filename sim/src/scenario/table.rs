@@ -277,7 +277,7 @@ impl<'s> Value<'s> {
         Ok(items)
     }
 
-    fn one_number(&self, unit: Unit) -> Parsed<i64> {
+    pub(super) fn one_number(&self, unit: Unit) -> Parsed<i64> {
         let number = match self.value.get_ref() {
             DeValue::Integer(number) => unit.parse_integer(number.as_str(), number.radix()),
             DeValue::Float(number) => unit.parse_float(number.as_str()),

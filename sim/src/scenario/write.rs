@@ -32,7 +32,7 @@ pub fn write(name: &str, about: &str, case: &Case) -> String {
         let names: Vec<_> = names.collect();
         text += &format!("chance = [{}]\n", names.join(", "));
     }
-    text += &settings::write(options, &case.policies);
+    text += &settings::write(case.clone());
     for group in &options.load.groups {
         text += &load(group);
     }

@@ -10,6 +10,24 @@ mod scenarios;
 mod seeds;
 mod shrink;
 mod suites;
+mod verdicts;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Runs the simulator in the workspace root. Returns its exit code, stdout and stderr.
+fn simulator(arguments: &[&str]) -> (Option<i32>, String, String) {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate-sim"));
+    command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+    let output = command.args(arguments).output().unwrap();
+    let [stdout, stderr] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+    (output.status.code(), stdout, stderr)
+}
+
+/// Writes a scenario file, and returns its path.
+fn scenario(name: &str, body: &str) -> String {
+    let path = format!("{}/{name}.toml", env!("CARGO_TARGET_TMPDIR"));
+    let text = format!("format = 1\nname = '{name}'\nbase = 'plain'\n{body}");
+    std::fs::write(&path, text).unwrap();
+    path
+}

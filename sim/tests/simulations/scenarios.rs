@@ -49,15 +49,8 @@ fn every_scenario_has_a_description_and_expectations() {
 fn every_scenario_passes_seed_zero() {
     catch_panics();
     let all = all();
-    // Split the scenarios over two threads. Each run is single-threaded.
-    std::thread::scope(|scope| {
-        let (even, odd) = (all.iter().step_by(2), all.iter().skip(1).step_by(2));
-        let other = scope.spawn(|| odd.for_each(assert_seed_zero_passes));
-        even.for_each(assert_seed_zero_passes);
-        if let Err(panic) = other.join() {
-            std::panic::resume_unwind(panic);
-        }
-    });
+    let check = |index| assert_seed_zero_passes(&all[index as usize]);
+    quorate_sim::parallel::parallel_map(2, all.len() as u64, check);
 }
 
 #[test]

@@ -3,9 +3,9 @@
 //! `quorate-sim run`.
 
 use std::collections::BTreeMap;
-use std::process::Command;
 
 use quorate_sim::check::{Facts, PROPERTIES};
+use quorate_sim::parallel::parallel_map;
 use quorate_sim::plan::is_recovery_test;
 use quorate_sim::run::{SeedReport, catch_panics, run_seed};
 
@@ -17,16 +17,7 @@ const DETERMINISM_STEP: u64 = 20;
 
 /// Runs every `step`-th seed, split over two threads. Each run is single-threaded.
 fn run(step: u64) -> Vec<SeedReport> {
-    let part = |offset: u64| {
-        let seeds = (offset * step..SEEDS).step_by(2 * step as usize);
-        seeds.map(|seed| run_seed(seed, false)).collect::<Vec<_>>()
-    };
-    std::thread::scope(|scope| {
-        let other = scope.spawn(|| part(1));
-        let mut reports = part(0);
-        reports.extend(other.join().unwrap());
-        reports
-    })
+    parallel_map(2, SEEDS / step, |it| run_seed(it * step, false))
 }
 
 #[test]
@@ -74,29 +65,19 @@ fn random_seeds_pass_cover_every_property_and_are_deterministic() {
     }
 }
 
-/// Runs `quorate-sim run` in the workspace root. Returns its exit code and stdout.
 fn run_command(arguments: &[&str]) -> (Option<i32>, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-        .arg("run")
-        .args(arguments)
-        .output()
-        .unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    (output.status.code(), text)
+    let (code, stdout, _) = crate::simulator(&[&["run"], arguments].concat());
+    (code, stdout)
 }
 
 /// Writes a short scenario that requires a disk to fill up, but injects no faults, so that the
 /// requirement is never met. Returns the file's path.
 fn scenario_with_a_coverage_gap(name: &str) -> String {
-    let path = format!("{}/{name}.toml", env!("CARGO_TARGET_TMPDIR"));
-    let text = format!(
-        "# Nothing goes wrong.\nformat = 1\nname = \"{name}\"\nbase = \"plain\"\n\
-         [time]\nsafety = \"1s\"\n[[load]]\nkind = \"put\"\nclients = 1\nrate = 1\n\
-         [expect]\nsometimes = [\"disk.full\"]\n"
-    );
-    std::fs::write(&path, text).unwrap();
-    path
+    let load = "[time]\nsafety = '1s'\n[[load]]\nkind = 'put'\nrate = 1";
+    crate::scenario(
+        name,
+        &format!("{load}\n[expect]\nsometimes = ['disk.full']"),
+    )
 }
 
 #[test]
@@ -152,6 +133,7 @@ fn the_summary_does_not_grow_with_the_number_of_scenarios() {
 #[test]
 fn a_run_that_misses_a_required_case_says_which_without_verbose() {
     let path = scenario_with_a_coverage_gap("uncovered");
+    assert_eq!(run_command(&[&path, "--seeds=0..19"]).0, Some(0));
     let (code, text) = run_command(&[&path]);
     assert_eq!(code, Some(1), "{text}");
     let lines: Vec<_> = text.lines().collect();
@@ -171,11 +153,7 @@ fn a_guided_run_is_reproduced_by_its_seed_and_branch() {
         .lines()
         .map(|it| serde_json::from_str::<serde_json::Value>(it).unwrap());
     let run = runs.rfind(|it| it["branch"].is_string()).expect(&text);
-    let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
-        .args(["repro", "--quiet", &run["seed"].to_string()])
-        .args(["--branch", run["branch"].as_str().unwrap()])
-        .output()
-        .unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
+    let (seed, branch) = (run["seed"].to_string(), run["branch"].as_str().unwrap());
+    let (_, text, _) = crate::simulator(&["repro", "--quiet", &seed, "--branch", branch]);
     assert!(text.contains(run["trace_hash"].as_str().unwrap()), "{text}");
 }

@@ -221,14 +221,9 @@ const LABELS: [&str; 5] = [
 /// Runs the simulator in the workspace root, with the output directory `out`. Returns its exit code
 /// and stdout.
 fn simulate(arguments: &str, out: &str) -> (Option<i32>, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-        .args(arguments.split(' '))
-        .args(["--no-deadline", "--out", out])
-        .output()
-        .unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    (output.status.code(), text)
+    let arguments = arguments.split(' ').chain(["--no-deadline", "--out", out]);
+    let (code, stdout, _) = crate::simulator(&Vec::from_iter(arguments));
+    (code, stdout)
 }
 
 /// Checks that a failure report starts with one line for each of `LABELS`, followed by a blank

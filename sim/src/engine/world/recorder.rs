@@ -5,10 +5,12 @@
 //! - The [`Record`] is a structured history for reports and the debugger. It exists only if
 //!   recording is enabled.
 
+use quorate_core::error::{Code, RequestError};
 use quorate_core::internal::interface::Write;
 use quorate_core::types::{MemberId, Ticket};
 use quorate_proto::raftpb::Message;
 
+use super::World;
 use super::checks::Checkers;
 use super::machine::Machine;
 use super::setup::Setup;
@@ -24,6 +26,7 @@ use crate::runtime::record::notes::Note;
 use crate::runtime::record::summary::{self, KeyRange};
 use crate::runtime::record::{self, EventKind, EventLocation, Operation, Record};
 use crate::runtime::trace::{Trace, TraceHash};
+use crate::scenario::availability::Availability;
 
 /// A failure report marks a message as late if its latency reaches this multiple of the typical
 /// latency. Random jitter alone never delays a message that much.
@@ -34,6 +37,20 @@ pub(crate) struct Recorder {
     trace: Trace,
     /// The timestamp for new events.
     now_ns: u64,
+    /// The end of the workload, and thus of any write outage.
+    safety_ns: u64,
+    pub(super) availability: Availability,
+    /// Whether the cluster has yet to elect its first leader.
+    pub(super) is_bootstrapping: bool,
+}
+
+impl World {
+    /// Returns the availability that the clients have seen so far.
+    pub(crate) fn availability(&self) -> Availability {
+        let mut seen = self.cx.recorder.availability.clone();
+        seen.end_outage(self.cx.now_ns.min(self.cx.recorder.safety_ns));
+        seen
+    }
 }
 
 impl Recorder {
@@ -50,6 +67,9 @@ impl Recorder {
         Self {
             trace: Trace::new(verbose),
             now_ns: 0,
+            safety_ns: setup.options.safety_ns,
+            availability: Availability::default(),
+            is_bootstrapping: true,
         }
     }
 
@@ -230,7 +250,10 @@ impl Recorder {
     }
 
     /// Records that a client has started an operation.
-    pub(super) fn operation_start(&self, id: OperationId, member: MemberId, call: &Call) {
+    pub(super) fn operation_start(&mut self, id: OperationId, member: MemberId, call: &Call) {
+        let is_write = matches!(call, Call::Propose(_));
+        self.availability
+            .on_request(self.now_ns, id.client, is_write);
         self.record(|record| {
             self.begin_operation(record, id, member, call);
         });
@@ -292,8 +315,25 @@ impl Recorder {
         });
     }
 
+    /// Counts the client's request as served, unless `error` is the cluster's failure. An error such
+    /// as "key not found" is the correct result of its request.
+    pub(super) fn served(&mut self, client: usize, error: Option<&RequestError>) {
+        use Code::{FailedPrecondition, InvalidArgument, NotFound, OutOfRange, PermissionDenied};
+        use RequestError::{NotCapable, NotLeader, NotSupportedForLearner};
+        let has_failed = error.is_some_and(|it| match it.code() {
+            InvalidArgument | NotFound | OutOfRange | PermissionDenied => false,
+            FailedPrecondition => matches!(it, NotCapable | NotLeader | NotSupportedForLearner),
+            _ => true,
+        });
+        let now_ns = self.now_ns.min(self.safety_ns);
+        self.availability.on_result(now_ns, client, has_failed);
+    }
+
     /// Records that a client has received a result or timed out.
-    pub(super) fn operation_end(&self, id: OperationId, outcome: &ClientResult<'_>) {
+    pub(super) fn operation_end(&mut self, id: OperationId, outcome: &ClientResult<'_>) {
+        let has_failed = matches!(outcome, ClientResult::Failed);
+        self.availability
+            .on_result(self.now_ns.min(self.safety_ns), id.client, has_failed);
         self.record(|record| {
             let origin = client_location(id.client);
             if let Some(index) = record.operation(origin, id.number) {

@@ -13,6 +13,7 @@ use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op;
 use quorate_proto::raftpb::{self, ConfChange, ConfChangeType, EntryType};
+use quorate_sim_search::output::printable;
 
 use super::Entry;
 pub use crate::compat::record_summary::*;
@@ -47,12 +48,16 @@ impl KeyRange {
 
 impl fmt::Display for KeyRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let first = String::from_utf8_lossy(&self.first);
+        let first = printable(&String::from_utf8_lossy(&self.first));
         match &self.end[..] {
             [] => write!(f, "{first}"),
             [0] if self.first == [0] => write!(f, "all keys"),
             [0] => write!(f, "all keys from {first}"),
-            end => write!(f, "{first} up to {}", String::from_utf8_lossy(end)),
+            end => write!(
+                f,
+                "{first} up to {}",
+                printable(&String::from_utf8_lossy(end))
+            ),
         }
     }
 }
@@ -70,8 +75,8 @@ pub struct Summary {
 pub fn truncate(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     match text.char_indices().nth(CHARACTERS_MAX) {
-        Some((end, _)) => format!("{}… ({} bytes)", &text[..end], bytes.len()),
-        None => text.into_owned(),
+        Some((end, _)) => format!("{}… ({} bytes)", printable(&text[..end]), bytes.len()),
+        None => printable(&text),
     }
 }
 

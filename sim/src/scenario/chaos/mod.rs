@@ -106,6 +106,21 @@ impl Script {
         Some(Duration::from_nanos(sampled as u64))
     }
 
+    /// Returns the name and the repeat of each of [`Self::faults`], followed by the faults that
+    /// `seed` may have left out.
+    #[doc(hidden, alias = "unstable")]
+    pub fn fault_names(&self, seed: u64) -> Vec<(String, i64)> {
+        let (mut planned, mut all) = (Vec::new(), Vec::new());
+        for (number, spec) in (1..).zip(&self.faults) {
+            // The IDs of a chaos scenario need not be unique.
+            let name = format!("{} (table {number})", spec.id.escape_debug());
+            let repeats = spec.sample(Sampler::new(seed)).len() as i64;
+            planned.extend((1..=repeats).map(|it| (name.clone(), it)));
+            all.push((name, 1));
+        }
+        [planned, all].concat()
+    }
+
     /// Resolves the scenario's random choices for `seed`.
     pub fn faults(&self, seed: u64) -> Vec<Fault> {
         let specs = self.faults.iter();

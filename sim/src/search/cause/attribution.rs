@@ -31,6 +31,7 @@ use crate::runtime::budget::Budget;
 use crate::runtime::initial_members::name;
 
 const ELIMINATION: &str = "elimination";
+const IN_SIMULATOR: &str = "The simulator's own code panicked, not a member's.";
 
 /// The phase and the modules that caused a failure, as far as a replay can show.
 #[derive(Clone, Debug)]
@@ -85,6 +86,7 @@ impl Attribution {
             return None;
         }
         let (basis, suspects, reason) = match replay.evidence(&origin, &failure) {
+            _ if failure.is_simulator_panic() => ("none", None, IN_SIMULATOR.to_owned()),
             Some((basis, suspects, reason)) => (basis, Some(suspects), reason),
             None => ("none", None, why_unknown(&origin).to_owned()),
         };

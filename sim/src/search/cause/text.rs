@@ -2,6 +2,7 @@
 //! ([`Headline`](super::Headline)).
 
 use super::ablation::Verdict;
+use super::damage::panic_site;
 use super::{Cause, Need, fault_label, seconds};
 use crate::engine::run::{ASSERTED, Failure};
 use crate::runtime::record::{EventKind, Record, record};
@@ -17,7 +18,15 @@ pub fn rule(failure: &Failure) -> &'static str {
     match failure.property() {
         Some(property) => property.description(),
         None if failure.checker == ASSERTED => "Every assertion in the test holds.",
-        None => "A member never panics.",
+        None if failure.is_missed_bound() => {
+            "Every run meets the bounds in the scenario's [expect]."
+        }
+        None if failure.is_simulator_panic() => {
+            "The simulator never panics. Please report this bug."
+        }
+        None if panic_site(failure).is_some() => "A member never panics.",
+        // A library can panic on behalf of either.
+        None => "Neither a member nor the simulator panics.",
     }
 }
 

@@ -28,6 +28,13 @@ impl World {
         if let Some(member) = source {
             self.healing.note_settled(cx, member);
         }
+        // The first election is no outage, unless a fault may have delayed it.
+        if cx.recorder.is_bootstrapping && cx.leader().is_some() {
+            cx.recorder.is_bootstrapping = false;
+            if cx.is_injecting_faults && !self.faults.has_injected_failure() {
+                cx.recorder.availability = Default::default();
+            }
+        }
         if self.faults.awaiting_events.is_empty() {
             return Ok(());
         }

@@ -72,6 +72,11 @@ impl World {
         let steady_leader = steady_leader.filter(|_| self.faults.active().count() == 1);
         self.majority
             .observe_fault(&mut self.cx, (number, &action), member, steady_leader);
+        // An idle connection is reset too, although the statistics count only the resets that drop
+        // a message.
+        if has_effect || action == Action::Reset {
+            self.faults.injected.push(number);
+        }
         if has_effect {
             self.cx.count(spec.name);
         } else if matches!(action, Action::Alter(_)) {
@@ -370,6 +375,11 @@ impl World {
             | Action::CutLink => self.cx.heal_links(number),
             _ => {}
         }
+    }
+
+    /// Returns the plan indexes of the faults that have taken effect.
+    pub(crate) fn injected_faults(&self) -> Vec<usize> {
+        self.faults.injected.clone()
     }
 
     /// Ends all active faults and cancels those that have not started.

@@ -18,6 +18,8 @@ pub(crate) struct Faults {
     pub(super) awaiting_events: Vec<usize>,
     /// The indexes in `states` of the active `cpu-throttle` faults.
     pub(super) throttles: Vec<usize>,
+    /// The indexes in `states` of the settings, and of the faults that have taken effect.
+    pub(super) injected: Vec<usize>,
 }
 
 /// The runtime state of one planned fault.
@@ -73,6 +75,7 @@ impl Faults {
         Self {
             states: plan.iter().enumerate().map(state).collect(),
             throttles: Vec::new(),
+            injected: Vec::from_iter((0..plan.len()).filter(|it| plan[*it].action.is_setting())),
             conditional: waiting(|it| matches!(it, Trigger::When { .. })),
             awaiting_events: waiting(|it| matches!(it, Trigger::Event { .. })),
         }

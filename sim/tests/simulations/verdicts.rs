@@ -1,0 +1,80 @@
+//! A scenario passes only if it ran, injected its faults and met its bounds.
+
+use quorate_sim::internal::run::{Failure, PANICKED};
+
+use crate::{scenario, simulator};
+
+const PUTS: &str = "time.safety = '5s'\nload = [{ kind = 'put', clients = 3 }]";
+
+/// Runs a scenario, and checks the exit code and that the output or the XML contains `expected`.
+#[track_caller]
+fn check(path: &str, flags: &str, code: i32, expected: &str) {
+    let (xml, out) = (format!("{path}.xml"), env!("CARGO_TARGET_TMPDIR"));
+    let mut arguments = vec!["run", path, "--junit", &xml, "--out", out];
+    arguments.extend(flags.split_whitespace());
+    let (actual, stdout, stderr) = simulator(&arguments);
+    let text = stdout + &stderr + &std::fs::read_to_string(xml).unwrap();
+    assert!(actual == Some(code) && text.contains(expected), "{text}");
+}
+
+#[test]
+fn each_fault_and_each_repeat_must_be_injected() {
+    let faults = "fault = [{ do = 'pause', from = '1s', p = 0 }, { do = 'small-batches' },
+        { do = 'pause', from = '3500ms', for = '1ms', repeat = 4 }]\nswarm.kinds = ['wall-jump']";
+    let path = scenario("gaps", &format!("{PUTS}\n{faults}"));
+    let gaps = "<failure message=\"fault pause-1 was never injected; \
+        repeats 3, 4 of fault pause-3 were never injected\">";
+    check(&path, "", 1, gaps);
+    check(&path, "--seed 0", 0, "seeds 0..1: repeats 3, 4 of");
+}
+
+#[test]
+fn a_scenario_that_did_not_run_does_not_pass() {
+    let path = scenario("a<b&c", PUTS);
+    let case = "name=\"a&lt;b&amp;c\" time=\"0.000\"><skipped";
+    check(&path, "--time-limit 0s", 1, case);
+    check(&path, "--time-limit 0s --json", 1, "\"not-run\"");
+    let path = scenario("skipped", &format!("{PUTS}\nskip.simulation = 'no'"));
+    check(&path, "", 1, "FAILED: no seed ran");
+}
+
+#[test]
+fn bounds_apply_from_the_first_election_to_the_end_of_the_workload() {
+    let cut = "fault = [{ do = 'partition', shape = 'shatter', from = '3s' }]";
+    for (faults, bound, code, expected) in [
+        ("", "max_write_outage = '100ms'", 0, "PASSED"),
+        ("", "max_failed_requests = 0", 0, "PASSED"),
+        (cut, "max_write_outage = '2.1s'", 0, "PASSED"),
+        (cut, "max_write_outage = '1.8s'", 1, "Write outage"),
+        (cut, "max_failed_requests = 0.001", 1, "Too many failed"),
+    ] {
+        let path = scenario("bounds", &format!("{PUTS}\n{faults}\nexpect.{bound}"));
+        check(&path, "--seed 0", code, expected);
+        check(&path, "--guided --seeds 0..1", 0, "are not checked here");
+    }
+    let reads = "load = [{ kind = 'get' }]\nexpect.max_write_outage = '1s'";
+    check(&scenario("reads", reads), "--seed 0", 1, "no client sent a");
+}
+
+#[test]
+fn an_impossible_setting_is_named_but_accepted() {
+    let path = scenario("far", &format!("{PUTS}\nnetwork.delay = '1s'"));
+    let (code, _, stderr) = simulator(&["explain", &path]);
+    assert!(code == Some(0) && stderr.contains("`delay` (1s) must be below `tick` times"));
+}
+
+#[test]
+fn a_panic_in_the_simulator_is_not_blamed_on_a_member() {
+    for (file, anomaly) in [("sim/src/a", "Simulator panic"), ("core/src/a", "Panic")] {
+        let failure = Failure::new(PANICKED, format!("panicked at {file}.rs:1:2: oops"));
+        assert_eq!(failure.anomaly(), anomaly);
+    }
+}
+
+#[test]
+fn traces_have_no_control_characters() {
+    let path = scenario("ranges", "load = [{ kind = 'mixed' }, { kind = 'watch' }]");
+    let (_, trace, _) = simulator(&["repro", "0", &path]);
+    assert!(trace.contains("\\u{0}"), "no key contains NUL");
+    assert!(trace.chars().all(|it| it == '\n' || !it.is_control()));
+}
