@@ -100,6 +100,11 @@ pub(crate) fn search(arguments: &Arguments) -> Result<ExitCode, String> {
             Some(Ok(report)) => {
                 search.print(&report);
                 summary.add(&report);
+                if let Planner::Scenario(script) = &search.planner {
+                    let injected = report.outcome.trace.injected().filter_map(|it| it.planned);
+                    let names = script.fault_names(report.plan.seed);
+                    summary.planned.add(names, &Vec::from_iter(injected));
+                }
             }
             Some(Err(message)) => drop(error.get_or_insert(message)),
             None => {}

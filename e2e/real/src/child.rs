@@ -178,6 +178,7 @@ fn summary_json(result: &RunResult, scenario_setup: &SupportedScenario, page: &P
         "judged_from_outside": result.compared.map(|compared| compared.writes + compared.reads),
         "facts": facts,
         "faults": result.faults,
+        "injected": result.injected,
         "upgrade": upgrade,
         "remarks": scenario_setup.remarks,
         "page": page,

@@ -3,6 +3,7 @@
 //! Exit codes: 0 if all runs pass, 1 if a property is violated, and 2 for a usage error or a
 //! machine that cannot run the scenarios.
 
+use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -11,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand};
+use quorate_sim::internal::FaultCoverage;
 use quorate_sim::internal::run::{catch_panics, run_at_most};
 use quorate_sim_real::internal::{check_upgrade, omissions};
 use quorate_sim_real::network;
@@ -106,6 +108,12 @@ impl Run {
         if let Some(old_binary) = &self.upgrade_from {
             check_differs(old_binary, &servers)?;
         }
+        for source in &sources {
+            let warnings = source
+                .scenario()
+                .map(|it| it.warnings(self.seeds(source), false));
+            warnings.iter().flatten().for_each(|it| eprintln!("{it}"));
+        }
         let cases: Vec<_> = sources
             .iter()
             .flat_map(|source| self.seeds(source).map(move |seed| (source, seed)))
@@ -161,8 +169,14 @@ impl Run {
                 });
             }
         });
-        for ((row, _), report) in runs.iter().zip(&reports) {
+        let mut coverage = BTreeMap::<_, FaultCoverage>::new();
+        for ((row, server), report) in runs.iter().zip(&reports) {
             rows[*row].cells.extend(report.get().map(Cell::from_report));
+            let (source, seed) = cases[*row];
+            if let (Some(scenario), Some(report)) = (source.scenario(), report.get()) {
+                let faults = coverage.entry((source.file(), *server)).or_default();
+                faults.add(scenario.fault_names(seed), &injected(report));
+            }
         }
         let names: Vec<_> = servers.iter().map(|server| &*server.name).collect();
         if self.json {
@@ -173,8 +187,19 @@ impl Run {
         } else {
             print(&rows, &names);
         }
+        for ((file, server), faults) in &coverage {
+            let label = if faults.has_failed() {
+                "FAILED"
+            } else {
+                "Not covered"
+            };
+            for gap in faults.gaps() {
+                eprintln!("{label}: {file} on {}: {gap}", names[*server]);
+            }
+        }
+        let is_covered = !coverage.values().any(FaultCoverage::has_failed);
         let mut cells = rows.iter().flat_map(|row| &row.cells);
-        Ok(cells.all(|cell| cell.failure.is_none()))
+        Ok(is_covered && cells.all(|cell| cell.failure.is_none()))
     }
 
     /// Chooses the seeds with which to run `source`.
@@ -236,6 +261,11 @@ impl Run {
         report["seconds"] = json!(started.elapsed().as_secs_f64());
         report
     }
+}
+
+/// Returns the plan indexes of the faults that a run has injected.
+fn injected(report: &Value) -> Vec<usize> {
+    serde_json::from_value(report["injected"].clone()).unwrap_or_default()
 }
 
 /// Fails if a server is a copy of `old_binary`, because the upgrade would test only one version.

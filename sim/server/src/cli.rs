@@ -6,11 +6,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use quorate_sim::internal::FaultCoverage;
 use quorate_sim_search::{Search, parse_duration, parse_seeds};
 use serde_json::Value;
 
 use crate::child::Case;
-use crate::report::{report, shrink};
+use crate::report::{injected, report, shrink};
 use crate::run_list::RunList;
 
 #[derive(Parser)]
@@ -63,7 +64,7 @@ struct Limits {
     /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
-    /// Start no run after this much time, such as 5m.
+    /// Start no run after this much time, such as 5m. Scenarios share it equally.
     #[arg(long, value_parser = parse_duration, value_name = "TIME")]
     time_limit: Option<Duration>,
     /// Stop after the first failure.
@@ -113,20 +114,27 @@ fn run_one(case: &Case, verbose: bool) -> Result<bool, String> {
 }
 
 fn run_all(list: &RunList, limits: &Limits, shrink_time: Option<Duration>, as_json: bool) -> bool {
-    let run = |number: u64| {
-        let (seed, scenario) = list.runs[number as usize].clone();
+    let run = |index: usize, number: u64| {
+        let (scenario, seeds) = &list.runs[index];
         let case = Case {
-            seed,
-            scenario,
+            seed: seeds[number as usize],
+            scenario: scenario.as_ref().map(|it| it.file.clone()),
             ..Case::default()
         };
-        (case.run_in_child(), case)
+        (case.run_in_child(), case, index)
     };
     let mut counters = Counters::default();
+    let mut coverage = BTreeMap::<usize, FaultCoverage>::new();
+    let runs = Vec::from_iter(list.runs.iter().map(|it| it.1.len() as u64));
     let totals = limits
         .search()
-        .run(list.runs.len() as u64, run, |(result, case)| {
+        .run_each(&runs, run, |(result, case, index)| {
             counters.add(&result);
+            if let Some(scenario) = &list.runs[index].0 {
+                let numbers = Vec::from_iter(injected(&result).iter().flatten().map(|it| it.0));
+                let names = scenario.fault_names(case.seed);
+                coverage.entry(index).or_default().add(names, &numbers);
+            }
             let has_failed = result["verdict"] != "ok";
             if as_json {
                 println!("{result}");
@@ -138,14 +146,27 @@ fn run_all(list: &RunList, limits: &Limits, shrink_time: Option<Duration>, as_js
         });
     if !as_json {
         counters.print();
-        println!("{}{totals}", list.limits());
+        print!("{}", list.limits());
     }
     let mut absent = list.never_injected(counters.0.entry("faults".to_owned()).or_default());
-    absent.retain(|_| totals.runs == list.runs.len() as u64);
+    absent.retain(|_| totals.runs == runs.iter().sum::<u64>());
     for fault in &absent {
         eprintln!("INCOMPLETE: fault {fault} was never injected; run more seeds");
     }
-    totals.runs > 0 && totals.failed == 0 && absent.is_empty()
+    let mut is_complete = absent.is_empty();
+    for (index, scenario) in list.runs.iter().filter_map(|it| it.0.as_ref()).enumerate() {
+        let faults = coverage.get(&index);
+        is_complete &= faults.is_some_and(|it| !it.has_failed());
+        for gap in faults.map_or(vec!["no seed ran".to_owned()], FaultCoverage::gaps) {
+            eprintln!("Not covered: {}: {gap}", scenario.name);
+        }
+    }
+    match totals.passed() && !is_complete {
+        _ if as_json => {}
+        true => println!("FAILED: no property violated, but required cases were never tested"),
+        false => println!("{totals}"),
+    }
+    totals.passed() && is_complete
 }
 
 /// The sums of the runs' counters, by heading and name.
@@ -205,7 +226,7 @@ fn check_determinism(limits: &Limits) -> bool {
         "{} seeds run twice, {} nondeterministic",
         totals.runs, totals.failed
     );
-    totals.failed == 0
+    totals.passed()
 }
 
 /// Runs `case` twice with its trace printed, and returns the first pair of lines that differ.

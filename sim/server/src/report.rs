@@ -19,7 +19,6 @@ const ANOMALIES: &[(&str, &str)] = &[
     ("member.ready", "Ready without a quorum"),
     ("memory.released", "Needless NOSPACE alarm"),
     ("members.listed", "Wrong member list"),
-    ("panic", "Panic"),
     ("process", "Hang or abort"),
     ("watch.survives", "Watch ended without cause"),
     ("write.not-sent", "Failed write took effect"),
@@ -47,10 +46,13 @@ pub(crate) fn report(case: &Case, result: &Value) -> Report {
     report.field("Property", &failure.checker)
 }
 
+/// Returns the plan index and the description of each fault that a run has injected.
+pub(crate) fn injected(result: &Value) -> serde_json::Result<Vec<(usize, String)>> {
+    serde_json::from_value(result["injected"].clone())
+}
+
 /// Reports the failure after removing as many planned faults as `time_limit` allows.
 pub(crate) fn shrink(case: &Case, result: &Value, time_limit: Duration) -> Report {
-    let injected =
-        |it: &Value| serde_json::from_value::<Vec<(usize, String)>>(it["injected"].clone());
     let Ok(original) = injected(result) else {
         return report(case, result);
     };

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_sim::scenario;
+use quorate_sim::scenario::{self, Scenario};
 
 use crate::scenario::{approximations, options};
 
 /// The runs that a command executes, and the scenarios that it skips.
 #[derive(Default)]
 pub(crate) struct RunList {
-    /// The seed of each run, and its scenario file if it has one.
-    pub(crate) runs: Vec<(u64, Option<String>)>,
+    /// Each scenario with its seeds. Random runs have no scenario.
+    pub(crate) runs: Vec<(Option<Scenario>, Vec<u64>)>,
     /// The scenarios for which some seeds were skipped, because those runs need a feature that is
     /// unsupported under madsim. Each tuple holds the scenario's name, the number of skipped seeds,
     /// and the reason for the first skip.
@@ -29,16 +29,16 @@ impl RunList {
     pub(crate) fn find(paths: &[String], seeds: (u64, u64)) -> Result<Self, String> {
         let mut list = Self::default();
         if paths.is_empty() {
-            list.runs = (seeds.0..seeds.1).map(|seed| (seed, None)).collect();
+            list.runs = vec![(None, Vec::from_iter(seeds.0..seeds.1))];
             return Ok(list);
         }
         for path in paths {
             for scenario in scenario::find(path).map_err(|error| error.to_string())? {
-                let (mut count, mut reason) = (0, None);
+                let (mut supported, mut count, mut reason) = (Vec::<u64>::new(), 0, None);
                 for seed in seeds.0..seeds.1 {
                     match options(&scenario, seed) {
                         Ok(_) => {
-                            list.runs.push((seed, Some(scenario.file.clone())));
+                            supported.push(seed);
                             for how in approximations(&scenario, seed) {
                                 list.approximated
                                     .entry(how)
@@ -56,7 +56,13 @@ impl RunList {
                     list.faults.extend(&scenario.expectations.faults);
                 }
                 if let Some(reason) = reason {
-                    list.skipped.push((scenario.name, count, reason));
+                    list.skipped.push((scenario.name.clone(), count, reason));
+                }
+                for warning in scenario.warnings(supported.iter().copied(), false) {
+                    eprintln!("{warning}");
+                }
+                if !supported.is_empty() {
+                    list.runs.push((Some(scenario), supported));
                 }
             }
         }

@@ -7,6 +7,7 @@ mod summary;
 
 use std::path::Path;
 
+pub(crate) use quorate_sim::internal::output::write_file;
 use quorate_sim::scenario::chaos;
 
 pub(crate) use self::seed::{Report, no_requests, not_ready};
@@ -27,11 +28,4 @@ impl Report {
         let written = html::write(self, &page, scenario);
         written.map_err(|error| format!("cannot write {}: {error}", page.display()))
     }
-}
-
-/// Writes a file, and creates its directory if necessary.
-pub(crate) fn write_file(path: &Path, content: &str) -> Result<(), String> {
-    let directory = path.parent().unwrap_or(Path::new(""));
-    let written = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(path, content));
-    written.map_err(|error| format!("cannot write {}: {error}", path.display()))
 }

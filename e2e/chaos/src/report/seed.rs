@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use quorate_sim::internal::output::printable;
 use quorate_sim::scenario::chaos::{Fault, Trigger};
 
 use crate::command::Exit;
@@ -187,17 +188,6 @@ fn quoted_output(outcome: &Outcome) -> String {
 pub(super) fn count(number: usize, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{plural}")
-}
-
-/// Escapes control characters, so that keys and output cannot change the terminal or break XML.
-pub(super) fn printable(text: &str) -> String {
-    let escape = |character: char| match character {
-        '\t' => " ".to_owned(),
-        '\u{fffe}' | '\u{ffff}' => character.escape_default().to_string(),
-        _ if character.is_control() => character.escape_default().to_string(),
-        _ => character.to_string(),
-    };
-    text.chars().map(escape).collect()
 }
 
 pub(super) fn last_lines(output: &str) -> Vec<String> {

@@ -1,10 +1,13 @@
 //! The totals over all seeds, as text, JSON and JUnit XML.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use quorate_sim::internal::FaultCoverage;
+use quorate_sim::internal::junit::{self, Status, TestCase};
 use serde_json::{Value, json};
 
-use super::seed::{Report, count, printable};
+use super::seed::{Report, count};
 use crate::verdict::Verdict;
 
 #[derive(Debug, Default)]
@@ -19,7 +22,9 @@ pub(crate) struct Summary {
     /// The number of seeds that exercised each verdict. Ignored verdicts are absent.
     exercised: BTreeMap<Verdict, usize>,
     /// The JUnit test case of each seed.
-    cases: BTreeMap<u64, String>,
+    cases: BTreeMap<u64, TestCase>,
+    /// The faults of the scenario, if there is one.
+    pub(crate) planned: FaultCoverage,
 }
 
 impl Summary {
@@ -31,25 +36,28 @@ impl Summary {
         for &(verdict, is_exercised) in &outcome.exercised {
             *self.exercised.entry(verdict).or_default() += usize::from(is_exercised);
         }
-        let text = escape(&report.text());
-        let body = if outcome.has_failed() {
+        let (status, message) = if outcome.has_failed() {
             self.failed += 1;
-            let message = escape(&report.reasons());
-            format!("<failure message=\"{message}\">{text}</failure>")
+            (Status::Failed, report.reasons())
         } else if outcome.trace.injected().next().is_none() {
             self.skipped += 1;
-            "<skipped message=\"no fault was injected\"/>".to_owned()
+            (Status::Skipped, "no fault was injected".to_owned())
         } else {
             self.warned += usize::from(!outcome.findings.is_empty());
-            format!("<system-out>{text}</system-out>")
+            (Status::Passed, String::new())
         };
-        let time = outcome.trace.end.as_secs_f64();
-        let case = test_case(&format!("seed {seed}"), time, &body);
+        let case = TestCase {
+            name: format!("seed {seed}"),
+            time: outcome.trace.end,
+            status,
+            message,
+            text: report.text(),
+        };
         self.cases.insert(seed, case);
     }
 
     pub(crate) fn has_failures(&self) -> bool {
-        self.failed > 0
+        self.failed > 0 || self.planned.has_failed()
     }
 
     pub(crate) fn has_faults(&self) -> bool {
@@ -68,8 +76,15 @@ impl Summary {
             false => "No fault was injected, so no failure handling was tested.".to_owned(),
         };
         let (total, passed) = (count(seeds, "seed"), seeds - failed);
-        let coverage = self.coverage();
-        format!("{total}: {passed} passed{warned}, {failed} failed.\n{faults}\n{coverage}")
+        let (coverage, mut gaps) = (self.coverage(), String::new());
+        let label = match self.planned.has_failed() {
+            true => "FAILED",
+            false => "Not covered",
+        };
+        for gap in self.planned.gaps() {
+            gaps += &format!("{label}: {gap}.\n");
+        }
+        format!("{total}: {passed} passed{warned}, {failed} failed.\n{faults}\n{gaps}{coverage}")
     }
 
     /// Lists the verdicts that the seeds exercised, and how to exercise the others.
@@ -96,58 +111,29 @@ impl Summary {
             "warned": self.warned,
             "without_faults": self.skipped,
             "faults": self.faults,
+            "unmet": self.planned.gaps(),
             "exercised": Value::from_iter(exercised),
         }})
     }
 
     /// Formats all seeds as a JUnit test suite. `error` is the reason that the search was aborted.
     pub(crate) fn junit(&self, error: Option<&str>) -> String {
-        let error =
-            error.map(|it| test_case("setup", 0.0, &format!("<error>{}</error>", escape(it))));
-        let errors = usize::from(error.is_some());
-        let cases: String = self
-            .cases
-            .values()
-            .chain(&error)
-            .map(String::as_str)
-            .collect();
-        format!(
-            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n<testsuite \
-             name=\"quorate-sim chaos\" tests=\"{}\" failures=\"{}\" errors=\"{errors}\" \
-             skipped=\"{}\">\n{cases}</testsuite>\n</testsuites>\n",
-            self.cases.len() + errors,
-            self.failed,
-            self.skipped
-        )
-    }
-}
-
-fn test_case(name: &str, seconds: f64, body: &str) -> String {
-    format!(
-        "<testcase classname=\"chaos\" name=\"{name}\" time=\"{seconds:.3}\">{body}</testcase>\n"
-    )
-}
-
-fn escape(text: &str) -> String {
-    let text = text.lines().map(printable).collect::<Vec<_>>().join("\n");
-    let entities = [
-        ("&", "&amp;"),
-        ("<", "&lt;"),
-        (">", "&gt;"),
-        ("\"", "&quot;"),
-    ];
-    entities
-        .iter()
-        .fold(text, |text, (from, to)| text.replace(from, to))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn markup_and_control_characters_stay_text_in_xml() {
-        let escaped = escape("</failure>&\"\u{1b}[2J\0\nnext");
-        assert_eq!(escaped, "&lt;/failure&gt;&amp;&quot;\\u{1b}[2J\\u{0}\nnext");
+        let case = |name: &str, status, message| TestCase {
+            name: name.to_owned(),
+            time: Duration::ZERO,
+            status,
+            message,
+            text: String::new(),
+        };
+        let mut cases = Vec::from_iter(self.cases.values().cloned());
+        if self.planned.has_failed() {
+            cases.push(case(
+                "faults",
+                Status::Failed,
+                self.planned.gaps().join("; "),
+            ));
+        }
+        cases.extend(error.map(|it| case("setup", Status::Error, it.to_owned())));
+        junit::format("chaos", &cases)
     }
 }

@@ -50,6 +50,8 @@ pub(super) struct FaultInjector {
     was_full: BTreeSet<usize>,
     /// The number of injected faults, by kind.
     pub(super) counts: BTreeMap<&'static str, u64>,
+    /// The plan indexes of the injected faults.
+    pub(super) injected: Vec<usize>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -96,6 +98,7 @@ impl FaultInjector {
             replacements: 0,
             was_full: BTreeSet::new(),
             counts: BTreeMap::new(),
+            injected: Vec::new(),
         }
     }
 
@@ -285,6 +288,7 @@ impl FaultInjector {
             .record(Some(&name), JournalEvent::FaultStarted(number, kind));
         if self.inject(number, &fault.action, target, now, duration)? {
             *self.counts.entry(kind).or_default() += 1;
+            self.injected.push(number);
         }
         Ok(())
     }

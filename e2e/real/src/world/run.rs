@@ -86,6 +86,9 @@ pub struct RunResult {
     pub own: CheckCounts,
     /// The number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u64>,
+    /// The plan indexes of the injected faults.
+    #[doc(hidden, alias = "unstable")]
+    pub injected: Vec<usize>,
     /// The work of the upgrade, or `None` if the run has only one version.
     pub upgrade: Option<UpgradeStats>,
     pub(super) diagnosed: Option<DiagnosedViolation>,
@@ -273,6 +276,7 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
             .as_ref()
             .map_or_else(CheckCounts::default, |checker| checker.own.clone()),
         faults: std::mem::take(&mut faults.counts),
+        injected: std::mem::take(&mut faults.injected),
         upgrade: upgrade.map(|upgrade| upgrade.stats),
         journal: journal.take(),
         client_history,
