@@ -54,6 +54,12 @@ impl MemberLog {
             .extend(uncommitted.map(|it| (it.index, it.clone())));
     }
 
+    /// Returns the entry at `index`, which may be uncommitted.
+    #[doc(hidden, alias = "unstable")]
+    pub fn get(&self, index: u64) -> Option<&Entry> {
+        self.entries.get(&index)
+    }
+
     /// Keeps only the committed entries. No leader corrects the others on a removed member.
     pub fn discard_uncommitted(&mut self) {
         self.entries.split_off(&(self.commit_index + 1));
