@@ -58,10 +58,12 @@ pub(crate) struct Gates {
 impl Gates {
     /// Creates gates whose queues hold `requests_max` or `bytes_max` for each IO thread.
     pub(crate) fn new(io_threads: usize, requests_max: usize, bytes_max: usize) -> Self {
+        let bytes_max = bytes_max.saturating_mul(io_threads);
+        let requests_max = tunable("queue", requests_max.saturating_mul(io_threads), 24);
         let queued = |rules: Rules| {
             Gate::new(Rules {
                 large_cost: LARGE_PROPOSAL_COST,
-                queue_size: bytes_max.saturating_mul(io_threads) as u64,
+                queue_size: bytes_max as u64,
                 size_min: (bytes_max / requests_max.max(1)).max(1) as u64,
                 ..rules
             })
