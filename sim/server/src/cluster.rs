@@ -8,13 +8,13 @@
 //! handles to the disk, so that its destructors cannot write.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::time::Duration;
 
 use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::NodeId;
 use quorate_net::rt::simulated as network;
 use quorate_server::simulated::SHUTDOWN_TIMED_OUT;
+use quorate_sim::check::client::Condition;
 
 pub use crate::machines::{client_url, current_machine};
 
@@ -126,6 +126,10 @@ impl Cluster {
         self.members[machine].state == State::Down
     }
 
+    pub(crate) fn is_paused(&self, machine: usize) -> bool {
+        self.members[machine].state == State::Paused
+    }
+
     pub(crate) fn is_any_stopping(&self) -> bool {
         self.members.iter().any(|it| it.state == State::Stopping)
     }
@@ -144,8 +148,7 @@ impl Cluster {
             State::Unused | State::Down => return false,
             _ if is_powered_off => self.lose_power(machine),
             _ if self.has_ended(machine) => self.on_exit(machine),
-            State::Stopping => world::with(|world| world.degrade(Duration::ZERO)),
-            State::Up | State::Paused => {}
+            State::Stopping | State::Up | State::Paused => {}
         }
         self.is_down(machine)
     }
@@ -226,6 +229,7 @@ impl Cluster {
             (member.has_node, member.may_exit, member.was_slowed) = (false, false, false);
             member.ready_since = None;
             member.promises.on_restart();
+            world.disturb(Condition::Down, machine);
         });
         Handle::current().kill(self.id(machine));
         self.members[machine].state = State::Down;

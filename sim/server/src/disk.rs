@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::checkpoint;
 use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
+use quorate_sim::check::client::{Condition, Scope};
 use quorate_sim::disk::{SimDisk, SimFile};
 
 use crate::{durability, sys, threads, world};
@@ -81,6 +82,7 @@ fn fail_sync_sometimes(machine: usize) -> bool {
         if fails {
             world.disks[machine].fail_next_sync();
             world.count_fault("failed-checkpoint-sync");
+            world.members[machine].failed_checkpoints += 1;
             // The next checkpoints are then verified, in case the member ignores the error.
             world.occasions.remove("checkpoint");
         }
@@ -99,7 +101,7 @@ fn latency(machine: usize, kind: Operation) -> Duration {
         let mut latency = Duration::from_nanos(world.work.with_tail(mean.as_nanos() as u64 + 1));
         if kind == Operation::Sync && world.work.chance(world.features.sync_stall_ppm) {
             latency *= 100;
-            world.degrade(latency);
+            world.hold(Condition::SlowDisk, Scope::Member(machine as u64), latency);
         }
         let member = &mut world.members[machine];
         member.was_slowed |= member.stalls > 0 || latency > SLOW_OPERATION;
@@ -118,6 +120,10 @@ impl Disk for Timed<SimDisk> {
 
     fn list(&self, directory: &str) -> Result<Vec<String>> {
         self.inner.list(directory)
+    }
+
+    fn free_bytes(&self, directory: &str) -> Option<u64> {
+        world::with(|it| it.features.volume_bytes).and(self.inner.free_bytes(directory))
     }
 
     fn file_bytes(&self, path: &str) -> Option<u64> {

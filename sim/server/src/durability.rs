@@ -25,7 +25,7 @@ pub(crate) fn rehearse_sometimes(machine: usize, occasion: &'static str) {
             return None;
         }
         if disk.is_corrupted() {
-            world.count("exempt: power loss on a damaged disk");
+            world.count("exempt: one check of damaged data");
             return None;
         }
         // Losing all unsynced changes exposes a missing sync. Losing some exposes a wrong order.

@@ -61,14 +61,7 @@ impl Faults {
             scheduled::interrupt_transfers(&mut self.active, cluster);
             scheduled::repeat_resets(&mut self.active);
             self.active.partitions.apply(cluster);
-            if self.active.repairs.iter().any(|it| it.1.is_gray_failure()) {
-                world::with(|world| {
-                    world.degrade(Duration::ZERO);
-                    world.slow_down(monitor::CATCH_UP);
-                });
-            }
-            monitor::observe(cluster, self.active.partitions.blocked());
-            monitor::check_alarms();
+            monitor::observe(cluster, &self.active);
             sleep(TICK).await;
         }
         if self.options.final_blackout {
@@ -150,18 +143,18 @@ impl Faults {
         self.active.partitions.apply(cluster);
         network::give_up_silent();
         world::with(|world| {
-            world.degrade(Duration::ZERO);
-            world.disks.iter().for_each(|disk| disk.heal());
-            world.doomed_transfers.clear();
-            for member in &mut world.members {
-                member.isolated_since = None;
+            for disk in &world.disks {
+                disk.heal();
+                disk.set_capacity(world.features.volume_bytes);
             }
+            world.doomed_transfers.clear();
             let features = &mut world.features;
             (features.transfer_failure_ppm, features.sync_stall_ppm) = (0, 0);
             features.checkpoint_failure_ppm = 0;
             features.link = LinkQuality::default();
             features.backup_failure_ppm = features.backup_failure_ppm.and(Some(0));
         });
+        monitor::observe(cluster, &self.active);
         !cluster.is_any_stopping()
     }
 
@@ -182,10 +175,7 @@ impl Faults {
             Due::EndOf(number) => !active.contains(number),
         });
         for (_, repair) in due {
-            world::with(|world| {
-                world.degrade(Duration::ZERO);
-                world.disturbances.notify_waiters();
-            });
+            world::with(|world| world.disturbances.notify_waiters());
             match repair {
                 Repair::Stop(machine) if !all && cluster.is_up(machine) => cluster.stop(machine),
                 Repair::Restart(machine) if cluster.is_down(machine) => cluster.restart(machine),
@@ -203,7 +193,7 @@ impl Faults {
                 Repair::DiskLatency(machine) => world::with(|it| it.disk_factor[machine] = 1),
                 Repair::DiskStall(machine) => world::with(|it| it.members[machine].stalls -= 1),
                 Repair::DiskSpace(machine) => {
-                    world::with(|it| it.disks[machine].set_capacity(None))
+                    world::with(|it| it.disks[machine].set_capacity(it.features.volume_bytes))
                 }
             }
         }

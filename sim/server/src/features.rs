@@ -14,6 +14,7 @@ pub(crate) const ROOT_PASSWORD: &str = "secret";
 /// The prefix of the noisy client's keys.
 pub(crate) const NOISY_PREFIX: &str = "noisy/";
 
+const AMPLE_VOLUME_BYTES: u64 = 1 << 40;
 const MILLISECOND: u64 = 1_000_000;
 
 #[derive(Clone, Debug, Default)]
@@ -40,6 +41,13 @@ pub(crate) struct Features {
     pub(crate) noise: bool,
     /// Whether one client stops in the middle of its calls.
     pub(crate) stalled_client: bool,
+    /// Whether stalled programs share a user and an address with a healthy one.
+    pub(crate) stalled_neighbors: bool,
+    pub(crate) quota_bytes: Option<u64>,
+    /// The quota of [`NOISY_PREFIX`].
+    pub(crate) prefix_quota_bytes: Option<u64>,
+    /// The size of each volume, or `None` if the file system does not report its free space.
+    pub(crate) volume_bytes: Option<u64>,
     pub(crate) applications: Vec<(Library, Route)>,
     /// The probability that a member starts without Quorate's extensions to Raft.
     pub(crate) legacy_ppm: u32,
@@ -95,6 +103,10 @@ impl Features {
     pub(crate) fn is_timely(&self, options: &Options) -> bool {
         self.link == LinkQuality::default()
             && options.delay.1.max(options.sync) <= options.election() / 10
+    }
+
+    pub(crate) fn has_small_volumes(&self) -> bool {
+        self.volume_bytes.is_some_and(|it| it < AMPLE_VOLUME_BYTES)
     }
 
     /// Returns the number of machines that members can run on.
@@ -172,12 +184,38 @@ pub(crate) fn sample(seed: u64) -> (Options, Features) {
     // Rejoins are too rare for chance to combine them with authentication.
     features.auth |= features.auto_rejoin && seed.is_multiple_of(2);
     features.noise = rng.chance(300_000);
-    if features.noise && rng.chance(500_000) {
-        let quota = format!("--prefix-quota-bytes={NOISY_PREFIX}=20000");
-        features.flags.push(quota);
-    }
     add_production_conditions(rng, &options, &mut features);
+    add_limits(rng, &mut options, &mut features);
     (options, features)
+}
+
+fn add_limits(rng: &mut Stream, options: &mut Options, features: &mut Features) {
+    if features.noise && rng.chance(600_000) {
+        let bytes = *features
+            .prefix_quota_bytes
+            .insert(rng.between(6_000, 20_000));
+        features
+            .flags
+            .push(format!("--prefix-quota-bytes={NOISY_PREFIX}={bytes}"));
+    }
+    features.stalled_neighbors = !features.stalled_client && rng.chance(400_000);
+    features.volume_bytes = rng.chance(600_000).then_some(AMPLE_VOLUME_BYTES);
+    match rng.below(7) {
+        0 => {
+            let bytes = *features.quota_bytes.insert(rng.between(56, 100) << 10);
+            features
+                .flags
+                .push(format!("--quota-backend-bytes={bytes}"));
+        }
+        1 => {
+            features.volume_bytes = Some(rng.between(220, 400) << 10);
+            shorten_wal(rng, options);
+            // Only the disk plan then starts checkpoints.
+            options.tuning.checkpoint_bytes_min = *rng.pick(&[2 << 10, 1 << 20]);
+        }
+        _ => return,
+    }
+    options.crowd.value_bytes_max = 4096;
 }
 
 fn add_production_conditions(rng: &mut Stream, options: &Options, features: &mut Features) {

@@ -162,6 +162,7 @@ impl Director for Hooks {
                 Input::Checkpointed { index, done: true } => {
                     member.promises.checkpoint = index.0;
                     member.checkpoints += 1;
+                    member.failed_checkpoints = 0;
                     world.on_event("checkpoint.written", machine);
                     Some("checkpoint")
                 }
@@ -189,6 +190,7 @@ impl Director for Hooks {
             world::check("corruption.no-false-alarm", Err(detail));
         }
         world::with(|world| {
+            let committed = (status.leader == Some(id)).then_some(status.committed.0);
             on_status(world, machine, id, status);
             for output in outputs {
                 match output {
@@ -199,6 +201,9 @@ impl Director for Hooks {
                     Output::Checkpoint(_) => world.on_event("checkpoint.started", machine),
                     _ => {}
                 }
+            }
+            if let Some((log, committed)) = world.logs.get(&id).zip(committed) {
+                world.storage.follow(log, committed, world.now());
             }
         });
     }
@@ -277,6 +282,7 @@ fn on_write_request(world: &mut World, machine: usize, id: MemberId, write: &Wri
     }
     if write.install.is_some() {
         world.members[machine].snapshots += 1;
+        world.members[machine].failed_checkpoints = 0;
         world.on_event("snapshot.installed", machine);
     }
 }

@@ -38,6 +38,8 @@ pub(crate) struct Member {
     pub(crate) error: Option<String>,
     pub(crate) promises: Promises,
     pub(crate) checkpoints: u64,
+    /// The injected errors since the last complete checkpoint or snapshot.
+    pub(crate) failed_checkpoints: u64,
     pub(crate) snapshots: u64,
     /// The number of active faults that block the disk.
     pub(crate) stalls: u32,
@@ -54,6 +56,8 @@ pub(crate) struct Member {
     pub(crate) responsive_since: Duration,
     /// Since when no path, in either direction, has connected the member to a majority.
     pub(crate) isolated_since: Option<Duration>,
+    /// Since when the member has been down, paused or isolated.
+    pub(crate) absent_since: Option<Duration>,
     /// Whether the current process speaks only plain Raft, as etcd and the first releases do.
     pub(crate) is_legacy: bool,
     /// The level of the active `low-memory` fault, or zero.

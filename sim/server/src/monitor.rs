@@ -1,132 +1,162 @@
-//! Observes the members during a run, for fault triggers and for the availability checks.
+//! Reports the active faults to the client contract, and the members' state to fault triggers.
 
 use std::time::Duration;
 
-use quorate_proto::etcdserverpb::AlarmType;
+use quorate_sim::check::client::{Condition, Failure, Scope, Topology};
 use quorate_sim::internal::plan::Field;
 use quorate_sim_clients::plan::ClusterView;
 
 use crate::cluster::Cluster;
-use crate::health::islands;
-use crate::member::{Member, Role};
-use crate::operator;
+use crate::contract::{self, Caller};
+use crate::features::Route;
+use crate::member::Role;
 use crate::partitions::{BACKOFF_MAX, Links};
+use crate::repairs::{ActiveFaults, Repair};
 use crate::world::{self, World};
+use crate::{operator, storage};
 
-/// This many split votes in a row do not happen by chance.
-const ELECTIONS_MAX: u32 = 20;
 /// The time that a process needs for the work that has piled up during a fault.
 pub(crate) const CATCH_UP: Duration = Duration::from_millis(500);
-/// The faults that can keep a member from moving values to its disk.
-const DISK_FAULTS: [&str; 5] = [
-    "full-disk",
-    "failed-checkpoint-sync",
-    "rot",
-    "stalled-disk",
-    "slow-disk",
-];
+/// The time for reconnecting after a fault has ended.
+pub(crate) const RECOVERY: Duration = Duration::from_secs(1);
 
-/// Updates the cluster's health, and checks that a healthy majority elects a leader.
-pub(crate) fn observe(cluster: &Cluster, blocked: &Links) {
-    let running: Vec<_> = (0..cluster.members())
-        .filter(|it| cluster.is_up(*it))
-        .collect();
-    let mut groups = islands(&running, |from, to| blocked.contains(&(from, to)));
-    let result = world::with(|world| {
-        let voters = world.machines_with(Role::Voter);
-        let is_reconfiguring = !operator::is_done(world);
-        observe_responsiveness(world, &running, blocked);
-        for machine in 0..world.members.len() {
-            let is_isolated =
-                !is_reconfiguring && !reaches_majority(world, machine, &voters, blocked);
-            let since = world.members[machine].isolated_since;
-            world.members[machine].isolated_since =
-                is_isolated.then(|| since.unwrap_or(world.now()));
+/// Reports the conditions that hold now, and checks that no outage outlasts its cause.
+pub(crate) fn observe(cluster: &Cluster, active: &ActiveFaults) {
+    let (property, result) = world::with(|world| {
+        for (_, repair) in &active.repairs {
+            report_fault(world, *repair);
         }
-        for group in &mut groups {
-            group.retain(|it| voters.contains(it));
-        }
-        let majority = groups
-            .into_iter()
-            .find(|it| 2 * it.len() > voters.len())
-            .unwrap_or_default();
-        let is_starting = |it: &usize| {
-            !world.members[*it]
-                .running()
-                .is_some_and(|it| it.is_published)
-        };
-        if majority.is_empty()
-            || majority
-                .iter()
-                .any(|it| is_starting(it) || world.disks[*it].is_corrupted())
-            || blocked
-                .iter()
-                .any(|(from, to)| *from.max(to) >= cluster.members())
-            || !world.features.is_timely(&world.options)
-            || is_reconfiguring
-            || world.was_memory_exhausted
-                && majority.iter().any(|it| has_no_space(&world.members[*it]))
-        {
-            world.degrade(Duration::ZERO);
-        }
-        let members = || majority.iter().map(|it| &world.members[*it]);
-        let view = |it: &Member| it.running().and_then(|it| Some((it.leader?, it.term)));
-        let leader = members().find(|it| it.leads()).and_then(view);
-        let leader = leader.filter(|_| members().all(|it| view(it) == leader));
-        let applied = members()
-            .filter_map(Member::running)
-            .map(|it| it.applied.0)
-            .min();
-        let now = world.now();
-        world
-            .health
-            .observe(now, majority, leader, applied.unwrap_or(0));
-        let waited = now.checked_sub(world.health.leaderless_since()?)?;
-        Some(match waited < ELECTIONS_MAX * world.options.election() {
-            true => Ok(()),
-            false => Err(format!(
-                "a healthy majority ({}) has had no leader for {waited:.1?}",
-                world.health.describe_majority()
-            )),
-        })
+        report_machines(world, cluster, active.partitions.blocked());
+        storage::report(world);
+        observe_outages(world)
     });
-    if let Some(result) = result {
-        world::check("majority.election", result);
+    world::check(property, result);
+    storage::check();
+    contract::check_recorded_calls();
+}
+
+/// Reports a fault that makes members slow instead of absent.
+fn report_fault(world: &mut World, repair: Repair) {
+    match repair {
+        Repair::Stop(_) | Repair::Restart(_) | Repair::Resume(_) | Repair::Partition(_) => return,
+        Repair::Delay => world.hold(Condition::SlowLink, Scope::Cluster, RECOVERY),
+        Repair::Links(it) | Repair::Resets(it) => world.disturb(Condition::MessageLoss, it),
+        Repair::DiskLatency(it) | Repair::DiskStall(it) => world.disturb_disk(it),
+        Repair::DiskSpace(it) => world.disturb(Condition::FullVolume, it),
+        // While its data fits, a member only waits for its disk to take the values.
+        Repair::Memory(it) if world.members[it].memory_pressure < 3 => {
+            world.disturb(Condition::SlowDisk, it);
+        }
+        Repair::Memory(it) => world.disturb(Condition::LowMemory, it),
     }
+    world.slow_down(CATCH_UP);
 }
 
-/// Checks that no member raises NOSPACE while eviction and checkpoints can make room for its data.
-pub(crate) fn check_alarms() {
-    let has_alarm = world::with(|world| {
-        let is_short = world.members.iter().any(|it| it.memory_pressure > 0);
-        let had_disk_fault = || DISK_FAULTS.iter().any(|it| world.faults.contains_key(it));
-        let applies = is_short && !world.was_memory_exhausted && !had_disk_fault();
-        applies.then(|| world.members.iter().any(has_no_space))
-    });
-    if let Some(has_alarm) = has_alarm {
-        world::expect("memory.released", !has_alarm, || {
-            "a member raised NOSPACE, although evicting values would free enough memory".to_owned()
-        });
+fn report_machines(world: &mut World, cluster: &Cluster, blocked: &Links) {
+    let (now, machines, voters) = (
+        world.now(),
+        cluster.members(),
+        world.machines_with(Role::Voter),
+    );
+    let is_reconfiguring = !operator::is_done(world);
+    if is_reconfiguring {
+        world.hold(Condition::Reconfiguration, Scope::Cluster, RECOVERY);
     }
-}
-
-fn has_no_space(member: &Member) -> bool {
-    let mut alarms = member.running().into_iter().flat_map(|it| it.alarms.iter());
-    alarms.any(|it| it.alarm() == AlarmType::Nospace)
-}
-
-fn observe_responsiveness(world: &mut World, running: &[usize], blocked: &Links) {
-    let (now, members) = (world.now(), world.members.len());
-    if !world.features.is_timely(&world.options)
-        || blocked.iter().any(|(from, to)| *from.max(to) >= members)
-    {
+    if !world.features.is_timely(&world.options) {
+        world.hold(Condition::UnstableSettings, Scope::Cluster, RECOVERY);
         world.slow_down(BACKOFF_MAX);
     }
-    for (machine, member) in world.members.iter_mut().enumerate() {
-        if !running.contains(&machine) || member.ready_since.is_none() {
+    for &(from, to) in blocked {
+        world.hold(Condition::Partition, world.link(from, to), Duration::ZERO);
+        if from.max(to) >= machines {
+            world.slow_down(BACKOFF_MAX);
+        }
+    }
+    for machine in 0..machines {
+        let (member, is_up) = (&world.members[machine], cluster.is_up(machine));
+        let is_exiting = member.may_exit && member.ready_since.is_none();
+        let is_spare = member.role == Role::Spare;
+        if cluster.is_paused(machine) {
+            world.hold(
+                Condition::Paused,
+                Scope::Member(machine as u64),
+                Duration::ZERO,
+            );
+        } else if !is_spare && (!is_up || is_exiting) {
+            world.disturb(Condition::Down, machine);
+        } else if is_spare && is_up {
+            // The member has not learned of its removal.
+            world.disturb(Condition::Reconfiguration, machine);
+        }
+        match world.members[machine].failed_checkpoints {
+            0 => {}
+            // A member whose checkpoints keep failing cannot purge its WAL.
+            2.. if world.features.volume_bytes.is_some() => {
+                world.disturb(Condition::FullVolume, machine)
+            }
+            _ => world.delay_checkpoints(machine),
+        }
+        if !is_spare && world.disks[machine].is_corrupted() {
+            world.disturb_disk(machine);
+            world.disturb(Condition::Damage, machine);
+        }
+        let is_isolated = !is_reconfiguring && !reaches_majority(world, machine, &voters, blocked);
+        let is_absent = is_spare && !is_reconfiguring
+            || is_isolated
+            || cluster.is_paused(machine)
+            || cluster.is_down(machine);
+        let member = &mut world.members[machine];
+        member.isolated_since = is_isolated.then(|| member.isolated_since.unwrap_or(now));
+        member.absent_since = is_absent.then(|| member.absent_since.unwrap_or(now));
+        if !is_up || member.ready_since.is_none() {
             member.responsive_since = member.responsive_since.max(now + CATCH_UP);
         }
     }
+}
+
+fn observe_outages(world: &mut World) -> (&'static str, Result<(), String>) {
+    let ids = |role| world.machines_with(role).into_iter().map(|it| it as u64);
+    let voters: Vec<_> = ids(Role::Voter).collect();
+    let members: Vec<_> = ids(Role::Voter).chain(ids(Role::StandbyLearner)).collect();
+    let leader = world
+        .leader()
+        .and_then(|it| Some((it as u64, world.members[it].running()?)));
+    let mut caught_up = members.clone();
+    caught_up.retain(|it| {
+        let member = &world.members[*it as usize];
+        let views = member.ready_since.and(member.running()).zip(leader);
+        views.is_some_and(|(own, (_, leader))| {
+            (own.leader, own.term) == (leader.leader, leader.term)
+                && own.applied.0
+                    >= world
+                        .storage
+                        .committed_at(world.now().saturating_sub(CATCH_UP))
+        })
+    });
+    let topology = Topology {
+        members: &members,
+        voters: &voters,
+        leader: leader.map(|(machine, status)| (machine, status.term.0)),
+        caught_up: &caught_up,
+    };
+    let result = world.contract.observe(world.now_ns(), &topology);
+    let recently = world.now().saturating_sub(RECOVERY);
+    let anyone = Caller::new(0, Route::All).pinned();
+    if anyone
+        .cause(world, Failure::Unavailable, recently)
+        .is_none()
+    {
+        world.calm_at = recently;
+    }
+    let (property, problem) = match result {
+        Err(overdue) if overdue.has_leader => ("majority.progress", "has not caught up"),
+        _ => ("majority.election", "has no leader"),
+    };
+    let result = result.map_err(|it| {
+        let (machine, since, now) = (it.member, Duration::from_nanos(it.healthy_ns), world.now());
+        format!("m{machine} {problem} at {now:.2?}, but has been in a healthy majority since {since:.2?}")
+    });
+    (property, result)
 }
 
 /// Returns whether links that work in at least one direction lead from `machine` to a majority.

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_sim::check::client::Condition;
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
+use crate::monitor::RECOVERY;
 use crate::world;
 
 /// madsim retransmits with an exponential backoff of at most this length.
@@ -52,8 +54,9 @@ impl Partitions {
         let links: Links = cutting.flat_map(|it| &it.links).copied().collect();
         if links != self.blocked {
             let since = *self.blocked_since.get_or_insert_with(Instant::now);
-            if !self.blocked.is_subset(&links) {
-                world::with(|world| world.degrade(since.elapsed().min(BACKOFF_MAX)));
+            let backoff = since.elapsed().min(BACKOFF_MAX) + RECOVERY;
+            for &(from, to) in self.blocked.difference(&links) {
+                world::with(|it| it.hold(Condition::MessageLoss, it.link(from, to), backoff));
             }
             self.blocked_since.take_if(|_| self.active.is_empty());
             cluster.join();

@@ -30,16 +30,6 @@ pub(crate) enum Repair {
     Resets(usize),
 }
 
-impl Repair {
-    /// Returns whether the fault makes members slow instead of absent, so that no deadline applies.
-    pub(crate) fn is_gray_failure(self) -> bool {
-        !matches!(
-            self,
-            Self::Restart(_) | Self::Resume(_) | Self::Partition(_)
-        )
-    }
-}
-
 /// The time of a [`Repair`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Due {

@@ -161,7 +161,7 @@ async fn converge(
     while !world::with(|world| operator::is_done(world)) {
         if Instant::now() >= timeouts.deadline && world::with(|world| operator::is_stranded(world))
         {
-            world::with(|world| world.count("exempt: a removal left no quorum"));
+            world::with(|world| world.count("exempt: convergence, without a quorum"));
             return Ok(false);
         }
         timeouts.check(|| {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use madsim::net::NetSim;
 use quorate_net::rt::simulated as network;
+use quorate_sim::check::client::{Condition, Scope};
 use quorate_sim::internal::plan::{Action, Direction, Fault, RotTarget, Shape, engine_only};
 use quorate_sim::random::Stream;
 use quorate_sim_clients::partition::blocked_links;
@@ -21,7 +22,7 @@ use tokio::time::Instant;
 use crate::cluster::{Cluster, client_url};
 use crate::machines::{member_at, member_ip, peer_port};
 use crate::member::Role;
-use crate::monitor::CATCH_UP;
+use crate::monitor::{CATCH_UP, RECOVERY};
 use crate::operator;
 use crate::partitions::{Links, Partition};
 use crate::repairs::{ActiveFaults, Due, Repair};
@@ -39,10 +40,7 @@ pub(crate) fn inject(
 ) -> Option<Repair> {
     let disk = world::with(|world| world.disks[machine].clone());
     if let Action::LowMemory { level } = fault.action {
-        world::with(|world| {
-            world.members[machine].memory_pressure = level;
-            world.was_memory_exhausted |= level >= 3;
-        });
+        world::with(|world| world.members[machine].memory_pressure = level);
         return Some(Repair::Memory(machine));
     }
     Some(match fault.action {
@@ -95,7 +93,8 @@ pub(crate) fn inject(
             Repair::DiskStall(machine)
         }
         Action::FullDisk(free_bytes) => {
-            disk.set_capacity(Some(disk.bytes_used() + free_bytes));
+            let volume = world::with(|it| it.features.volume_bytes).unwrap_or(u64::MAX);
+            disk.set_capacity(Some(volume.min(disk.bytes_used() + free_bytes)));
             Repair::DiskSpace(machine)
         }
         Action::PowerLossAll
@@ -128,10 +127,8 @@ fn inject_momentary(
     active: &mut ActiveFaults,
     cluster: &mut Cluster,
 ) {
-    let (disk, auto_rejoin) = world::with(|world| {
-        world.degrade(Duration::ZERO);
-        (world.disks[machine].clone(), world.features.auto_rejoin)
-    });
+    let (disk, auto_rejoin) =
+        world::with(|world| (world.disks[machine].clone(), world.features.auto_rejoin));
     match fault.action {
         Action::PowerLossAll => lose_all_power(active, cluster),
         Action::RollingRestart => {
@@ -143,6 +140,7 @@ fn inject_momentary(
         }
         Action::Reset => {
             world::with(|world| world.slow_down(CATCH_UP));
+            world::with(|world| world.disturb(Condition::MessageLoss, machine));
             let all = 0..cluster.machines();
             let chosen = active.rng.below(all.end as u64) as usize;
             let resets_all = active.rng.chance(500_000);
@@ -228,7 +226,7 @@ pub(crate) fn close_old_urls() {
             }
         }
         if world.features.closes_old_urls && network::reset(|_, to| world.is_closed(to)) > 0 {
-            world.degrade(Duration::ZERO);
+            world.hold(Condition::Reconfiguration, Scope::Cluster, RECOVERY);
         }
     });
 }
@@ -267,7 +265,7 @@ pub(crate) fn interrupt_transfers(active: &mut ActiveFaults, cluster: &mut Clust
         });
         let disk = world::with(|world| {
             world.count_fault("failed-transfer");
-            world.degrade(Duration::ZERO);
+            world.disturb(Condition::MessageLoss, receiver);
             world.disks[receiver].clone()
         });
         match active.rng.below(7) {
@@ -330,7 +328,11 @@ async fn transfer_leadership(machine: usize) -> Option<()> {
             .into_iter()
             .filter(|it| *it != leader);
         let successor = world.members[voters.min_by_key(|it| *it < machine)?].id()?;
-        world.degrade(TRANSFER_TIMEOUT + world.options.election());
+        world.hold(
+            Condition::Transfer,
+            Scope::Cluster,
+            TRANSFER_TIMEOUT + world.options.election(),
+        );
         Some((
             world
                 .witness

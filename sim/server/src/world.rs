@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use quorate_core::types::MemberId;
 use quorate_server::simulated::UsageProbe;
 use quorate_sim::check::Violation;
+use quorate_sim::check::client::{Condition, Contract, Scope};
 use quorate_sim::disk::{DiskFaults, SimDisk};
 use quorate_sim::internal::DiagnosedViolation;
 use quorate_sim::random::{Purpose, Stream};
@@ -22,12 +23,14 @@ use quorate_sim_clients::recorder::HistoryRecorder;
 use tokio::sync::Notify;
 
 pub use crate::compat::world::*;
+use crate::contract::FAILOVER;
 use crate::features::{Features, ROOT_PASSWORD};
-use crate::health::Health;
 use crate::machines;
 use crate::member::{Member, Role};
+use crate::monitor::RECOVERY;
 use crate::options::Options;
 use crate::requests::RequestTracker;
+use crate::storage::Storage;
 
 /// The kind of a [`note`] in the trace.
 const NOTED: u64 = 6;
@@ -62,12 +65,16 @@ pub struct World {
     pub faults: BTreeMap<&'static str, u64>,
     pub(crate) features: Features,
     pub(crate) members: Vec<Member>,
-    pub(crate) health: Health,
+    pub(crate) contract: Contract,
+    /// The latest time at which no member had an outage.
+    pub(crate) calm_at: Duration,
+    pub(crate) storage: Storage,
+    /// When each client that only records its calls last finished one.
+    pub(crate) last_calls: BTreeMap<u64, Duration>,
+    pub(crate) checked_calls: usize,
     pub(crate) requests: RequestTracker,
     /// The probe of each machine's latest process.
     pub(crate) usage: BTreeMap<usize, UsageProbe>,
-    /// Whether a fault has left some member too little memory for its data.
-    pub(crate) was_memory_exhausted: bool,
     /// The number and description of each planned fault that was injected.
     pub(crate) injected: Vec<(usize, String)>,
     /// For each kind of event, the machines on which it occurred, in order.
@@ -101,7 +108,7 @@ impl World {
     pub(crate) fn begin_with(seed: u64, options: Options, features: Features, verbose: bool) {
         let machines = features.machines(&options);
         let disks = (0..machines)
-            .map(|machine| empty_disk(seed, machine as u64, &options))
+            .map(|machine| empty_disk(seed, machine as u64, &options, &features))
             .collect();
         let members = (0..machines).map(|machine| Member {
             role: match machine.checked_sub(options.members) {
@@ -131,10 +138,16 @@ impl World {
             faults: BTreeMap::new(),
             members: members.collect(),
             features,
-            health: Health::default(),
+            contract: Contract::new(
+                options.election().as_nanos() as u64,
+                FAILOVER.as_nanos() as u64,
+            ),
+            calm_at: Duration::ZERO,
+            storage: Storage::new(),
+            last_calls: BTreeMap::new(),
+            checked_calls: 0,
             requests: RequestTracker::default(),
             usage: BTreeMap::new(),
-            was_memory_exhausted: false,
             injected: Vec::new(),
             events: BTreeMap::new(),
             checks: BTreeMap::new(),
@@ -167,15 +180,38 @@ impl World {
             .collect()
     }
 
-    /// Suspends the availability checks for `length`, and for the recovery after that.
-    pub(crate) fn degrade(&mut self, length: Duration) {
-        let committed = self
-            .members
-            .iter()
-            .filter_map(Member::running)
-            .map(|it| it.committed.0);
-        self.health
-            .degrade(self.now() + length, committed.max().unwrap_or(0));
+    /// Records that `condition` holds from now on, for `length`.
+    pub(crate) fn hold(&mut self, condition: Condition, scope: Scope, length: Duration) {
+        let now_ns = self.now_ns();
+        self.contract
+            .hold(condition, scope, now_ns..=now_ns + length.as_nanos() as u64);
+    }
+
+    pub(crate) fn disturb(&mut self, condition: Condition, machine: usize) {
+        self.hold(condition, Scope::Member(machine as u64), RECOVERY);
+    }
+
+    /// Records a disk fault, which also keeps a member from freeing scarce memory or space.
+    pub(crate) fn disturb_disk(&mut self, machine: usize) {
+        self.disturb(Condition::SlowDisk, machine);
+        self.delay_checkpoints(machine);
+    }
+
+    pub(crate) fn delay_checkpoints(&mut self, machine: usize) {
+        if self.members[machine].memory_pressure > 0 {
+            self.disturb(Condition::LowMemory, machine);
+        }
+        if self.features.has_small_volumes() {
+            self.disturb(Condition::FullVolume, machine);
+        }
+    }
+
+    /// Returns the scope of a link. The indexes count the members first, then the clients.
+    pub(crate) fn link(&self, one: usize, other: usize) -> Scope {
+        match one.max(other).checked_sub(self.members.len()) {
+            Some(client) => Scope::Client(client as u64 + 1),
+            None => Scope::Link(one as u64, other as u64),
+        }
     }
 
     /// Records that a fault can delay any member, or its traffic with clients, for `length`.
@@ -193,7 +229,12 @@ impl World {
 
     /// Gives a stopped machine an empty disk.
     pub(crate) fn replace_disk(&mut self, machine: usize) {
-        self.disks[machine] = empty_disk(self.seed, self.work.next_u64(), &self.options);
+        self.disks[machine] = empty_disk(
+            self.seed,
+            self.work.next_u64(),
+            &self.options,
+            &self.features,
+        );
         let member = &mut self.members[machine];
         (member.status, member.promises) = Default::default();
     }
@@ -270,10 +311,10 @@ pub(crate) fn fail(violation: DiagnosedViolation) {
 /// The callbacks that the simulated network and the servers invoke.
 pub struct Hooks;
 
-fn empty_disk(seed: u64, number: u64, options: &Options) -> SimDisk {
+fn empty_disk(seed: u64, number: u64, options: &Options, features: &Features) -> SimDisk {
     let faults = DiskFaults {
         torn_ppm: options.torn_ppm,
-        capacity_bytes: None,
+        capacity_bytes: features.volume_bytes,
     };
     SimDisk::new(Stream::new(seed, Purpose::Disk, number), faults)
 }

@@ -11,7 +11,7 @@ use quorate_sim_clients::convergence::{ConvergenceTimeouts, MemberClient};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::actor::{Actor, CALL_TIMEOUT};
+use super::actor::{Actor, CALL_TIMEOUT, run_script};
 use super::{maintenance, services};
 use crate::process::PROGRESS_INTERVAL;
 use crate::world;
@@ -36,7 +36,7 @@ pub(crate) async fn check(
 ) -> Result<(), Violation> {
     let check_member = async |(number, MemberClient { name, client }): (u64, &MemberClient)| {
         let mut actor = Actor::new(number);
-        let clients = [client, client];
+        let (clients, caller) = ([client, client], actor.caller(None));
         for (service, description) in [
             (Service::Defragment, "write a checkpoint"),
             (Service::Snapshot, "serve a snapshot download"),
@@ -50,10 +50,11 @@ pub(crate) async fn check(
             (Service::IdleWatch, "notify and cancel an idle watch"),
         ] {
             // A member can still be rejoining, or electing a leader.
-            while let Err(error) = timeout(CALL_TIMEOUT, request(service, &mut actor, clients))
-                .await
-                .unwrap_or(Err(ClientError::Deadline))
-            {
+            loop {
+                let script = request(service, &mut actor, clients);
+                let Err(error) = run_script(caller, description, CALL_TIMEOUT, script).await else {
+                    break;
+                };
                 timeouts.check(|| {
                     format!("{name} still cannot {description} after all faults healed: {error}")
                 })?;

@@ -6,25 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_net::client::Client;
+use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
+use quorate_sim::check::client::Failure;
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::recorder::HistoryRecorder;
 use tokio::time::{sleep, timeout};
 
+use crate::contract::{Caller, LATENCY_MAX, MONITOR_DELAY, require};
+use crate::features::Route;
 use crate::machines::client_url;
 use crate::world;
 
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(6);
-
-/// The longest that a stable cluster may keep a request waiting, including the client's failover.
-pub(super) const LATENCY_MAX: Duration = Duration::from_secs(2);
-
-/// The time in which the health monitor notices a fault.
-pub(super) const MONITOR_DELAY: Duration = Duration::from_millis(100);
-
-/// The error of a request that two changes to users or roles have overtaken.
-pub(super) const AUTH_CHANGED: &str = "revision of auth store is old";
 
 /// After this many bursts, further ones get rarer, so that a run with many faults stays cheap.
 const CERTAIN_BURSTS: u64 = 5;
@@ -71,6 +65,10 @@ impl Actor {
     pub(super) fn connect(&mut self, member: Option<usize>) -> Client {
         let urls = self.urls(member);
         self.recorder.client(&urls, CALL_TIMEOUT)
+    }
+
+    pub(super) fn caller(&self, member: Option<usize>) -> Caller {
+        Caller::new(self.number, member.map_or(Route::All, Route::Member))
     }
 
     /// Waits for about `mean`, and returns whether the workload is still running.
@@ -132,26 +130,21 @@ pub(super) fn now() -> Duration {
     world::with(|world| world.now())
 }
 
-pub(super) fn route(member: Option<usize>) -> String {
-    member.map_or("with all endpoints".to_owned(), |it| {
-        format!("through m{it}")
-    })
-}
-
-/// The requirement that a request succeeds in time if the cluster is stable while it runs.
+/// The requirement that a request succeeds in time, unless a condition explains its failure.
 #[derive(Clone, Copy)]
 pub(super) struct Deadline {
-    /// The client's only endpoint, or `None` if it has all.
-    pub(super) member: Option<usize>,
+    pub(super) caller: Caller,
+    pub(super) latency_max: Duration,
     /// Whether a request from before an election must also complete in time after it. A proposal
     /// need not, because it can be lost with the old leader.
     pub(super) follows_leader: bool,
 }
 
 impl Deadline {
-    pub(super) fn through(member: Option<usize>) -> Self {
+    pub(super) fn new(caller: Caller) -> Self {
         Self {
-            member,
+            caller,
+            latency_max: LATENCY_MAX,
             follows_leader: false,
         }
     }
@@ -162,60 +155,55 @@ impl Deadline {
         name: &str,
         request: impl Future<Output = Result<T, E>>,
     ) -> Option<T> {
-        let (invoked, mut request) = (now(), pin!(request));
+        let (caller, invoked, mut request) = (self.caller, now(), pin!(request));
+        let (mut wait, mut delay) = (self.latency_max, None);
         let result = loop {
-            if let Ok(result) = timeout(MONITOR_DELAY, &mut request).await {
-                break result.map_err(|error| error.to_string());
+            if let Ok(result) = timeout(wait, &mut request).await {
+                break Some(result);
             }
-            if let Some(since) = self
-                .owed_since(invoked)
-                .filter(|it| now() > invoked.max(*it) + LATENCY_MAX)
-            {
-                self.fail(name, &format!("has waited since {invoked:.2?}"), since);
-                return None;
+            let cause = |failure, since| world::with(|it| caller.cause(it, failure, since));
+            let found = match self.follows_leader {
+                true => cause(Failure::LostLease, invoked)
+                    .or(cause(Failure::Unavailable, now() - self.latency_max)),
+                false => cause(Failure::Unavailable, invoked),
+            };
+            (wait, delay) = (MONITOR_DELAY, Some(found));
+            if found.is_none() {
+                break None;
             }
         };
-        if result.is_err() {
-            sleep(MONITOR_DELAY).await;
-        }
-        match (
-            &result,
-            self.owed_since(invoked).filter(|it| *it <= invoked),
-        ) {
-            (Ok(_), Some(_)) => world::check("majority.progress", Ok(())),
-            (Err(error), Some(since)) if !error.ends_with(AUTH_CHANGED) => {
-                self.fail(name, &format!("failed with \"{error}\""), since);
+        match (&result, delay) {
+            (Some(Err(error)), _) => {
+                sleep(MONITOR_DELAY).await;
+                caller.check_error(name, invoked, &error.to_string());
             }
-            _ => world::with(|world| world.count("exempt: request without a stable majority")),
+            (_, Some(cause)) => require("majority.progress", cause, || {
+                format!("a {name} of {caller} has waited since {invoked:.2?}")
+            }),
+            (_, None) => world::check("majority.progress", Ok(())),
         }
-        result.ok()
+        result?.ok()
     }
+}
 
-    /// Returns the start of the stable period, if it obliges the cluster to serve the request.
-    fn owed_since(self, invoked: Duration) -> Option<Duration> {
-        world::with(|world| {
-            let stable = world.health.stable_since(self.member)?;
-            let available = world.health.available_since(self.member)?;
-            (invoked
-                >= if self.follows_leader {
-                    available
-                } else {
-                    stable
-                })
-            .then_some(stable)
-        })
+/// Runs a series of requests and streams, which must succeed within `limit`.
+pub(super) async fn run_script(
+    caller: Caller,
+    name: &str,
+    limit: Duration,
+    script: impl Future<Output = Result<(), ClientError>>,
+) -> Result<(), ClientError> {
+    let started = now();
+    let result = timeout(limit, script)
+        .await
+        .unwrap_or(Err(ClientError::Deadline));
+    if let Err(error) = &result {
+        sleep(MONITOR_DELAY).await;
+        caller
+            .pinned()
+            .check_error(name, started, &error.to_string());
     }
-
-    fn fail(self, name: &str, problem: &str, since: Duration) {
-        let majority = world::with(|world| world.health.describe_majority());
-        let detail = format!(
-            "a {name} {} {problem}, although {majority} were healthy and had a leader from \
-             {since:.2?} to {:.2?}",
-            route(self.member),
-            now()
-        );
-        world::check("majority.progress", Err(detail));
-    }
+    result
 }
 
 /// Returns a transaction that runs `request` in its success branch or in its failure branch.

@@ -6,9 +6,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_net::client::{Client, ClientError, Config, User};
 use quorate_proto::{authpb, etcdserverpb as pb};
+use quorate_sim_clients::recorder::HistoryRecorder;
 use tokio::time::timeout;
 
-use super::actor::{Actor, CALL_TIMEOUT, get, transaction};
+use super::actor::{Actor, CALL_TIMEOUT, get, run_script, transaction};
 use super::services::{grant, revoke};
 use crate::world;
 
@@ -17,12 +18,11 @@ const PASSWORD: &str = "password";
 const FORBIDDEN: &str = "k00";
 
 pub(super) async fn run(mut actor: Actor) {
-    let root = actor.connect(None);
+    let (root, caller) = (actor.connect(None), actor.caller(None));
     while actor.pause(Duration::from_secs(1)).await {
         // Each round has a new user, so a request with an unknown outcome cannot affect the next.
-        if let Ok(Err(error)) = timeout(2 * CALL_TIMEOUT, round(&mut actor, &root)).await {
-            world::note(|| format!("an auth round ends early: {error}"));
-        }
+        let round = round(&mut actor, &root);
+        let _ = run_script(caller, "manage a user", 2 * CALL_TIMEOUT, round).await;
     }
 }
 
@@ -97,6 +97,25 @@ async fn round(actor: &mut Actor, root: &Client) -> Result<(), ClientError> {
     forbid(user.range(get(name.clone())).await.is_ok(), "a read", who);
     forbid(user.put(actor.put(name)).await.is_ok(), "a write", who);
     Ok(())
+}
+
+/// Returns a source of clients that have root's permissions, but their own share of the resources.
+pub(super) async fn second_root(actor: &mut Actor) -> HistoryRecorder {
+    let mut clients = HistoryRecorder::new(0, [], CALL_TIMEOUT, |_| ());
+    let (root, caller) = (actor.connect(None), actor.caller(None));
+    while world::with(|it| it.features.auth) && actor.pause(Duration::from_millis(500)).await {
+        let (user, role) = (actor.unique(), "root".to_owned());
+        clients.set_user(&user, PASSWORD);
+        let script = async {
+            create_user(&root, &user).await?;
+            let grant = pb::AuthUserGrantRoleRequest { user, role };
+            root.user_grant_role(grant).await.map(drop)
+        };
+        if let Ok(()) = run_script(caller, "add a user", CALL_TIMEOUT, script).await {
+            break;
+        }
+    }
+    clients
 }
 
 async fn is_read_by_any(clients: &[Client], key: &str) -> bool {

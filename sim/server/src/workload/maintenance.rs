@@ -1,4 +1,4 @@
-//! Maintenance workloads: requested checkpoints and snapshot downloads.
+//! Maintenance workloads: requested checkpoints, snapshot downloads and the response to NOSPACE.
 
 use std::time::Duration;
 
@@ -11,23 +11,94 @@ use quorate_sim_clients::history::{CallResponse, Request};
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 
-use super::actor::{Actor, CALL_TIMEOUT};
+use super::actor::{Actor, CALL_TIMEOUT, run_script};
 use crate::backups::{DIGEST_BYTES, all_keys};
-use crate::world;
+use crate::{storage, world};
 
 pub(super) async fn request_checkpoints(mut actor: Actor, interval: Duration) {
     let machines = world::with(|world| world.members.len());
     let clients: Vec<_> = (0..machines).map(|it| actor.connect(Some(it))).collect();
     while actor.pause(interval).await {
         // A sick member must not keep the others from writing checkpoints.
-        let _ = timeout(interval, actor.rng.pick(&clients).defragment()).await;
+        let machine = actor.rng.below(machines as u64) as usize;
+        let request = async {
+            timeout(interval, defragment(&clients[machine]))
+                .await
+                .unwrap_or(Ok(()))
+        };
+        let _ = run_script(
+            actor.caller(Some(machine)),
+            "defragment",
+            2 * interval,
+            request,
+        )
+        .await;
     }
+}
+
+/// Requests a checkpoint, which an injected error can fail without any other effect on clients.
+async fn defragment(client: &Client) -> Result<(), ClientError> {
+    let failures = || world::with(|it| it.disks.iter().map(|it| it.counts().syncs_failed).sum());
+    let before: u64 = failures();
+    let error = client.defragment().await.err();
+    error.filter(|_| failures() == before).map_or(Ok(()), Err)
+}
+
+/// Follows the runbook when writes fail with NOSPACE. An alarm for a volume must end by itself.
+pub(super) async fn free_space(mut actor: Actor) {
+    let (client, caller) = (actor.connect(None), actor.caller(None));
+    loop {
+        let is_final = !actor.pause(Duration::from_secs(1)).await;
+        if world::with(|it| it.storage.has_alarm() || is_final && storage::is_volume_short(it)) {
+            let _ = run_script(caller, "free space", CALL_TIMEOUT, shrink(&client)).await;
+        }
+    }
+}
+
+async fn shrink(client: &Client) -> Result<(), ClientError> {
+    let (model, quota) = world::with(|it| (it.storage.model.clone(), it.features.quota_bytes));
+    let (mut revision, physical) = (model.revision(), true);
+    for large in model.keys_at(revision).filter(|it| it.value.len() > 256) {
+        // The end of the range tells this request from the workload's.
+        let delete = pb::DeleteRangeRequest {
+            key: large.key.clone(),
+            range_end: [&large.key[..], b"\0\0"].concat().into(),
+            prev_kv: false,
+        };
+        let header = client.delete_range(delete).await?.header;
+        revision = header.map_or(revision, |it| it.revision);
+    }
+    let compacted = client
+        .compact(pb::CompactionRequest { revision, physical })
+        .await;
+    if world::with(|it| it.storage.model.compacted()) < revision {
+        compacted?;
+    }
+    for pb::AlarmMember { member_id, alarm } in quota.map_or_else(Vec::new, |_| model.alarms()) {
+        let action = pb::alarm_request::AlarmAction::Deactivate.into();
+        client
+            .alarm(pb::AlarmRequest {
+                action,
+                member_id,
+                alarm,
+            })
+            .await?;
+    }
+    Ok(())
 }
 
 pub(super) async fn download_snapshots(mut actor: Actor, interval: Duration) {
     while actor.pause(interval).await {
         let client = actor.connect(None);
-        let _ = timeout(CALL_TIMEOUT, download(&actor, &client)).await;
+        // A stalled download may keep its slot for longer than this client waits.
+        let may_wait = world::with(|it| it.features.stalled_client);
+        let late = may_wait.then_some(()).ok_or(ClientError::Deadline);
+        let request = async {
+            timeout(CALL_TIMEOUT, download(&actor, &client))
+                .await
+                .unwrap_or(late)
+        };
+        let _ = run_script(actor.caller(None), "download", 2 * CALL_TIMEOUT, request).await;
     }
 }
 

@@ -25,21 +25,24 @@ pub(crate) fn start(cluster: &mut Cluster) {
     if features.applications.iter().any(|it| it.1 == Route::Proxy) {
         add_endless(cluster, |mut it| process::run_proxy(it.urls(None)));
     }
+    if features.quota_bytes.is_some() || features.has_small_volumes() {
+        add_endless(cluster, maintenance::free_space);
+    }
     for (library, route) in features.applications {
         add(cluster, move |it| application::run(it, library, route));
     }
     for mix in workload.callers {
-        add(cluster, move |it| {
+        add_recorded(cluster, move |it| {
             kv_clients::run_kv_client(it.recorder, shared(), it.number, mix)
         });
     }
     for _ in 0..workload.tenants {
-        add(cluster, move |it| {
+        add_recorded(cluster, move |it| {
             lease_clients::run_lease_client(it.recorder, shared(), it.number)
         });
     }
     for work in workload.holders {
-        add(cluster, move |it| {
+        add_recorded(cluster, move |it| {
             lease_clients::run_lock_client(it.recorder, work, it.number)
         });
     }
@@ -73,9 +76,23 @@ pub(crate) fn start(cluster: &mut Cluster) {
     if features.stalled_client {
         add(cluster, noise::stall);
     }
+    if features.stalled_neighbors {
+        add(cluster, noise::share_identity);
+    }
     if features.noise {
         add(cluster, noise::run);
     }
+}
+
+/// Adds a client whose calls the contract finds in the history.
+fn add_recorded<F: Future<Output = ()> + 'static>(
+    cluster: &mut Cluster,
+    run: impl Fn(Actor) -> F + Copy + Send + Sync + 'static,
+) {
+    add(cluster, move |actor| {
+        world::with(|world| world.last_calls.insert(actor.number, world.now()));
+        run(actor)
+    });
 }
 
 /// Adds a client that the final checks wait for.

@@ -1,23 +1,29 @@
-//! A greedy client and a stalled one. The other clients' checks show whether they delay anyone.
+//! A greedy client and stalled ones. The other clients' checks show whether they delay anyone.
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use quorate_client::proto::{Rpc, StreamingRpc};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_sim_clients::history::{Outcome, Request};
+use quorate_sim::check::client::{Condition, Scope};
+use quorate_sim_clients::history::Request;
 use quorate_sim_clients::{go, kv_clients};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::actor::{Actor, CALL_TIMEOUT, get};
+use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now};
+use super::auth;
+use super::probes::{revision_of, write_and_watch};
 use crate::backups::all_keys;
 use crate::features::NOISY_PREFIX;
+use crate::member::Role;
 use crate::world;
 
 const INTERVAL: Duration = Duration::from_millis(600);
-const BURST: u64 = 24;
+/// The time after which a member ends a stalled call that keeps another waiting.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 const KEYS: u64 = 8;
 const VALUE_BYTES: usize = 600;
 const UNREAD_WATCHES_MAX: usize = 16;
@@ -27,19 +33,20 @@ const RANGE_END: &str = "noisy0";
 /// Sends bursts of concurrent writes and lists, and opens watches that it never reads.
 pub(super) async fn run(mut actor: Actor) {
     let (client, mut unread) = (actor.connect(None), Vec::new());
+    let mut deadline = Deadline::new(actor.caller(None));
+    // The requests of a burst can have to take turns.
+    deadline.latency_max = CALL_TIMEOUT;
+    world::with(|world| world.storage.noisy_client = actor.number);
     while actor.pause(INTERVAL).await {
-        let requests: Vec<_> = (0..BURST).map(|_| sample_request(&mut actor)).collect();
+        let burst = *actor.rng.pick(&[12, 24, 24, 56]);
+        let requests: Vec<_> = (0..burst).map(|_| sample_request(&mut actor)).collect();
+        deadline.caller.on_burst();
         // The history has one sequential client for each concurrent call.
         let calls = requests.into_iter().zip(actor.number * 1_000..);
         let send = |(request, number)| kv_clients::send(&actor.recorder, number, &client, request);
-        for outcome in join_all(calls.map(send)).await {
-            world::with(|world| match outcome {
-                Outcome::Answered(_) => world.count_fault("noisy request"),
-                Outcome::Unknown(error) if error.ends_with("database space exceeded") => {
-                    world.count_fault("prefix over its quota");
-                }
-                _ => {}
-            });
+        let calls = calls.map(|it| deadline.expect("noisy request", revision_of(send(it))));
+        for _ in join_all(calls).await.iter().flatten() {
+            world::with(|world| world.count_fault("noisy request"));
         }
         if unread.len() < UNREAD_WATCHES_MAX {
             let (sender, receiver) = mpsc::channel(1);
@@ -60,6 +67,50 @@ pub(super) async fn stall(mut actor: Actor) {
         let call = timeout(INTERVAL, start_call(&client, actor.rng.below(6))).await;
         stalled.extend(call.ok().flatten());
         stalled.retain(|_| actor.rng.chance(950_000));
+    }
+}
+
+/// Runs three stalled programs and a healthy one, which a member must take for one client. Together,
+/// the stalled ones can use up its memory for responses and events.
+pub(super) async fn share_identity(mut actor: Actor) {
+    let identity = auth::second_root(&mut actor).await;
+    while actor.pause(INTERVAL).await {
+        let machine = Some(
+            *actor
+                .rng
+                .pick(&world::with(|it| it.machines_with(Role::Voter))),
+        );
+        let (urls, started) = (actor.urls(machine), now());
+        let stalled = [(); 3].map(|()| identity.go_client(&urls, 16));
+        let kinds = [actor.rng.below(2), 3];
+        let calls = stalled
+            .iter()
+            .flat_map(|it| kinds.map(|kind| start_call(it, kind)));
+        let calls = join_all(calls.map(|it| timeout(INTERVAL, it))).await;
+        actor.pause(INTERVAL / 2).await;
+
+        let healthy = identity.client(&urls, CALL_TIMEOUT);
+        let mut deadline = Deadline::new(actor.caller(machine));
+        deadline.latency_max += STALL_TIMEOUT;
+        if actor.rng.chance(500_000) {
+            deadline.expect("list", healthy.range(all_keys())).await;
+        } else {
+            write_and_watch(&mut actor, &healthy, &mut healthy.watches(), deadline).await;
+        }
+
+        let caller = actor.fork(1).caller(machine);
+        world::with(|it| {
+            it.hold(
+                Condition::StalledClient,
+                Scope::Client(caller.client),
+                INTERVAL,
+            )
+        });
+        for mut call in calls.into_iter().flatten().flatten() {
+            if let Some(Err(end)) = call.receive::<pb::SnapshotRequest>().now_or_never() {
+                caller.check_error("stalled call", started, end.message());
+            }
+        }
     }
 }
 

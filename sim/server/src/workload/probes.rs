@@ -5,11 +5,14 @@ use std::time::Duration;
 
 use quorate_net::client::{Client, ClientError, Watches};
 use quorate_proto::etcdserverpb as pb;
+use quorate_sim::check::client::Failure;
 use quorate_sim_clients::history::{CallResponse, Outcome, Request};
 use quorate_sim_clients::kv_clients;
 use tokio::time::{sleep, timeout};
 
-use super::actor::{Actor, CALL_TIMEOUT, Deadline, MONITOR_DELAY, get, now, route, transaction};
+use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now, transaction};
+use super::services::revoke;
+use crate::contract::{MONITOR_DELAY, require};
 use crate::member::Role;
 use crate::world;
 
@@ -19,7 +22,7 @@ const KEY: &str = "probe";
 
 /// Reads a key, writes it, and waits for the write's watch event.
 pub(super) async fn read_and_write(mut actor: Actor, member: Option<usize>) {
-    let (client, deadline) = (actor.connect(member), Deadline::through(member));
+    let (client, deadline) = (actor.connect(member), Deadline::new(actor.caller(member)));
     let mut watches = client.watches();
     while actor.pause_or_burst(INTERVAL).await {
         // A command-line client knows nothing yet about the endpoints.
@@ -37,16 +40,21 @@ pub(super) async fn read_and_write(mut actor: Actor, member: Option<usize>) {
             deadline.expect("read", revision_of(read)).await;
             continue;
         }
-        let put = Request::Put(actor.put(KEY));
-        let put = kv_clients::send(&actor.recorder, actor.number, client, put);
-        if let Some(revision) = deadline.expect("write", revision_of(put)).await {
-            deadline
-                .expect(
-                    "watch",
-                    timeout(CALL_TIMEOUT, watch_until(&mut watches, revision)),
-                )
-                .await;
-        }
+        write_and_watch(&mut actor, client, &mut watches, deadline).await;
+    }
+}
+
+pub(super) async fn write_and_watch(
+    actor: &mut Actor,
+    client: &Client,
+    watches: &mut Watches<'_>,
+    deadline: Deadline,
+) {
+    let put = Request::Put(actor.put(KEY));
+    let put = kv_clients::send(&actor.recorder, actor.number, client, put);
+    if let Some(revision) = deadline.expect("write", revision_of(put)).await {
+        let event = timeout(CALL_TIMEOUT, watch_until(watches, revision));
+        deadline.expect("watch", event).await;
     }
 }
 
@@ -62,7 +70,7 @@ pub(super) async fn poll_readiness(mut actor: Actor) {
                 failure => Err(failure.unwrap_or_else(|it| it.to_string())),
             }
         };
-        let passed = Deadline::through(Some(machine))
+        let passed = Deadline::new(actor.caller(Some(machine)))
             .expect("readiness probe", probe)
             .await;
         sleep(MONITOR_DELAY).await;
@@ -91,9 +99,9 @@ async fn list_members(client: &Client, deadline: Deadline) {
     if let Some((listed, expected)) = listed.zip(before.filter(|it| Some(it) == newest().as_ref()))
     {
         world::expect("members.listed", listed.members == expected, || {
-            let (route, listed) = (route(deadline.member), &listed.members);
+            let (caller, listed) = (deadline.caller, &listed.members);
             format!(
-                "a linearizable member list {route} returned {listed:x?} instead of {expected:x?}"
+                "a linearizable member list of {caller} returned {listed:x?} instead of {expected:x?}"
             )
         });
     }
@@ -119,7 +127,7 @@ async fn read(client: &Client, rpc: u64) -> Result<CallResponse, ClientError> {
     }))
 }
 
-async fn revision_of(call: impl Future<Output = Outcome>) -> Result<i64, String> {
+pub(super) async fn revision_of(call: impl Future<Output = Outcome>) -> Result<i64, String> {
     match call.await {
         Outcome::Answered(response) => Ok(response.revision()),
         Outcome::NotSent => Err("cannot connect".to_owned()),
@@ -145,66 +153,39 @@ async fn watch_until(watches: &mut Watches<'_>, revision: i64) {
     }
 }
 
-/// Renews a lease, which must not expire while the cluster is available.
+/// Renews a lease, which must outlast a failover.
 pub(super) async fn keep_lease(mut actor: Actor, member: Option<usize>) {
-    let client = actor.connect(member);
+    let (client, caller) = (actor.connect(member), actor.caller(member));
+    let [write, mut renewal] = [Deadline::new(caller); 2];
     // With auth, a renewal can include a login, which is a proposal.
-    let follows_leader = world::with(|world| !world.features.auth);
-    let deadline = Deadline {
-        member,
-        follows_leader,
-    };
+    renewal.follows_leader = world::with(|world| !world.features.auth);
     while actor.pause(INTERVAL).await {
-        let mut renewed = now();
-        let Ok(lease) = client
-            .lease_grant(pb::LeaseGrantRequest {
-                ttl: LEASE_TTL,
-                id: 0,
-            })
-            .await
-        else {
+        let (mut renewed, ttl) = (now(), LEASE_TTL);
+        let grant = client.lease_grant(pb::LeaseGrantRequest { ttl, id: 0 });
+        let Some(id) = write.expect("lease grant", grant).await.map(|it| it.id) else {
             continue;
         };
         while actor.pause_or_burst(INTERVAL).await {
             let sent = now();
-            let Some(response) = deadline
-                .expect("lease renewal", client.lease_renew(lease.id))
-                .await
-            else {
+            let Some(response) = renewal.expect("renewal", client.lease_renew(id)).await else {
                 continue;
             };
             let age = now() - renewed;
-            world::expect(
-                "lease.renewal",
-                response.ttl > 0 || age.as_secs() >= LEASE_TTL as u64,
-                || {
-                    format!(
-                        "a renewal {} reported lease {:x} as expired after {age:.2?} of its {LEASE_TTL} s",
-                        route(member),
-                        lease.id
-                    )
-                },
-            );
-            if world::with(|it| it.health.available_since(member)).is_some_and(|it| it <= renewed) {
-                let expired = || {
-                    format!(
-                        "lease {:x} expired between {renewed:.2?} and {:.2?}, although its client \
-                         kept renewing it {} and a majority was healthy",
-                        lease.id,
-                        now(),
-                        route(member)
-                    )
-                };
-                world::expect("majority.lease", response.ttl > 0, expired);
-            }
+            let lost = || format!("{caller} lost lease {id:x} of {ttl} s after {age:.2?}");
+            let is_due = age.as_secs() >= ttl as u64;
+            world::expect("lease.renewal", response.ttl > 0 || is_due, lost);
             if response.ttl <= 0 {
+                let cause = world::with(|it| caller.cause(it, Failure::LostLease, renewed));
+                require("majority.lease", cause, lost);
                 break;
             }
+            world::check("majority.lease", Ok(()));
             renewed = sent;
         }
-        // The final checks wait until all leases are gone. A failure only delays them.
-        let _ = client
-            .lease_revoke(pb::LeaseRevokeRequest { id: lease.id })
-            .await;
+        // The final checks wait until all leases are gone.
+        if let Err(error) = revoke(&client, id).await {
+            sleep(MONITOR_DELAY).await;
+            caller.check_error("lease revocation", renewed, &error.to_string());
+        }
     }
 }

@@ -8,15 +8,17 @@ use bytes::Bytes;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::v3electionpb::ProclaimRequest;
+use quorate_sim::check::client::Failure;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now};
+use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now, run_script};
 use crate::world;
 
 const TTL: Duration = Duration::from_secs(4);
 
 pub(super) async fn run(mut actor: Actor) {
+    let caller = actor.caller(None);
     while actor.pause(Duration::from_secs(1)).await {
         let clients = [&actor.connect(None), &actor.connect(None)];
         let script = async {
@@ -26,9 +28,7 @@ pub(super) async fn run(mut actor: Actor) {
                 kind => compete(&mut actor, clients, kind == 2).await,
             }
         };
-        if let Ok(Err(error)) = timeout(CALL_TIMEOUT, script).await {
-            world::note(|| format!("a service script ends early: {error}"));
-        }
+        let _ = run_script(caller, "use a service", CALL_TIMEOUT, script).await;
     }
 }
 
@@ -138,10 +138,10 @@ pub(super) async fn compete(
         return Ok(());
     }
     revoke(first, holder).await?;
-    let is_undisturbed =
-        world::with(|it| it.health.stable_since(None)).is_some_and(|it| it <= invoked);
-    if is_undisturbed && now() + TTL / 2 < expiry {
-        Deadline::through(None)
+    let caller = actor.caller(None);
+    let cause = world::with(|it| caller.cause(it, Failure::Unavailable, invoked));
+    if cause.is_none() && now() + TTL / 2 < expiry {
+        Deadline::new(caller)
             .expect(&format!("request for a free {kind}"), waiting)
             .await;
     } else {
@@ -158,6 +158,10 @@ pub(super) async fn observe(
     let (name, expiry) = (Bytes::from(actor.unique()), now() + TTL);
     let lease = grant(candidate).await?;
     let mut leaders = observer.observe(name.clone()).await?;
+    // As in etcd, a failed read ends the stream without an error. A learner fails every read, and
+    // a concurrent change to a user can fail one.
+    let may_end = actor.recorder.is_running()
+        && world::with(|it| it.features.auth || it.features.standby_learner);
     let mut expect_leader = async |value: &str| {
         // After a compaction, an observer repeats the current leader.
         while let Some(response) = leaders.message().await? {
@@ -165,7 +169,7 @@ pub(super) async fn observe(
                 return Ok(());
             }
         }
-        Err(ClientError::Deadline)
+        may_end.then_some(()).ok_or(ClientError::Deadline)
     };
     let former = candidate
         .campaign(name.clone(), lease, "first".into())

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_client::proto::Rpc;
 use quorate_net::client::ClientError;
 use quorate_proto::etcdserverpb as pb;
+use quorate_sim::check::client::{Condition, Failure};
 use quorate_sim_clients::go::Context;
 use quorate_sim_clients::history::{CallResponse, Outcome, Request};
 use quorate_sim_clients::requests;
@@ -14,9 +15,10 @@ use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use super::{Application, Connection};
+use crate::contract::{self, LATENCY_MAX, MONITOR_DELAY};
 use crate::machines::member_with_url;
 use crate::member::Role;
-use crate::workload::actor::{AUTH_CHANGED, Actor, LATENCY_MAX, MONITOR_DELAY, now};
+use crate::workload::actor::{Actor, now};
 use crate::world::{self, World};
 
 const INTERVAL: Duration = Duration::from_millis(400);
@@ -30,6 +32,9 @@ pub(super) async fn run(mut actor: Actor, application: &Rc<Application>) {
     let (latency, mut calls) = (world::with(|it| it.options.write_latency()), Vec::new());
     while actor.recorder.is_running() {
         let is_burst = actor.is_disturbed_within(INTERVAL).await;
+        if is_burst {
+            application.caller.on_burst();
+        }
         for _ in 0..if is_burst { BURST } else { 1 } {
             let request = sample_request(&mut actor, application);
             // The history has one sequential client for each concurrent call.
@@ -56,7 +61,7 @@ fn sample_request(actor: &mut Actor, application: &Application) -> Request {
     }
 }
 
-/// Makes one call, which must succeed in time unless a fault or a short timeout excuses it.
+/// Makes one call, with a random timeout.
 async fn call(mut actor: Actor, application: Rc<Application>, request: Request) {
     let short = Duration::from_millis(1 << actor.rng.between(2, 9));
     // A caller either has a deadline, which the server knows, or cancels without one.
@@ -67,41 +72,47 @@ async fn call(mut actor: Actor, application: Rc<Application>, request: Request) 
         _ => (Context::with_timeout(LONG_TIMEOUT), LONG_TIMEOUT),
     };
     context.requires_leader = actor.rng.chance(200_000);
-    let can_move = !(context.requires_leader && matches!(request, Request::KeepAlive(_)));
-    let invoked = now();
-    let is_owed = || {
-        let since = world::with(|it| application.served_since(it, can_move));
-        since.is_some_and(|it| it <= invoked)
-    };
-    let was_owed = limit == LONG_TIMEOUT && is_owed();
-    let faults = world::with(|world| world.injected.len());
-    let mut outcome = Box::pin(application.record(&actor, context, limit, request.clone()));
-    let early = timeout(LATENCY_MAX, &mut outcome).await;
-    let check = async {
-        sleep(MONITOR_DELAY).await;
-        let problem = match &early {
-            Ok(Outcome::Answered(_) | Outcome::Refused(_)) => None,
-            Ok(Outcome::Unknown(error)) if error.ends_with(AUTH_CHANGED) => return,
-            Ok(failure) => Some(format!("failed with {failure:?}")),
-            Err(_) => Some(format!("took more than {LATENCY_MAX:?}")),
-        };
-        if was_owed && is_owed() && faults == world::with(|world| world.injected.len()) {
-            world::expect("majority.progress", problem.is_none(), || {
-                format!(
-                    "a call of {application} at {invoked:.2?} {}, although a majority was healthy \
-                     and had a leader: {request:?}",
-                    problem.unwrap_or_default()
-                )
-            });
-        }
-    };
-    match early {
-        Ok(_) => check.await,
-        Err(_) => drop(tokio::join!(check, outcome)),
-    }
+    application.call(&actor, context, limit, request).await;
 }
 
 impl Application {
+    /// Records a call, which must succeed in time unless a condition explains its failure.
+    pub(super) async fn call(
+        &self,
+        actor: &Actor,
+        context: Context,
+        limit: Duration,
+        request: Request,
+    ) -> Outcome {
+        let can_move = !(context.requires_leader && matches!(request, Request::KeepAlive(_)));
+        let invoked = now();
+        let unavailable = || world::with(|it| self.cause(it, invoked, can_move));
+        // The connections can change during the call.
+        let initial = unavailable();
+        let check = async |error: &str| {
+            sleep(MONITOR_DELAY).await;
+            if contract::classify(error) != Some(Failure::Unavailable) {
+                return self
+                    .caller
+                    .check_error(format_args!("{request:?}"), invoked, error);
+            }
+            contract::require("majority.progress", initial.or_else(unavailable), || {
+                format!("a call of {self} at {invoked:.2?} failed with \"{error}\": {request:?}")
+            });
+        };
+        let mut outcome = Box::pin(self.record(actor, context, limit, request.clone()));
+        let outcome = match timeout(LATENCY_MAX, &mut outcome).await {
+            Ok(outcome) => outcome,
+            Err(_) => tokio::join!(check("no response in time"), outcome).1,
+        };
+        // A member reports the end of a short deadline as a timeout of its own.
+        match contract::error_of(&outcome).filter(|_| now() < invoked + limit) {
+            Some(error) => check(error).await,
+            None => world::check("majority.progress", Ok(())),
+        }
+        outcome
+    }
+
     /// Makes a call, cancels it after `limit`, and adds it to the history.
     pub(super) async fn record(
         &self,
@@ -155,28 +166,37 @@ impl Application {
         }
     }
 
-    /// Returns since when a call has been owed a timely response. The Go client rotates over its
+    /// Returns why a call from `since` may be unavailable. The Go client rotates over its
     /// connections, so each must lead to a member that serves the call, or that can move it.
-    fn served_since(&self, world: &World, can_move: bool) -> Option<Duration> {
-        let mut since = self.stable_since(world)?;
-        let Connection::Go(client) = &self.connection else {
-            return Some(since);
+    pub(super) fn cause(
+        &self,
+        world: &World,
+        since: Duration,
+        can_move: bool,
+    ) -> Option<Condition> {
+        let common = self.caller.cause(world, Failure::Unavailable, since);
+        let (Connection::Go(client), None) = (&self.connection, common) else {
+            return common;
         };
         let mut has_server = false;
         for machine in client.connected().map(member_with_url) {
-            let Some(machine) = machine.filter(|it| world.health.stable_since(Some(*it)).is_none())
-            else {
-                has_server = true;
-                continue;
-            };
-            let member = &world.members[machine];
+            let (member, caller) = (&world.members[machine?], self.caller.through(machine?));
+            let cause = caller.cause(world, Failure::Unavailable, since);
             let diverts = can_move && !member.is_legacy && member.role == Role::Voter;
-            let isolated = member
-                .isolated_since
-                .filter(|_| diverts)?
-                .max(member.responsive_since);
-            since = since.max(isolated + DIVERSION_TIMEOUTS * world.options.election());
+            let delay = DIVERSION_TIMEOUTS * world.options.election();
+            let is_due = |it: Duration| it.max(member.responsive_since) + delay <= since;
+            if cause.is_some() && !(diverts && member.isolated_since.is_some_and(is_due)) {
+                return cause;
+            }
+            has_server |= cause.is_none();
         }
-        has_server.then_some(since)
+        self.cause_of_backoff(world).filter(|_| !has_server)
+    }
+
+    /// Returns why a Go client lacks a connection. Its backoff can outlast the fault by far.
+    pub(super) fn cause_of_backoff(&self, world: &World) -> Option<Condition> {
+        self.caller
+            .pinned()
+            .cause(world, Failure::Unavailable, Duration::ZERO)
     }
 }

@@ -8,7 +8,6 @@ mod watches;
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
-use std::time::Duration;
 
 use quorate_net::client::Client;
 use quorate_sim::internal::generator::Generator;
@@ -16,9 +15,9 @@ use quorate_sim_clients::go;
 use tokio::task::spawn_local;
 
 use super::actor::{Actor, CALL_TIMEOUT};
+use crate::contract::Caller;
 use crate::features::{Library, Route};
 use crate::machines::PROXY_ADDRESS;
-use crate::world::World;
 
 /// The applications share this many keys. Each is written every few seconds.
 const KEYS: u64 = 16;
@@ -26,7 +25,7 @@ const VALUE_BYTES_MAX: u64 = 200;
 
 struct Application {
     connection: Connection,
-    route: Route,
+    caller: Caller,
     /// The lease of the latest session.
     lease: Cell<Option<i64>>,
     kv: RefCell<Generator>,
@@ -51,7 +50,7 @@ pub(super) async fn run(mut actor: Actor, library: Library, route: Route) {
     kv.request_id.0 = actor.number;
     let application = Rc::new(Application {
         connection,
-        route,
+        caller: Caller::new(actor.number, route),
         lease: Cell::new(None),
         kv: RefCell::new(kv),
     });
@@ -65,26 +64,12 @@ pub(super) async fn run(mut actor: Actor, library: Library, route: Route) {
     }
 }
 
-impl Application {
-    /// Returns since when the cluster has been stable for this application's endpoints.
-    fn stable_since(&self, world: &World) -> Option<Duration> {
-        world.health.stable_since(match self.route {
-            Route::All | Route::Proxy => None,
-            Route::Member(machine) => Some(machine),
-        })
-    }
-}
-
 impl fmt::Display for Application {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let library = match self.connection {
             Connection::Go(_) => "Go",
             Connection::Rust(_) => "Rust",
         };
-        match self.route {
-            Route::All => write!(f, "a {library} client with all endpoints"),
-            Route::Member(machine) => write!(f, "a {library} client of m{machine}"),
-            Route::Proxy => write!(f, "a {library} client of the proxy"),
-        }
+        write!(f, "{library} {}", self.caller)
     }
 }

@@ -7,14 +7,16 @@ use std::time::Duration;
 use quorate_client::{Client, Error, Ownership, Session};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::v3lockpb::LockRequest;
+use quorate_sim::check::client::{Condition, Failure};
 use quorate_sim_clients::go::{self, Context};
 use quorate_sim_clients::history::{CallResponse, Outcome, Request};
 use tokio::time::{sleep, timeout};
 
 use super::{Application, Connection};
+use crate::contract::{MONITOR_DELAY, classify, error_of, require};
 use crate::features::Route;
 use crate::member::Role;
-use crate::workload::actor::{Actor, CALL_TIMEOUT, MONITOR_DELAY, now};
+use crate::workload::actor::{Actor, CALL_TIMEOUT, Deadline, now};
 use crate::world::{self, World};
 
 const LOCK: &str = "owner";
@@ -41,23 +43,32 @@ pub(super) async fn run(mut actor: Actor, application: Rc<Application>) {
 }
 
 async fn go_session(actor: &mut Actor, application: &Application, client: &go::Client, id: i64) {
-    let call = async |actor: &Actor, limit, request| {
-        application
-            .record(actor, Context::with_timeout(limit), limit, request)
-            .await
+    let call = async |actor: &Actor, request| {
+        let context = Context::with_timeout(CALL_TIMEOUT);
+        Box::pin(application.call(actor, context, CALL_TIMEOUT, request)).await
     };
     let state = || (now(), client.connected().count());
     let renewed = Cell::new(state());
     let grant = Request::Grant(pb::LeaseGrantRequest { ttl: GO_TTL, id });
-    if let Outcome::Answered(_) = call(actor, CALL_TIMEOUT, grant).await {
+    if let Outcome::Answered(_) = call(actor, grant).await {
         application.lease.set(Some(id));
         let work = async {
             let lock = Request::Lock(LockRequest {
                 name: LOCK.into(),
                 lease: id,
             });
-            let limit = sample_wait(actor);
-            if let Outcome::Answered(CallResponse::Lock(lock)) = call(actor, limit, lock).await {
+            let (limit, invoked) = (sample_wait(actor), now());
+            let outcome = application
+                .record(actor, Context::with_timeout(limit), limit, lock)
+                .await;
+            // The wait ends with its deadline, with the session or with a compaction of its watch.
+            if let Some(error) =
+                error_of(&outcome).filter(|it| classify(it) != Some(Failure::Unavailable))
+            {
+                sleep(MONITOR_DELAY).await;
+                application.caller.check_error("lock", invoked, error);
+            }
+            if let Outcome::Answered(CallResponse::Lock(lock)) = outcome {
                 check_no_owner(application, lock.header.map_or(0, |it| it.revision));
                 actor.pause(HOLD).await;
             } else {
@@ -69,47 +80,45 @@ async fn go_session(actor: &mut Actor, application: &Application, client: &go::C
             biased;
             () = client.keep_alive(id, || renewed.set(state())) => {
                 let (since, connections) = renewed.get();
-                let owed = |world: &World| renewable_since(world, application, connections);
-                check_loss(application, since, owed, "its renewals ended").await;
+                let cause = |world: &World| go_cause(world, application, since, connections);
+                check_loss(application, since, cause, "its renewals ended").await;
             }
             () = work => {}
         }
     }
-    call(
-        actor,
-        CALL_TIMEOUT,
-        Request::Revoke(pb::LeaseRevokeRequest { id }),
-    )
-    .await;
+    call(actor, Request::Revoke(pb::LeaseRevokeRequest { id })).await;
 }
 
-/// Returns since when a Go client that had this many `connections` has been able to keep a lease.
-/// Its stream leaves an isolated member only if that member diverts it.
-fn renewable_since(
+/// Returns why a Go client that had this many `connections` could lose a lease after `since`. Its
+/// stream leaves an isolated member only if that member diverts it.
+fn go_cause(
     world: &World,
     application: &Application,
+    since: Duration,
     connections: usize,
-) -> Option<Duration> {
-    let stable = application
-        .stable_since(world)
-        .filter(|_| connections > 0)?;
-    if application.route != Route::All {
-        return Some(stable);
-    }
-    let members = || world.members.iter();
-    // A new stream needs a login, which is a write and can be lost with the leader.
-    let can_move = !world.features.auth && members().all(|it| !it.is_legacy);
+) -> Option<Condition> {
+    let (caller, members) = (application.caller, || world.members.iter());
     let reaches_all = connections == members().len() && members().all(|it| it.role == Role::Voter);
-    let responsive = members().map(|it| it.responsive_since).max()?;
-    let available = world.health.available_since(None)?;
+    if connections == 0 || caller.route == Route::All && !reaches_all {
+        return application.cause_of_backoff(world);
+    }
+    if caller.route != Route::All {
+        return caller.cause(world, Failure::Unavailable, since);
+    }
+    // A new stream needs a login, which is a write and can be lost with the leader.
+    if world.features.auth || members().any(|it| it.is_legacy || it.responsive_since > since) {
+        return caller.pinned().cause(world, Failure::Unavailable, since);
+    }
     // A failover must leave a part of the TTL for the renewal.
-    let failover = stable.saturating_sub(Duration::from_secs(GO_TTL as u64) / 2);
-    (can_move && reaches_all).then_some(responsive.max(available).max(failover))
+    let halfway = since + Duration::from_secs(GO_TTL as u64) / 2;
+    let failover = caller.cause(world, Failure::Unavailable, halfway);
+    caller.cause(world, Failure::LostLease, since).or(failover)
 }
 
 async fn rust_session(actor: &mut Actor, application: &Application, client: &Client) {
     let (ttl, started) = (actor.rng.between(3, 5), now());
-    let Ok(session) = Session::new(client, ttl as i64).await else {
+    let (caller, session) = (application.caller, Session::new(client, ttl as i64));
+    let Some(session) = Deadline::new(caller).expect("session", session).await else {
         return;
     };
     application.lease.set(Some(session.lease_id()));
@@ -126,11 +135,16 @@ async fn rust_session(actor: &mut Actor, application: &Application, client: &Cli
             }
         }
         Ok(Err(Error::SessionLost(loss))) => loss,
-        Ok(Err(_)) | Err(_) => return,
+        Ok(Err(error)) => {
+            sleep(MONITOR_DELAY).await;
+            return caller.check_error("lock", started, &error.to_string());
+        }
+        Err(_) => return,
     };
     let since = now().saturating_sub(Duration::from_secs(ttl)).max(started);
-    let owed = |world: &World| application.stable_since(world);
-    check_loss(application, since, owed, &loss.to_string()).await;
+    // The client gives up by its own clock, so a failover can cost it the session.
+    let cause = |world: &World| caller.cause(world, Failure::Unavailable, since);
+    check_loss(application, since, cause, &loss.to_string()).await;
 }
 
 /// Returns how long a waiter stays in the lock's queue.
@@ -154,16 +168,11 @@ fn check_no_owner(application: &Application, revision: i64) {
 async fn check_loss(
     application: &Application,
     since: Duration,
-    owed_since: impl Fn(&World) -> Option<Duration>,
+    cause: impl Fn(&World) -> Option<Condition>,
     reason: &str,
 ) {
     sleep(MONITOR_DELAY).await;
-    let is_explained = world::with(|it| owed_since(it)).is_none_or(|it| it > since);
-    world::expect("majority.lease", is_explained, || {
-        format!(
-            "{application} lost its session, although a majority was healthy from {since:.2?} \
-             to {:.2?}: {reason}",
-            now()
-        )
+    require("majority.lease", world::with(|it| cause(it)), || {
+        format!("{application} lost its session after {since:.2?}: {reason}")
     });
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_client::{EventType, Update};
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
+use quorate_sim::check::client::{Condition, Failure};
 use quorate_sim::internal::generator::numbered_key;
 use quorate_sim_clients::go::{self, Context, WatchEvent};
 use quorate_sim_clients::history::{CallResponse, Request};
@@ -17,8 +18,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
 use super::{Application, Connection, KEYS};
+use crate::contract::{MONITOR_DELAY, require};
 use crate::machines::member_with_url;
-use crate::workload::actor::{Actor, MONITOR_DELAY, get, now};
+use crate::workload::actor::{Actor, get, now};
 use crate::world;
 
 const WATCHES: u32 = 8;
@@ -193,23 +195,20 @@ async fn check_end(
     if !go::is_disconnect(status) {
         sleep(MONITOR_DELAY).await;
     }
-    let is_explained = world::with(|world| {
-        let (member, is_later) = (&world.members[machine], |it| it > created);
-        let had_outage = world
-            .health
-            .stable_since(Some(machine))
-            .is_none_or(is_later);
-        let had_fault = match go::is_disconnect(status) {
-            true => is_later(member.responsive_since),
-            false => needs_leader && had_outage,
+    let cause = world::with(|world| {
+        let (member, caller) = (&world.members[machine], application.caller.through(machine));
+        if member.may_exit || member.ready_since.is_none_or(|it| it > created) {
+            return Some(Condition::Down);
+        }
+        let (failure, applies) = match go::is_disconnect(status) {
+            true => (Failure::EndedWatch, member.responsive_since > created),
+            false => (Failure::Unavailable, needs_leader),
         };
-        had_fault || member.may_exit || member.ready_since.is_none_or(is_later)
+        caller.cause(world, failure, created).filter(|_| applies)
     });
-    world::expect("watch.survives", is_explained, || {
+    require("watch.survives", cause, || {
         format!(
-            "m{machine} ended a watch of {application} at {:.2?}, although nothing required \
-             that: {}",
-            now(),
+            "m{machine} ended a watch of {application}: {}",
             status.message()
         )
     });

@@ -1,0 +1,223 @@
+//! Applies the client contract to this tier's clients, which can have several endpoints.
+
+use std::fmt::{self, Display};
+use std::time::Duration;
+
+use quorate_net::client::ClientError;
+use quorate_proto::internal::errors;
+use quorate_sim::check::client::{Condition, Failure, Scope};
+use quorate_sim_clients::history::{Call, Outcome, Request};
+
+use crate::features::Route;
+use crate::member::Role;
+use crate::world::{self, World};
+
+/// The longest that a healthy cluster may keep a request waiting, including the client's failover.
+pub(crate) const LATENCY_MAX: Duration = Duration::from_secs(2);
+/// The time in which clients must notice that a member has failed or the leader has changed.
+pub(crate) const FAILOVER: Duration = Duration::from_secs(1);
+/// The time in which the monitor notices a fault.
+pub(crate) const MONITOR_DELAY: Duration = Duration::from_millis(100);
+/// The time for which slow watchers can delay a compaction.
+pub(crate) const COMPACTION_DELAY: Duration = Duration::from_secs(3);
+/// The proxy runs on the first client machine.
+const PROXY: u64 = 1;
+
+/// A client, as the contract sees it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Caller {
+    pub(crate) client: u64,
+    pub(crate) route: Route,
+    /// Whether the client avoids a member that is down, paused or cut off. An open stream does not.
+    pub(crate) fails_over: bool,
+}
+
+impl Caller {
+    pub(crate) fn new(client: u64, route: Route) -> Self {
+        Self {
+            client,
+            route,
+            fails_over: true,
+        }
+    }
+
+    pub(crate) fn pinned(mut self) -> Self {
+        self.fails_over = false;
+        self
+    }
+
+    pub(crate) fn through(self, machine: usize) -> Self {
+        Self::new(self.client, Route::Member(machine))
+    }
+
+    /// Records a burst of requests. It explains their rejection, but not a delay.
+    pub(crate) fn on_burst(self) {
+        world::with(|it| it.hold(Condition::Overload, Scope::Client(self.queue()), FAILOVER));
+    }
+
+    /// Returns the ID under which the contract knows this client's share of the members' queues.
+    fn queue(self) -> u64 {
+        !self.client
+    }
+
+    /// Returns a condition that explains a `failure` between `since` and now.
+    pub(crate) fn cause(
+        self,
+        world: &World,
+        failure: Failure,
+        since: Duration,
+    ) -> Option<Condition> {
+        let (clients, since) = match (failure, self.route) {
+            // A member that lags or cannot clear its alarm still acts on an earlier shortage.
+            (Failure::NoSpace, _) => ([self.client; 2], since.min(world.calm_at)),
+            (Failure::Throttled, _) => ([self.client, self.queue()], since),
+            (_, Route::Proxy) => ([self.client, PROXY], since),
+            _ => ([self.client; 2], since),
+        };
+        let on = |machine: usize, until: Duration| {
+            let during = || since.as_nanos() as u64..=until.as_nanos() as u64;
+            let explain = |it| {
+                world
+                    .contract
+                    .explain(failure, Some(it), machine as u64, during())
+            };
+            clients.into_iter().find_map(explain)
+        };
+        if let Route::Member(machine) = self.route {
+            let is_unready = world.members[machine].role != Role::Voter
+                && matches!(failure, Failure::Unavailable | Failure::LostLease);
+            return on(machine, world.now()).or(is_unready.then_some(Condition::Reconfiguration));
+        }
+        let serves = |it: &usize| world.members[*it].absent_since.is_none();
+        let can_avoid = self.fails_over && world.machines_with(Role::Voter).iter().any(serves);
+        (0..world.members.len()).find_map(|machine| {
+            let absent = world.members[machine].absent_since.filter(|_| can_avoid);
+            let until = absent.map_or(world.now(), |it| match failure {
+                Failure::LostLease => it.saturating_sub(MONITOR_DELAY),
+                _ => it + FAILOVER,
+            });
+            on(machine, until).filter(|_| since <= until)
+        })
+    }
+
+    /// Checks that a request that began at `since` had a reason to fail with `error`.
+    pub(crate) fn check_error(self, name: impl Display, since: Duration, error: &str) {
+        let Some(failure) = classify(error) else {
+            return;
+        };
+        let cause = world::with(|world| {
+            let is_on_learner = world.features.standby_learner
+                && !self.fails_over
+                && error.ends_with(errors::NOT_SUPPORTED_FOR_LEARNER);
+            self.cause(world, failure, since)
+                .or(is_on_learner.then_some(Condition::Reconfiguration))
+        });
+        require(property(failure), cause, || {
+            format!("a request of {self} at {since:.2?} failed with \"{error}\": {name}")
+        });
+    }
+}
+
+impl Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.route {
+            Route::All => write!(f, "client {} with all endpoints", self.client),
+            Route::Member(machine) => write!(f, "client {} of m{machine}", self.client),
+            Route::Proxy => write!(f, "client {} of the proxy", self.client),
+        }
+    }
+}
+
+/// Counts the `cause` of a failure, or records a violation of `property` if there is none.
+pub(crate) fn require(
+    property: &'static str,
+    cause: Option<Condition>,
+    evidence: impl FnOnce() -> String,
+) {
+    let now = world::with(|world| {
+        cause.inspect(|it| world.count(it.counter()));
+        world.now()
+    });
+    world::expect(property, cause.is_some(), || {
+        format!("no fault up to {now:.2?} explains that {}", evidence())
+    });
+}
+
+/// Returns the failure that an error stands for, unless other clients' requests can cause it.
+/// etcd's errors have no identity on the wire other than their message.
+pub(crate) fn classify(error: &str) -> Option<Failure> {
+    match error {
+        _ if error.ends_with(errors::NO_SPACE) => Some(Failure::NoSpace),
+        _ if error.ends_with(errors::TOO_MANY_REQUESTS) => Some(Failure::Throttled),
+        _ if error.ends_with(errors::AUTH_OLD_REVISION) => None,
+        _ => Some(Failure::Unavailable),
+    }
+}
+
+pub(crate) fn property(failure: Failure) -> &'static str {
+    match failure {
+        Failure::NoSpace => "quota.space",
+        _ => "majority.progress",
+    }
+}
+
+/// Returns the error of a failed call. The log checker verifies the refusals that the data implies.
+pub(crate) fn error_of(outcome: &Outcome) -> Option<&str> {
+    match outcome {
+        Outcome::Refused(error) if classify(error) == Some(Failure::Unavailable) => None,
+        Outcome::Refused(error) | Outcome::Unknown(error) => Some(error),
+        Outcome::NotSent => Some("cannot connect"),
+        Outcome::Answered(_) => None,
+    }
+}
+
+/// Returns whether a client's own timeout, shorter than the contract's, has ended its call.
+pub(crate) fn is_abandoned(error: &str, waited: Duration) -> bool {
+    waited < LATENCY_MAX && error.ends_with(&ClientError::Deadline.to_string())
+}
+
+/// Checks the new calls of the clients from `quorate-sim-clients`, which only record them.
+pub(crate) fn check_recorded_calls() {
+    let (recorder, now) = world::with(|world| (world.witness.clone(), world.now()));
+    let history = recorder.history();
+    let is_observed = |it: &&Call| Duration::from_nanos(it.returned) + MONITOR_DELAY <= now;
+    for call in history.calls[world::with(|it| it.checked_calls)..]
+        .iter()
+        .take_while(is_observed)
+    {
+        let [invoked, returned] = [call.invoked, call.returned].map(Duration::from_nanos);
+        let previous = world::with(|world| {
+            world.checked_calls += 1;
+            Some(std::mem::replace(
+                world.last_calls.get_mut(&call.client)?,
+                returned,
+            ))
+        });
+        let Some(previous) = previous else { continue };
+        let (caller, mut error) = (
+            Caller::new(call.client, Route::All),
+            error_of(&call.outcome),
+        );
+        let (caller, since, waited) = match call.request {
+            // The stream can have broken while it was idle.
+            Request::KeepAlive(_) => (caller.pinned(), previous, returned - invoked),
+            // A waiter depends on the lock's owner, and does not renew its lease.
+            Request::Lock(_) => {
+                error.take_if(|it| {
+                    it.ends_with("session is expired") || it.ends_with(errors::LEASE_NOT_FOUND)
+                });
+                (caller.pinned(), invoked, Duration::ZERO)
+            }
+            Request::Compact(it) if it.physical => (
+                caller,
+                invoked,
+                (returned - invoked).saturating_sub(COMPACTION_DELAY),
+            ),
+            _ => (caller, invoked, returned - invoked),
+        };
+        let late = (waited > LATENCY_MAX).then_some("no response in time");
+        if let Some(error) = error.filter(|it| !is_abandoned(it, waited)).or(late) {
+            caller.check_error(format_args!("{:?}", call.request), since, error);
+        }
+    }
+}
