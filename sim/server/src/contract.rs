@@ -10,12 +10,10 @@ use quorate_sim_clients::history::{Call, Outcome, Request};
 
 use crate::features::Route;
 use crate::member::Role;
-use crate::world::{self, World};
+use crate::world::{self, FAILOVER, World};
 
 /// The longest that a healthy cluster may keep a request waiting, including the client's failover.
 pub(crate) const LATENCY_MAX: Duration = Duration::from_secs(2);
-/// The time in which clients must notice that a member has failed or the leader has changed.
-pub(crate) const FAILOVER: Duration = Duration::from_secs(1);
 /// The time in which the monitor notices a fault.
 pub(crate) const MONITOR_DELAY: Duration = Duration::from_millis(100);
 /// The time for which slow watchers can delay a compaction.

@@ -56,6 +56,7 @@ pub mod run;
 mod run_list;
 pub mod scenario;
 mod scheduled;
+mod shortages;
 mod storage;
 mod support;
 #[expect(unsafe_code, reason = "suspends coroutines")]

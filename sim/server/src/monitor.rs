@@ -12,13 +12,11 @@ use crate::features::Route;
 use crate::member::Role;
 use crate::partitions::{BACKOFF_MAX, Links};
 use crate::repairs::{ActiveFaults, Repair};
-use crate::world::{self, World};
-use crate::{operator, storage};
+use crate::world::{self, RECOVERY, World};
+use crate::{operator, shortages};
 
 /// The time that a process needs for the work that has piled up during a fault.
 pub(crate) const CATCH_UP: Duration = Duration::from_millis(500);
-/// The time for reconnecting after a fault has ended.
-pub(crate) const RECOVERY: Duration = Duration::from_secs(1);
 
 /// Reports the conditions that hold now, and checks that no outage outlasts its cause.
 pub(crate) fn observe(cluster: &Cluster, active: &ActiveFaults) {
@@ -27,11 +25,11 @@ pub(crate) fn observe(cluster: &Cluster, active: &ActiveFaults) {
             report_fault(world, *repair);
         }
         report_machines(world, cluster, active.partitions.blocked());
-        storage::report(world);
+        shortages::report(world);
         observe_outages(world)
     });
     world::check(property, result);
-    storage::check();
+    shortages::check();
     contract::check_recorded_calls();
 }
 

@@ -7,8 +7,7 @@ use quorate_sim::check::client::Condition;
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
-use crate::monitor::RECOVERY;
-use crate::world;
+use crate::world::{self, RECOVERY};
 
 /// madsim retransmits with an exponential backoff of at most this length.
 pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(10);

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::cluster::{Cluster, client_url};
 use crate::machines::{member_at, member_ip, peer_port};
 use crate::member::Role;
-use crate::monitor::{CATCH_UP, RECOVERY};
+use crate::monitor::CATCH_UP;
 use crate::operator;
 use crate::partitions::{Links, Partition};
 use crate::repairs::{ActiveFaults, Due, Repair};
@@ -226,7 +226,7 @@ pub(crate) fn close_old_urls() {
             }
         }
         if world.features.closes_old_urls && network::reset(|_, to| world.is_closed(to)) > 0 {
-            world.hold(Condition::Reconfiguration, Scope::Cluster, RECOVERY);
+            world.hold(Condition::Reconfiguration, Scope::Cluster, world::RECOVERY);
         }
     });
 }

@@ -1,25 +1,17 @@
-//! Compares the size of the data with the quotas and volumes. The size comes from the reference
-//! model of the committed log, so a member that miscounts it has no excuse.
+//! The size of the data, from the reference model, so a member that miscounts it has no excuse.
 
 use std::time::Duration;
 
 use prost::Message as _;
 use quorate_proto::etcdserverpb::AlarmType;
-use quorate_sim::check::client::{Condition, Failure, Scope};
 use quorate_sim::model::{Change, Model};
 use quorate_sim_clients::member_log::MemberLog;
 
-use crate::contract::{COMPACTION_DELAY, Caller, FAILOVER, require};
-use crate::features::{NOISY_PREFIX, Route};
-use crate::world::{self, World};
+use crate::features::NOISY_PREFIX;
 
 /// The size of an empty store, with an allowance for leases.
 const EMPTY_BYTES: u64 = 22 << 10;
 const ROW_OVERHEAD_BYTES: u64 = 33;
-/// The size of the largest request of a run that has a quota or a small volume.
-const REQUEST_BYTES_MAX: u64 = 16 << 10;
-/// The size of one of the noisy client's writes.
-const NOISY_BYTES_MAX: u64 = 700;
 
 #[derive(Debug)]
 pub(crate) struct Storage {
@@ -27,11 +19,11 @@ pub(crate) struct Storage {
     /// The time at which each entry was committed.
     commits: Vec<Duration>,
     /// The size of all rows, and of the noisy client's.
-    bytes: [u64; 2],
+    pub(crate) bytes: [u64; 2],
     /// The largest sizes that writes have led to since the last observation.
-    peaks: [u64; 2],
+    pub(crate) peaks: [u64; 2],
     /// Whether the storage quota has been reached, and its alarm has not been disarmed since.
-    is_over_quota: bool,
+    pub(crate) is_over_quota: bool,
     pub(crate) noisy_client: u64,
 }
 
@@ -76,7 +68,7 @@ impl Storage {
         self.model.has_alarm(AlarmType::Nospace)
     }
 
-    fn data_bytes(&self) -> u64 {
+    pub(crate) fn data_bytes(&self) -> u64 {
         EMPTY_BYTES + self.bytes[0].max(self.peaks[0]) * 21 / 20
     }
 }
@@ -89,83 +81,4 @@ fn measure<'a>(rows: impl Iterator<Item = &'a Change>) -> [u64; 2] {
             noisy + bytes * u64::from(kv.key.starts_with(NOISY_PREFIX.as_bytes())),
         ]
     })
-}
-
-/// Returns whether the volumes are smaller than the manual asks for: three times the data, plus the
-/// WAL and the reserve.
-pub(crate) fn is_volume_short(world: &World) -> bool {
-    let needed =
-        3 * world.storage.data_bytes() + 2 * world.options.tuning.segment_bytes + (32 << 10);
-    world.features.volume_bytes.is_some_and(|it| it < needed)
-}
-
-/// Reports the limits that the data has reached.
-pub(crate) fn report(world: &mut World) {
-    if is_volume_short(world) {
-        world.hold(Condition::FullVolume, Scope::Cluster, Duration::ZERO);
-    }
-    let (storage, features) = (&world.storage, &world.features);
-    let is_reached = |quota: Option<u64>, bytes| quota.is_some_and(|it| it <= bytes);
-    let is_full = is_reached(
-        features.quota_bytes,
-        storage.data_bytes() + REQUEST_BYTES_MAX,
-    );
-    let is_over_quota = is_full || storage.is_over_quota && storage.has_alarm();
-    if is_reached(
-        features.prefix_quota_bytes,
-        storage.bytes[1].max(storage.peaks[1]),
-    ) {
-        world.hold(
-            Condition::Quota,
-            Scope::Client(storage.noisy_client),
-            Duration::ZERO,
-        );
-    }
-    if is_over_quota {
-        world.hold(Condition::Quota, Scope::Cluster, Duration::ZERO);
-    }
-    let during = world.calm_at.as_nanos() as u64..=world.now_ns();
-    world.storage.is_over_quota = world
-        .contract
-        .held(Condition::Quota, Scope::Cluster, during);
-}
-
-/// Checks that a NOSPACE alarm has a cause, and that the noisy client stays within its quota.
-pub(crate) fn check() {
-    let cause = |client, failure, within| {
-        let caller = Caller::new(client, Route::All);
-        world::with(|it| caller.cause(it, failure, it.now().saturating_sub(within)))
-    };
-    if world::with(|it| it.storage.has_alarm()) {
-        let is_short = world::with(|it| it.members.iter().any(|it| it.memory_pressure > 0));
-        let property = if is_short {
-            "memory.released"
-        } else {
-            "quota.space"
-        };
-        let is_explained = cause(0, Failure::NoSpace, COMPACTION_DELAY).is_some();
-        world::expect(property, is_explained, || {
-            "NOSPACE is raised, although the data fits the quota, the volumes and the memory".into()
-        });
-    }
-    let [_, used] = world::with(|it| std::mem::take(&mut it.storage.peaks));
-    let (quota, members, client) = world::with(|it| {
-        (
-            it.features.prefix_quota_bytes,
-            it.members.len(),
-            it.storage.noisy_client,
-        )
-    });
-    // The last write through each member can exceed the quota, as can those through one that lags.
-    if let Some(quota) = quota.filter(|it| used > it + members as u64 * NOISY_BYTES_MAX) {
-        require(
-            "quota.refused",
-            cause(client, Failure::Unavailable, FAILOVER),
-            || {
-                format!(
-                    "the keys under {NOISY_PREFIX} grew to {used} bytes, with a quota of {quota}"
-                )
-            },
-        );
-    }
 }

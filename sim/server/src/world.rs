@@ -23,14 +23,17 @@ use quorate_sim_clients::recorder::HistoryRecorder;
 use tokio::sync::Notify;
 
 pub use crate::compat::world::*;
-use crate::contract::FAILOVER;
 use crate::features::{Features, ROOT_PASSWORD};
 use crate::machines;
 use crate::member::{Member, Role};
-use crate::monitor::RECOVERY;
 use crate::options::Options;
 use crate::requests::RequestTracker;
 use crate::storage::Storage;
+
+/// The time in which clients must notice that a member has failed or the leader has changed.
+pub(crate) const FAILOVER: Duration = Duration::from_secs(1);
+/// The time for reconnecting after a fault has ended.
+pub(crate) const RECOVERY: Duration = Duration::from_secs(1);
 
 /// The kind of a [`note`] in the trace.
 const NOTED: u64 = 6;

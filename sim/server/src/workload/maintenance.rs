@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::actor::{Actor, CALL_TIMEOUT, run_script};
 use crate::backups::{DIGEST_BYTES, all_keys};
-use crate::{storage, world};
+use crate::{shortages, world};
 
 pub(super) async fn request_checkpoints(mut actor: Actor, interval: Duration) {
     let machines = world::with(|world| world.members.len());
@@ -49,7 +49,7 @@ pub(super) async fn free_space(mut actor: Actor) {
     let (client, caller) = (actor.connect(None), actor.caller(None));
     loop {
         let is_final = !actor.pause(Duration::from_secs(1)).await;
-        if world::with(|it| it.storage.has_alarm() || is_final && storage::is_volume_short(it)) {
+        if world::with(|it| it.storage.has_alarm() || is_final && shortages::is_volume_short(it)) {
             let _ = run_script(caller, "free space", CALL_TIMEOUT, shrink(&client)).await;
         }
     }
