@@ -73,6 +73,13 @@ fn report_machines(world: &mut World, cluster: &Cluster, blocked: &Links) {
     for machine in 0..machines {
         let (member, is_up) = (&world.members[machine], cluster.is_up(machine));
         let is_exiting = member.may_exit && member.ready_since.is_none();
+        // As in etcd, members that start together wait for each other's hashes until a timeout.
+        let is_comparing = !member.has_node
+            && world
+                .features
+                .flags
+                .iter()
+                .any(|it| it.contains("InitialCorruptCheck=true"));
         let is_spare = member.role == Role::Spare;
         if cluster.is_paused(machine) {
             world.hold(
@@ -80,7 +87,7 @@ fn report_machines(world: &mut World, cluster: &Cluster, blocked: &Links) {
                 Scope::Member(machine as u64),
                 Duration::ZERO,
             );
-        } else if !is_spare && (!is_up || is_exiting) {
+        } else if !is_spare && (!is_up || is_exiting || is_comparing) {
             world.disturb(Condition::Down, machine);
         } else if is_spare && is_up {
             // The member has not learned of its removal.

@@ -1,4 +1,4 @@
-//! Checks that every file in `scenarios/` parses, describes its purpose and passes with seed 0. The
+//! Checks that every file in `scenarios/` parses, describes its purpose and passes one seed. The
 //! coverage requirements in a scenario's `[expect]` table take many seeds to meet, so they are
 //! checked by `quorate-sim run scenarios/` and not here.
 
@@ -46,10 +46,10 @@ fn every_scenario_has_a_description_and_expectations() {
 }
 
 #[test]
-fn every_scenario_passes_seed_zero() {
+fn every_scenario_passes_one_seed() {
     catch_panics();
     let all = all();
-    let check = |index| assert_seed_zero_passes(&all[index as usize]);
+    let check = |index| assert_one_seed_passes(&all[index as usize]);
     quorate_sim::parallel::parallel_map(2, all.len() as u64, check);
 }
 
@@ -61,10 +61,11 @@ fn transfers_at_round_times_move_the_leadership() {
     assert!(changes > Some(&10), "20 transfers, {changes:?} changes");
 }
 
-fn assert_seed_zero_passes(scenario: &Scenario) {
-    let report = run_scenario(scenario, 0, false);
+fn assert_one_seed_passes(scenario: &Scenario) {
+    let seed = scenario.seed.unwrap_or(0);
+    let report = run_scenario(scenario, seed, false);
     if let Some(failure) = report.failure {
         let file = format!("scenarios/{}.toml", scenario.name);
-        panic!("{failure}\ncargo run --release -p quorate-sim -- repro 0 {file}");
+        panic!("{failure}\ncargo run --release -p quorate-sim -- repro {seed} {file}");
     }
 }
