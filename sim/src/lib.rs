@@ -107,7 +107,7 @@ pub mod internal {
     pub use crate::report::page;
     pub use crate::runtime::record::notes::Note;
     pub use crate::scenario::availability::Availability;
-    pub use crate::scenario::coverage::FaultCoverage;
+    pub use crate::scenario::coverage::{ArmedFault, FaultCoverage};
     pub use crate::scenario::write::write as write_scenario;
     #[cfg(feature = "museum")]
     pub use crate::search::museum;

@@ -132,6 +132,9 @@ fn describe(seed: u64, report: &Report) -> Value {
         *facts.entry(property).or_default() += count;
     }
     let (injected, reached): (_, BTreeMap<_, _>) = world::with(|world| {
+        world
+            .injected
+            .retain(|fault| !world.armed.iter().any(|it| it.is_unfired(fault.0)));
         (
             world.injected.clone(),
             world

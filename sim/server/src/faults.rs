@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use quorate_net::rt::simulated as network;
+use quorate_sim::internal::ArmedFault;
 use quorate_sim::internal::plan::{Fault, Target};
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::plan::{ClusterView as _, FaultSchedule};
@@ -126,6 +127,9 @@ impl Faults {
         world::note(|| format!("fault {number}: {description}: {:?}", fault.action));
         world::with(|world| {
             world.count_fault(fault.action.name());
+            world
+                .armed
+                .extend(ArmedFault::new(number, &fault.action, &world.disks[target]));
             world.injected.push((number, description));
             world.disturbances.notify_waiters();
         });

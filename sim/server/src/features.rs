@@ -101,8 +101,9 @@ impl Features {
 
     /// Returns whether the environment is fast and reliable enough for deadlines to apply.
     pub(crate) fn is_timely(&self, options: &Options) -> bool {
-        self.link == LinkQuality::default()
-            && options.delay.1.max(options.sync) <= options.election() / 10
+        // The deadlines do not grow with the election timeout.
+        let limit = options.election().min(Duration::from_secs(1)) / 10;
+        self.link == LinkQuality::default() && options.delay.1.max(options.sync) <= limit
     }
 
     pub(crate) fn has_small_volumes(&self) -> bool {

@@ -61,7 +61,13 @@ fn report_machines(world: &mut World, cluster: &Cluster, blocked: &Links) {
         world.hold(Condition::Reconfiguration, Scope::Cluster, RECOVERY);
     }
     if !world.features.is_timely(&world.options) {
-        world.hold(Condition::UnstableSettings, Scope::Cluster, RECOVERY);
+        let is_disk_slower = world.options.sync > world.options.delay.1;
+        let condition = if is_disk_slower {
+            Condition::SlowDisk
+        } else {
+            Condition::SlowLink
+        };
+        world.hold(condition, Scope::Cluster, RECOVERY);
         world.slow_down(BACKOFF_MAX);
     }
     for &(from, to) in blocked {

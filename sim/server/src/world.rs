@@ -15,6 +15,7 @@ use quorate_server::simulated::UsageProbe;
 use quorate_sim::check::Violation;
 use quorate_sim::check::client::{Condition, Contract, Scope};
 use quorate_sim::disk::{DiskFaults, SimDisk};
+use quorate_sim::internal::ArmedFault;
 use quorate_sim::internal::DiagnosedViolation;
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim::trace::Trace;
@@ -80,6 +81,7 @@ pub struct World {
     pub(crate) usage: BTreeMap<usize, UsageProbe>,
     /// The number and description of each planned fault that was injected.
     pub(crate) injected: Vec<(usize, String)>,
+    pub(crate) armed: Vec<ArmedFault>,
     /// For each kind of event, the machines on which it occurred, in order.
     pub(crate) events: BTreeMap<&'static str, Vec<usize>>,
     /// How often each property was checked during the run.
@@ -152,6 +154,7 @@ impl World {
             requests: RequestTracker::default(),
             usage: BTreeMap::new(),
             injected: Vec::new(),
+            armed: Vec::new(),
             events: BTreeMap::new(),
             checks: BTreeMap::new(),
             occasions: BTreeMap::new(),

@@ -86,6 +86,10 @@ impl Run {
             return self.real.run(&self.runs, &out);
         }
         let arguments = &self.runs;
+        // An error must not leave the results of an earlier run in place.
+        if let Some(path) = self.junit.as_deref().filter(|it| it.is_file()) {
+            write_file(path, "")?;
+        }
         let mut sources = arguments.sources()?;
         if self.trace {
             return Ok(super::repro::reproduce(

@@ -23,8 +23,10 @@ pub struct Availability {
     longest_ns: Option<(u64, u64)>,
     /// The start of the current write outage.
     since_ns: Option<u64>,
-    /// The clients that are waiting for a result, and whether each has sent a write.
-    waiting: BTreeMap<usize, bool>,
+    /// The clients that are waiting for a result, and the space that each write needs.
+    waiting: BTreeMap<usize, Option<u64>>,
+    /// Whether a write has failed with NOSPACE in this outage, which a delete then does not end.
+    pub(crate) lacks_space: bool,
 }
 
 impl Availability {
@@ -38,19 +40,20 @@ impl Availability {
         (self.requests > 0).then(|| self.failed as f64 / self.requests as f64)
     }
 
-    pub(crate) fn on_request(&mut self, now_ns: u64, client: usize, is_write: bool) {
-        self.waiting.insert(client, is_write);
-        self.since_ns = self.since_ns.or(is_write.then_some(now_ns));
+    pub(crate) fn on_request(&mut self, now_ns: u64, client: usize, bytes: Option<u64>) {
+        self.waiting.insert(client, bytes);
+        self.since_ns = self.since_ns.or(bytes.and(Some(now_ns)));
     }
 
     /// Ends the client's request, unless it has ended already.
     pub(crate) fn on_result(&mut self, now_ns: u64, client: usize, has_failed: bool) {
-        let Some(is_write) = self.waiting.remove(&client) else {
+        let Some(bytes) = self.waiting.remove(&client) else {
             return;
         };
         self.requests += 1;
         self.failed += u64::from(has_failed);
-        if is_write && !has_failed {
+        if bytes.is_some_and(|it| it > 0 || !self.lacks_space) && !has_failed {
+            self.lacks_space = false;
             self.end_outage(now_ns);
         }
     }
@@ -58,7 +61,7 @@ impl Availability {
     pub(crate) fn end_outage(&mut self, now_ns: u64) {
         let outage = self.since_ns.map(|it| (now_ns.saturating_sub(it), it));
         self.longest_ns = self.longest_ns.max(outage);
-        self.since_ns = self.waiting.values().any(|it| *it).then_some(now_ns);
+        self.since_ns = self.waiting.values().any(Option::is_some).then_some(now_ns);
     }
 }
 

@@ -4,6 +4,41 @@ use std::collections::BTreeMap;
 
 use quorate_sim_search::output::list;
 
+use crate::case::plan::Action;
+use crate::runtime::disk::{DiskCounts, SimDisk};
+
+/// A disk fault that takes effect only at a later operation, which may never come.
+pub struct ArmedFault {
+    number: usize,
+    disk: SimDisk,
+    counter: fn(DiskCounts) -> u64,
+    before: u64,
+}
+
+impl ArmedFault {
+    /// Tracks the fault with the plan index `number`, unless its `action` takes effect at once.
+    pub fn new(number: usize, action: &Action, disk: &SimDisk) -> Option<Self> {
+        let counter: fn(DiskCounts) -> u64 = match action {
+            Action::Fuse(_) => |it| it.fuses_blown,
+            Action::FailedSync => |it| it.syncs_failed,
+            Action::LostWrite => |it| it.lost,
+            Action::MisdirectedWrite => |it| it.misdirected,
+            _ => return None,
+        };
+        Some(Self {
+            number,
+            disk: disk.clone(),
+            counter,
+            before: counter(disk.counts()),
+        })
+    }
+
+    /// Returns whether this is the fault `number`, and it has had no effect.
+    pub fn is_unfired(&self, number: usize) -> bool {
+        self.number == number && (self.counter)(self.disk.counts()) == self.before
+    }
+}
+
 /// The faults that a scenario's seeds have planned, and whether any seed has injected them.
 #[derive(Clone, Debug, Default)]
 pub struct FaultCoverage {

@@ -200,6 +200,11 @@ pub(super) fn impossible(options: &Options) -> Vec<(&'static str, String)> {
             found.push((key, text));
         }
     }
+    if delay < election && 2 * delay >= election {
+        let text =
+            format!("({delay:?}) makes a round trip exceed the election timeout ({election:?})");
+        found.push(("delay", text));
+    }
     if has_peers && options.network.loss_ppm >= 1_000_000 {
         found.push(("loss", "must be below 1, or no message arrives".to_owned()));
     }

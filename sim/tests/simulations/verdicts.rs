@@ -78,3 +78,19 @@ fn traces_have_no_control_characters() {
     assert!(trace.contains("\\u{0}"), "no key contains NUL");
     assert!(trace.chars().all(|it| it == '\n' || !it.is_control()));
 }
+
+#[test]
+fn a_disk_fault_counts_only_once_it_fires() {
+    let fault = "fault = [{ do = 'fuse', from = '4900ms', operations = 1000 }]";
+    let path = scenario("armed", &format!("{PUTS}\n{fault}"));
+    check(&path, "--seed 0", 0, "fault fuse-1 was never injected");
+    check(&scenario("armed", "unknown = 1"), "", 2, "unknown key");
+    assert_eq!(std::fs::read(format!("{path}.xml")).unwrap(), b"");
+}
+
+#[test]
+fn deletes_do_not_end_an_outage_for_lack_of_space() {
+    let text = "cluster.members = 1\nload = [{ kind = 'put' }, { kind = 'delete' }]
+        fault = [{ do = 'low-memory', from = '3s', level = 3 }]\nexpect.max_write_outage = '3s'";
+    check(&scenario("full", text), "--seed 0", 1, "Write outage");
+}

@@ -6,7 +6,7 @@ use quorate_core::types::MemberId;
 
 use super::Context;
 use super::machine::PendingRequest;
-use super::setup::{RETRY_NS, Setup};
+use super::setup::{OUTLIER_DELAYS, RETRY_NS, Setup};
 use super::workload::call::{Call, Reply};
 use crate::check::client::{Condition, Failure, Scope, Topology};
 use crate::check::outcome::Checked;
@@ -19,9 +19,13 @@ const ELECTION_TICKS_MIN: u32 = 5;
 
 impl Setup {
     /// Returns the delay above which a message or a disk operation is slow. A request takes up to
-    /// a dozen of them in sequence.
+    /// a dozen of them in sequence, but meets only a few of the configured latency's outliers.
     pub(super) fn slow_ns(&self) -> u64 {
-        self.election_ns().min(self.request_timeout_ns() / 2) / 12
+        let timeout_ns = self.election_ns().min(self.request_timeout_ns() / 2);
+        match OUTLIER_DELAYS * self.typical_delay_ns() {
+            outlier_ns if outlier_ns <= timeout_ns / 5 => outlier_ns.max(timeout_ns / 12),
+            _ => timeout_ns / 12,
+        }
     }
 }
 
@@ -132,7 +136,10 @@ fn observe(cx: &mut Context) -> Checked {
     let result = cx.checks.contract.observe(cx.now_ns, &topology);
     cx.checks.prolong_shortages(cx.now_ns);
     let Err(overdue) = result else {
-        return cx.checks.expect("majority.election", true, String::new);
+        if members.iter().any(|it| must_serve(cx, *it, cx.now_ns)) {
+            cx.checks.pass("majority.election");
+        }
+        return Ok(());
     };
     let (property, problem) = match overdue.has_leader {
         true => (
@@ -159,15 +166,27 @@ pub(super) fn poll(cx: &mut Context) -> Checked {
         let late = pending
             .filter(|it| is_late(cx, it))
             .max_by_key(|it| it.arrived_ns);
-        if let Some(late) = late.cloned() {
-            let cause = find_cause(cx, Failure::Unavailable, member, late.arrived_ns)?;
-            cx.checks.expect(Symptom::SlowMajorityRequest, cause.is_some(), || {
-                let (member, time) = (show::member(member), show::time(late.arrived_ns));
-                format!("{member} is in a healthy majority, but has not responded to a request ({}) from {time}", late.call)
+        if let Some(PendingRequest {
+            call, arrived_ns, ..
+        }) = late.cloned()
+            && find_cause(cx, Failure::Unavailable, member, arrived_ns)?.is_none()
+        {
+            let (member, time) = (show::member(member), show::time(arrived_ns));
+            let problem = format!("has not responded to a request ({call}) from {time}");
+            cx.checks.expect(Symptom::SlowMajorityRequest, false, || {
+                format!("{member} is in a healthy majority, but {problem}")
             })?;
         }
     }
     Ok(())
+}
+
+/// Returns whether `member` has had no outage since `from_ns`. Only then does a check count.
+fn must_serve(cx: &Context, member: u64, from_ns: u64) -> bool {
+    cx.checks
+        .contract
+        .outage(Failure::Unavailable, member, from_ns..=cx.now_ns)
+        .is_none()
 }
 
 fn is_late(cx: &Context, request: &PendingRequest) -> bool {
@@ -190,14 +209,8 @@ pub(super) fn check_reply(
         }
         _ if is_late(cx, request) => Failure::Unavailable,
         _ => {
-            // A success that the member did not owe proves nothing about this property.
-            let during = request.arrived_ns..=cx.now_ns;
-            if cx
-                .checks
-                .contract
-                .outage(Failure::Unavailable, member.0, during)
-                .is_none()
-            {
+            // The last phases have no faults and almost no latency, so they prove little.
+            if cx.is_injecting_faults && must_serve(cx, member.0, request.arrived_ns) {
                 cx.checks.pass("majority.progress");
             }
             return Ok(());
@@ -225,11 +238,11 @@ pub(super) fn expect_cause(
     from_ns: u64,
     describe: impl FnOnce() -> String,
 ) -> Checked {
-    let cause = find_cause(cx, failure, member, from_ns)?;
-    if let Some(condition) = cause {
+    if let Some(condition) = find_cause(cx, failure, member, from_ns)? {
         cx.count(condition.counter());
+        return Ok(());
     }
-    cx.checks.expect(symptom, cause.is_some(), || {
+    cx.checks.expect(symptom, false, || {
         format!(
             "{} {}, and no fault explains that",
             show::member(member),

@@ -251,9 +251,11 @@ impl Recorder {
 
     /// Records that a client has started an operation.
     pub(super) fn operation_start(&mut self, id: OperationId, member: MemberId, call: &Call) {
-        let is_write = matches!(call, Call::Propose(_));
-        self.availability
-            .on_request(self.now_ns, id.client, is_write);
+        let bytes = match call {
+            Call::Propose(request) => Some(super::requests::cost_bytes(request)),
+            _ => None,
+        };
+        self.availability.on_request(self.now_ns, id.client, bytes);
         self.record(|record| {
             self.begin_operation(record, id, member, call);
         });
@@ -325,6 +327,7 @@ impl Recorder {
             FailedPrecondition => matches!(it, NotCapable | NotLeader | NotSupportedForLearner),
             _ => true,
         });
+        self.availability.lacks_space |= error == Some(&RequestError::NoSpace);
         let now_ns = self.now_ns.min(self.safety_ns);
         self.availability.on_result(now_ns, client, has_failed);
     }

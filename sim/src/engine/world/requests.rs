@@ -282,6 +282,7 @@ impl World {
         }
         self.cx.count("refused: over the quota");
         self.cx.count(Condition::Quota.counter());
+        self.cx.recorder.availability.lacks_space = true;
         let raise = alarm_call(AlarmAction::Activate, member.0, pb::AlarmType::Nospace);
         self.submit_as(OPERATOR, member, raise)?;
         Ok(true)
@@ -417,7 +418,7 @@ fn validate(call: &Call) -> Result<(), RequestError> {
 }
 
 /// Returns the number of bytes that the server's quota check charges for `request`.
-fn cost_bytes(request: &pb::InternalRaftRequest) -> u64 {
+pub(super) fn cost_bytes(request: &pb::InternalRaftRequest) -> u64 {
     if request.lease_grant.is_some() {
         return LEASE_GRANT_BYTES;
     }

@@ -26,6 +26,7 @@ use crate::check::outcome::Checked;
 use crate::compat::counter_keys::BRIDGE_PARTITION;
 use crate::engine::world::trace_event::MemberEvent;
 use crate::runtime::network::LinkFault;
+use crate::scenario::coverage::ArmedFault;
 use alteration::{alter_rows, replace_checkpoint};
 use state::{FaultStage, Faults};
 
@@ -120,6 +121,7 @@ impl World {
             Action::Transfer => {
                 cx.count("leader transfer");
                 self.probe(member, Call::Transfer)?;
+                return Ok(self.cx.checks.voter_count() > 1);
             }
             Action::LostDisk | Action::ReplaceMember => {
                 if !self.operator.may_replace(cx, member) {
@@ -379,7 +381,13 @@ impl World {
 
     /// Returns the plan indexes of the faults that have taken effect.
     pub(crate) fn injected_faults(&self) -> Vec<usize> {
-        self.faults.injected.clone()
+        let has_fired = |number: &usize| !self.faults.armed.iter().any(|it| it.is_unfired(*number));
+        self.faults
+            .injected
+            .iter()
+            .copied()
+            .filter(has_fired)
+            .collect()
     }
 
     /// Ends all active faults and cancels those that have not started.
@@ -403,6 +411,7 @@ impl Faults {
     ) -> bool {
         let machine = &mut cx.machines[&member];
         let disk = &machine.disk;
+        self.armed.extend(ArmedFault::new(number, action, disk));
         match action {
             Action::Fuse(operations) => disk.set_crash_point(*operations),
             Action::FailedSync => disk.fail_next_sync(),

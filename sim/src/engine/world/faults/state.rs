@@ -7,6 +7,7 @@ use crate::case::plan::{Action, Fault, Target, Trigger};
 use crate::engine::world::machine::Machines;
 use crate::runtime::names::hash_name;
 use crate::runtime::random::{Purpose, Stream, mix};
+use crate::scenario::coverage::ArmedFault;
 
 /// The runtime state of all faults that were planned for the run, in the planned order.
 pub(crate) struct Faults {
@@ -20,6 +21,7 @@ pub(crate) struct Faults {
     pub(super) throttles: Vec<usize>,
     /// The indexes in `states` of the settings, and of the faults that have taken effect.
     pub(super) injected: Vec<usize>,
+    pub(super) armed: Vec<ArmedFault>,
 }
 
 /// The runtime state of one planned fault.
@@ -75,6 +77,7 @@ impl Faults {
         Self {
             states: plan.iter().enumerate().map(state).collect(),
             throttles: Vec::new(),
+            armed: Vec::new(),
             injected: Vec::from_iter((0..plan.len()).filter(|it| plan[*it].action.is_setting())),
             conditional: waiting(|it| matches!(it, Trigger::When { .. })),
             awaiting_events: waiting(|it| matches!(it, Trigger::Event { .. })),
