@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_sim::check::client::{Condition, Failure, Scope, Topology};
+use quorate_sim::internal::plan::Action::{LostDisk, ReplaceMember, Resize, UpdateUrls};
 use quorate_sim::internal::plan::Field;
 use quorate_sim_clients::plan::ClusterView;
 
@@ -56,7 +57,15 @@ fn report_machines(world: &mut World, cluster: &Cluster, blocked: &Links) {
         cluster.members(),
         world.machines_with(Role::Voter),
     );
-    let is_reconfiguring = !operator::is_done(world);
+    // The member lists also differ until every initial member has started.
+    let mut actions = world
+        .injected
+        .iter()
+        .filter_map(|it| Some(&world.features.plan.get(it.0)?.action));
+    let may_change = world.features.standby_learner
+        || world.features.auto_rejoin
+        || actions.any(|it| matches!(it, LostDisk | ReplaceMember | UpdateUrls | Resize { .. }));
+    let is_reconfiguring = may_change && !operator::is_done(world);
     if is_reconfiguring {
         world.hold(Condition::Reconfiguration, Scope::Cluster, RECOVERY);
     }
@@ -93,7 +102,7 @@ fn report_machines(world: &mut World, cluster: &Cluster, blocked: &Links) {
                 Scope::Member(machine as u64),
                 Duration::ZERO,
             );
-        } else if !is_spare && (!is_up || is_exiting || is_comparing) {
+        } else if !is_spare && (!is_up || is_exiting || is_comparing || member.status.is_none()) {
             world.disturb(Condition::Down, machine);
         } else if is_spare && is_up {
             // The member has not learned of its removal.
