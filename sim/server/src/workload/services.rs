@@ -175,6 +175,8 @@ pub(super) async fn observe(
         .campaign(name.clone(), lease, "first".into())
         .await?;
     let former = former.leader.unwrap_or_default();
+    // On slow links, the script takes longer than one TTL.
+    candidate.lease_renew(lease).await?;
     expect_leader("first").await?;
     candidate.resign(former.clone()).await?;
     candidate

@@ -163,7 +163,7 @@ impl Contract {
             };
             let obstacle = |id: &u64| between(*id, leader).or_else(|| recovering(*id));
             let mut causes: Vec<Option<Cause>> = voters.iter().map(obstacle).collect();
-            causes.sort_by_key(|it| it.map(|it| it.ended_ns));
+            causes.sort_by_key(|it| it.map(|it| (it.ended_ns, !it.is_failover)));
             return between(member, leader).or(*causes.get(quorum - 1)?);
         }
         let mut cause = None;

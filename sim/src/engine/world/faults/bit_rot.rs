@@ -145,6 +145,5 @@ pub(crate) fn has_lost_value(cx: &Context, member: MemberId) -> bool {
     let is_found = copies.any(|it| id.is_repaired_by(&it));
     let is_gone = |it| copy(it) == Some(ValueCopy::Gone);
     let may_exit = cx.applied_membership(member).have_quorum(is_gone);
-    // No peer ever had an altered value, and a member exits only if an entry needs it.
-    !is_found && (!may_exit || cx.checks.corruption.is_altered(member))
+    !is_found && !may_exit
 }

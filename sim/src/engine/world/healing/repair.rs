@@ -152,6 +152,7 @@ fn permanent_obstacle(cx: &Context, rejoins: &Rejoins) -> Option<Obstacle> {
         let revision = view.revision().0;
         corruption.is_altered(*it)
             && (revision > model.revision()
+                || cx.machines.process(*it).has_damaged_value()
                 || revision < model.compacted()
                 || view.compact_revision() != Revision(model.compacted())
                 || !view.is_hash_comparable_at(view.revision()))
