@@ -11,6 +11,8 @@ cargo sim-shell run --seeds 0..1
 cargo sim-shell-test
 echo "built in $((SECONDS - began)) s"
 cargo sim-shell run --seeds "0..$seeds" --jobs "$jobs"
+# Slow links in the final check of every service, which no scenario runs.
+cargo sim-shell run --seeds 8000017..8000018
 cargo sim-shell run scenarios/ --seeds 0..1 --jobs "$jobs"
 cargo sim-shell check-determinism --seeds "0..$((seeds / 4))" --jobs "$jobs"
 if [ -n "${FRESH:-}" ]; then

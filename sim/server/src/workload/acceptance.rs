@@ -34,6 +34,8 @@ pub(crate) async fn check(
     members: &[MemberClient],
     timeouts: &ConvergenceTimeouts,
 ) -> Result<(), Violation> {
+    // A service takes up to ten requests in sequence.
+    let limit = CALL_TIMEOUT + 10 * world::with(|it| it.options.write_latency());
     let check_member = async |(number, MemberClient { name, client }): (u64, &MemberClient)| {
         let mut actor = Actor::new(number);
         let (clients, caller) = ([client, client], actor.caller(None));
@@ -52,7 +54,7 @@ pub(crate) async fn check(
             // A member can still be rejoining, or electing a leader.
             loop {
                 let script = request(service, &mut actor, clients);
-                let Err(error) = run_script(caller, description, CALL_TIMEOUT, script).await else {
+                let Err(error) = run_script(caller, description, limit, script).await else {
                     break;
                 };
                 timeouts.check(|| {
