@@ -15,7 +15,11 @@ use tokio::time::{sleep, timeout};
 use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now, run_script};
 use crate::world;
 
-const TTL: Duration = Duration::from_secs(4);
+/// Returns a TTL that outlasts a script, also on slow links.
+fn ttl() -> Duration {
+    let requests = 10 * world::with(|it| it.options.write_latency());
+    Duration::from_secs(4 + requests.as_secs())
+}
 
 pub(super) async fn run(mut actor: Actor) {
     let caller = actor.caller(None);
@@ -34,7 +38,7 @@ pub(super) async fn run(mut actor: Actor) {
 
 pub(super) async fn grant(client: &Client) -> Result<i64, ClientError> {
     let request = pb::LeaseGrantRequest {
-        ttl: TTL.as_secs() as i64,
+        ttl: ttl().as_secs() as i64,
         id: 0,
     };
     Ok(client.lease_grant(request).await?.id)
@@ -52,7 +56,7 @@ pub(super) async fn query_lease(
     actor: &mut Actor,
     [owner, other]: [&Client; 2],
 ) -> Result<(), ClientError> {
-    let expiry = now() + TTL;
+    let expiry = now() + ttl();
     let (live, revoked) = (grant(owner).await?, grant(owner).await?);
     let key = Bytes::from(actor.unique());
     owner
@@ -111,7 +115,7 @@ pub(super) async fn compete(
     [first, second]: [&Client; 2],
     is_election: bool,
 ) -> Result<(), ClientError> {
-    let (name, expiry) = (Bytes::from(actor.unique()), now() + TTL);
+    let (name, expiry) = (Bytes::from(actor.unique()), now() + ttl());
     let kind = if is_election { "election" } else { "lock" };
     let acquire = |client, lease| acquire(client, name.clone(), lease, is_election);
     let (holder, waiter) = (grant(first).await?, grant(second).await?);
@@ -140,7 +144,7 @@ pub(super) async fn compete(
     revoke(first, holder).await?;
     let caller = actor.caller(None);
     let cause = world::with(|it| caller.cause(it, Failure::Unavailable, invoked));
-    if cause.is_none() && now() + TTL / 2 < expiry {
+    if cause.is_none() && now() + ttl() / 2 < expiry {
         Deadline::new(caller)
             .expect(&format!("request for a free {kind}"), waiting)
             .await;
@@ -155,7 +159,7 @@ pub(super) async fn observe(
     actor: &mut Actor,
     [candidate, observer]: [&Client; 2],
 ) -> Result<(), ClientError> {
-    let (name, expiry) = (Bytes::from(actor.unique()), now() + TTL);
+    let (name, expiry) = (Bytes::from(actor.unique()), now() + ttl());
     let lease = grant(candidate).await?;
     let mut leaders = observer.observe(name.clone()).await?;
     // As in etcd, a failed read ends the stream without an error. A learner fails every read, and
@@ -175,8 +179,6 @@ pub(super) async fn observe(
         .campaign(name.clone(), lease, "first".into())
         .await?;
     let former = former.leader.unwrap_or_default();
-    // On slow links, the script takes longer than one TTL.
-    candidate.lease_renew(lease).await?;
     expect_leader("first").await?;
     candidate.resign(former.clone()).await?;
     candidate
