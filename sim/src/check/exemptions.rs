@@ -6,7 +6,7 @@ pub(crate) const DAMAGED_DATA: &str = "exempt: one check of damaged data";
 /// CORRUPT is raised, or a damaged value is being fetched.
 pub(crate) const BLOCKED_BY_DAMAGE: &str =
     "exempt: deadlines in one step, while damage blocks entries";
-/// The members cannot see or mend the damage, so the operator does. They must then converge.
+/// The members cannot see or repair the damage, so the operator does. They must then converge.
 pub(crate) const MANUAL_REPAIR: &str = "exempt: automatic repair, of damage that needs an operator";
 /// Lost disks or a removal have left no quorum, so only `quorateutl recover` helps. Ends the run.
 pub(crate) const NO_QUORUM: &str = "exempt: convergence, without a quorum";
