@@ -106,7 +106,8 @@ impl Application {
             Err(_) => tokio::join!(check("no response in time"), outcome).1,
         };
         // A member reports the end of a short deadline as a timeout of its own.
-        match contract::error_of(&outcome).filter(|_| now() < invoked + limit) {
+        match contract::error_of(&outcome) {
+            Some(_) if now() >= invoked + limit => {}
             Some(error) => check(error).await,
             None => world::check("majority.progress", Ok(())),
         }
