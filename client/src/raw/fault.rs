@@ -40,6 +40,9 @@ impl Error {
             Self::GRpcStatus(status) if status.message() == errors::NOT_SUPPORTED_FOR_LEARNER => {
                 Fault::Learner
             }
+            Self::GRpcStatus(status) if status.message() == errors::AUTH_OLD_REVISION => {
+                Fault::OutdatedToken
+            }
             Self::GRpcStatus(status) if is_token_error(status.message()) => Fault::Token,
             // An immediate retry would only add to the load.
             Self::GRpcStatus(status) if status.message() == errors::TOO_MANY_REQUESTS => {
@@ -64,7 +67,8 @@ impl Error {
     /// that the write was rejected.
     pub(super) fn after_write(self) -> Self {
         match (self.fault(), &self) {
-            (Fault::Unreachable | Fault::Tls | Fault::Learner | Fault::Token, _) => self,
+            (Fault::Unreachable | Fault::Tls | Fault::Learner, _) => self,
+            (Fault::Token | Fault::OutdatedToken, _) => self,
             (_, Self::GRpcStatus(status)) if is_rejection(status) => self,
             _ => Self::OutcomeUnknown(Box::new(self)),
         }

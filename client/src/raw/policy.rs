@@ -58,6 +58,8 @@ pub(super) enum Fault {
     Learner,
     /// The member rejected the auth token without executing the call.
     Token,
+    /// Like `Token`, but because users or roles have changed, which can happen any number of times.
+    OutdatedToken,
     /// The member or the connection failed. If the call was sent, its outcome is unknown.
     Unavailable,
     /// Any other member would return the same error.
@@ -180,7 +182,7 @@ impl CallPolicy {
         let had_new_token = std::mem::replace(&mut self.has_new_token, fault == Fault::Token);
         match fault {
             Fault::Token if had_new_token => return Step::Fail,
-            Fault::Token => return Step::LogInAndRetry,
+            Fault::Token | Fault::OutdatedToken => return Step::LogInAndRetry,
             _ => {}
         }
         self.failures += 1;
@@ -302,6 +304,19 @@ mod tests {
         assert_eq!(call.on_failure(0, Fault::Unavailable, true), LATER);
         assert_eq!(call.on_failure(0, Fault::Token, true), Step::LogInAndRetry);
         assert_eq!(call.on_failure(0, Fault::Token, true), Step::Fail);
+    }
+
+    #[test]
+    fn call_outlasts_any_number_of_changes_to_users() {
+        let mut call = CallPolicy::new(AtMostOnce, UntilDeadline, 1);
+        for fault in [
+            Fault::Token,
+            Fault::OutdatedToken,
+            Fault::OutdatedToken,
+            Fault::Token,
+        ] {
+            assert_eq!(call.on_failure(0, fault, true), Step::LogInAndRetry);
+        }
     }
 
     #[test]
