@@ -176,6 +176,22 @@ async fn go_keep_alive_stream_leaves_a_member_that_has_not_applied_its_login() {
 }
 
 #[tokio::test]
+async fn isolated_member_diverts_a_serializable_read_whose_login_it_lacks() {
+    let members = Cluster::temporary(2).started();
+    requests::enable_auth(members[0].channel()).await;
+    members[1].pause(true);
+    wait_until("the member cannot serve", async || {
+        let readiness = http::get(&members[0].client_address(), "/readyz");
+        readiness.text.contains("the member cannot reach")
+    })
+    .await;
+    let mut read = requests::get("k");
+    read.serializable = true;
+    let request = as_go_client(requests::with_token("abcdefghijklmnop.1000000", read));
+    assert_rejected(members[0].kv().range(request).await, DIVERTED);
+}
+
+#[tokio::test]
 async fn watch_outlasts_an_outage_unless_it_requires_a_leader() {
     let mut members = Cluster::temporary(2).started();
     let mut quiet = go_watch(&members[0], false).await;

@@ -17,6 +17,7 @@ use tonic::body::Body;
 
 use self::retries::{Fingerprint, Retries};
 use super::Services;
+use super::pipeline::caller::Caller;
 use super::pipeline::divert::{GO_CLIENT_RETRY, Library, library};
 use super::unary::{self, Reply, RequestBody};
 use crate::host::clock::stopwatch;
@@ -48,12 +49,19 @@ impl Diverter {
         let timeout = metadata::find(request.headers(), deadline::HEADER);
         let timeout = timeout.and_then(|it| deadline::parse(it.to_str().ok()?));
         let deadline = timeout.map_or(Duration::ZERO, |it| stopwatch().saturating_add(it));
+        let caller = Caller::from_parts(
+            services.event_loop(),
+            request.headers(),
+            request.extensions(),
+        );
+        let awaits_login = caller.awaits_login();
         let reject = |message: Bytes| {
             let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((rpc.name(), &message));
             let mut retries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             let call = Fingerprint { hash, deadline };
-            (needs_quorum(rpc, message) && retries.rejects(stopwatch(), library, call))
-                .then_some(())
+            (needs_quorum(rpc, message, awaits_login)
+                && retries.rejects(stopwatch(), library, call))
+            .then_some(())
         };
         let bytes_max = state.limits.receive_bytes_max();
         if let Err(consumed) = unary::read_with(request.body_mut(), bytes_max, reject).await {
@@ -73,8 +81,10 @@ impl Diverter {
 }
 
 /// Returns whether a unary call needs a quorum, and can be served by any member.
-fn needs_quorum(rpc: Rpc, message: Bytes) -> bool {
+fn needs_quorum(rpc: Rpc, message: Bytes, awaits_login: bool) -> bool {
     match rpc {
+        // Even a local read waits until the member has applied the caller's login.
+        Rpc::Range | Rpc::Txn | Rpc::MemberList | Rpc::LeaseLeases if awaits_login => true,
         Rpc::Range => decode(message).is_ok_and(|it: pb::RangeRequest| !it.serializable),
         Rpc::Txn => decode(message)
             .is_ok_and(|it: pb::TxnRequest| !(is_read_only(&it) && is_serializable(&it))),

@@ -119,6 +119,17 @@ impl Caller {
         Ok(resolved)
     }
 
+    /// Returns whether the caller's token comes from a login that this member has yet to apply.
+    pub(crate) fn awaits_login(&self) -> bool {
+        let (state, token) = (
+            self.state(),
+            self.token.as_ref().and_then(|it| it.to_str().ok()),
+        );
+        let found = token.map(|it| state.guard.look_up(it.strip_prefix(BEARER).unwrap_or(it)));
+        state.guard.rules.is_enabled()
+            && matches!(found, Some(TokenLookup::PendingLogin(it)) if state.status().applied < it.next())
+    }
+
     /// Returns the user that the caller's token belongs to. Without a token, the user is the common
     /// name of the client certificate, if any. Assumes that auth is enabled.
     async fn resolve_identity(&self) -> Result<Option<Identity>, RequestError> {

@@ -15,7 +15,6 @@
 //! revision at which it would resume, and the Go client closes its watches for good if the login
 //! for a new stream fails.
 
-use futures_util::FutureExt as _;
 use http::HeaderMap;
 use quorate_core::error::RequestError;
 use quorate_net::grpc::metadata;
@@ -97,7 +96,7 @@ async fn stuck(state: &ServerState) {
 /// token, so that member is ahead and can serve the caller.
 pub(crate) async fn login_missing(caller: &Caller) {
     tokio::time::sleep(caller.state().limits.election_timeout() / 4).await;
-    if caller.identity().now_or_never().is_some() {
+    if !caller.awaits_login() {
         std::future::pending().await
     }
 }
