@@ -197,7 +197,10 @@ impl Run {
                 eprintln!("{label}: {file} on {}: {gap}", names[*server]);
             }
         }
-        let is_covered = !coverage.values().any(FaultCoverage::has_failed);
+        if runs.is_empty() {
+            eprintln!("FAILED: no seed ran");
+        }
+        let is_covered = !runs.is_empty() && !coverage.values().any(FaultCoverage::has_failed);
         let mut cells = rows.iter().flat_map(|row| &row.cells);
         Ok(is_covered && cells.all(|cell| cell.failure.is_none()))
     }

@@ -12,10 +12,10 @@ fn run(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn unsupported_scenarios_are_skipped_with_a_reason() {
+fn unsupported_scenarios_are_skipped_with_a_reason_and_do_not_pass() {
     let output = run(&["torn-wal-tail", "clocks-and-leases", "--binary", "/bin/sh"]);
     let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{output:?}");
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
     for reason in [
         "skipped: fuse: power loss during a disk operation requires a simulated disk",
         "skipped: real processes share one clock",
