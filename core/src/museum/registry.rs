@@ -90,6 +90,7 @@ bugs! {
     PreVoteDropped = "pre-vote-dropped", Some("etcd#8243"), "a member drops a pre-vote request for any term but its next one";
     EventsUnretained = "events-unretained", None, "a compaction removes events that the server has yet to send to an up-to-date watch";
     AlarmCleared = "alarm-cleared", None, "a member ends a NOSPACE alarm that only an operator may disarm";
+    NeededAside = "needed-aside", None, "a member that is short of space stops storing entries, although the quorum needs it";
 }
 
 impl Bug {

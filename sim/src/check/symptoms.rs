@@ -167,6 +167,7 @@ symptoms! {
 
     // A full check first waits for a read index.
     LateFullCheck: "timely.hash-check" => "corruption check", [CORRUPTION, NODE_CORRUPTION, CONSENSUS];
+    OutageWithFreeSpace: "majority.progress", "Write outage with free disk space" => "disk space", [POLICY, NODE];
     WriteOutage: "timely.request", "Write outage" => "proposal", [NODE_PROPOSALS, CONSENSUS];
     LateRenewal: "timely.request" => "lease renewal", [NODE_LEASES, LEASE, CONSENSUS];
     LatePolicyAction: "timely.policy" => "membership policy", [POLICY, NODE_POLICIES, CONSENSUS];

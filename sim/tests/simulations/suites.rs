@@ -56,6 +56,7 @@ fn injected_bugs_that_fail_a_client_are_caught() {
     for (runs, bug, anomaly) in [
         ("--suite=random", "events-unretained", "Spurious watch"),
         ("--suite=random", "alarm-cleared", "Alarm cleared"),
+        ("--suite=random", "needed-aside", "Write outage with free"),
         (
             "../scenarios/two-faults-in-turn.toml",
             "pre-vote-dropped",

@@ -191,6 +191,8 @@ impl Node {
         let (overdraft, was_replacing) = (planner.overdraft(demand), planner.was_replacing(cx.now));
         let is_stalled = cx.now.since(space.admitted_at) >= timeout * STALL_TIMEOUTS;
         let awaits_checkpoint = checkpoints.is_writing() || plan.wants_checkpoint && !is_failing;
+        let is_needed = !peers.has_quorum_storing;
+        crate::museum::failpoint!(NeededAside if is_needed => let is_needed = false);
         let state = space.status.state.next(Facts {
             is_outgrown: lacks_room || is_overdue,
             is_shrinking: was_replacing && cx.state.store.is_compacting(),
@@ -200,7 +202,7 @@ impl Node {
             can_overdraw: overdraft > 0,
             is_stalled: is_stalled && space.status.allowance_bytes == 0 && plan.allowance == 0,
             is_leader: cx.consensus.is_leader(),
-            is_needed: !peers.has_quorum_storing,
+            is_needed,
         });
         // A segment is purged only by a checkpoint that reaches into the next one.
         let needs_entry = plan.wants_checkpoint && checkpoints.is_current(cx) && !awaits_commit(cx);

@@ -41,6 +41,14 @@ impl Options {
             let members = *stream.pick(&[1, self.members / 2 + 1, 7, 7]);
             self.add_setting(Action::SmallDisks { room, members });
             self.add_client(Work::Put, 700, 160);
+            // By then, the quorum needs a member that has run out of space.
+            if stream.chance(500_000) {
+                let (last, from) = (
+                    Target::Member(self.members),
+                    Trigger::At(self.safety_ns / 3),
+                );
+                self.add_fault(Action::Crash, last, from, self.safety_ns / 2);
+            }
         }
         if stream.chance(LOW_MEMORY_PPM) {
             let (level, from_ns) = (stream.between(1, 3), stream.below(self.safety_ns));

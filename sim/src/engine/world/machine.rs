@@ -65,6 +65,8 @@ pub(crate) struct ProcessState {
     /// How little space or memory the member had before its latest step, and what it then decided.
     pub(super) pressure: Pressure,
     pub(super) space_status: SpaceStatus,
+    /// Since when the member has stored no entries, although there is no quorum without it.
+    pub(super) blocks_quorum_ns: Option<u64>,
     pub(super) auto_compactor: Option<AutoCompactor>,
 }
 

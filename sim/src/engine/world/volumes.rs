@@ -16,11 +16,14 @@ use super::{Context, World};
 use crate::case::plan::Action;
 use crate::check::client::Condition;
 use crate::check::outcome::Checked;
+use crate::check::symptoms::Symptom;
 use crate::check::{exemptions, show};
 use crate::runtime::disk::SimDisk;
 
 /// The space that a member keeps free in addition to its WAL segments, with a margin.
 const RESERVE_BYTES: u64 = 40 << 10;
+/// The election timeouts in which a member notices that a peer is down, also right after a start.
+const DETECTION_TIMEOUTS: u64 = 8;
 
 /// How little space or memory a member has left.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -136,8 +139,33 @@ impl World {
                 cx.count(event);
             }
         }
-        Ok(())
+        check_quorum_comes_first(cx, member, status.state == SpaceState::Aside)
     }
+}
+
+/// Checks that a member does not hold back free space while the quorum needs it. A full volume
+/// explains an outage only once that space is used.
+fn check_quorum_comes_first(cx: &mut Context, member: MemberId, is_aside: bool) -> Checked {
+    use Condition::{BadClock, Overload, Paused, Reconfiguration};
+    let members = cx.checks.raft.history.last();
+    let is_up = |id: MemberId| cx.machines.get(&id).is_some_and(|it| it.is_up());
+    let is_delayed = |it| cx.holds(it, member);
+    let blocks = is_aside
+        && members.have_quorum(is_up)
+        && !members.have_quorum(|id| id != member && is_up(id))
+        && ![BadClock, Overload, Paused, Reconfiguration]
+            .into_iter()
+            .any(is_delayed);
+    let (now_ns, limit_ns) = (cx.now_ns, DETECTION_TIMEOUTS * cx.setup.election_ns());
+    let since_ns = &mut cx.machines.process_mut(member).blocks_quorum_ns;
+    *since_ns = blocks.then(|| since_ns.unwrap_or(now_ns));
+    let Some(since_ns) = since_ns.filter(|it| now_ns - it > limit_ns) else {
+        return Ok(());
+    };
+    cx.checks.expect(Symptom::OutageWithFreeSpace, false, || {
+        let (member, time) = (show::member(member), show::time(since_ns));
+        format!("{member} has stored no entries since {time}, although the quorum needs it")
+    })
 }
 
 /// Returns whether something other than the member keeps it from freeing its WAL.
