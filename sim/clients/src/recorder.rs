@@ -26,7 +26,21 @@ pub struct HistoryRecorder {
     start: Instant,
     is_running: AtomicBool,
     history: Mutex<History>,
+    /// The failures that the history has no place for.
+    failures: Mutex<Vec<Failure>>,
     log: Box<dyn Fn(&str) + Send + Sync>,
+}
+
+/// A failed request or stream that has no effect on the keys.
+#[doc(hidden, alias = "unstable")]
+#[derive(Debug)]
+pub struct Failure {
+    /// The ID of the workload client.
+    pub client: u64,
+    /// When the client last knew the cluster to work, in nanoseconds since the start of the run.
+    pub since_ns: u64,
+    /// The error that the client received.
+    pub error: String,
 }
 
 impl fmt::Debug for HistoryRecorder {
@@ -56,6 +70,7 @@ impl HistoryRecorder {
             start: Instant::now(),
             is_running: AtomicBool::new(true),
             history: Mutex::default(),
+            failures: Mutex::default(),
             log: Box::new(log),
         }
     }
@@ -100,6 +115,27 @@ impl HistoryRecorder {
         self.history
             .lock()
             .expect("no client panics while holding the history lock")
+    }
+
+    /// Records a [`Failure`].
+    #[doc(hidden, alias = "unstable")]
+    pub fn record_failure(&self, client: u64, since_ns: u64, error: &ClientError) {
+        self.log(&format!("client {client}: {error}"));
+        let error = error.to_string();
+        self.failures
+            .lock()
+            .expect("no client panics")
+            .push(Failure {
+                client,
+                since_ns,
+                error,
+            });
+    }
+
+    /// Removes and returns the recorded failures.
+    #[doc(hidden, alias = "unstable")]
+    pub fn take_failures(&self) -> Vec<Failure> {
+        std::mem::take(&mut self.failures.lock().expect("no client panics"))
     }
 
     pub(crate) fn log(&self, line: &str) {

@@ -31,7 +31,8 @@ pub async fn watch(recorder: Arc<HistoryRecorder>, start: Option<WatchStart>, nu
             500_000,
         ),
     };
-    request.start_revision = choose_start_revision(&client, &mut rng, start).await;
+    request.start_revision =
+        choose_start_revision(&recorder, &client, &mut rng, number, start).await;
     run_watch(&recorder, &client, &mut rng, number, request, 50_000).await;
 }
 
@@ -73,8 +74,10 @@ pub async fn watch_everything(recorder: Arc<HistoryRecorder>, number: u64) {
 /// past revision, the next revision, or a later one. If `start` is `None`, the kind is chosen at
 /// random.
 async fn choose_start_revision(
+    recorder: &HistoryRecorder,
     client: &Client,
     rng: &mut Stream,
+    number: u64,
     start: Option<WatchStart>,
 ) -> i64 {
     let choices = [
@@ -93,10 +96,12 @@ async fn choose_start_revision(
     // Let the other clients write first, so there are past revisions to watch.
     sleep(Duration::from_millis(rng.between(0, 1_000))).await;
     let newest = loop {
+        let invoked = recorder.now_ns();
         match client.range(get_key(REGISTERS.into())).await {
             Ok(response) => break response.header.map_or(1, |header| header.revision),
-            Err(_) => sleep(RETRY_DELAY).await,
+            Err(error) => recorder.record_failure(number, invoked, &error),
         }
+        sleep(RETRY_DELAY).await;
     };
     match start {
         WatchStart::Past { behind_max } => (newest - rng.below(behind_max + 1) as i64).max(1),
@@ -120,6 +125,7 @@ async fn run_watch(
     slow_ppm: u32,
 ) {
     let index = record_watch(recorder, number, request.clone());
+    let mut received_ns = recorder.now_ns();
     loop {
         let mut watches = client.watches().merging_fragments();
         watches.add(request.clone()).await;
@@ -137,12 +143,14 @@ async fn run_watch(
                     continue;
                 }
                 Ok(Err(error)) => {
-                    recorder.log(&format!("watcher {number}: {error}"));
+                    recorder.record_failure(number, received_ns, &error);
+                    received_ns = recorder.now_ns();
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
                 Ok(Ok((_, response))) => response,
             };
+            received_ns = recorder.now_ns();
             request.start_revision =
                 record_response(recorder, index, response, request.start_revision);
         }

@@ -18,6 +18,8 @@ pub(crate) const LATENCY_MAX: Duration = Duration::from_secs(2);
 pub(crate) const MONITOR_DELAY: Duration = Duration::from_millis(100);
 /// The time for which slow watchers can delay a compaction.
 pub(crate) const COMPACTION_DELAY: Duration = Duration::from_secs(3);
+/// The end of the error for a lock request whose key was deleted while it waited.
+pub(crate) const SESSION_EXPIRED: &str = "session is expired";
 /// The proxy runs on the first client machine.
 const PROXY: u64 = 1;
 
@@ -66,8 +68,10 @@ impl Caller {
         since: Duration,
     ) -> Option<Condition> {
         let (clients, since) = match (failure, self.route) {
-            // A member that lags or cannot clear its alarm still acts on an earlier shortage.
-            (Failure::NoSpace, _) => ([self.client; 2], since.min(world.calm_at)),
+            // A member that lags or cannot clear its alarm still acts on an earlier condition.
+            (Failure::NoSpace | Failure::RejectedToken, _) => {
+                ([self.client; 2], since.min(world.calm_at))
+            }
             (Failure::Throttled, _) => ([self.client, self.queue()], since),
             (_, Route::Proxy) => ([self.client, PROXY], since),
             _ => ([self.client; 2], since),
@@ -100,9 +104,7 @@ impl Caller {
 
     /// Checks that a request that began at `since` had a reason to fail with `error`.
     pub(crate) fn check_error(self, name: impl Display, since: Duration, error: &str) {
-        let Some(failure) = classify(error) else {
-            return;
-        };
+        let failure = classify(error);
         let cause = world::with(|world| {
             let is_on_learner = world.features.standby_learner
                 && !self.fails_over
@@ -141,14 +143,14 @@ pub(crate) fn require(
     });
 }
 
-/// Returns the failure that an error stands for, unless other clients' requests can cause it.
-/// etcd's errors have no identity on the wire other than their message.
-pub(crate) fn classify(error: &str) -> Option<Failure> {
+/// Returns the failure that an error stands for. etcd's errors have no identity on the wire other
+/// than their message.
+pub(crate) fn classify(error: &str) -> Failure {
     match error {
-        _ if error.ends_with(errors::NO_SPACE) => Some(Failure::NoSpace),
-        _ if error.ends_with(errors::TOO_MANY_REQUESTS) => Some(Failure::Throttled),
-        _ if error.ends_with(errors::AUTH_OLD_REVISION) => None,
-        _ => Some(Failure::Unavailable),
+        _ if error.ends_with(errors::NO_SPACE) => Failure::NoSpace,
+        _ if error.ends_with(errors::TOO_MANY_REQUESTS) => Failure::Throttled,
+        _ if error.ends_with(errors::AUTH_OLD_REVISION) => Failure::RejectedToken,
+        _ => Failure::Unavailable,
     }
 }
 
@@ -162,7 +164,7 @@ pub(crate) fn property(failure: Failure) -> &'static str {
 /// Returns the error of a failed call. The log checker verifies the refusals that the data implies.
 pub(crate) fn error_of(outcome: &Outcome) -> Option<&str> {
     match outcome {
-        Outcome::Refused(error) if classify(error) == Some(Failure::Unavailable) => None,
+        Outcome::Refused(error) if classify(error) == Failure::Unavailable => None,
         Outcome::Refused(error) | Outcome::Unknown(error) => Some(error),
         Outcome::NotSent => Some("cannot connect"),
         Outcome::Answered(_) => None,
@@ -177,6 +179,15 @@ pub(crate) fn is_abandoned(error: &str, waited: Duration) -> bool {
 /// Checks the new calls of the clients from `quorate-sim-clients`, which only record them.
 pub(crate) fn check_recorded_calls() {
     let (recorder, now) = world::with(|world| (world.witness.clone(), world.now()));
+    for it in recorder.take_failures() {
+        let (caller, since) = (
+            Caller::new(it.client, Route::All),
+            Duration::from_nanos(it.since_ns),
+        );
+        caller
+            .pinned()
+            .check_error("a watch or a membership change", since, &it.error);
+    }
     let history = recorder.history();
     let is_observed = |it: &&Call| Duration::from_nanos(it.returned) + MONITOR_DELAY <= now;
     for call in history.calls[world::with(|it| it.checked_calls)..]
@@ -202,7 +213,7 @@ pub(crate) fn check_recorded_calls() {
             // A waiter depends on the lock's owner, and does not renew its lease.
             Request::Lock(_) => {
                 error.take_if(|it| {
-                    it.ends_with("session is expired") || it.ends_with(errors::LEASE_NOT_FOUND)
+                    it.ends_with(SESSION_EXPIRED) || it.ends_with(errors::LEASE_NOT_FOUND)
                 });
                 (caller.pinned(), invoked, Duration::ZERO)
             }

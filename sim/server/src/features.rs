@@ -13,6 +13,7 @@ use crate::options::Options;
 pub(crate) const ROOT_PASSWORD: &str = "secret";
 /// The prefix of the noisy client's keys.
 pub(crate) const NOISY_PREFIX: &str = "noisy/";
+pub(crate) const SHORT_TOKEN_TTL: &str = "--auth-token-ttl=3";
 
 const AMPLE_VOLUME_BYTES: u64 = 1 << 40;
 const MILLISECOND: u64 = 1_000_000;
@@ -147,7 +148,7 @@ pub(crate) fn sample(seed: u64) -> (Options, Features) {
     features.download_every = every(rng, 200_000);
     features.transfer_failure_ppm = *rng.pick(&[0, 600_000]);
     for flag in [
-        "--auth-token-ttl=3",
+        SHORT_TOKEN_TTL,
         "--corrupt-check-time=2s",
         "--feature-gates=InitialCorruptCheck=true",
         "--initial-election-tick-advance=false",

@@ -11,6 +11,7 @@ use quorate_core::types::MemberId;
 use quorate_net::rt::simulated::{End, Events, Observed};
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_server::simulated::{Director, ThreadBody, UsageProbe};
+use quorate_sim::check::client::{Condition, Scope};
 
 use crate::machines::{current_machine, member_at};
 use crate::monitor::CATCH_UP;
@@ -203,7 +204,11 @@ impl Director for Hooks {
                 }
             }
             if let Some((log, committed)) = world.logs.get(&id).zip(committed) {
+                let before = world.storage.auth_revision();
                 world.storage.follow(log, committed, world.now());
+                if world.storage.auth_revision() != before {
+                    world.hold(Condition::OutdatedToken, Scope::Cluster, Duration::ZERO);
+                }
             }
         });
     }

@@ -29,7 +29,12 @@ pub(crate) fn observe(cluster: &Cluster, active: &ActiveFaults) {
         shortages::report(world);
         observe_outages(world)
     });
-    world::check(property, result);
+    // During an outage, nothing was owed.
+    if result.is_err()
+        || world::with(|it| it.now() <= it.calm_at + RECOVERY + contract::MONITOR_DELAY)
+    {
+        world::check(property, result);
+    }
     shortages::check();
     contract::check_recorded_calls();
 }

@@ -24,13 +24,14 @@ enum Step {
 }
 
 /// Runs until the task is dropped.
-pub(crate) async fn run(client: Client) {
+pub(crate) async fn run(client: Client, number: u64) {
     loop {
         sleep(POLL_INTERVAL).await;
+        let (recorder, invoked) = world::with(|it| (it.witness.clone(), it.now_ns()));
         if !world::with(|world| is_done(world))
             && let Err(error) = reconcile(&client).await
         {
-            world::note(|| format!("the operator's request failed: {error}"));
+            recorder.record_failure(number, invoked, &error);
         }
     }
 }

@@ -60,6 +60,10 @@ impl Storage {
         }
     }
 
+    pub(crate) fn auth_revision(&self) -> u64 {
+        self.model.auth_at(u64::MAX).revision
+    }
+
     pub(crate) fn committed_at(&self, time: Duration) -> u64 {
         self.commits.partition_point(|it| *it <= time) as u64
     }

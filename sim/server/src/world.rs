@@ -76,6 +76,8 @@ pub struct World {
     /// When each client that only records its calls last finished one.
     pub(crate) last_calls: BTreeMap<u64, Duration>,
     pub(crate) checked_calls: usize,
+    /// The client that downloads snapshots.
+    pub(crate) downloader: u64,
     pub(crate) requests: RequestTracker,
     /// The probe of each machine's latest process.
     pub(crate) usage: BTreeMap<usize, UsageProbe>,
@@ -151,6 +153,7 @@ impl World {
             storage: Storage::new(),
             last_calls: BTreeMap::new(),
             checked_calls: 0,
+            downloader: 0,
             requests: RequestTracker::default(),
             usage: BTreeMap::new(),
             injected: Vec::new(),

@@ -52,6 +52,7 @@ fn each_condition_explains_only_its_documented_failures_and_only_while_it_holds(
             (NoSpace, "nospace"),
             (EndedWatch, "watch"),
             (Throttled, "outage"),
+            (RejectedToken, "token"),
         ] {
             let expected = row
                 .unwrap()

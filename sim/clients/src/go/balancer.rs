@@ -1,6 +1,7 @@
 //! grpc-go's round-robin balancer. It keeps a connection to every endpoint and checks no health, so
 //! a member gets its share of the calls for as long as its connection stays open.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use h2::client::SendRequest;
 use quorate_net::rt::{JoinSet, dial};
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::retry::RECONNECT_DELAY;
 
@@ -31,6 +32,8 @@ struct Shared {
 struct Rotation {
     /// The established connections, each with the index of its endpoint.
     ready: Vec<(usize, SendRequest<Bytes>)>,
+    /// For each other endpoint, when its connection ended or its last failed attempt began.
+    failed: BTreeMap<usize, Instant>,
     picks: usize,
 }
 
@@ -38,6 +41,7 @@ impl Balancer {
     pub(super) fn new(urls: &[String], window_bytes: u32) -> Self {
         let (shared, mut connectors) = (Arc::<Shared>::default(), JoinSet::new());
         for (endpoint, url) in urls.iter().enumerate() {
+            shared.rotation().failed.insert(endpoint, Instant::now());
             let address = url.trim_start_matches("http://").to_owned();
             connectors.spawn(Arc::clone(&shared).stay_connected(endpoint, address, window_bytes));
         }
@@ -70,12 +74,17 @@ impl Balancer {
     pub(super) fn connected(&self) -> Vec<usize> {
         self.shared.rotation().ready.iter().map(|it| it.0).collect()
     }
+
+    pub(super) fn disconnected(&self) -> BTreeMap<usize, Instant> {
+        self.shared.rotation().failed.clone()
+    }
 }
 
 impl Shared {
     async fn stay_connected(self: Arc<Self>, endpoint: usize, address: String, window_bytes: u32) {
         let mut delay = RECONNECT_DELAY;
         loop {
+            let began = Instant::now();
             if self
                 .run_connection(endpoint, &address, window_bytes)
                 .await
@@ -83,6 +92,7 @@ impl Shared {
             {
                 delay = RECONNECT_DELAY;
             } else {
+                self.rotation().failed.insert(endpoint, began);
                 sleep(delay).await;
                 delay = (delay * 8 / 5).min(RECONNECT_DELAY_MAX);
             }
@@ -111,6 +121,7 @@ impl Shared {
             pong = timeout(CONNECT_TIMEOUT, pings.ping(h2::Ping::opaque())) => pong.ok()?.ok()?,
         };
         self.rotation().ready.push((endpoint, sender));
+        self.rotation().failed.remove(&endpoint);
         self.on_ready.notify_waiters();
         // Each open call reports the error.
         let _ = connection.await;
@@ -119,7 +130,9 @@ impl Shared {
     }
 
     fn retire(&self, endpoint: usize) {
-        self.rotation().ready.retain(|it| it.0 != endpoint);
+        let mut rotation = self.rotation();
+        rotation.ready.retain(|it| it.0 != endpoint);
+        rotation.failed.entry(endpoint).or_insert_with(Instant::now);
     }
 
     fn rotation(&self) -> MutexGuard<'_, Rotation> {

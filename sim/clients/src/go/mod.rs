@@ -113,6 +113,13 @@ impl Client {
             .map(|it| &*self.urls[it])
     }
 
+    /// Returns the other URLs, each with the time since it last failed. The client's backoff can
+    /// outlast the cause of that failure by far.
+    pub fn disconnected(&self) -> impl Iterator<Item = (&str, Duration)> {
+        let failed = self.balancer.disconnected().into_iter();
+        failed.map(|(endpoint, at)| (&*self.urls[endpoint], at.elapsed()))
+    }
+
     /// Makes a unary call.
     pub async fn call<R: Rpc>(
         &self,

@@ -1,14 +1,17 @@
 //! Maintenance workloads: requested checkpoints, snapshot downloads and the response to NOSPACE.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use quorate_core::lease;
 use quorate_core::offline::Replay;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use quorate_sim_clients::history::{CallResponse, Request};
 use sha2::{Digest as _, Sha256};
+use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use super::actor::{Actor, CALL_TIMEOUT, run_script};
@@ -17,23 +20,28 @@ use crate::{shortages, world};
 
 pub(super) async fn request_checkpoints(mut actor: Actor, interval: Duration) {
     let machines = world::with(|world| world.members.len());
-    let clients: Vec<_> = (0..machines).map(|it| actor.connect(Some(it))).collect();
+    let clients: Vec<_> = (0..machines)
+        .map(|it| Rc::new(actor.connect(Some(it))))
+        .collect();
+    let mut calls = Vec::new();
     while actor.pause(interval).await {
-        // A sick member must not keep the others from writing checkpoints.
         let machine = actor.rng.below(machines as u64) as usize;
-        let request = async {
-            timeout(interval, defragment(&clients[machine]))
+        let (client, caller) = (Rc::clone(&clients[machine]), actor.caller(Some(machine)));
+        let cancel_after = *actor.rng.pick(&[interval / 2, 2 * CALL_TIMEOUT]);
+        let request = async move {
+            timeout(cancel_after, defragment(&client))
                 .await
                 .unwrap_or(Ok(()))
         };
-        let _ = run_script(
-            actor.caller(Some(machine)),
+        // A sick member must not keep the others from writing checkpoints.
+        calls.push(spawn_local(run_script(
+            caller,
             "defragment",
-            2 * interval,
+            CALL_TIMEOUT,
             request,
-        )
-        .await;
+        )));
     }
+    join_all(calls).await;
 }
 
 /// Requests a checkpoint, which an injected error can fail without any other effect on clients.
@@ -88,17 +96,10 @@ async fn shrink(client: &Client) -> Result<(), ClientError> {
 }
 
 pub(super) async fn download_snapshots(mut actor: Actor, interval: Duration) {
+    world::with(|world| world.downloader = actor.number);
     while actor.pause(interval).await {
-        let client = actor.connect(None);
-        // A stalled download may keep its slot for longer than this client waits.
-        let may_wait = world::with(|it| it.features.stalled_client);
-        let late = may_wait.then_some(()).ok_or(ClientError::Deadline);
-        let request = async {
-            timeout(CALL_TIMEOUT, download(&actor, &client))
-                .await
-                .unwrap_or(late)
-        };
-        let _ = run_script(actor.caller(None), "download", 2 * CALL_TIMEOUT, request).await;
+        let (client, caller) = (actor.connect(None), actor.caller(None));
+        let _ = run_script(caller, "download", CALL_TIMEOUT, download(&actor, &client)).await;
     }
 }
 

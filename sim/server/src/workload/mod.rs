@@ -51,7 +51,7 @@ pub(crate) fn start(cluster: &mut Cluster) {
             watchers::watch(it.recorder, start, it.number)
         });
     }
-    add_endless(cluster, |mut it| operator::run(it.connect(None)));
+    add_endless(cluster, |mut it| operator::run(it.connect(None), it.number));
     if features.probes {
         for member in (0..cluster.members()).map(Some).chain([None]) {
             add(cluster, move |it| probes::read_and_write(it, member));

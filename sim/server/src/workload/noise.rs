@@ -24,6 +24,10 @@ use crate::world;
 const INTERVAL: Duration = Duration::from_millis(600);
 /// The time after which a member ends a stalled call that keeps another waiting.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for a download. A member serves only two at a time.
+const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The kind of call that downloads a snapshot.
+const SNAPSHOT: u64 = 2;
 const KEYS: u64 = 8;
 const VALUE_BYTES: usize = 600;
 const UNREAD_WATCHES_MAX: usize = 16;
@@ -64,8 +68,18 @@ pub(super) async fn stall(mut actor: Actor) {
     let (urls, window_bytes) = (actor.urls(None), *actor.rng.pick(&[300, 4096]));
     let (client, mut stalled) = (actor.recorder.go_client(&urls, window_bytes), Vec::new());
     while actor.pause(INTERVAL / 2).await {
-        let call = timeout(INTERVAL, start_call(&client, actor.rng.below(6))).await;
-        stalled.extend(call.ok().flatten());
+        let kind = actor.rng.below(6);
+        let call = timeout(INTERVAL, start_call(&client, kind)).await;
+        stalled.extend(call.ok().flatten().map(|it| (kind, it)));
+        if stalled.iter().any(|it| it.0 == SNAPSHOT) {
+            world::with(|it| {
+                it.hold(
+                    Condition::StalledClient,
+                    Scope::Client(it.downloader),
+                    SNAPSHOT_STALL_TIMEOUT,
+                )
+            });
+        }
         stalled.retain(|_| actor.rng.chance(950_000));
     }
 }
@@ -122,7 +136,7 @@ async fn start_call(client: &go::Client, kind: u64) -> Option<go::Call> {
         1 => (<pb::RangeRequest as StreamingRpc>::PATH, |it| {
             it.send(&all_keys(), true)
         }),
-        2 => (pb::SnapshotRequest::PATH, |it| {
+        SNAPSHOT => (pb::SnapshotRequest::PATH, |it| {
             it.send(&pb::SnapshotRequest {}, true)
         }),
         3 => (go::WATCH_PATH, |it| it.send(&watch("\0", "\0", 0), false)),

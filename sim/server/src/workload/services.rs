@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::v3electionpb::ProclaimRequest;
-use quorate_sim::check::client::Failure;
+use quorate_sim::check::client::{Condition, Failure};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -160,12 +160,8 @@ pub(super) async fn observe(
     [candidate, observer]: [&Client; 2],
 ) -> Result<(), ClientError> {
     let (name, expiry) = (Bytes::from(actor.unique()), now() + ttl());
-    let lease = grant(candidate).await?;
+    let (started, lease) = (now(), grant(candidate).await?);
     let mut leaders = observer.observe(name.clone()).await?;
-    // As in etcd, a failed read ends the stream without an error. A learner fails every read, and
-    // a concurrent change to a user can fail one.
-    let may_end = actor.recorder.is_running()
-        && world::with(|it| it.features.auth || it.features.standby_learner);
     let mut expect_leader = async |value: &str| {
         // After a compaction, an observer repeats the current leader.
         while let Some(response) = leaders.message().await? {
@@ -173,7 +169,17 @@ pub(super) async fn observe(
                 return Ok(());
             }
         }
-        may_end.then_some(()).ok_or(ClientError::Deadline)
+        // As in etcd, a failed read ends the stream without an error. A learner fails every read.
+        world::with(|world| {
+            let may_be_learner = actor.recorder.is_running() && world.features.standby_learner;
+            let cause = actor
+                .caller(None)
+                .cause(world, Failure::RejectedToken, started);
+            let cause = cause.or(may_be_learner.then_some(Condition::Reconfiguration));
+            cause
+                .map(|it| world.count(it.counter()))
+                .ok_or(ClientError::Deadline)
+        })
     };
     let former = candidate
         .campaign(name.clone(), lease, "first".into())

@@ -15,6 +15,8 @@ pub enum Failure {
     Throttled,
     /// A watch ended, although it neither required a leader nor needed a compacted revision.
     EndedWatch,
+    /// A request was rejected because its auth token was outdated.
+    RejectedToken,
 }
 
 /// The part of the system on which a condition holds.
@@ -77,4 +79,5 @@ conditions! {
     Quota: "reached quota" => [NoSpace];
     Overload: "overload" => [Unavailable, Throttled];
     StalledClient: "stalled client" => [Unavailable, LostLease, Throttled, EndedWatch];
+    OutdatedToken: "outdated token" => [RejectedToken];
 }

@@ -103,7 +103,7 @@ impl Contract {
             // Requests pile up during an outage.
             Failure::Unavailable | Failure::Throttled => true,
             Failure::LostLease => !it.is_failover && it.condition.explains(failure),
-            Failure::NoSpace | Failure::EndedWatch => false,
+            Failure::NoSpace | Failure::EndedWatch | Failure::RejectedToken => false,
         };
         causes.filter(explains).map(|it| it.condition).next()
     }

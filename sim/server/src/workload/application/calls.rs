@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Application, Connection};
 use crate::contract::{self, LATENCY_MAX, MONITOR_DELAY};
+use crate::features::SHORT_TOKEN_TTL;
 use crate::machines::member_with_url;
 use crate::member::Role;
 use crate::workload::actor::{Actor, now};
@@ -91,7 +92,7 @@ impl Application {
         let initial = unavailable();
         let check = async |error: &str| {
             sleep(MONITOR_DELAY).await;
-            if contract::classify(error) != Some(Failure::Unavailable) {
+            if contract::classify(error) != Failure::Unavailable {
                 return self
                     .caller
                     .check_error(format_args!("{request:?}"), invoked, error);
@@ -191,13 +192,38 @@ impl Application {
             }
             has_server |= cause.is_none();
         }
-        self.cause_of_backoff(world).filter(|_| !has_server)
+        let cause_of_backoff = |(url, elapsed)| {
+            let caller = match member_with_url(url) {
+                Some(machine) if world.members[machine].role != Role::Voter => return None,
+                Some(machine) => self.caller.through(machine),
+                None => self.caller,
+            };
+            caller.cause(
+                world,
+                Failure::Unavailable,
+                world.now().saturating_sub(elapsed),
+            )
+        };
+        client
+            .disconnected()
+            .find_map(cause_of_backoff)
+            .filter(|_| !has_server)
     }
 
-    /// Returns why a Go client lacks a connection. Its backoff can outlast the fault by far.
-    pub(super) fn cause_of_backoff(&self, world: &World) -> Option<Condition> {
-        self.caller
-            .pinned()
-            .cause(world, Failure::Unavailable, Duration::ZERO)
+    /// Checks that a Go watch from `since` had a reason to be rejected for its token. The client
+    /// logs in only when it opens a stream, and the stream's later watches reuse that token.
+    pub(super) async fn check_expired_token(&self, since: Duration) {
+        sleep(MONITOR_DELAY).await;
+        let cause = world::with(|world| {
+            let can_expire = world.features.flags.iter().any(|it| it == SHORT_TOKEN_TTL);
+            let outage = self
+                .caller
+                .pinned()
+                .cause(world, Failure::Unavailable, since);
+            outage.or(can_expire.then_some(Condition::OutdatedToken))
+        });
+        contract::require("watch.survives", cause, || {
+            format!("a member rejected the token of a watch of {self} from {since:.2?}")
+        });
     }
 }

@@ -1,11 +1,13 @@
 //! An application's sessions: leases that its library keeps alive, and that compete for one lock.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use quorate_client::{Client, Error, Ownership, Session};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::internal::errors;
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_sim::check::client::{Condition, Failure};
 use quorate_sim_clients::go::{self, Context};
@@ -13,9 +15,10 @@ use quorate_sim_clients::history::{CallResponse, Outcome, Request};
 use tokio::time::{sleep, timeout};
 
 use super::{Application, Connection};
-use crate::contract::{MONITOR_DELAY, classify, error_of, require};
+use crate::contract::{MONITOR_DELAY, SESSION_EXPIRED, require};
 use crate::features::Route;
-use crate::member::Role;
+use crate::machines::member_with_url;
+use crate::member::{Member, Role};
 use crate::workload::actor::{Actor, CALL_TIMEOUT, Deadline, now};
 use crate::world::{self, World};
 
@@ -47,26 +50,27 @@ async fn go_session(actor: &mut Actor, application: &Application, client: &go::C
         let context = Context::with_timeout(CALL_TIMEOUT);
         Box::pin(application.call(actor, context, CALL_TIMEOUT, request)).await
     };
-    let state = || (now(), client.connected().count());
-    let renewed = Cell::new(state());
-    let grant = Request::Grant(pb::LeaseGrantRequest { ttl: GO_TTL, id });
+    let (sent, grant) = (
+        now(),
+        Request::Grant(pb::LeaseGrantRequest { ttl: GO_TTL, id }),
+    );
     if let Outcome::Answered(_) = call(actor, grant).await {
         application.lease.set(Some(id));
+        let renewed = Cell::new((sent, reaches_only_voters(client)));
         let work = async {
             let lock = Request::Lock(LockRequest {
                 name: LOCK.into(),
                 lease: id,
             });
             let (limit, invoked) = (sample_wait(actor), now());
+            let compacted = world::with(|it| it.storage.model.compacted());
             let outcome = application
                 .record(actor, Context::with_timeout(limit), limit, lock)
                 .await;
-            // The wait ends with its deadline, with the session or with a compaction of its watch.
-            if let Some(error) =
-                error_of(&outcome).filter(|it| classify(it) != Some(Failure::Unavailable))
+            if let Outcome::Refused(error) | Outcome::Unknown(error) = &outcome
+                && now() < invoked + limit
             {
-                sleep(MONITOR_DELAY).await;
-                application.caller.check_error("lock", invoked, error);
+                check_failed_lock(application, id, (invoked, compacted), error).await;
             }
             if let Outcome::Answered(CallResponse::Lock(lock)) = outcome {
                 check_no_owner(application, lock.header.map_or(0, |it| it.revision));
@@ -78,9 +82,9 @@ async fn go_session(actor: &mut Actor, application: &Application, client: &go::C
         };
         tokio::select! {
             biased;
-            () = client.keep_alive(id, || renewed.set(state())) => {
-                let (since, connections) = renewed.get();
-                let cause = |world: &World| go_cause(world, application, since, connections);
+            () = client.keep_alive(id, || renewed.set((now(), reaches_only_voters(client)))) => {
+                let (since, can_move) = renewed.get();
+                let cause = |world: &World| go_cause(world, application, since, can_move);
                 check_loss(application, since, cause, "its renewals ended").await;
             }
             () = work => {}
@@ -89,24 +93,61 @@ async fn go_session(actor: &mut Actor, application: &Application, client: &go::C
     call(actor, Request::Revoke(pb::LeaseRevokeRequest { id })).await;
 }
 
-/// Returns why a Go client that had this many `connections` could lose a lease after `since`. Its
-/// stream leaves an isolated member only if that member diverts it.
+/// Checks the `error` of a lock request, given the time and the compact revision at its start.
+async fn check_failed_lock(
+    application: &Application,
+    lease: i64,
+    (invoked, compacted): (Duration, i64),
+    error: &str,
+) {
+    let is_true = world::with(|world| {
+        let (model, key) = (&world.storage.model, format!("{LOCK}/{lease:x}"));
+        Some(match error {
+            errors::COMPACTED => model.compacted() > compacted,
+            errors::LEASE_NOT_FOUND => model.leases().all(|it| it != lease),
+            _ if error.ends_with(SESSION_EXPIRED) => {
+                model.keys_at(model.revision()).all(|it| it.key != key)
+            }
+            _ => return None,
+        })
+    });
+    if let Some(is_true) = is_true {
+        let refused =
+            || format!("a lock request of {application} at {invoked:.2?} failed with \"{error}\"");
+        world::expect("refusal.true", is_true, refused);
+    } else if error.ends_with(errors::INVALID_AUTH_TOKEN) {
+        application.check_expired_token(invoked).await;
+    } else {
+        sleep(MONITOR_DELAY).await;
+        application
+            .caller
+            .pinned()
+            .check_error("lock", invoked, error);
+    }
+}
+
+/// Returns whether the client has a connection to every voter, and to no other machine.
+fn reaches_only_voters(client: &go::Client) -> bool {
+    let connected = BTreeSet::from_iter(client.connected().filter_map(member_with_url));
+    world::with(|world| connected.into_iter().eq(world.machines_with(Role::Voter)))
+}
+
+/// Returns why a Go client could lose a lease after `since`. Its stream leaves an isolated member
+/// only if that member diverts it, and if it `can_move` to any other voter.
 fn go_cause(
     world: &World,
     application: &Application,
     since: Duration,
-    connections: usize,
+    can_move: bool,
 ) -> Option<Condition> {
-    let (caller, members) = (application.caller, || world.members.iter());
-    let reaches_all = connections == members().len() && members().all(|it| it.role == Role::Voter);
-    if connections == 0 || caller.route == Route::All && !reaches_all {
-        return application.cause_of_backoff(world);
-    }
+    let caller = application.caller;
     if caller.route != Route::All {
         return caller.cause(world, Failure::Unavailable, since);
     }
+    let is_slow =
+        |it: &Member| it.is_legacy || it.role != Role::Spare && it.responsive_since > since;
     // A new stream needs a login, which is a write and can be lost with the leader.
-    if world.features.auth || members().any(|it| it.is_legacy || it.responsive_since > since) {
+    if !can_move || world.features.auth || world.members.iter().any(is_slow) {
         return caller.pinned().cause(world, Failure::Unavailable, since);
     }
     // A failover must leave a part of the TTL for the renewal.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_client::{EventType, Update};
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::internal::errors;
 use quorate_sim::check::client::{Condition, Failure};
 use quorate_sim::internal::generator::numbered_key;
 use quorate_sim_clients::go::{self, Context, WatchEvent};
@@ -142,14 +143,15 @@ async fn run_go(mut actor: Actor, application: &Application, client: &go::Client
         let mut stream = client.watch(context, watch.request.clone());
         // The member that has confirmed the current stream, and when.
         let mut served = None;
-        let mut is_from_now = watch.position.is_none();
+        let (mut is_from_now, requested) = (watch.position.is_none(), now());
         loop {
             match stream.next().await {
                 // The Go client does not log in again if a watch's token has expired on the way.
                 WatchEvent::Response(it)
-                    if it.created && it.cancel_reason.ends_with("invalid auth token") =>
+                    if it.created && it.cancel_reason.ends_with(errors::INVALID_AUTH_TOKEN) =>
                 {
                     client.replace_watcher();
+                    application.check_expired_token(requested).await;
                     break;
                 }
                 WatchEvent::Response(response) => {
