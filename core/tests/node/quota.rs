@@ -83,6 +83,23 @@ fn full_member_accepts_writes_after_installing_a_smaller_snapshot() {
 }
 
 #[test]
+fn replaying_compacted_history_raises_no_alarm() {
+    let mut cluster = Cluster::new(3);
+    cluster.quota_bytes = (cluster.nodes[&1].view().size_bytes() + 20_000).cast_signed();
+    let leader = cluster.restart_all();
+    for _ in 0..6 {
+        for _ in 0..10 {
+            cluster.put(leader, "key", &"v".repeat(1_000)).unwrap();
+        }
+        let revision = cluster.status(leader).revision.0;
+        cluster.compact(leader, revision, true).unwrap();
+    }
+    cluster.restart(leader % 3 + 1);
+    cluster.run_for(Duration::from_secs(5));
+    assert!(cluster.status(leader).alarms.is_empty());
+}
+
+#[test]
 fn lost_alarm_proposal_is_retried() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.wait_for_leader();
