@@ -41,13 +41,8 @@ impl Options {
             let members = *stream.pick(&[1, self.members / 2 + 1, 7, 7]);
             self.add_setting(Action::SmallDisks { room, members });
             self.add_client(Work::Put, 700, 160);
-            // By then, the quorum needs a member that has run out of space.
-            if stream.chance(500_000) {
-                let (last, from) = (
-                    Target::Member(self.members),
-                    Trigger::At(self.safety_ns / 3),
-                );
-                self.add_fault(Action::Crash, last, from, self.safety_ns / 2);
+            if members < self.members && stream.chance(600_000) {
+                self.need_full_member();
             }
         }
         if stream.chance(LOW_MEMORY_PPM) {
@@ -60,6 +55,17 @@ impl Options {
                 Trigger::At(from_ns),
                 length_ns,
             );
+        }
+    }
+
+    /// Makes the data outgrow the small volumes by far, and then makes the quorum need one of them.
+    fn need_full_member(&mut self) {
+        self.storage.segment_bytes = 4_096;
+        (0..4).for_each(|_| self.add_client(Work::Put, 700, 400));
+        let (at_most_ns, length_ns) = (self.safety_ns * 3 / 4, 12 * self.election_ns());
+        for last in (self.members / 2 + 2)..=self.members {
+            let from = Trigger::after("space.aside", 1, at_most_ns);
+            self.add_fault(Action::Crash, Target::Member(last), from, length_ns);
         }
     }
 
