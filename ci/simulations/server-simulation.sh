@@ -11,8 +11,19 @@ cargo sim-shell run --seeds 0..1
 cargo sim-shell-test
 echo "built in $((SECONDS - began)) s"
 cargo sim-shell run --seeds "0..$seeds" --jobs "$jobs"
-# Slow links in the final check of every service, which no scenario runs.
-cargo sim-shell run --seeds 8000017..8000018
+# Seeds that have failed, in conditions that no scenario file can express.
+regressions=(
+    8000017  # Slow links in the final check of every service.
+    10000058 # A snapshot leaves a follower no space to install it.
+    10000096 # A stalled client shares its user with all others.
+    10000104 # Calls pile up behind a slow member.
+    10000129 # A replay outruns its compactions.
+    10000143 # A lone member is ready before its tasks have started.
+    10000159 # An isolated member's peers send no health reports.
+)
+for seed in "${regressions[@]}"; do
+    cargo sim-shell run --seeds "$seed..$((seed + 1))"
+done
 cargo sim-shell run scenarios/ --seeds 0..1 --jobs "$jobs"
 cargo sim-shell check-determinism --seeds "0..$((seeds / 4))" --jobs "$jobs"
 if [ -n "${FRESH:-}" ]; then

@@ -13,7 +13,9 @@ use crate::member::Role;
 use crate::world::{self, FAILOVER, World};
 
 /// The longest that a healthy cluster may keep a request waiting, including the client's failover.
-pub(crate) const LATENCY_MAX: Duration = Duration::from_secs(2);
+const LATENCY_MAX: Duration = Duration::from_secs(2);
+/// The time after which a member ends a stalled call that keeps another waiting.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time in which the monitor notices a fault.
 pub(crate) const MONITOR_DELAY: Duration = Duration::from_millis(100);
 /// The time for which slow watchers can delay a compaction.
@@ -22,6 +24,17 @@ pub(crate) const COMPACTION_DELAY: Duration = Duration::from_secs(3);
 pub(crate) const SESSION_EXPIRED: &str = "session is expired";
 /// The proxy runs on the first client machine.
 const PROXY: u64 = 1;
+
+/// The longest wait of a program that shares its user or address with a stalled one.
+pub(crate) const NEIGHBOR_LATENCY_MAX: Duration = LATENCY_MAX.saturating_add(STALL_TIMEOUT);
+
+/// Returns the longest wait of an ordinary client. With auth, the stalled client is root too.
+pub(crate) fn latency_max() -> Duration {
+    match world::with(|it| it.features.auth && it.features.stalled_client) {
+        true => NEIGHBOR_LATENCY_MAX,
+        false => LATENCY_MAX,
+    }
+}
 
 /// A client, as the contract sees it.
 #[derive(Clone, Copy, Debug)]
@@ -173,7 +186,7 @@ pub(crate) fn error_of(outcome: &Outcome) -> Option<&str> {
 
 /// Returns whether a client's own timeout, shorter than the contract's, has ended its call.
 pub(crate) fn is_abandoned(error: &str, waited: Duration) -> bool {
-    waited < LATENCY_MAX && error.ends_with(&ClientError::Deadline.to_string())
+    waited < latency_max() && error.ends_with(&ClientError::Deadline.to_string())
 }
 
 /// Checks the new calls of the clients from `quorate-sim-clients`, which only record them.
@@ -224,7 +237,7 @@ pub(crate) fn check_recorded_calls() {
             ),
             _ => (caller, invoked, returned - invoked),
         };
-        let late = (waited > LATENCY_MAX).then_some("no response in time");
+        let late = (waited > latency_max()).then_some("no response in time");
         if let Some(error) = error.filter(|it| !is_abandoned(it, waited)).or(late) {
             caller.check_error(format_args!("{:?}", call.request), since, error);
         }

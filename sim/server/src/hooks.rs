@@ -121,7 +121,11 @@ impl Director for Hooks {
                 let member = &mut world.members[machine];
                 // Requests and their cancellations have been waiting in the listener's backlog.
                 member.responsive_since = member.responsive_since.max(caught_up);
-                member.initial_tasks = leaks::count_tasks(machine);
+                // A lone member can be ready before its other threads have spawned their tasks.
+                for (site, count) in leaks::count_tasks(machine) {
+                    let known = member.initial_tasks.entry(site).or_default();
+                    *known = count.max(*known);
+                }
             });
             let has_quorum = world::with(|it| has_seen_quorum(it, machine));
             world::expect("member.ready", has_quorum, || {

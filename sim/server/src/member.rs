@@ -49,7 +49,7 @@ pub(crate) struct Member {
     pub(crate) started_at: Duration,
     /// Since when the current process has been ready for clients, unless it is shutting down.
     pub(crate) ready_since: Option<Duration>,
-    /// The tasks that the process had when it became ready, by source location.
+    /// The most tasks that a process has had when it became ready, by source location.
     pub(crate) initial_tasks: BTreeMap<String, usize>,
     /// Since when no fault has delayed the process or its traffic with clients. The time can lie in
     /// the future. A partition between members does not count.

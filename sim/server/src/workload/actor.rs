@@ -13,7 +13,7 @@ use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::recorder::HistoryRecorder;
 use tokio::time::{sleep, timeout};
 
-use crate::contract::{Caller, LATENCY_MAX, MONITOR_DELAY, require};
+use crate::contract::{Caller, MONITOR_DELAY, latency_max, require};
 use crate::features::Route;
 use crate::machines::client_url;
 use crate::world;
@@ -144,7 +144,7 @@ impl Deadline {
     pub(super) fn new(caller: Caller) -> Self {
         Self {
             caller,
-            latency_max: LATENCY_MAX,
+            latency_max: latency_max(),
             follows_leader: false,
         }
     }

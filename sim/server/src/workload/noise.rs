@@ -17,14 +17,13 @@ use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now};
 use super::auth;
 use super::probes::{revision_of, write_and_watch};
 use crate::backups::all_keys;
+use crate::contract::NEIGHBOR_LATENCY_MAX;
 use crate::features::NOISY_PREFIX;
 use crate::member::Role;
 use crate::world;
 
 const INTERVAL: Duration = Duration::from_millis(600);
-/// The time after which a member ends a stalled call that keeps another waiting.
-const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same for a download. A member serves only two at a time.
+/// The time after which a member ends a stalled download that keeps another waiting.
 const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The kind of call that downloads a snapshot.
 const SNAPSHOT: u64 = 2;
@@ -105,7 +104,7 @@ pub(super) async fn share_identity(mut actor: Actor) {
 
         let healthy = identity.client(&urls, CALL_TIMEOUT);
         let mut deadline = Deadline::new(actor.caller(machine));
-        deadline.latency_max += STALL_TIMEOUT;
+        deadline.latency_max = NEIGHBOR_LATENCY_MAX;
         if actor.rng.chance(500_000) {
             deadline.expect("list", healthy.range(all_keys())).await;
         } else {

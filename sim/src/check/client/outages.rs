@@ -75,10 +75,15 @@ impl Contract {
             self.leader_changed_ns = now_ns;
             failover = self.cause_of_failover();
         }
+        // A leader that is throttled, or whose links flap, can return before anyone replaces it.
+        let has_returned = leader.is_some() && self.last_leader == leader;
+        self.last_leader = leader.or(self.last_leader);
         let mut result = Ok(());
         for &member in topology.members {
             let cause = self.obstacle(member, topology, &current);
-            if let Some(cause) = cause.or(failover.filter(|_| self.ongoing(member).is_none())) {
+            if let Some(cause) =
+                cause.or(failover.filter(|_| has_returned || self.ongoing(member).is_none()))
+            {
                 self.extend_outage(member, from_ns, cause);
             }
             let can_serve = cause.is_none() && topology.caught_up.contains(&member);

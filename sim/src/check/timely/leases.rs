@@ -30,6 +30,8 @@ pub(crate) struct LeaseTimers {
     leases: BTreeMap<i64, LeaseTimer>,
     /// The highest number of leases that existed at once.
     count_max: u64,
+    /// The term of the last committed entry.
+    term: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -67,6 +69,10 @@ impl LeaseTimers {
         clock: LeaseClock,
         committed: &Committed,
     ) -> Checked {
+        // A leader extends all leases at its first entry, which a stalled disk can delay for long.
+        if std::mem::replace(&mut self.term, committed.entry.term) != committed.entry.term {
+            self.leases.values_mut().for_each(|it| it.started_ns = 0);
+        }
         match committed.response() {
             Some(Response::LeaseGrant(granted)) => {
                 let timer = LeaseTimer {

@@ -62,6 +62,11 @@ impl OwedResponses {
         self.is_progress_requested = true;
     }
 
+    /// Withdraws that request, because a watch has fallen behind since. Returns whether there was one.
+    pub(crate) fn on_watch_behind(&mut self) -> bool {
+        std::mem::take(&mut self.is_progress_requested)
+    }
+
     /// Checks that a progress notification is neither early nor outdated.
     pub(crate) fn on_response(
         &mut self,

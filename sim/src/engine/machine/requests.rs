@@ -44,6 +44,15 @@ impl<S, E> Machine<S, E> {
         has_arrived.then(|| self.process_mut().responses.remove(&ticket))??
     }
 
+    /// Drops the snapshots that a backup writer has requested, but is no longer there to take.
+    pub(crate) fn drop_unclaimed_snapshots(&mut self) {
+        if let Some(process) = &mut self.process {
+            process
+                .responses
+                .retain(|_, it| !matches!(it, Some(Ok(Response::Image(_)))));
+        }
+    }
+
     /// Reads entries from the WAL, as the server does for a backup. The list is empty if the WAL
     /// lacks `first`. Returns `None` if the member is down or its WAL is busy.
     pub(crate) fn copy_log(

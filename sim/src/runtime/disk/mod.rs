@@ -464,7 +464,8 @@ impl SimFile {
         self.disk.check_alive(operation)?;
         let growth = length.saturating_sub(self.length());
         if growth > 0 {
-            self.disk.check_capacity(operation, growth)?;
+            self.disk
+                .check_capacity(operation, growth + volume::reserve_for(&self.path))?;
         }
         self.disk.begin_operation(operation)
     }

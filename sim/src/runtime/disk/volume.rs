@@ -1,8 +1,20 @@
 //! The size of a simulated disk.
 
+use quorate_core::checkpoint;
 use quorate_core::disk::{DiskError, DiskErrorKind};
 
 use super::{Operation, SimDisk};
+
+/// Returns the space that a file must leave free. Like the server's disk, this one keeps an incoming
+/// snapshot from taking the space that its installation needs: a WAL segment and a `.snap` file.
+pub(super) fn reserve_for(path: &str) -> u64 {
+    let name = path.strip_prefix(checkpoint::DIRECTORY);
+    if name.is_some_and(|it| it.starts_with("/tmp.")) {
+        6 << 10
+    } else {
+        0
+    }
+}
 
 impl SimDisk {
     /// Sets the disk's capacity in bytes, or removes the limit.

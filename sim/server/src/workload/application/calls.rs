@@ -1,5 +1,6 @@
 //! An application's calls. They form an open loop: a call that hangs does not hold back the next.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use super::{Application, Connection};
-use crate::contract::{self, LATENCY_MAX, MONITOR_DELAY};
+use crate::contract::{self, MONITOR_DELAY};
 use crate::features::SHORT_TOKEN_TTL;
 use crate::machines::member_with_url;
 use crate::member::Role;
@@ -26,8 +27,6 @@ const INTERVAL: Duration = Duration::from_millis(400);
 const BURST: u32 = 8;
 /// Longer than the server's request timeout, so that the client has time to react to that error.
 const LONG_TIMEOUT: Duration = Duration::from_secs(12);
-/// The election timeouts within which an isolated member must start to divert Go clients.
-const DIVERSION_TIMEOUTS: u32 = 3;
 
 pub(super) async fn run(mut actor: Actor, application: &Rc<Application>) {
     let (latency, mut calls) = (world::with(|it| it.options.write_latency()), Vec::new());
@@ -62,6 +61,18 @@ fn sample_request(actor: &mut Actor, application: &Application) -> Request {
     }
 }
 
+/// Returns the election timeouts within which an isolated member must start to divert Go clients.
+/// It presumes that older members are up, and then notices only that it has no leader.
+fn diversion_timeouts(world: &World) -> u32 {
+    let voters = world.machines_with(Role::Voter);
+    let older = voters.iter().filter(|it| world.members[**it].is_legacy);
+    if 2 * (1 + older.count()) > voters.len() {
+        6
+    } else {
+        3
+    }
+}
+
 /// Makes one call, with a random timeout.
 async fn call(mut actor: Actor, application: Rc<Application>, request: Request) {
     let short = Duration::from_millis(1 << actor.rng.between(2, 9));
@@ -74,6 +85,15 @@ async fn call(mut actor: Actor, application: Rc<Application>, request: Request) 
     };
     context.requires_leader = actor.rng.chance(200_000);
     application.call(&actor, context, limit, request).await;
+}
+
+/// Ends a call's share of [`Application::in_flight`], also if a lost session cancels the call.
+struct InFlight<'a>(&'a Cell<u32>);
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        self.0.update(|it| it - 1);
+    }
 }
 
 impl Application {
@@ -102,7 +122,7 @@ impl Application {
             });
         };
         let mut outcome = Box::pin(self.record(actor, context, limit, request.clone()));
-        let outcome = match timeout(LATENCY_MAX, &mut outcome).await {
+        let outcome = match timeout(contract::latency_max(), &mut outcome).await {
             Ok(outcome) => outcome,
             Err(_) => tokio::join!(check("no response in time"), outcome).1,
         };
@@ -126,6 +146,12 @@ impl Application {
         let sent = timeout(limit, Box::pin(self.send(context, request.clone())));
         let sent = async { sent.await.unwrap_or(Err(ClientError::Deadline)) };
         let recorded = actor.recorder.record(actor.number, request.clone(), sent);
+        // Calls that pile up behind a slow member fill its queue as a burst does.
+        if self.in_flight.get() >= BURST {
+            self.caller.on_burst();
+        }
+        self.in_flight.update(|it| it + 1);
+        let _done = InFlight(&self.in_flight);
         let outcome = recorded.await;
         requests::observe(&mut self.kv.borrow_mut(), &request, &outcome);
         outcome
@@ -185,7 +211,7 @@ impl Application {
             let (member, caller) = (&world.members[machine?], self.caller.through(machine?));
             let cause = caller.cause(world, Failure::Unavailable, since);
             let diverts = can_move && !member.is_legacy && member.role == Role::Voter;
-            let delay = DIVERSION_TIMEOUTS * world.options.election();
+            let delay = diversion_timeouts(world) * world.options.election();
             let is_due = |it: Duration| it.max(member.responsive_since) + delay <= since;
             if cause.is_some() && !(diverts && member.isolated_since.is_some_and(is_due)) {
                 return cause;

@@ -29,6 +29,8 @@ struct Application {
     /// The lease of the latest session.
     lease: Cell<Option<i64>>,
     kv: RefCell<Generator>,
+    /// The number of calls that wait for their response.
+    in_flight: Cell<u32>,
 }
 
 enum Connection {
@@ -53,6 +55,7 @@ pub(super) async fn run(mut actor: Actor, library: Library, route: Route) {
         caller: Caller::new(actor.number, route),
         lease: Cell::new(None),
         kv: RefCell::new(kv),
+        in_flight: Cell::new(0),
     });
     // The watches outlive the workload, because they must deliver its last events.
     watches::start(actor.fork(1), &application);

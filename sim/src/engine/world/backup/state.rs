@@ -113,6 +113,10 @@ impl Backups {
                 clone.advance(site, now_ms)?;
             }
         }
+        // The run's members outlive their writers if a clone takes over.
+        for id in Vec::from_iter(machines.keys().copied().filter(|_| !self.sites[0].is_alive)) {
+            machines[&id].drop_unclaimed_snapshots();
+        }
         let store = Rc::clone(&self.store);
         self.each_member(machines, |site, machine| {
             site.observe(machine, now_ms, &store)

@@ -49,6 +49,10 @@ impl Checkers {
                 let interval = interval.filter(|_| watcher.progress_notify);
                 OwedResponses::new(timers.streams_checked_at, interval, watcher.watches.len())
             });
+            if process.hub.watchers().1 > 0 && owed.on_watch_behind() {
+                self.coverage
+                    .count("progress request overtaken by a backlog");
+            }
             let has_read = || timely.watch_reads_ns.get(number) < Some(&now_ns);
             if is_hub_idle && !watcher.is_read_scheduled && has_read() {
                 owed.retention.on_drained(timers.stepped_at);
