@@ -173,6 +173,13 @@ impl Machines {
         self.members_where(|_, machine| machine.process.is_some())
     }
 
+    /// Call this while the members run without their backup writers.
+    pub(super) fn drop_unclaimed_snapshots(&mut self) {
+        for id in self.running() {
+            self[&id].drop_unclaimed_snapshots();
+        }
+    }
+
     /// Returns the members whose disks have no corrupted sectors and no missing files.
     pub(super) fn intact(&self) -> Vec<MemberId> {
         self.members_where(|_, machine| !machine.disk.is_corrupted() && !machine.has_lost_files)

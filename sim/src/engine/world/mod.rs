@@ -374,6 +374,9 @@ impl World {
             Event::Drill => Drill::run(&self.cx.setup, &self.cx.machines, &mut self.cx.checks)?,
             Event::Heal => self.heal()?,
             Event::CheckConvergence => {
+                if self.backups.is_none() {
+                    self.cx.machines.drop_unclaimed_snapshots();
+                }
                 if !self.poll_healing()? {
                     let (backups, works) = (self.backups.as_mut(), self.healing.has_converged());
                     return Ok(backups.is_some_and(|it| it.begin_liveness(&mut self.cx, works)));

@@ -114,8 +114,8 @@ impl Backups {
             }
         }
         // The run's members outlive their writers if a clone takes over.
-        for id in Vec::from_iter(machines.keys().copied().filter(|_| !self.sites[0].is_alive)) {
-            machines[&id].drop_unclaimed_snapshots();
+        if !self.sites[0].is_alive {
+            machines.drop_unclaimed_snapshots();
         }
         let store = Rc::clone(&self.store);
         self.each_member(machines, |site, machine| {
