@@ -58,7 +58,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         print_warnings(&rebuilt.warnings);
         let summary = describe_state(&rebuilt);
         let revision = rebuilt.replay.revision();
-        let expected = rebuilt.replay.view().compute_hash_kv(revision);
+        // A compaction caches the hash from before it ran, and a request for its revision returns
+        // that hash. Revision 0 hashes the data itself.
+        let expected = rebuilt.replay.view().compute_hash_kv(Revision(0));
+        let comparison = match rebuilt.replay.compacted() == revision {
+            true => ", until the next write".to_owned(),
+            false => format!(" --rev={}", revision.0),
+        };
         let expected = expected.map_err(Failure::general)?;
         let members = member_names(&rebuilt.replay.members());
         write_data_dir(rebuilt, scratch.path(), &placeholder_cluster())?;
@@ -66,11 +72,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let path = scratch.path().join(DATABASE).display().to_string();
         let database = files::read_database(&path, files::timeout(arguments))?;
         let status = offline::status(database.clone()).map_err(integrity_error)?;
-        let found = hashkv::hash_database(database, revision)?;
-        if found.hash != expected.hash {
+        let found = hashkv::hash_database(database, Revision(0))?;
+        if (found.hash, found.hash_revision) != (expected.hash, revision) {
             return Err(Failure::general(format!(
-                "verification failed: the restored database has the KV hash {}, expected {}",
-                found.hash, expected.hash
+                "verification failed: the restored database has the KV hash {} at revision {}, \
+                 expected {} at revision {}",
+                found.hash, found.hash_revision.0, expected.hash, revision.0
             )));
         }
         output::write(&format!(
@@ -78,13 +85,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
              Restored: {summary}\n\
              Timeline: {timeline}\n\
              Contents: {} keys, {}, members {members}\n\
-             HashKV:   {} (compare with: quoratectl endpoint hashkv --rev={})\n\
+             HashKV:   {} (compare with: quoratectl endpoint hashkv{comparison})\n\
              Took:     {}\n",
             cluster.cluster(),
             status.keys,
             size(status.bytes),
             found.hash,
-            revision.0,
             duration::format(started.elapsed()),
         ));
         Ok(())

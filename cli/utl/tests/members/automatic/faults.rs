@@ -8,6 +8,7 @@ use std::path::Path;
 
 use quorate_backup::Moment;
 use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::requests::{delete, physical_compaction};
 use quorate_testkit::{Cluster, Member, assert_contains, wait_until};
 
 use super::{
@@ -135,6 +136,28 @@ async fn a_deleted_last_segment_fails_verify() {
     std::fs::remove_file(last).unwrap();
     let error = verify_fails(target, &[]);
     assert_contains(&error, "but are now missing");
+}
+
+#[tokio::test]
+async fn a_backup_that_ends_with_a_compaction_passes_verify() {
+    for deletes_all_keys in [false, true] {
+        let target = &TestTarget::new();
+        let mut member = start_member(target);
+        let mut revision = 0;
+        for _ in 0..5 {
+            revision = put(&member, 0).await.unwrap();
+        }
+        if deletes_all_keys {
+            member.kv().delete_range(delete("key0", "")).await.unwrap();
+            revision += 1;
+        }
+        let compaction = physical_compaction(revision);
+        member.kv().compact(compaction).await.unwrap();
+        let hash = member.hash_kv(0).await;
+        member.terminate();
+        let expected = format!("{hash} (compare with: quoratectl endpoint hashkv, until the next");
+        assert_contains(&verify(target, &[]), &expected);
+    }
 }
 
 #[tokio::test]
