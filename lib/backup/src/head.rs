@@ -10,7 +10,8 @@
 //! ```
 //!
 //! Heads are the only objects that are ever overwritten. Each writer overwrites only its own head,
-//! so a delayed write from a deposed leader never replaces the new leader's head.
+//! so a delayed write from a deposed leader never replaces the new leader's head. A writer moves
+//! its head to a new path from time to time, because some S3 servers limit the versions of one key.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -36,9 +37,9 @@ pub(crate) struct Head {
     /// The Raft term of the leader that wrote this record of its backup progress.
     #[prost(uint64, tag = "2")]
     pub(crate) term: u64,
-    /// A random ID that identifies the process that wrote this record. The member ID and term are
-    /// not enough for that, because a cluster started from a copy of the data can have the same
-    /// ones.
+    /// The sum of [`Head::process`] and `generation`. Earlier releases derive the path from this
+    /// field, and take each generation for another writer in the same term. The sum lets them read
+    /// every generation, and find the latest one.
     #[prost(uint64, tag = "3")]
     pub(crate) writer: u64,
     /// The ID of the lineage that this backup belongs to. A lineage is a set of backup directories
@@ -76,6 +77,9 @@ pub(crate) struct Head {
     /// leader would otherwise learn that only from a listing, which can be slow or fail.
     #[prost(bool, tag = "11")]
     pub(crate) needs_snapshot: bool,
+    /// The number of times that the process has moved its head to a new path.
+    #[prost(uint64, tag = "12")]
+    pub(crate) generation: u64,
 }
 
 /// The point at which a clone (another cluster with the same ID) took over a timeline (the backup
@@ -131,6 +135,22 @@ pub struct Heads {
 }
 
 impl Head {
+    /// Returns the random ID of the process that wrote this head. The member ID and term do not
+    /// identify that process, because a clone can have the same ones.
+    pub(crate) fn process(&self) -> u64 {
+        self.writer.wrapping_sub(self.generation)
+    }
+
+    pub(crate) fn set_generation(&mut self, generation: u64) {
+        self.writer = self.process().wrapping_add(generation);
+        self.generation = generation;
+    }
+
+    /// Returns whether both heads are from one process in one term, in any generation.
+    pub(crate) fn has_same_writer(&self, other: &Self) -> bool {
+        (self.term, self.process()) == (other.term, other.process())
+    }
+
     pub(crate) fn path(&self) -> String {
         let (cluster, name) = self.timeline.split_once('/').unwrap_or_default();
         format!(

@@ -9,6 +9,7 @@
 //! executes the actions from [`Writer::poll`]. Any action may fail, or take effect arbitrarily
 //! late. This module never reads a clock or accesses the backup target.
 
+mod rotation;
 mod search;
 mod seek;
 mod session;
@@ -220,6 +221,9 @@ struct Context {
     /// leader. The value is the start time of the last successful linearizable read, in
     /// milliseconds on this writer's hybrid logical clock (see `clock_offset`).
     heartbeat: i64,
+    /// The generation of the next head that this process writes. It never decreases, because a
+    /// delayed request may still delete the head of an earlier generation.
+    generation: u64,
     /// The applied index at the time of the call to `Writer::stop`. The final upload must cover all
     /// entries up to this index.
     stop_at: Option<u64>,
@@ -324,7 +328,7 @@ impl Writer {
                 self.retry_at = Some(now.monotonic + RETRY_INTERVAL);
                 match role {
                     Role::Searching(search) => search.restart(),
-                    Role::Writing(session) => session.restart(),
+                    Role::Writing(session) => session.restart(context),
                     Role::Follower => {}
                 }
             }
@@ -432,7 +436,7 @@ impl Context {
 
     fn observe_heads(&mut self, heads: &Heads) {
         let others = heads.valid.iter();
-        let others = others.filter(|head| head.writer != self.settings.writer);
+        let others = others.filter(|head| head.process() != self.settings.writer);
         if let Some(latest) = others.map(|head| head.heartbeat).max() {
             self.advance_clock(latest, self.now);
         }

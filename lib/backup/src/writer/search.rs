@@ -204,6 +204,7 @@ impl TimelineSearch {
         let head = Head {
             term: context.term(),
             writer: context.settings.writer,
+            generation: 0,
             ..candidate.head
         };
         let step = context.now.wall.0.saturating_sub(head.complete_until);
@@ -343,7 +344,7 @@ impl TimelineSearch {
 fn may_write_to(heads: &Heads, timeline: &str, context: &Context) -> bool {
     let is_earlier = |head: &Head| {
         head.term < context.term()
-            || (head.term, head.writer) == (context.term(), context.settings.writer)
+            || (head.term, head.process()) == (context.term(), context.settings.writer)
     };
     heads.fork_of(timeline).is_none() && heads.for_timeline(timeline).all(is_earlier)
 }

@@ -20,6 +20,7 @@ use std::time::Duration;
 use quorate_core::internal::bugs::{Bug, planted};
 use quorate_proto::raftpb::Entry;
 
+use super::rotation::Rotation;
 use super::search::SearchReason;
 use super::seek::PositionLookup;
 use super::snapshots::SnapshotScheduler;
@@ -80,6 +81,7 @@ pub(super) struct Session {
     /// The index of the last uploaded Raft entry, according to the progress record ([`Head::end`])
     /// that this leader last wrote to the backup target. `None` until it has written one.
     recorded_end: Option<u64>,
+    rotation: Rotation,
     snapshots: SnapshotScheduler,
     upkeep: Upkeep,
 }
@@ -131,6 +133,7 @@ impl Session {
             last_round: since,
             is_round_due: true,
             recorded_end: None,
+            rotation: Rotation::default(),
             snapshots,
             upkeep: Upkeep::new(context),
             head,
@@ -138,7 +141,10 @@ impl Session {
     }
 
     /// Abandons the current round of uploads after a failure, and requests a new round.
-    pub(super) fn restart(&mut self) {
+    pub(super) fn restart(&mut self, context: &mut Context) {
+        if matches!(self.step, Step::Announce | Step::Record) && self.rotation.on_failed() {
+            context.generation += 1;
+        }
         self.step = Step::Idle;
         self.is_round_due = true;
     }
@@ -210,6 +216,7 @@ impl Session {
     }
 
     fn put_head(&mut self, context: &Context) -> Action {
+        self.head.set_generation(context.generation);
         self.head.heartbeat = context.heartbeat;
         self.head.needs_snapshot = self.snapshots.needed_since().is_some();
         if let Some(complete) = context.timestamps.complete_until(self.head.end) {
@@ -255,13 +262,13 @@ impl Session {
                 self.step = Step::Announce;
             }
             (Step::Announce, Outcome::Done) => {
-                self.recorded_end = Some(self.head.end);
+                self.on_head_stored();
                 self.step = Step::Check;
             }
             (Step::Check, Outcome::Heads(heads)) => return self.check(context, heads),
             (Step::Upload, Outcome::Done) => self.on_uploaded(context),
             (Step::Record, Outcome::Done) => {
-                self.recorded_end = Some(self.head.end);
+                self.on_head_stored();
                 self.end_round(context);
                 if self.has_gap && self.segment.range().is_none() {
                     return Some(SearchReason::Gap(self.head.clone()));
@@ -270,6 +277,11 @@ impl Session {
             (_, outcome) => unexpected(&outcome),
         }
         None
+    }
+
+    fn on_head_stored(&mut self) {
+        self.recorded_end = Some(self.head.end);
+        self.rotation.on_stored();
     }
 
     fn collect(&mut self, context: &Context, entries: &[Entry]) {
@@ -294,7 +306,7 @@ impl Session {
     fn check(&mut self, context: &mut Context, heads: Heads) -> Option<SearchReason> {
         context.observe_heads(&heads);
         let own_head = &self.head;
-        let is_own = |head: &Head| (head.term, head.writer) == (own_head.term, own_head.writer);
+        let is_own = |head: &Head| head.has_same_writer(own_head);
         let others = || {
             heads
                 .for_timeline(&own_head.timeline)
@@ -319,8 +331,12 @@ impl Session {
         } else if is_forked {
             return Some(SearchReason::Cloned(own_head.timeline.clone()));
         }
-        let is_missing = !heads.for_timeline(&own_head.timeline).any(is_own);
-        self.upkeep.on_heads(context, own_head, heads, is_missing);
+        let own = heads.for_timeline(&own_head.timeline);
+        let stored = own.filter(|head| is_own(head)).count();
+        if self.rotation.on_listed(stored) {
+            context.generation += 1;
+        }
+        self.upkeep.on_heads(context, own_head, heads, stored == 0);
         self.upload_limit = own_head.announced.index;
         if self.claim.take().is_some() {
             let (path, next) = (own_head.timeline.clone(), own_head.end + 1);

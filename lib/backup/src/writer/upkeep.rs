@@ -9,6 +9,7 @@
 //!
 //! Under these conditions, a delete request is safe even if it takes effect much later.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 #[cfg(feature = "museum")]
@@ -109,7 +110,7 @@ impl Upkeep {
         let has_advanced = |head: &&Head| {
             let mut known = self.heads.for_timeline(&head.timeline);
             head.timeline != own_head.timeline
-                && head.writer != own_head.writer
+                && head.process() != own_head.process()
                 && known.all(|known| known.heartbeat < head.heartbeat)
         };
         if !self.heads.valid.is_empty()
@@ -357,12 +358,26 @@ impl Upkeep {
         };
         let heads = emptied.flat_map(|it| self.heads.for_timeline(&it.path));
         let heads = heads.filter(|it| it.fork.as_ref().is_none_or(|it| !has_objects(&it.timeline)));
-        let superseded = self
-            .heads
-            .for_timeline(&own_head.timeline)
-            .filter(|it| it.term < own_head.term);
-        self.expired.extend(heads.chain(superseded).map(Head::path));
+        let heads = superseded(&self.heads, own_head).into_iter().chain(heads);
+        self.expired.extend(heads.map(Head::path));
     }
+}
+
+/// Returns the heads of earlier leaders of this writer's timeline, and its own earlier generations.
+///
+/// The newest head comes first. Deletion stops at the first error, and a server may reject the
+/// delete marker for an old head that has reached the version limit.
+fn superseded<'a>(heads: &'a Heads, own_head: &'a Head) -> Vec<&'a Head> {
+    let heads = || heads.for_timeline(&own_head.timeline);
+    // `own_head` may be of a generation that has not been stored yet.
+    let own = heads().filter(|it| it.has_same_writer(own_head));
+    let stored = own.map(|it| it.generation).max().unwrap_or(0);
+    let is_superseded = |it: &&Head| {
+        it.term < own_head.term || it.has_same_writer(own_head) && it.generation < stored
+    };
+    let mut superseded: Vec<_> = heads().filter(is_superseded).collect();
+    superseded.sort_by_key(|it| Reverse((it.term, it.generation)));
+    superseded
 }
 
 #[cfg(test)]
@@ -386,6 +401,27 @@ mod tests {
 
     fn heads(heads: &[&Head]) -> Heads {
         Heads::new(heads.iter().map(|it| (it.path(), it.to_bytes())))
+    }
+
+    #[test]
+    fn a_head_is_superseded_only_once_a_later_generation_is_stored() {
+        let generation = |term, generation| {
+            let mut head = Head {
+                term,
+                ..head(1, 1_000)
+            };
+            head.set_generation(generation);
+            head
+        };
+        let [former, first, second, third] =
+            [(1, 7), (2, 0), (2, 1), (2, 2)].map(|(term, number)| generation(term, number));
+        // The clone's ID equals the `writer` field of the second generation.
+        let clone = Head {
+            generation: 0,
+            ..second.clone()
+        };
+        let stored = heads(&[&former, &first, &second, &clone]);
+        assert_eq!(superseded(&stored, &third), [&first, &former]);
     }
 
     #[test]

@@ -100,12 +100,8 @@ impl Backups {
         let number = (!alive.is_empty()).then(|| *stream.pick(&alive))?;
         let site = &self.sites[number];
         let any = stream.below(site.members.len() as u64) as usize;
-        Some((
-            number,
-            site.leader()
-                .filter(|_| stream.below(3) != 0)
-                .unwrap_or(any),
-        ))
+        let leader = site.leader().filter(|_| stream.below(3) != 0);
+        Some((number, leader.unwrap_or(any)))
     }
 
     fn disturb_clone(&mut self, until_ms: u64, stream: &mut Stream) -> Option<()> {

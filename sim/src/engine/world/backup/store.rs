@@ -21,7 +21,7 @@ use crate::runtime::random::Stream;
 
 /// The longest delay of a request to a flaky store, which is many election timeouts.
 pub(super) const DELAY_MAX_MS: u64 = 25_000;
-/// A flaky store mishandles one request in this many in each of its four ways.
+/// A flaky store mishandles one request in this many in each of its five ways.
 const FLAKY_ONE_IN: u64 = 150;
 /// Checksums end every object, so its last bytes stand for its content in the trace hash.
 const HASHED_BYTES: usize = 32;
@@ -55,6 +55,8 @@ pub(super) struct Store {
     pub(super) listings_stalled_until_ms: u64,
     now_ms: u64,
     random: Stream,
+    /// The objects that have reached the version limit, and can never be overwritten again.
+    full: BTreeSet<String>,
     requests: u64,
     in_flight: Vec<Request>,
 }
@@ -116,6 +118,7 @@ impl Store {
             listings_stalled_until_ms: 0,
             now_ms: 0,
             random,
+            full: BTreeSet::new(),
             requests: 0,
             in_flight: Vec::new(),
         }
@@ -160,8 +163,9 @@ impl Store {
         self.tampered.insert(path.to_owned());
     }
 
-    fn sample_fate(&mut self) -> Fate {
-        if self.now_ms < self.outage_until_ms {
+    fn sample_fate(&mut self, operation: &Operation) -> Fate {
+        let is_full = matches!(operation, Operation::Put(path, _) if self.full.contains(path));
+        if is_full || self.now_ms < self.outage_until_ms {
             return Fate::Rejected;
         }
         match (self.now_ms < self.flaky_until_ms).then(|| self.random.below(FLAKY_ONE_IN)) {
@@ -169,6 +173,11 @@ impl Store {
             Some(1) => Fate::SlowResponse,
             Some(2) => Fate::LostResponse,
             Some(3) => Fate::Abandoned,
+            Some(4) if let Operation::Put(path, _) = operation => {
+                let is_head = path.contains("/heads/");
+                self.full.extend(is_head.then(|| path.clone()));
+                Fate::Rejected
+            }
             _ => Fate::Normal,
         }
     }
@@ -180,9 +189,8 @@ impl Store {
             Operation::List(_) | Operation::Read(_) => {}
             Operation::Put(path, content) => {
                 let checksum = &content[content.len().saturating_sub(HASHED_BYTES)..];
-                journal
-                    .events
-                    .push((format!("{sender} writes {path}"), checksum.to_vec()));
+                let event = format!("{sender} writes {path}");
+                journal.events.push((event, checksum.to_vec()));
                 let current = self.objects.get(&path);
                 if current.is_none_or(|it| it.request < request.number) {
                     let change = Change::Stored(path.clone(), content.clone());
@@ -265,7 +273,7 @@ impl Connection {
         reply: &Rc<Cell<Option<Reply>>>,
     ) -> (Fate, u64) {
         let store = &mut *self.store.borrow_mut();
-        let fate = store.sample_fate();
+        let fate = store.sample_fate(&operation);
         let late_ms = store.now_ms + store.random.below(DELAY_MAX_MS);
         let mut effect_at_ms = match fate {
             Fate::Rejected => return (fate, 0),
@@ -285,14 +293,8 @@ impl Connection {
             effect_at_ms,
             reply: Rc::clone(reply),
         });
-        (
-            fate,
-            if fate == Fate::SlowResponse {
-                late_ms
-            } else {
-                0
-            },
-        )
+        let is_slow = fate == Fate::SlowResponse;
+        (fate, if is_slow { late_ms } else { 0 })
     }
 }
 
