@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Tests automatic backups on a full disk, and runs their slow tests against a real S3 server (versitygw).
-# Needs Go and mount namespaces. QUORATE_BIN names a directory of built binaries.
+# Tests automatic backups on a full disk and with a mock metadata service, and runs their slow tests against a real S3
+# server (versitygw). Needs Go, and mount and network namespaces. QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 source ci/lib/tools.sh
@@ -59,6 +59,13 @@ if unshare --user --map-root-user --mount mount -t tmpfs tmpfs "$directory" 2>/d
     unshare --user --map-root-user --mount "$0" --full-disk "$directory" $((port + 1)) $((port + 2))
 else
     report_skip "the full-disk test cannot mount a file system here"
+fi
+
+echo "metadata services"
+if has_network_namespaces; then
+    cargo test --quiet --lib storage::bucket::tests::metadata -- --ignored
+else
+    report_skip "the tests of metadata services cannot create a network namespace here"
 fi
 
 require_go

@@ -1,12 +1,13 @@
 //! Backups in an S3 bucket, on AWS or a compatible server.
 //!
-//! All configuration comes from environment variables. The client never contacts an instance
-//! metadata service and never searches for credential files.
+//! All configuration comes from environment variables. The client never searches for credential
+//! files, and contacts a metadata service only if `AWS_CREDENTIAL_SOURCE` names one.
 //!
 //! Every operation retries transient failures. Dropping its future cancels it, also during backoff.
 
 mod credentials;
 mod download;
+mod issuer;
 mod retry;
 mod settings;
 #[cfg(test)]
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, Method};
+use http::{HeaderMap, HeaderName, Method};
 use jiff::Timestamp;
 use rusty_s3::actions::{ListObjectsV2, ListObjectsV2Response};
 use rusty_s3::{Bucket as Address, Credentials, S3Action};
@@ -29,7 +30,7 @@ use self::retry::RetryPolicy;
 use self::settings::Environment;
 pub(super) use self::upload::BucketUpload;
 use super::BackupTargetError;
-use super::http::{Failure, HttpClient, Request};
+use super::http::{Failure, HttpClient, Request, STALL_TIMEOUT};
 
 /// How long a presigned URL is valid. The period is long enough to tolerate a delayed request, and
 /// clock skew between this host and the server.
@@ -44,15 +45,19 @@ struct Inner {
     credentials: Provider,
     /// The prefix of every S3 object key. Either empty or ending in a slash.
     prefix: String,
+    /// The server-side encryption headers for each request that creates an object.
+    encryption: Vec<(&'static str, String)>,
     http: HttpClient,
     retry: RetryPolicy,
 }
 
-/// The retry state of one S3 operation: how often it has failed, and when it started.
+/// The retry state of one S3 operation: how often it has failed, and how long that took.
 struct Retries<'a> {
     client: &'a Inner,
     failures: u32,
-    started: Instant,
+    /// The time that counts toward the retry deadline, excluding the current attempt.
+    spent: Duration,
+    attempt_started: Instant,
 }
 
 impl Bucket {
@@ -215,6 +220,7 @@ impl Inner {
                 "" => String::new(),
                 prefix => format!("{prefix}/"),
             },
+            encryption: environment.encryption_headers()?,
             http: environment.http(address.base_url())?,
             retry: environment.retry_policy()?,
             address,
@@ -227,27 +233,47 @@ impl<'a> Retries<'a> {
         Self {
             client: &bucket.0,
             failures: 0,
-            started: Instant::now(),
+            spent: Duration::ZERO,
+            attempt_started: Instant::now(),
         }
     }
 
     /// Sleeps until the next attempt is due, or returns `failure` if it is permanent or the retries
     /// are exhausted.
     async fn back_off(&mut self, mut failure: Failure) -> Result<(), Failure> {
-        self.client.credentials.on_failure(&mut failure).await;
+        self.client.credentials.on_failure(&mut failure);
         if !failure.is_transient {
             return Err(failure);
         }
         self.failures += 1;
         // A slow upload must not use up the time for its own retries.
-        self.started += failure.upload_time;
-        let (policy, elapsed) = (&self.client.retry, self.started.elapsed());
-        let Some(delay) = policy.backoff(self.failures, elapsed, rand::random()) else {
+        let waited = self.attempt_started.elapsed();
+        let waited = waited.saturating_sub(failure.upload_time);
+        // An attempt that seems to outlast its timeout may not have been polled. For example, a
+        // restore does not poll its prefetches while it reads the snapshot.
+        self.spent += waited.min(STALL_TIMEOUT);
+        let policy = &self.client.retry;
+        let Some(delay) = policy.backoff(self.failures, self.spent, rand::random()) else {
             failure.message += &format!(" (gave up after attempt {})", self.failures);
             return Err(failure);
         };
         tokio::time::sleep(delay).await;
+        self.spent += delay;
+        self.attempt_started = Instant::now();
         Ok(())
+    }
+}
+
+/// Like [`signed`], with `headers` that the signature covers.
+fn signed_with<'a>(mut action: impl S3Action<'a>, headers: &[(&'static str, String)]) -> Request {
+    let mut sent = Vec::new();
+    for (name, value) in headers {
+        action.headers_mut().insert(*name, value.clone());
+        sent.push((HeaderName::from_static(name), value.clone()));
+    }
+    Request {
+        headers: sent,
+        ..signed(&action)
     }
 }
 

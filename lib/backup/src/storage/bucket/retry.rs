@@ -13,7 +13,7 @@ pub(super) struct RetryPolicy {
     pub(super) backoff_max: Duration,
     /// The time limit for starting a retry, measured from the first attempt. It bounds the total
     /// time when each attempt is slow, for example because it times out. Time in which an upload
-    /// makes progress does not count.
+    /// makes progress does not count, and an attempt counts for at most one response timeout.
     pub(super) elapsed_max: Duration,
 }
 

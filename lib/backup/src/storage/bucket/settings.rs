@@ -4,9 +4,15 @@ use quorate_net::tls::{ClientTls, TlsInfo};
 use rusty_s3::{Bucket as Address, Credentials, UrlStyle};
 use url::Url;
 
-use super::credentials::{Provider, WebIdentity};
+use super::credentials::Provider;
+use super::issuer::{Issuer, Protocol, TokenFile};
 use super::retry::RetryPolicy;
-use crate::storage::http::{HttpClient, Proxy};
+use crate::storage::http::{HttpClient, Proxy, is_loopback};
+
+const INSTANCE_METADATA_ENDPOINT: &str = "http://169.254.169.254";
+
+/// The node-local addresses of the EKS Pod Identity agent.
+const POD_IDENTITY_HOSTS: [&str; 2] = ["169.254.170.23", "[fd00:ec2::23]"];
 
 /// Looks up environment variables.
 pub(super) struct Environment<'a>(pub(super) &'a dyn Fn(&str) -> Option<String>);
@@ -44,47 +50,130 @@ impl Environment<'_> {
         })
     }
 
-    /// Returns the source of S3 credentials. Static access keys take precedence over a web identity
-    /// token, as in the AWS SDKs.
+    /// Returns the source of S3 credentials, in the AWS SDKs' order of precedence. Unlike in the
+    /// SDKs, a metadata service is selected only if `AWS_CREDENTIAL_SOURCE` names one.
     pub(super) fn credentials(&self) -> Result<Provider, String> {
-        let token_file = self.first(&["AWS_WEB_IDENTITY_TOKEN_FILE"]);
-        match (self.first(&["AWS_ACCESS_KEY_ID"]), token_file) {
-            (Some(key), _) => {
-                let secret = self.required("AWS_SECRET_ACCESS_KEY")?;
-                Ok(Provider::Static(match self.first(&["AWS_SESSION_TOKEN"]) {
-                    Some(token) => Credentials::new_with_token(key, secret, token),
-                    None => Credentials::new(key, secret),
-                }))
-            }
-            (None, Some(token_file)) => {
-                let custom = self.endpoint("AWS_ENDPOINT_URL_STS")?;
-                let endpoint = custom.map_or_else(|| self.aws_endpoint("sts"), Ok)?;
-                let session_name = self.first(&["AWS_ROLE_SESSION_NAME"]);
-                Ok(Provider::WebIdentity(Box::new(WebIdentity {
-                    http: self.http(&endpoint)?,
-                    endpoint,
-                    token_file: token_file.into(),
-                    role_arn: self.required("AWS_ROLE_ARN")?,
-                    session_name: session_name.unwrap_or_else(|| "quorate".to_owned()),
-                    session: Default::default(),
-                })))
-            }
-            (None, None) => Err(
-                "no S3 credentials: neither AWS_ACCESS_KEY_ID nor AWS_WEB_IDENTITY_TOKEN_FILE is \
-                 set"
-                .to_owned(),
-            ),
+        if let Some(key) = self.first(&["AWS_ACCESS_KEY_ID"]) {
+            let secret = self.required("AWS_SECRET_ACCESS_KEY")?;
+            return Ok(Provider::Static(match self.first(&["AWS_SESSION_TOKEN"]) {
+                Some(token) => Credentials::new_with_token(key, secret, token),
+                None => Credentials::new(key, secret),
+            }));
         }
+        if let Ok(token) = self.token_file("AWS_WEB_IDENTITY_TOKEN_FILE") {
+            return self.web_identity(token).map(Provider::temporary);
+        }
+        let (endpoint, protocol) = match self.first(&["AWS_CREDENTIAL_SOURCE"]).as_deref() {
+            Some("instance-profile") => self.instance_profile(),
+            Some("pod-identity") => self.pod_identity(),
+            Some(other) => Err(format!(
+                "AWS_CREDENTIAL_SOURCE must be instance-profile or pod-identity, not {other:?}"
+            )),
+            None => Err(
+                "no S3 credentials: neither AWS_ACCESS_KEY_ID nor AWS_WEB_IDENTITY_TOKEN_FILE is \
+                 set; to use a metadata service, set AWS_CREDENTIAL_SOURCE to instance-profile or \
+                 pod-identity"
+                    .to_owned(),
+            ),
+        }?;
+        Ok(Provider::temporary(Issuer {
+            // A proxy would see the credentials, or return those of its own host.
+            http: HttpClient::new(self.tls()?, None),
+            endpoint,
+            protocol,
+        }))
+    }
+
+    fn web_identity(&self, token: TokenFile) -> Result<Issuer, String> {
+        let custom = self.endpoint("AWS_ENDPOINT_URL_STS")?;
+        let endpoint = custom.map_or_else(|| self.aws_endpoint("sts"), Ok)?;
+        let session_name = self.first(&["AWS_ROLE_SESSION_NAME"]);
+        Ok(Issuer {
+            http: self.http(&endpoint)?,
+            endpoint,
+            protocol: Protocol::WebIdentity {
+                token,
+                role_arn: self.required("AWS_ROLE_ARN")?,
+                session_name: session_name.unwrap_or_else(|| "quorate".to_owned()),
+            },
+        })
+    }
+
+    fn instance_profile(&self) -> Result<(Url, Protocol), String> {
+        let disabled = self.first(&["AWS_EC2_METADATA_DISABLED"]);
+        if disabled.is_some_and(|it| it.eq_ignore_ascii_case("true")) {
+            return Err(
+                "AWS_CREDENTIAL_SOURCE is instance-profile, but AWS_EC2_METADATA_DISABLED is true; \
+                 unset one of them"
+                    .to_owned(),
+            );
+        }
+        let custom = self.first(&["AWS_EC2_METADATA_SERVICE_ENDPOINT"]);
+        let endpoint = parse_endpoint(custom.as_deref().unwrap_or(INSTANCE_METADATA_ENDPOINT))?;
+        Ok((endpoint, Protocol::InstanceProfile))
+    }
+
+    fn pod_identity(&self) -> Result<(Url, Protocol), String> {
+        const VARIABLE: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
+        let endpoint = parse_endpoint(&self.required(VARIABLE)?)?;
+        let host = endpoint.host_str().unwrap_or_default();
+        let is_local = is_loopback(&endpoint) || POD_IDENTITY_HOSTS.contains(&host);
+        if endpoint.scheme() == "http" && !is_local {
+            return Err(format!(
+                "{VARIABLE} would send the token to {host} unencrypted; use https, a loopback \
+                 address or the address of the Pod Identity agent"
+            ));
+        }
+        let token = self.token_file("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?;
+        Ok((endpoint, Protocol::PodIdentity(token)))
+    }
+
+    fn token_file(&self, variable: &'static str) -> Result<TokenFile, String> {
+        let path = self.required(variable)?;
+        Ok(TokenFile { variable, path })
+    }
+
+    /// Returns the headers that request server-side encryption of a new object.
+    pub(super) fn encryption_headers(&self) -> Result<Vec<(&'static str, String)>, String> {
+        let method = self.first(&["AWS_SERVER_SIDE_ENCRYPTION"]);
+        let key = self.first(&["AWS_SSE_KMS_KEY_ID"]);
+        let uses_kms = match method.as_deref() {
+            None | Some("AES256") => false,
+            Some("aws:kms" | "aws:kms:dsse") => true,
+            Some(other) => {
+                return Err(format!(
+                    "AWS_SERVER_SIDE_ENCRYPTION must be AES256, aws:kms or aws:kms:dsse, not \
+                     {other:?}"
+                ));
+            }
+        };
+        if let Some(key) = &key {
+            if !uses_kms {
+                return Err(
+                    "AWS_SSE_KMS_KEY_ID needs AWS_SERVER_SIDE_ENCRYPTION=aws:kms".to_owned(),
+                );
+            }
+            if !key.bytes().all(|byte| byte.is_ascii_graphic()) {
+                return Err(format!("AWS_SSE_KMS_KEY_ID {key:?} is not a key ID or ARN"));
+            }
+        }
+        let method = method.map(|it| ("x-amz-server-side-encryption", it));
+        let key = key.map(|it| ("x-amz-server-side-encryption-aws-kms-key-id", it));
+        Ok(method.into_iter().chain(key).collect())
     }
 
     pub(super) fn http(&self, endpoint: &Url) -> Result<HttpClient, String> {
+        let tls = self.tls()?;
+        let proxy = Proxy::for_endpoint(endpoint, |names| self.first(names))?;
+        Ok(HttpClient::new(tls, proxy))
+    }
+
+    fn tls(&self) -> Result<ClientTls, String> {
         let tls = ClientTls::new(&TlsInfo {
             trusted_ca_file: self.first(&["AWS_CA_BUNDLE"]).unwrap_or_default(),
             ..TlsInfo::default()
         });
-        let tls = tls.map_err(|error| format!("AWS_CA_BUNDLE: {error}"))?;
-        let proxy = Proxy::for_endpoint(endpoint, |names| self.first(names))?;
-        Ok(HttpClient::new(tls, proxy))
+        tls.map_err(|error| format!("AWS_CA_BUNDLE: {error}"))
     }
 
     pub(super) fn retry_policy(&self) -> Result<RetryPolicy, String> {

@@ -7,14 +7,14 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::{HeaderName, header};
+use http::header;
 use md5::{Digest as _, Md5};
 use rusty_s3::S3Action;
 use rusty_s3::actions::{
     CompleteMultipartUpload, CompleteMultipartUploadResponse, CreateMultipartUpload,
 };
 
-use super::{Bucket, signed};
+use super::{Bucket, signed, signed_with};
 use crate::storage::BackupTargetError;
 use crate::storage::http::{Failure, Request};
 
@@ -22,7 +22,8 @@ use crate::storage::http::{Failure, Request};
 const PART_BYTES_MIN: usize = 16 << 20;
 
 /// The approximate maximum number of parts in a multipart upload. A very large object gets larger
-/// parts to stay near this number. S3 allows at most 10,000 parts.
+/// parts to stay near this number. S3 allows 10,000 parts, so an object can exceed its estimated
+/// size by a tenth.
 const PARTS_MAX: u64 = 9_000;
 
 /// An upload in progress.
@@ -46,10 +47,10 @@ struct Multipart {
     bytes: u64,
 }
 
-/// A request body and its checksum.
+/// A request body and its headers, which include its checksum.
 struct Payload {
     content: Bytes,
-    md5: String,
+    headers: Vec<(&'static str, String)>,
 }
 
 impl BucketUpload {
@@ -96,8 +97,9 @@ impl BucketUpload {
     }
 
     async fn put(&mut self) -> Result<(), Failure> {
-        let payload = Payload::new(std::mem::take(&mut self.part));
+        let mut payload = Payload::new(std::mem::take(&mut self.part));
         let (bucket, key) = (&self.bucket, &self.key);
+        payload.headers.extend_from_slice(&bucket.0.encryption);
         let put = || bucket.call(|s3, keys| payload.signed(s3.put_object(Some(keys), key)));
         bucket.retry(put).await.map(drop)
     }
@@ -163,7 +165,10 @@ impl Drop for BucketUpload {
 /// The S3 calls of a multipart upload. Each method makes one attempt; the caller retries.
 impl Multipart {
     async fn create(bucket: &Bucket, key: &str) -> Result<Self, Failure> {
-        let create = bucket.call(|s3, keys| signed(&s3.create_multipart_upload(Some(keys), key)));
+        let create = bucket.call(|s3, keys| {
+            let action = s3.create_multipart_upload(Some(keys), key);
+            signed_with(action, &bucket.0.encryption)
+        });
         let (_, response) = create.await?;
         let created = CreateMultipartUpload::parse_response(&response)
             .map_err(|error| Failure::from_invalid_document(&response, error))?;
@@ -215,18 +220,15 @@ impl Multipart {
 impl Payload {
     fn new(content: Vec<u8>) -> Self {
         Self {
-            md5: STANDARD.encode(Md5::digest(&content)),
+            headers: vec![("content-md5", STANDARD.encode(Md5::digest(&content)))],
             content: content.into(),
         }
     }
 
-    fn signed<'a>(&self, mut action: impl S3Action<'a>) -> Request {
-        const NAME: &str = "content-md5";
-        action.headers_mut().insert(NAME, self.md5.clone());
+    fn signed<'a>(&self, action: impl S3Action<'a>) -> Request {
         Request {
-            headers: vec![(HeaderName::from_static(NAME), self.md5.clone())],
             body: self.content.clone(),
-            ..signed(&action)
+            ..signed_with(action, &self.headers)
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A minimal HTTP/1.1 client for S3 and STS. It makes one attempt; callers retry.
+//! A minimal HTTP/1.1 client for S3 and credential services. It makes one attempt; callers retry.
 //!
 //! Each request opens its own connection. Pooling would gain little, because requests are either
 //! seconds apart or large.
@@ -22,13 +22,13 @@ use tokio::time::{Instant, timeout};
 use url::{Position, Url};
 
 pub(super) use self::failure::{Failure, xml_text};
-pub(super) use self::proxy::Proxy;
+pub(super) use self::proxy::{Proxy, is_loopback};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest time without progress until the response headers arrive. Sending a chunk of the
 /// request body counts as progress, so a slow upload can take any time.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The size of request body chunks and of hyper's buffers. It is small because the progress of
 /// buffered bytes cannot be observed.
@@ -41,7 +41,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// error page may be larger.
 const ERROR_BYTES_MAX: usize = 1 << 20;
 
-/// An HTTP/1.1 client for one S3 or STS endpoint.
+/// An HTTP/1.1 client for one endpoint.
 #[derive(Debug)]
 pub(super) struct HttpClient {
     tls: ClientTls,

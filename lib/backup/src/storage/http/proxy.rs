@@ -79,7 +79,7 @@ fn is_excluded(endpoint: &Url, no_proxy: &str) -> bool {
     entries.contains(&"*") || uri.is_ok_and(|uri| matcher.intercept(&uri).is_none())
 }
 
-fn is_loopback(url: &Url) -> bool {
+pub(in crate::storage) fn is_loopback(url: &Url) -> bool {
     match url.host() {
         Some(Host::Domain(name)) => name == "localhost" || name.ends_with(".localhost"),
         Some(Host::Ipv4(address)) => address.is_loopback(),

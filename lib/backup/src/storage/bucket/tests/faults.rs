@@ -65,13 +65,65 @@ async fn every_operation_is_retried_after_a_timeout() {
         mock.inject(operation, Hang, 1);
         let expire = async {
             mock.wait_for(operation, 1).await;
-            tokio::time::pause();
-            tokio::time::advance(Duration::from_secs(61)).await;
-            tokio::time::resume();
+            advance_clock(Duration::from_secs(61)).await;
         };
         let (result, ()) = tokio::join!(run_all_operations(&bucket), expire);
         assert_eq!(result, Ok(()), "{operation:?}");
     }
+}
+
+#[tokio::test]
+async fn retries_stop_after_two_timeouts() {
+    let (mock, mut bucket) = start().await;
+    *retry_policy(&mut bucket) = RetryPolicy::default();
+    mock.inject(Get, Hang, 2);
+    let expire = async {
+        for count in 1..=2 {
+            mock.wait_for(Get, count).await;
+            advance_clock(Duration::from_secs(61)).await;
+        }
+    };
+    let (result, ()) = tokio::join!(bucket.read("key"), expire);
+    let error = result.unwrap_err().problem;
+    assert!(error.contains("gave up after attempt 2"), "{error}");
+}
+
+/// A restore does not poll its prefetches while it reads the snapshot.
+#[tokio::test]
+async fn a_request_that_is_not_polled_for_an_hour_keeps_its_retries() {
+    for (operation, attempt) in OPERATIONS.into_iter().flat_map(|it| [(it, 1), (it, 2)]) {
+        let (mock, bucket) = start().await;
+        mock.inject(operation, Error(503, "SlowDown"), 8);
+        let mut request = pin!(run_all_operations(&bucket));
+        poll_until_received(request.as_mut(), &mock, operation, attempt).await;
+        advance_clock(Duration::from_secs(3600)).await;
+        assert_eq!(request.await, Ok(()), "{operation:?} {attempt}");
+    }
+}
+
+#[tokio::test]
+async fn an_object_can_differ_from_its_estimated_size() {
+    let (_mock, bucket) = start().await;
+    for (estimate, part_bytes) in [(0, 10), (30, 100), (40, 10), (1 << 40, 100)] {
+        let path = estimate.to_string();
+        let mut upload = bucket.start_upload(&path, estimate);
+        upload.part_bytes = part_bytes;
+        upload.write(CONTENT.into()).await.unwrap();
+        upload.finish().await.unwrap();
+        assert_eq!(bucket.read(&path).await.unwrap(), CONTENT);
+    }
+}
+
+#[tokio::test]
+async fn foreign_keys_and_empty_path_components_are_listed() {
+    let mock = Mock::start().await;
+    let variables = [("AWS_ENDPOINT_URL", mock.url.as_str()), KEYS[0], KEYS[1]];
+    let bucket = open("bucket/prod//etcd", &variables).unwrap();
+    assert_eq!(run_all_operations(&bucket).await, Ok(()));
+    let foreign = ("prod//etcd/logs//../x".to_owned(), vec![0]);
+    mock.state().objects.extend([foreign]);
+    let listing = bucket.list("").await.unwrap();
+    assert_eq!(listing, [("logs//../x".to_owned(), 1)]);
 }
 
 #[tokio::test]

@@ -1,5 +1,5 @@
-//! A mock server on the loopback interface. It acts as S3 (with Object Lock), as STS and as an HTTP
-//! proxy. Tests can script the faults that it injects.
+//! A mock server on the loopback interface. It acts as S3 (with Object Lock), as an issuer of
+//! credentials and as an HTTP proxy. Tests can script the faults that it injects.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use url::{Url, form_urlencoded};
 
 const XMLNS: &str = r#"xmlns="http://s3.amazonaws.com/doc/2006-03-01/""#;
+const METADATA_TOKEN: &str = "metadata-token";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
@@ -29,6 +30,10 @@ pub(super) enum Operation {
     Complete,
     Abort,
     AssumeRole,
+    MetadataToken,
+    Role,
+    RoleCredentials,
+    PodCredentials,
     Connect,
 }
 
@@ -203,6 +208,9 @@ impl State {
                 Some(_) => {}
             }
         }
+        let ttl = request.headers.get("x-aws-ec2-metadata-token-ttl-seconds");
+        let token = request.headers.get("x-aws-ec2-metadata-token");
+        let has_token = token.is_some_and(|it| it == METADATA_TOKEN);
         match request.operation {
             Operation::List => self.list(&request),
             Operation::Get => self.get(&request),
@@ -237,7 +245,13 @@ impl State {
                 self.uploads.remove(&upload);
                 Response::ok("")
             }
-            Operation::AssumeRole => self.assume_role(),
+            Operation::MetadataToken if ttl.is_none() => Response::error(400, ""),
+            Operation::MetadataToken => Response::ok(METADATA_TOKEN),
+            Operation::Role | Operation::RoleCredentials if !has_token => Response::error(401, ""),
+            Operation::Role => Response::ok("backup\n"),
+            Operation::AssumeRole | Operation::RoleCredentials | Operation::PodCredentials => {
+                self.issue_credentials(request.operation)
+            }
             Operation::Connect => Response::ok(""),
         }
     }
@@ -275,12 +289,18 @@ impl State {
         response
     }
 
-    /// Issues temporary credentials as STS does. The Nth call returns the access key `keyN`, which
-    /// expires N hours from now.
-    fn assume_role(&mut self) -> Response {
+    /// Issues temporary credentials. The Nth call returns the access key `keyN`, which expires N
+    /// hours from now.
+    fn issue_credentials(&mut self, operation: Operation) -> Response {
         self.sessions += 1;
         let number = self.sessions;
         let expiration = Timestamp::now() + SignedDuration::from_hours(number.into());
+        if operation != Operation::AssumeRole {
+            return Response::ok(format!(
+                r#"{{"AccessKeyId": "key{number}", "SecretAccessKey": "secret",
+                    "Token": "session+\/={number}", "Expiration": "{expiration}"}}"#
+            ));
+        }
         let credentials = format!(
             "<AccessKeyId>key{number}</AccessKeyId><SecretAccessKey>secret</SecretAccessKey>\
              <SessionToken>\n  session+/={number}\n</SessionToken>\
@@ -309,9 +329,7 @@ impl Request {
         for chunk in body.chunks_mut(1 << 20) {
             stream.read_exact(chunk).await?;
             if !time_per_mib.is_zero() {
-                tokio::time::pause();
-                tokio::time::advance(time_per_mib).await;
-                tokio::time::resume();
+                super::advance_clock(time_per_mib).await;
             }
         }
 
@@ -320,7 +338,13 @@ impl Request {
         let form = url.query().map_or(&body[..], str::as_bytes);
         let parameters: BTreeMap<_, _> = form_urlencoded::parse(form).into_owned().collect();
         let has = |name| parameters.contains_key(name);
+        let path = url.path();
+        let role = path.strip_prefix("/latest/meta-data/iam/security-credentials/");
         let operation = match method.unwrap() {
+            "PUT" if path == "/latest/api/token" => Operation::MetadataToken,
+            "GET" if role == Some("") => Operation::Role,
+            "GET" if role == Some("backup") => Operation::RoleCredentials,
+            "GET" if path == "/v1/credentials" => Operation::PodCredentials,
             "CONNECT" => Operation::Connect,
             "GET" if has("list-type") => Operation::List,
             "GET" => Operation::Get,
@@ -332,7 +356,6 @@ impl Request {
             _ if has("uploadId") => Operation::Complete,
             _ => Operation::AssumeRole,
         };
-        let path = url.path();
         let key = path.strip_prefix("/bucket").unwrap_or(path);
         Ok(Self {
             operation,

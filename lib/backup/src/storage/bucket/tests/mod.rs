@@ -1,11 +1,17 @@
 //! Tests of the S3 client. They connect only to [`Mock`], on the loopback interface.
 
+mod encryption;
 mod endpoints;
 mod faults;
+mod metadata;
 mod mock;
 mod web_identity;
 
-use self::mock::Mock;
+use std::pin::{Pin, pin};
+
+use jiff::SignedDuration;
+
+use self::mock::{Mock, Operation};
 use super::*;
 
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")];
@@ -48,6 +54,35 @@ async fn upload(bucket: &Bucket, path: &str, part_bytes: usize) -> Result<(), Ba
     let mut upload = start_upload(bucket, path, part_bytes);
     upload.write(CONTENT.into()).await?;
     upload.finish().await
+}
+
+/// Returns the AWS access key ID that `bucket` would sign requests with, `minutes` from now.
+async fn key_after(bucket: &Bucket, minutes: i64) -> Result<String, String> {
+    let now = Timestamp::now() + SignedDuration::from_mins(minutes);
+    match bucket.0.credentials.get(now).await {
+        Ok(credentials) => Ok(credentials.key().to_owned()),
+        Err(failure) => Err(failure.message),
+    }
+}
+
+async fn advance_clock(duration: Duration) {
+    tokio::time::pause();
+    tokio::time::advance(duration).await;
+    tokio::time::resume();
+}
+
+/// Polls `request` only until `mock` has received `count` requests for `operation`.
+async fn poll_until_received(
+    request: Pin<&mut impl Future>,
+    mock: &Mock,
+    operation: Operation,
+    count: usize,
+) {
+    tokio::select! {
+        biased;
+        () = mock.wait_for(operation, count) => {}
+        _ = request => panic!("the request ended before {operation:?} number {count}"),
+    }
 }
 
 /// Uploads, lists, reads and deletes two objects, one of them as a multipart upload, and checks

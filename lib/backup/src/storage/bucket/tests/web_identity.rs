@@ -1,6 +1,5 @@
 //! Tests of temporary S3 credentials obtained from STS with a web identity token.
 
-use jiff::SignedDuration;
 use tempfile::NamedTempFile;
 
 use super::mock::Fault::{Body, Error};
@@ -35,15 +34,6 @@ impl Setup {
     }
 }
 
-/// Returns the AWS access key ID that `bucket` would sign requests with, `minutes` from now.
-async fn key_after(bucket: &Bucket, minutes: i64) -> Result<String, String> {
-    let now = Timestamp::now() + SignedDuration::from_mins(minutes);
-    match bucket.0.credentials.get(now).await {
-        Ok(credentials) => Ok(credentials.key().to_owned()),
-        Err(failure) => Err(failure.message),
-    }
-}
-
 #[tokio::test]
 async fn concurrent_requests_share_one_session() {
     let setup = Setup::new().await;
@@ -63,6 +53,16 @@ async fn concurrent_requests_share_one_session() {
         assert_eq!(request.parameters["X-Amz-Security-Token"], "session+/=1");
     }
     assert!(!format!("{bucket:?}").contains("session+"));
+}
+
+#[tokio::test]
+async fn a_request_that_is_no_longer_polled_does_not_block_the_refresh() {
+    let setup = Setup::new().await;
+    let bucket = setup.open(&[]).unwrap();
+    let mut prefetch = pin!(bucket.list(""));
+    poll_until_received(prefetch.as_mut(), &setup.sts, AssumeRole, 1).await;
+    assert_eq!(run_all_operations(&bucket).await, Ok(()));
+    assert_eq!(prefetch.await, Ok(Vec::new()));
 }
 
 #[tokio::test]
@@ -160,9 +160,9 @@ async fn the_sts_endpoint_defaults_to_the_shared_override_and_then_the_region() 
             ("AWS_REGION", "eu-west-1"),
         ]);
         let bucket = bucket.unwrap();
-        let Provider::WebIdentity(identity) = &bucket.0.credentials else {
+        let Provider::Temporary(cache) = &bucket.0.credentials else {
             panic!("expected web identity credentials, found static keys");
         };
-        assert_eq!(identity.endpoint.as_str(), expected);
+        assert_eq!(cache.issuer.endpoint.as_str(), expected);
     }
 }
