@@ -12,6 +12,7 @@
 mod cli;
 mod cobra;
 mod commands;
+mod conditional;
 mod console;
 mod failure;
 mod globals;

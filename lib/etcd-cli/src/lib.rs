@@ -39,7 +39,14 @@ mod compat;
 pub mod config_file;
 #[cfg_attr(doc, doc(hidden))]
 pub mod go;
+mod keys;
 #[cfg_attr(doc, doc(hidden))]
 pub mod table;
 #[doc(hidden)]
 pub mod units;
+
+/// Internal: the items that only this workspace uses. They can change in any release.
+#[doc(hidden, alias = "unstable")]
+pub mod internal {
+    pub use crate::keys::{KeyFilter, escape_for_terminal};
+}

@@ -21,6 +21,7 @@ mod move_leader;
 mod options;
 mod process_tree;
 mod put;
+mod quorateutl;
 mod role;
 mod snapshot;
 mod top;

@@ -6,13 +6,13 @@
 //! to `FILE`. The file therefore gets its final name only when it is complete and durable. A failed
 //! attempt removes the partial file.
 
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
@@ -20,7 +20,7 @@ use quorate_etcd_cli::go::{duration, os_error};
 use quorate_etcd_cli::table::size;
 use quorate_net::client::{Client, ClientError};
 
-use crate::cobra::NAME;
+use super::quorateutl;
 use crate::failure::{Exit, Failure, describe_error, log_fields, log_line};
 use crate::globals::{CallTimeout, Context};
 use crate::output::write;
@@ -30,9 +30,6 @@ use crate::output::write;
 /// `size % SECTOR_BYTES == DIGEST_BYTES`.
 const SECTOR_BYTES: u64 = 512;
 const DIGEST_BYTES: u64 = 32;
-
-/// The name of Quorate's equivalent of etcdutl, the binary that works on snapshot files offline.
-const QUORATEUTL: &str = "quorateutl";
 
 /// Interval between progress log lines during a download.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -92,29 +89,16 @@ impl Snapshot {
 }
 
 /// Replaces this process with `quorateutl snapshot <command>`, so that output, exit code and
-/// signals need no forwarding. Searches for `quorateutl` in the directory of this binary, then on
-/// `PATH`. Returns only if `exec` fails.
+/// signals need no forwarding. Returns only if `exec` fails.
 fn exec_quorateutl(context: &Context, command: &str, args: &[OsString]) -> Failure {
     // clap has consumed the global flags that precede `args`.
     let format = context
         .explicit_format()
         .map(|it| format!("--write-out={it}"));
-    let sibling = std::env::current_exe().map(|binary| binary.with_file_name(QUORATEUTL));
-    for tool in sibling.into_iter().chain([PathBuf::from(QUORATEUTL)]) {
-        let error = Command::new(&tool)
-            .args(["snapshot", command])
-            .args(&format)
-            .args(args)
-            .exec();
-        if error.kind() != io::ErrorKind::NotFound {
-            let message = format!("could not run {}: {}", tool.display(), os_error(&error));
-            return Failure::general(message);
-        }
-    }
-    let message = format!(
-        "snapshot {command} requires {QUORATEUTL}; install it in the same directory as {} or on the PATH",
-        NAME
-    );
+    let Err(message) = quorateutl::launch(&format!("snapshot {command}"), |mut tool| {
+        let tool = tool.args(["snapshot", command]).args(&format).args(args);
+        Err::<Infallible, _>(tool.exec())
+    });
     Failure::general(message)
 }
 

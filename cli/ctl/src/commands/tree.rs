@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 
 use clap::Args;
-use quorate_etcd_cli::go::quote::quote;
+use quorate_etcd_cli::internal::escape_for_terminal;
 use quorate_net::client::{Client, ClientError};
 
 use crate::console::directory::{ListRequest, counts, list};
@@ -71,7 +71,8 @@ impl Tree {
         let prefix = prefix.unwrap_or_default();
         let all = counts(client, std::slice::from_ref(&prefix), self.rev).await?;
         let count = all.first().copied().unwrap_or_default();
-        let line = format!("{} ({count})\n", escape_for_terminal(&prefix, b"."));
+        let root: &[u8] = if prefix.is_empty() { b"." } else { &prefix };
+        let line = format!("{} ({count})\n", escape_for_terminal(root));
         crate::output::write(line)?;
 
         let mut revision = self.rev;
@@ -100,7 +101,7 @@ impl Tree {
             let mut line = format!(
                 "{}{branch}{}",
                 directory.indent,
-                escape_for_terminal(&row.entry, b"\"\"")
+                escape_for_terminal(&row.entry)
             );
             if let Some(count) = row.count {
                 write!(line, " ({count})").expect("writing to a String cannot fail");
@@ -177,16 +178,5 @@ impl Tree {
             rows: rows.into_iter(),
             omitted,
         })
-    }
-}
-
-/// Formats bytes for a terminal, quoting and escaping them if they contain special characters. If
-/// `bytes` is empty, returns `placeholder` instead.
-fn escape_for_terminal(bytes: &[u8], placeholder: &[u8]) -> String {
-    let bytes = if bytes.is_empty() { placeholder } else { bytes };
-    let quoted = quote(bytes);
-    match std::str::from_utf8(bytes) {
-        Ok(text) if quoted.len() == text.len() + 2 || bytes == placeholder => text.to_owned(),
-        _ => quoted,
     }
 }

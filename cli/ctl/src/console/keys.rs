@@ -6,8 +6,6 @@ use std::time::Duration;
 use hyper::StatusCode;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::internal::errors;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
@@ -15,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::octets::Octets;
 use super::response::ApiError;
+use crate::conditional::{self, Write};
 
 /// Page size of a key's version history, in versions.
 const VERSIONS_MAX: usize = 50;
@@ -123,6 +122,18 @@ pub(crate) struct Change {
     pub(crate) lease: String,
 }
 
+impl Change {
+    fn to_write(&self) -> Result<Write, ApiError> {
+        let is_new = self.seen == 0 && self.value.is_some();
+        Ok(Write {
+            key: self.key.0.clone().into(),
+            seen: self.seen,
+            value: self.value.clone().map(|value| value.0.into()),
+            lease: is_new.then(|| parse_lease_id(&self.lease)).transpose()?,
+        })
+    }
+}
+
 /// The revision at which a write was committed.
 #[derive(Debug, Serialize)]
 pub(crate) struct ChangeResponse {
@@ -135,46 +146,14 @@ pub(crate) async fn apply_changes(
     client: &Client,
     changes: &[Change],
 ) -> Result<ChangeResponse, ApiError> {
-    let mut request = pb::TxnRequest::default();
-    for change in changes {
-        let key = bytes::Bytes::copy_from_slice(&change.key.0);
-        request.compare.push(pb::Compare {
-            target: CompareTarget::Mod.into(),
-            key: key.clone(),
-            target_union: Some(TargetUnion::ModRevision(change.seen)),
-            ..pb::Compare::default()
-        });
-        let operation = match &change.value {
-            Some(value) => Request::RequestPut(pb::PutRequest {
-                key,
-                value: value.0.clone().into(),
-                lease: if change.seen == 0 {
-                    parse_lease_id(&change.lease)?
-                } else {
-                    0
-                },
-                ignore_lease: change.seen != 0,
-                ..pb::PutRequest::default()
-            }),
-            None => Request::RequestDeleteRange(pb::DeleteRangeRequest {
-                key,
-                ..pb::DeleteRangeRequest::default()
-            }),
-        };
-        request.success.push(pb::RequestOp {
-            request: Some(operation),
-        });
-    }
-    let response = client.txn(request).await?;
-    if !response.succeeded {
-        return Err(ApiError::conflict(
+    let writes: Result<Vec<_>, _> = changes.iter().map(Change::to_write).collect();
+    match conditional::commit(client, &writes?).await? {
+        Some(revision) => Ok(ChangeResponse { revision }),
+        None => Err(ApiError::conflict(
             "write conflict: another client changed a key after it was read; the transaction was \
              not applied",
-        ));
+        )),
     }
-    Ok(ChangeResponse {
-        revision: response.header.map_or(0, |header| header.revision),
-    })
 }
 
 /// A request for a page of a key's version history.
