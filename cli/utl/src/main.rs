@@ -10,11 +10,14 @@
 
 mod backup;
 mod bump;
+mod changes;
 mod defrag;
 mod destination;
 mod failure;
 mod files;
 mod hashkv;
+mod history;
+mod key_argument;
 mod log;
 mod migrate;
 mod output;
@@ -55,6 +58,13 @@ static CLI: CliSpec<Handler> = CliSpec {
                 "backup",
                 "Lists, verifies and restores automatic backups (not in etcdutl)",
                 &[
+                    Command::<Handler>::new(
+                        "export",
+                        " <directory | s3://bucket/prefix> <key> [flags]",
+                        "Writes keys as of a revision or time to a pipe, for `quoratectl undo`",
+                        backup::export::run,
+                    )
+                    .with_flags(backup::export::FLAGS),
                     Command::<Handler>::new(
                         "list",
                         " <directory | s3://bucket/prefix> [flags]",
@@ -103,6 +113,13 @@ static CLI: CliSpec<Handler> = CliSpec {
             )
             .with_positional(PositionalArgs::One)
             .with_flags(hashkv::FLAGS),
+            Command::<Handler>::new(
+                "history",
+                " <backup target | data dir> <key> [flags]",
+                "Lists who changed a key or prefix, and when (not in etcdutl)",
+                history::run,
+            )
+            .with_flags(history::FLAGS),
             Command::<Handler>::new(
                 "migrate",
                 " [flags]",

@@ -2,6 +2,7 @@
 
 use std::io::Write as _;
 
+use quorate_etcd_cli::go::os_error;
 use quorate_etcd_cli::table::draw;
 
 use crate::failure::{Exit, Failure};
@@ -94,4 +95,9 @@ impl Format {
 /// Writes to stdout, ignoring errors such as a closed pipe.
 pub(crate) fn write(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
+}
+
+/// Returns the failure of a command that stops once its output cannot be written.
+pub(crate) fn write_error(error: std::io::Error) -> Failure {
+    Failure::general(format!("cannot write to stdout: {}", os_error(&error)))
 }

@@ -16,6 +16,7 @@ use quorate_core::replica::{DryRun, ReadDisk};
 use quorate_core::types::{Index, Term};
 use quorate_core::wal;
 use quorate_etcd_cli::go::os_error;
+use quorate_proto::raftpb::Entry;
 use quorate_server::disk::Mapped;
 
 use crate::files;
@@ -25,6 +26,8 @@ pub(crate) struct Replayed {
     pub(crate) state: Replay,
     /// The number of WAL entries that were applied on top of the checkpoint.
     pub(crate) entries: usize,
+    /// The commit index that the WAL records. It can lag behind the true one.
+    pub(crate) committed: Index,
 }
 
 /// The WAL is from another history than the checkpoint, so it holds none of its later writes.
@@ -74,8 +77,21 @@ fn find_adjacent_wal(checkpoint: &Path) -> Option<PathBuf> {
 /// delay, so those entries may hold acknowledged writes.
 pub(crate) fn replay(
     checkpoint: Bytes,
+    last_entry: (Index, Term),
+    directory: &Path,
+) -> Result<Option<Replayed>, Box<dyn std::error::Error>> {
+    replay_with(Some(checkpoint), last_entry, directory, |state, entry| {
+        Ok(state.apply(entry)?)
+    })
+}
+
+/// Like [`replay`], but leaves it to `apply` to apply each entry. Without a checkpoint, the replay
+/// starts from an empty state.
+pub(crate) fn replay_with(
+    checkpoint: Option<Bytes>,
     (index, term): (Index, Term),
     directory: &Path,
+    mut apply: impl FnMut(&mut Replay, &Entry) -> Result<(), Box<dyn std::error::Error>>,
 ) -> Result<Option<Replayed>, Box<dyn std::error::Error>> {
     let options = wal::Options {
         directory: directory
@@ -108,7 +124,7 @@ pub(crate) fn replay(
         }
         return Ok(None);
     }
-    let checkpoint = Some(Content::from(checkpoint));
+    let checkpoint = checkpoint.map(Content::from);
     let mut state = Replay::begin(checkpoint, lease::Config::default(), usize::MAX)?;
     for (path, content, _) in found.wal.mapped_segments() {
         state.add_file(path, content);
@@ -117,7 +133,7 @@ pub(crate) fn replay(
     let has_owner = |state: &Replay| state.members().iter().any(|member| member.id == owner);
     let was_member = has_owner(&state);
     for entry in &entries {
-        state.apply(entry)?;
+        apply(&mut state, entry)?;
     }
     if !was_member && !has_owner(&state) {
         return Err(UnrelatedWal(format!(
@@ -129,6 +145,7 @@ pub(crate) fn replay(
     Ok(Some(Replayed {
         state,
         entries: entries.len(),
+        committed: Index(found.hard_state.commit),
     }))
 }
 

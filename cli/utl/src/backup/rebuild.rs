@@ -1,12 +1,13 @@
 //! Performs the IO of a [`Restore`]: downloads and maps the snapshot, and prefetches log segments.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::Write as _;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::stream::LocalBoxStream;
 use futures_util::{StreamExt as _, stream};
 use quorate_backup::{
     BackupTarget, BackupTargetError, Object, Plan, Restore, RestoredState, SnapshotVerifier,
@@ -32,33 +33,62 @@ pub(super) async fn rebuild(
     scratch: &Path,
 ) -> Result<RestoredState, Failure> {
     let recipe = plan.recipe.clone();
-    let mut contents = stream::iter(&recipe.segments)
-        .map(|object| storage.read(&object.path))
-        .buffered(CONCURRENT_READS);
-    let first = contents.next().await.transpose();
-    let first = first.map_err(Failure::general)?;
+    let mut segments = SegmentReader::new(storage, &recipe.segments, scratch)?;
+    let first = segments.next().await?;
     let snapshot = load_snapshot(storage, &recipe.image, scratch).await?;
     let mut restore = Restore::begin(plan, snapshot, first).map_err(Failure::general)?;
     let total = recipe.segments.iter().skip(1).map(|it| it.bytes).sum();
     let mut progress = Progress::begin("replaying the Raft log", Unit::Bytes, total);
-    let spool = (total > IN_MEMORY_BYTES_MAX).then(|| Spool::new(scratch, total));
-    let mut spool = spool.transpose().map_err(|error| copy_error(&error))?;
-    if let Some(spool) = &spool {
-        restore.add_file(
-            "the temporary copy of the Raft log",
-            spool.map.clone().into(),
-        );
+    if let Some(content) = segments.file() {
+        restore.add_file(SegmentReader::FILE_NAME, content);
     }
     while let Some(object) = restore.next_segment() {
         progress.add(object.bytes);
-        let content = contents.next().await.expect("every segment is fetched");
-        let mut content = content.map_err(Failure::general)?;
-        if let Some(spool) = &mut spool {
-            content = spool.append(content).map_err(|error| copy_error(&error))?;
-        }
+        let content = segments.next().await?.expect("every segment is fetched");
         restore.apply(content).map_err(Failure::general)?;
     }
     restore.finish().map_err(Failure::general)
+}
+
+/// Reads log segments in order, with prefetching. Those of a large Raft log go through a [`Spool`].
+pub(super) struct SegmentReader<'a> {
+    contents: LocalBoxStream<'a, Result<Bytes, BackupTargetError>>,
+    spool: Option<Spool>,
+}
+
+impl<'a> SegmentReader<'a> {
+    /// The name of [`Self::file`] in error messages.
+    pub(super) const FILE_NAME: &'static str = "the temporary copy of the Raft log";
+
+    pub(super) fn new(
+        storage: &'a BackupTarget,
+        segments: &'a [Object],
+        scratch: &Path,
+    ) -> Result<Self, Failure> {
+        let total = segments.iter().map(|it| it.bytes).sum();
+        let spool = (total > IN_MEMORY_BYTES_MAX).then(|| Spool::new(scratch, total));
+        let reads = stream::iter(segments).map(|object| storage.read(&object.path));
+        Ok(Self {
+            contents: reads.buffered(CONCURRENT_READS).boxed_local(),
+            spool: spool.transpose().map_err(|error| copy_error(&error))?,
+        })
+    }
+
+    /// Returns the mapped file of which the segments are slices, if there is one.
+    pub(super) fn file(&self) -> Option<Content> {
+        self.spool.as_ref().map(|spool| spool.map.clone().into())
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+        let content = self.contents.next().await.transpose();
+        match (content.map_err(Failure::general)?, &mut self.spool) {
+            (Some(content), Some(spool)) => {
+                let copy = spool.append(content).map_err(|error| copy_error(&error))?;
+                Ok(Some(copy))
+            }
+            (content, _) => Ok(content),
+        }
+    }
 }
 
 /// A mapped temporary file for log segments, so that their values need no heap memory.
@@ -70,7 +100,7 @@ struct Spool {
 
 impl Spool {
     fn new(directory: &Path, bytes: u64) -> std::io::Result<Self> {
-        let file = create_unlinked_file(directory)?;
+        let file = tempfile::tempfile_in(directory)?;
         file.set_len(bytes)?;
         let map = Mapped::new(&file)?.bytes();
         Ok(Self { file, map, used: 0 })
@@ -89,7 +119,7 @@ impl Spool {
 }
 
 /// Verifies a snapshot and maps it into memory. A remote snapshot is first downloaded to `scratch`.
-async fn load_snapshot(
+pub(super) async fn load_snapshot(
     storage: &BackupTarget,
     object: &Object,
     scratch: &Path,
@@ -100,7 +130,7 @@ async fn load_snapshot(
             File::open(directory.join(&object.path)).map_err(Failure::general)?
         }
         None => {
-            let copy = create_unlinked_file(scratch).map_err(|error| copy_error(&error))?;
+            let copy = tempfile::tempfile_in(scratch).map_err(|error| copy_error(&error))?;
             verify_snapshot(storage, object, Some(&copy)).await?;
             copy
         }
@@ -109,16 +139,6 @@ async fn load_snapshot(
     let contents = mapped.bytes();
     let database: Bytes = contents.slice(..contents.len() - DIGEST_BYTES);
     Ok(Content::new(database, move || mapped.release()))
-}
-
-/// Creates a file and unlinks it immediately, so its space is freed even if the process is killed.
-fn create_unlinked_file(directory: &Path) -> std::io::Result<File> {
-    let path = directory.join("image.db");
-    let mut options = OpenOptions::new();
-    let options = options.read(true).write(true).create_new(true).mode(0o600);
-    let file = options.open(&path)?;
-    std::fs::remove_file(path)?;
-    Ok(file)
 }
 
 /// Streams a snapshot and verifies its SHA-256 digest. Also writes it to `copy`, if given.
