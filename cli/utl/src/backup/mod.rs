@@ -8,6 +8,8 @@
 //! - `restore` loads a snapshot, applies the later entries, and writes a new data directory.
 //! - `verify` restores into a temporary directory, and reads the result back.
 
+pub(crate) mod export;
+pub(crate) mod history;
 pub(crate) mod list;
 mod rebuild;
 pub(crate) mod restore;
