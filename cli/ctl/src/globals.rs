@@ -327,6 +327,8 @@ pub(crate) struct Session {
     pub(crate) printer: Printer,
     /// The value of `--dial-timeout`.
     pub(crate) dial_timeout: Duration,
+    /// The value of `--command-timeout`.
+    pub(crate) command_timeout: Duration,
 }
 
 /// Connection settings for a second cluster, the destination of `make-mirror`.
@@ -425,6 +427,7 @@ impl Context {
             client,
             printer,
             dial_timeout: flags.dial_timeout,
+            command_timeout: flags.command_timeout,
         })
     }
 

@@ -28,6 +28,7 @@ mod top;
 mod tree;
 mod txn;
 mod ui;
+mod undo;
 mod user;
 mod version;
 mod watch;
@@ -112,6 +113,8 @@ pub(crate) enum Command {
     Tree(tree::Tree),
     /// Shows the busiest clients and key prefixes
     Top(HiddenArgs),
+    /// Returns keys to an earlier revision or time, after showing a plan
+    Undo(undo::Undo),
     /// Serves a web console for browsing keys and managing the cluster
     Ui(ui::Ui),
     /// Prints the version of etcdctl
@@ -152,6 +155,7 @@ impl Command {
             Self::Options(_) => options::run(&definition()),
             Self::Tree(tree) => tree.run(context).await,
             Self::Top(_) => top::run(context).await,
+            Self::Undo(undo) => undo.run(context).await,
             Self::Ui(ui) => ui.run(context).await,
             Self::Version => version::run(),
         }

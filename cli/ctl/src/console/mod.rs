@@ -15,7 +15,7 @@ mod cluster;
 pub(crate) mod directory;
 mod guard;
 mod import_export;
-mod keys;
+pub(crate) mod keys;
 mod leases;
 mod members;
 #[cfg(test)]

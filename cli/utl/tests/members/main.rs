@@ -6,11 +6,13 @@ mod automatic;
 mod backup;
 mod copied_database;
 mod directories;
+mod history;
 mod live_directories;
 mod recover;
 mod repair;
 mod runbooks;
 mod skip_entry;
+mod undo;
 
 use std::path::Path;
 use std::process::{Command, Output};

@@ -1,0 +1,178 @@
+//! Prints the plan and its result, as text or as one JSON object per line. Never prints values.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use quorate_etcd_cli::internal::{KeyFilter, escape_for_terminal};
+use serde::Serialize;
+
+use super::error::UndoError;
+use super::plan::{Action, Plan};
+use crate::conditional::Write;
+use crate::console::keys::format_lease_id;
+use crate::failure::Failure;
+use crate::output::{self, Format, Printer};
+
+/// The number of keys that the text shows for each action, without `--list`.
+const SHOWN_KEYS: usize = 10;
+
+/// The number of keys that a plan was to write, and what became of them.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(super) struct Totals {
+    pub(super) planned: u64,
+    pub(super) written: u64,
+    pub(super) skipped: u64,
+}
+
+/// One line of the JSON output.
+#[derive(Serialize)]
+#[serde(
+    tag = "type",
+    rename_all = "camelCase",
+    rename_all_fields = "camelCase"
+)]
+enum Line {
+    Plan {
+        revision: i64,
+        source: &'static str,
+        unchanged_since: i64,
+        counts: BTreeMap<Action, u64>,
+    },
+    Planned(Key),
+    Skipped(Key),
+    Result(Totals),
+}
+
+#[derive(Serialize)]
+struct Key {
+    action: Action,
+    /// In base64, as in the output of `get`.
+    key: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    lease: String,
+}
+
+impl Key {
+    fn new(action: Action, key: &[u8], lease: i64) -> Self {
+        let (key, lease) = (STANDARD.encode(key), format_lease_id(lease));
+        Self { action, key, lease }
+    }
+}
+
+/// The output of one run.
+pub(super) struct Report<'p> {
+    printer: &'p Printer,
+    /// The number of keys to list for each action.
+    keys_max: usize,
+}
+
+impl<'p> Report<'p> {
+    pub(super) fn new(printer: &'p Printer, lists_all: bool) -> Result<Self, Failure> {
+        let keys_max = match printer.format {
+            Format::Simple if !lists_all => SHOWN_KEYS,
+            Format::Simple | Format::Json => usize::MAX,
+            Format::Fields | Format::Table | Format::Protobuf => {
+                return Err(Failure::feature("undo prints only simple or json output"));
+            }
+        };
+        Ok(Self { printer, keys_max })
+    }
+
+    pub(super) fn plan(&self, plan: &mut Plan, filter: &KeyFilter) -> Result<(), UndoError> {
+        let (revision, unchanged_since) = (plan.revision, plan.unchanged_since);
+        let source = if plan.is_from_backup {
+            "backup"
+        } else {
+            "cluster"
+        };
+        let counts = plan
+            .keys
+            .iter()
+            .map(|(action, keys)| (*action, keys.count()));
+        let line = Line::Plan {
+            revision,
+            source,
+            unchanged_since,
+            counts: counts.collect(),
+        };
+        let kind = if filter.is_prefix { "prefix" } else { "key" };
+        let key = escape_for_terminal(&filter.key);
+        self.print(&line, || {
+            format!(
+                "Plan: return the {kind} {key} to revision {revision}, read from the {source}.\n"
+            )
+        })?;
+        for (action, keys) in &mut plan.keys {
+            self.text(&format!("{}: {}\n", heading(*action), keys.count()))?;
+            for kv in keys.read()?.take(self.keys_max) {
+                let kv = kv?;
+                let line = Line::Planned(Key::new(*action, &kv.key, kv.lease));
+                self.print(&line, || format!("  {}\n", describe(&kv.key, kv.lease)))?;
+            }
+            if let more @ 1.. = keys.count().saturating_sub(self.keys_max as u64) {
+                self.text(&format!("  and {more} more (--list shows all)\n"))?;
+            }
+        }
+        self.text(&match plan.write_count() {
+            0 if plan.keys.is_empty() => "Nothing to write: no key differs. Check --prefix, and \
+                                          that the revision is from before the mistake.\n"
+                .to_owned(),
+            0 => "Nothing to write.\n".to_owned(),
+            count => format!(
+                "Keys to write: {count}. To apply or resume this plan later, add \
+                 --unchanged-since={unchanged_since}.\n"
+            ),
+        })
+    }
+
+    /// Reports a planned write that was not applied.
+    pub(super) fn skipped(&self, reason: Action, write: &Write) -> Result<(), UndoError> {
+        let lease = write.lease.unwrap_or(0);
+        self.print(&Line::Skipped(Key::new(reason, &write.key, lease)), || {
+            format!("{}: {}\n", heading(reason), describe(&write.key, lease))
+        })
+    }
+
+    pub(super) fn result(&self, totals: &Totals) -> Result<(), UndoError> {
+        self.print(&Line::Result(*totals), || {
+            format!("Wrote {} of {} keys.\n", totals.written, totals.planned)
+        })
+    }
+
+    fn print(&self, line: &Line, text: impl FnOnce() -> String) -> Result<(), UndoError> {
+        self.printer.report(line, text).map_err(UndoError::Output)
+    }
+
+    /// Prints text that the JSON output does not need.
+    fn text(&self, text: &str) -> Result<(), UndoError> {
+        if self.printer.format == Format::Json {
+            return Ok(());
+        }
+        output::write(text).map_err(UndoError::Output)
+    }
+}
+
+fn heading(action: Action) -> &'static str {
+    match action {
+        Action::Restore => "Restore deleted keys",
+        Action::MakePermanent => "Write without a lease, because the lease is gone",
+        Action::Revert => "Revert modified keys",
+        Action::Delete => "Delete new keys",
+        Action::SkipModified => "Skip, modified (--overwrite reverts)",
+        Action::SkipNew => "Skip, new (--delete-new deletes)",
+        Action::SkipLeaseGone => "Skip, lease is gone (--make-permanent writes without it)",
+        Action::SkipChanged => "Skip, changed after the plan",
+        Action::SkipTooLarge => {
+            "Skip, too large (raise --max-request-bytes here and on the members)"
+        }
+    }
+}
+
+fn describe(key: &[u8], lease: i64) -> String {
+    let key = escape_for_terminal(key);
+    match lease {
+        0 => key,
+        lease => format!("{key} (lease {})", format_lease_id(lease)),
+    }
+}
