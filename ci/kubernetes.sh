@@ -3,6 +3,7 @@
 #
 #   storage      runs the tests of Kubernetes' storage layer; one that passes only on etcd is a failure
 #   objects      checks that kube-apiserver's objects survive restarts and failures; also on ETCD, if set
+#   undo         deletes a namespace, compacts, and brings its objects back from the backup
 #   compare      measures the store under a real control plane, on Quorate and on etcd
 #   life-cycle   takes that control plane through a migration, an upgrade, faults, a restore and a rollback
 #
@@ -13,7 +14,7 @@ cd "$(dirname "$0")/.."
 source ci/lib/tools.sh
 
 require_go
-require_binaries quorate quorateutl
+require_binaries quorate quoratectl quorateutl
 quorate=$bin/quorate
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -81,14 +82,29 @@ objects() {
     done
 }
 
+# Sets `kubernetes` to the directory of the control plane's binaries.
+require_kubernetes() {
+    kubernetes=$(conda_package kubernetes-server=1.34.3) || skip "cannot install Kubernetes; install micromamba"
+}
+
+undo() {
+    require_kubernetes
+    cd ci/kubernetes
+    # `objects` runs `go vet` on this package.
+    go_compile test -vet=off -c -o "$work/kubernetes.test" .
+    API_SERVER=$kubernetes/kube-apiserver CONTROLLER_MANAGER=$kubernetes/kube-controller-manager \
+        STORAGE_SERVER=$quorate QUORATECTL=${quorate}ctl QUORATEUTL=${quorate}utl \
+        "$work/kubernetes.test" -test.v -test.run TestUndo -wait 3m
+}
+
 # control_plane TEST [FLAG...]
 control_plane() {
     require_network_namespaces
     require_etcd
     debian_tool ip iproute2
     debian_tool strace strace
-    local kubernetes tools stages isolate=(unshare --net --mount)
-    kubernetes=$(conda_package kubernetes-server=1.34.3) || skip "cannot install Kubernetes; install micromamba"
+    require_kubernetes
+    local tools stages isolate=(unshare --net --mount)
     ETCD=$(realpath "$ETCD")
     tools=$(realpath "${CARGO_TARGET_DIR:-target}/tools")
     cd ci/kubernetes
@@ -116,11 +132,11 @@ life_cycle() {
 }
 
 case ${1:-} in
-    storage | objects) "$1" ;;
+    storage | objects | undo) "$1" ;;
     compare) control_plane TestComparison "${@:2}" ;;
     life-cycle) life_cycle "${@:2}" ;;
     *)
-        echo "usage: ci/kubernetes.sh storage|objects|compare|life-cycle" >&2
+        echo "usage: ci/kubernetes.sh storage|objects|undo|compare|life-cycle" >&2
         exit 2
         ;;
 esac

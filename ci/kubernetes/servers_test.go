@@ -102,7 +102,7 @@ func (p *process) kill(t *testing.T) {
 	p.running = nil
 }
 
-func startMembers(t *testing.T, count int) []*process {
+func startMembers(t *testing.T, count int, flags ...string) []*process {
 	t.Helper()
 	clients, peers := freeAddresses(t, count), freeAddresses(t, count)
 	var cluster []string
@@ -119,6 +119,7 @@ func startMembers(t *testing.T, count int) []*process {
 			"--initial-cluster="+strings.Join(cluster, ",")))
 	}
 	for _, member := range members {
+		member.arguments = append(member.arguments, flags...)
 		member.start(t)
 	}
 	return members
