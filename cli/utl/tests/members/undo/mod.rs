@@ -48,7 +48,6 @@ impl Prompt {
     fn new(endpoints: &str, arguments: &str) -> Self {
         let mut command = quoratectl(endpoints, arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        #[expect(clippy::zombie_processes, reason = "`reply` waits for the process")]
         let mut process = command.stderr(Stdio::piped()).spawn().unwrap();
         let mut stdout = BufReader::new(process.stdout.take().unwrap());
         let mut lines = stdout.by_ref().lines().map(Result::unwrap);
