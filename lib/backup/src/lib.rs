@@ -13,7 +13,8 @@
 //! new one.
 //!
 //! A *head* is an object in `heads/` that records how far one leader has backed up its log. All
-//! objects are written atomically, and only heads are ever overwritten.
+//! objects are written atomically, and only heads are ever overwritten. With a key file, every
+//! object is an age file, and its name has a label; see `docs/reference/backup-encryption.md`.
 //!
 //! [`writer::Writer`] decides what a member writes and deletes. [`Inventory`] and [`Plan`] decide
 //! what a restore reads, and [`Restore`] replays it. All four are sans-IO. An [`ObjectStore`]
@@ -46,6 +47,7 @@ mod catalog;
 mod compat;
 mod head;
 mod inventory;
+mod label;
 mod moment;
 #[cfg(feature = "museum")]
 #[doc(hidden)]

@@ -1,6 +1,7 @@
 //! The names of backup objects. Each name encodes the object's Raft indexes, revision and time, so
 //! a restore can be planned from the list of names without reading any object.
 
+use crate::label;
 use crate::moment::Moment;
 
 /// The type of a backup object, and the Raft indexes that it covers.
@@ -52,7 +53,8 @@ pub fn segment_path(timeline: &str, first: u64, last: u64, revision: i64, time: 
 impl Object {
     /// Parses an object's path. Returns `None` if the path does not name a snapshot or segment.
     pub(crate) fn parse(path: &str, bytes: u64) -> Option<Self> {
-        let (_, name) = path.rsplit_once('/')?;
+        let unlabeled = label::strip(path);
+        let (_, name) = unlabeled.rsplit_once('/')?;
         let (kind, rest) = if let Some(rest) = name.strip_prefix("image-") {
             let (index, rest) = rest.strip_suffix(".db")?.split_once("-r")?;
             let index = index.parse().ok()?;
@@ -72,6 +74,12 @@ impl Object {
             bytes,
             path: path.to_owned(),
         })
+    }
+
+    /// Returns the end of the public key that the object is encrypted to, if it is encrypted.
+    #[doc(hidden, alias = "unstable")]
+    pub fn key_id(&self) -> Option<&str> {
+        label::key_id(&self.path)
     }
 
     /// Returns the index of the last Raft entry that the object covers.

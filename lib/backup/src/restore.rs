@@ -158,33 +158,30 @@ impl Restore {
 }
 
 /// Verifies the SHA-256 checksum at the end of a snapshot while the snapshot is being read.
+///
+/// An encrypted snapshot is not hashed: its checksum was verified as it was encrypted, and the
+/// backup target authenticates it while decrypting.
 #[derive(Debug)]
 pub struct SnapshotVerifier<'a> {
     path: &'a str,
-    /// The number of bytes that are still to come before the checksum.
-    remaining: u64,
-    hasher: Sha256,
-    digest: Vec<u8>,
+    checksum: Option<TrailingChecksum>,
 }
 
 impl<'a> SnapshotVerifier<'a> {
     /// Starts verifying `snapshot`.
     pub fn new(snapshot: &'a Object) -> Self {
+        let is_unencrypted = snapshot.key_id().is_none();
         Self {
             path: &snapshot.path,
-            remaining: snapshot.bytes.saturating_sub(DIGEST_BYTES as u64),
-            hasher: Sha256::new(),
-            digest: Vec::new(),
+            checksum: is_unencrypted.then(|| TrailingChecksum::new(snapshot.bytes)),
         }
     }
 
     /// Adds the next bytes of the snapshot.
     pub fn update(&mut self, chunk: &[u8]) {
-        let length = self.remaining.min(chunk.len() as u64);
-        let (pages, digest) = chunk.split_at(length as usize);
-        self.remaining -= length;
-        self.hasher.update(pages);
-        self.digest.extend_from_slice(digest);
+        if let Some(checksum) = &mut self.checksum {
+            checksum.update(chunk);
+        }
     }
 
     /// Compares the checksums, after the whole snapshot has been added.
@@ -192,7 +189,38 @@ impl<'a> SnapshotVerifier<'a> {
     /// # Errors
     /// Fails if the snapshot is corrupt or truncated.
     pub fn finish(self) -> Result<(), Damaged> {
-        check_digest(self.path, &self.digest, &self.hasher.finalize())
+        self.checksum.map_or(Ok(()), |it| it.verify(self.path))
+    }
+}
+
+/// Hashes a stream of known length that ends with the SHA-256 of its preceding bytes.
+#[derive(Debug)]
+pub(crate) struct TrailingChecksum {
+    /// The number of bytes that are still to come before the checksum.
+    remaining: u64,
+    hasher: Sha256,
+    digest: Vec<u8>,
+}
+
+impl TrailingChecksum {
+    pub(crate) fn new(bytes: u64) -> Self {
+        Self {
+            remaining: bytes.saturating_sub(DIGEST_BYTES as u64),
+            hasher: Sha256::new(),
+            digest: Vec::new(),
+        }
+    }
+
+    pub(crate) fn update(&mut self, chunk: &[u8]) {
+        let length = self.remaining.min(chunk.len() as u64);
+        let (pages, digest) = chunk.split_at(length as usize);
+        self.remaining -= length;
+        self.hasher.update(pages);
+        self.digest.extend_from_slice(digest);
+    }
+
+    pub(crate) fn verify(self, path: &str) -> Result<(), Damaged> {
+        check_digest(path, &self.digest, &self.hasher.finalize())
     }
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use crate::catalog::{Catalog, cluster_path};
 use crate::head::{self, Heads};
 use crate::inventory::{Inventory, Summary};
+use crate::label;
 use crate::writer::{Action, Outcome};
 
 /// The maximum number of attempts to read the heads. Each attempt lists the heads and then reads
@@ -115,11 +116,12 @@ pub(crate) async fn read_heads(store: &impl ObjectStore, cluster: u64) -> Result
         listings += 1;
         let mut objects = Vec::new();
         for (path, _) in store.list(&prefix).await? {
-            if !head::is_head(&path) {
+            let unlabeled = label::strip(&path).into_owned();
+            if !head::is_head(&unlabeled) {
                 continue;
             }
             match store.read(&path).await {
-                Ok(content) => objects.push((path, content)),
+                Ok(content) => objects.push((unlabeled, content)),
                 // A newer leader has deleted the head. The listing may predate that leader's own
                 // head, so list the heads again.
                 Err(_) if listings < LISTINGS_MAX && !store.contains(&path).await? => {

@@ -1,7 +1,9 @@
-//! The backup target: an object store backed by a directory or an S3 bucket.
+//! The backup target: an object store backed by a directory or an S3 bucket, with optional
+//! encryption.
 
 mod bucket;
 mod directory;
+mod encryption;
 mod http;
 
 use std::path::Path;
@@ -10,13 +12,18 @@ use bytes::Bytes;
 
 use self::bucket::Bucket;
 use self::directory::DirectoryTarget;
+use self::encryption::{Encryption, Encryptor, Role};
 use crate::catalog::{Catalog, cluster_path};
 use crate::head::Heads;
+use crate::moment::Moment;
 use crate::store::{BackupTargetError, ObjectStore, read_catalog, read_heads};
 
 /// A directory or S3 bucket that stores backup objects. Each object is written atomically.
 #[derive(Clone, Debug)]
-pub struct BackupTarget(Backend);
+pub struct BackupTarget {
+    backend: Backend,
+    encryption: Encryption,
+}
 
 #[derive(Clone, Debug)]
 enum Backend {
@@ -26,7 +33,10 @@ enum Backend {
 
 /// An upload in progress. Dropping it before [`Upload::finish`] leaves no partial object visible.
 #[derive(Debug)]
-pub struct Upload(UploadBackend);
+pub struct Upload {
+    backend: UploadBackend,
+    encryptor: Option<Box<Encryptor>>,
+}
 
 #[derive(Debug)]
 enum UploadBackend {
@@ -58,7 +68,61 @@ impl BackupTarget {
                 ));
             }
         };
-        Ok(Self(backend))
+        Ok(Self {
+            backend,
+            encryption: Encryption::default(),
+        })
+    }
+
+    /// Encrypts uploads with the first key in a file from `age-keygen`, and uses only the objects
+    /// that one of the file's keys authenticates. Read an object by the path that a listing gives.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read, or holds anything but keys and comments.
+    #[doc(hidden, alias = "unstable")]
+    pub fn with_key_file(mut self, path: &str) -> Result<Self, String> {
+        if path.contains("AGE-SECRET-KEY-") {
+            return Err("is a key; store it in a file, and give that file's path".to_owned());
+        }
+        let loaded = self.encryption.load_keys(Path::new(path));
+        loaded.map_err(|problem| format!("{path:?}: {problem}"))?;
+        Ok(self)
+    }
+
+    /// Lets a leader continue and expire the backup from before encryption was turned on.
+    #[doc(hidden, alias = "unstable")]
+    #[must_use]
+    pub fn for_writer(mut self) -> Self {
+        self.encryption.role = Role::Writer;
+        self
+    }
+
+    /// Uses unencrypted objects too, which cannot be authenticated.
+    #[doc(hidden, alias = "unstable")]
+    #[must_use]
+    pub fn allowing_unencrypted(mut self) -> Self {
+        self.encryption.role = Role::UnencryptedReader;
+        self
+    }
+
+    /// Omits the backups of other clusters if their key is missing, instead of failing.
+    #[doc(hidden, alias = "unstable")]
+    #[must_use]
+    pub fn for_cluster(mut self, id: u64) -> Self {
+        self.encryption.cluster = Some(id);
+        self
+    }
+
+    /// Describes the objects that were ignored since the last call, for lack of authentication.
+    #[doc(hidden, alias = "unstable")]
+    pub fn take_warnings(&self) -> Vec<String> {
+        self.encryption.take_warnings()
+    }
+
+    /// Returns the time of the newest unencrypted object that a listing of `cluster` has ignored.
+    #[doc(hidden, alias = "unstable")]
+    pub fn newest_unencrypted(&self, cluster: u64) -> Option<Moment> {
+        self.encryption.newest_unencrypted(cluster)
     }
 
     /// Lists the backups of one cluster, or of all clusters if `cluster` is `None`.
@@ -83,7 +147,8 @@ impl BackupTarget {
     /// # Errors
     /// Fails if the target cannot be accessed.
     pub async fn contains(&self, path: &str) -> Result<bool, BackupTargetError> {
-        match &self.0 {
+        let path = &*self.encryption.stored_path(path);
+        match &self.backend {
             Backend::Directory(directory) => directory.contains(path),
             Backend::Bucket(bucket) => Ok(bucket.list(path).await?.iter().any(|it| it.0 == path)),
         }
@@ -105,14 +170,18 @@ impl BackupTarget {
     /// Fails if the backup target is a local directory, and the object's parent directory or
     /// temporary file cannot be created.
     pub fn start_upload(&self, path: &str, bytes: u64) -> Result<Upload, BackupTargetError> {
-        Ok(Upload(match &self.0 {
+        let encryptor = self.encryption.encryptor(path, bytes);
+        let stored = encryptor.as_ref().map(|it| (it.path.as_str(), it.bytes));
+        let (path, bytes) = stored.unwrap_or((path, bytes));
+        let backend = match &self.backend {
             Backend::Directory(directory) => {
                 UploadBackend::Directory(directory.start_upload(path)?)
             }
             Backend::Bucket(bucket) => {
                 UploadBackend::Bucket(Box::new(bucket.start_upload(path, bytes)))
             }
-        }))
+        };
+        Ok(Upload { backend, encryptor })
     }
 
     /// Reads a whole object into memory. Use [`Self::fetch`] for large objects.
@@ -120,10 +189,11 @@ impl BackupTarget {
     /// # Errors
     /// Fails if the object cannot be read completely.
     pub async fn read(&self, path: &str) -> Result<Bytes, BackupTargetError> {
-        match &self.0 {
-            Backend::Directory(directory) => directory.read(path),
-            Backend::Bucket(bucket) => bucket.read(path).await,
-        }
+        let stored = match &self.backend {
+            Backend::Directory(directory) => directory.read(path)?,
+            Backend::Bucket(bucket) => bucket.read(path).await?,
+        };
+        self.encryption.decrypt(path, stored).await
     }
 
     /// Streams an object, passing each chunk to `on_chunk`.
@@ -133,9 +203,22 @@ impl BackupTarget {
     pub async fn fetch<E: From<BackupTargetError>>(
         &self,
         path: &str,
+        mut on_chunk: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let Some(mut decryptor) = self.encryption.decryptor(path)? else {
+            return self.fetch_stored(path, on_chunk).await;
+        };
+        self.fetch_stored(path, |chunk| decryptor.update(chunk, &mut on_chunk))
+            .await?;
+        decryptor.finish(on_chunk)
+    }
+
+    async fn fetch_stored<E: From<BackupTargetError>>(
+        &self,
+        path: &str,
         on_chunk: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        match &self.0 {
+        match &self.backend {
             Backend::Directory(directory) => directory.fetch(path, on_chunk),
             Backend::Bucket(bucket) => bucket.fetch(path, on_chunk).await,
         }
@@ -146,10 +229,13 @@ impl BackupTarget {
     /// # Errors
     /// Fails if the object cannot be deleted.
     pub async fn remove(&self, path: &str) -> Result<(), BackupTargetError> {
-        match &self.0 {
-            Backend::Directory(directory) => directory.remove(path),
-            Backend::Bucket(bucket) => bucket.remove(path).await,
+        for path in self.encryption.paths_to_remove(path) {
+            match &self.backend {
+                Backend::Directory(directory) => directory.remove(&path)?,
+                Backend::Bucket(bucket) => bucket.remove(&path).await?,
+            }
         }
+        Ok(())
     }
 
     /// Deletes the temporary files that interrupted uploads left in a cluster's directory. Does
@@ -158,27 +244,34 @@ impl BackupTarget {
     /// # Errors
     /// Fails if the directory cannot be listed or a file cannot be deleted.
     pub fn remove_stale_uploads(&self, cluster: u64) -> Result<(), BackupTargetError> {
-        match &self.0 {
+        match &self.backend {
             Backend::Directory(directory) => directory.remove_stale_uploads(&cluster_path(cluster)),
             Backend::Bucket(_) => Ok(()),
         }
     }
 
-    /// Returns the root directory, or `None` if the target is an S3 bucket.
+    /// Returns the root directory, whose files can be read directly. Returns `None` if the target
+    /// is an S3 bucket or has a key file.
     pub fn directory(&self) -> Option<&Path> {
-        match &self.0 {
-            Backend::Directory(directory) => Some(directory.root()),
-            Backend::Bucket(_) => None,
+        match &self.backend {
+            Backend::Directory(directory) if !self.encryption.has_keys() => Some(directory.root()),
+            _ => None,
         }
+    }
+
+    /// Returns whether requests block the calling thread, as those to a directory do.
+    #[doc(hidden, alias = "unstable")]
+    pub fn is_blocking(&self) -> bool {
+        matches!(self.backend, Backend::Directory(_))
     }
 }
 
 impl ObjectStore for BackupTarget {
     async fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, BackupTargetError> {
-        match &self.0 {
-            Backend::Directory(directory) => directory.list(prefix),
-            Backend::Bucket(bucket) => bucket.list(prefix).await,
-        }
+        self.encryption.filter(match &self.backend {
+            Backend::Directory(directory) => directory.list(prefix)?,
+            Backend::Bucket(bucket) => bucket.list(prefix).await?,
+        })
     }
 
     async fn read(&self, path: &str) -> Result<Bytes, BackupTargetError> {
@@ -204,9 +297,13 @@ impl Upload {
     /// # Errors
     /// Fails if the target rejects the write or cannot be reached.
     pub async fn write(&mut self, content: Bytes) -> Result<(), BackupTargetError> {
-        match &mut self.0 {
-            UploadBackend::Directory(file_upload) => file_upload.write(&content),
-            UploadBackend::Bucket(bucket_upload) => bucket_upload.write(content).await,
+        let stored = match &mut self.encryptor {
+            Some(encryptor) => encryptor.update(&content),
+            None => Some(content),
+        };
+        match stored {
+            Some(stored) => self.write_stored(stored).await,
+            None => Ok(()),
         }
     }
 
@@ -214,10 +311,20 @@ impl Upload {
     ///
     /// # Errors
     /// Fails if the target rejects the write or cannot be reached.
-    pub async fn finish(self) -> Result<(), BackupTargetError> {
-        match self.0 {
+    pub async fn finish(mut self) -> Result<(), BackupTargetError> {
+        if let Some(encryptor) = self.encryptor.take() {
+            self.write_stored(encryptor.finish()?).await?;
+        }
+        match self.backend {
             UploadBackend::Directory(file_upload) => file_upload.finish(),
             UploadBackend::Bucket(bucket_upload) => bucket_upload.finish().await,
+        }
+    }
+
+    async fn write_stored(&mut self, stored: Bytes) -> Result<(), BackupTargetError> {
+        match &mut self.backend {
+            UploadBackend::Directory(file_upload) => file_upload.write(&stored),
+            UploadBackend::Bucket(bucket_upload) => bucket_upload.write(stored).await,
         }
     }
 }
