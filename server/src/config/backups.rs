@@ -7,13 +7,16 @@ use super::settings::Settings;
 use super::{ConfigError, secrets};
 use crate::host::BackupTarget;
 
+pub(super) const KEY_FILE: &str = "backup-key-file";
+
 /// Minimum interval between full snapshots, because each snapshot copies all data.
 const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// The backup target, snapshot schedule and retention.
 #[derive(Clone, Debug)]
 pub struct Backups {
-    /// The directory or S3 location that backups are written to, parsed from `--backup-dir`.
+    /// The directory or S3 location that backups are written to, parsed from `--backup-dir`, with
+    /// the keys from `--backup-key-file`.
     pub place: BackupTarget,
     /// The value of `--backup-dir` as given, for display.
     pub address: String,
@@ -26,15 +29,18 @@ pub struct Backups {
 impl Backups {
     /// Parses the backup flags. Returns `None` if `--backup-dir` is not set.
     pub(super) fn new(settings: &Settings) -> Result<Option<Self>, ConfigError> {
-        let address = settings.text("backup-dir");
-        // A YAML block scalar ends with a line break.
-        let address = address.trim_end_matches(['\r', '\n']).to_owned();
+        let address = path(settings, "backup-dir");
         if address.is_empty() {
             return Ok(None);
         }
         check_address(&address)?;
-        let target =
+        let mut target =
             BackupTarget::open(&address).map_err(|error| format!("--backup-dir {error}"))?;
+        let key_file = path(settings, KEY_FILE);
+        if !key_file.is_empty() {
+            let opened = target.with_key_file(&key_file);
+            target = opened.map_err(|error| format!("--{KEY_FILE} {error}"))?;
+        }
         let snapshot_interval = settings.duration_or_zero("backup-image-interval");
         if snapshot_interval < SNAPSHOT_INTERVAL_MIN {
             return Err("--backup-image-interval must be at least 1m".into());
@@ -44,12 +50,23 @@ impl Backups {
             return Err("--backup-retention must not be negative".into());
         }
         Ok(Some(Self {
-            place: target,
+            place: target.for_writer(),
             address,
             image_interval: snapshot_interval,
             kept: positive(retention),
         }))
     }
+}
+
+/// Returns the value of `--backup-key-file` for the log.
+pub(super) fn shown_key_file(settings: &Settings) -> String {
+    secrets::redact(KEY_FILE, &path(settings, KEY_FILE))
+}
+
+fn path(settings: &Settings, flag: &str) -> String {
+    // A YAML block scalar ends with a line break.
+    let text = settings.text(flag);
+    text.trim_end_matches(['\r', '\n']).to_owned()
 }
 
 /// Rejects the mistakes that would otherwise become part of a directory or bucket name.
@@ -105,6 +122,15 @@ mod tests {
             (
                 "--backup-dir=a --backup-image-interval=1s",
                 "--backup-image-interval must be at least 1m",
+            ),
+            (
+                "--backup-dir=a --backup-key-file=/dev/null",
+                "--backup-key-file \"/dev/null\": the file holds no key; create one with \
+                 `age-keygen -o FILE`",
+            ),
+            (
+                "--backup-dir=a --backup-key-file=AGE-SECRET-KEY-1X",
+                "--backup-key-file is a key; store it in a file, and give that file's path",
             ),
             (
                 "--backup-dir=a --backup-retention=-1h",

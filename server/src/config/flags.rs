@@ -268,6 +268,7 @@ pub(crate) const FLAGS: &[Flag] = &[
 
     flag(Backup, "backup-dir", Text, "", Works, "Enable continuous backup to this directory or s3://BUCKET/PREFIX. Set the same value on all members."),
     flag(Backup, "backup-image-interval", ExtendedDuration, "24h0m0s", Works, "Interval between full snapshots. The Raft log between snapshots is backed up continuously."),
+    flag(Backup, "backup-key-file", Text, "", Works, "Encrypt and authenticate backups with the keys in this file from `age-keygen`. The first key encrypts, and all keys decrypt."),
     flag(Backup, "backup-retention", ExtendedDuration, "168h0m0s", Works, "How far back point-in-time restore must reach; older backups are deleted (0 to keep everything)."),
 
     flag(Policies, "require-auth", Bool, "false", Works, "Serve no data while authentication is disabled, and reject requests to disable it."),

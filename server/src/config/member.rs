@@ -162,6 +162,8 @@ pub struct MemberConfig {
 
     /// The continuous backup settings (`--backup-*`), if backups are enabled.
     pub backups: Option<Backups>,
+    /// The value of `--backup-key-file`, for display.
+    pub(crate) backup_key_file: String,
 
     /// Flag values that are kept only so that the member can log them at startup.
     pub(crate) logged_flags: BTreeMap<&'static str, serde_json::Value>,
@@ -263,6 +265,7 @@ impl MemberConfig {
             log,
             tracing: Tracing::new(settings),
             backups: Backups::new(settings)?,
+            backup_key_file: super::backups::shown_key_file(settings),
             logged_flags: logged_flags::values(settings),
             notices,
             name,

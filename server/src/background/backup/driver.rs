@@ -84,6 +84,9 @@ impl Driver {
                     let (lane, result) = finished.expect("run_action converts panics to errors");
                     self.receive_observations();
                     self.writer.complete(self.observer.now(), lane, result);
+                    for warning in self.executor.target.take_warnings() {
+                        self.reporter.on_ignored_objects(warning);
+                    }
                 }
                 _ = ticks.tick() => self.receive_observations(),
             }
@@ -116,8 +119,7 @@ async fn run_action(
     lane: Lane,
     action: Action,
 ) -> (Lane, Result<Outcome, String>) {
-    let is_blocking =
-        executor.target.directory().is_some() && !matches!(action, Action::CopyLog { .. });
+    let is_blocking = executor.target.is_blocking() && !matches!(action, Action::CopyLog { .. });
     let execution = async move { executor.execute(action).await.map_err(|it| it.to_string()) };
     let task = if is_blocking {
         host::spawn_blocking(execution)

@@ -12,6 +12,9 @@ use crate::telemetry::metrics::Metrics;
 /// The interval at which a persistent failure is logged again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The interval at which the same ignored objects are logged again. Every listing reports them.
+const IGNORED_REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
+
 #[derive(Debug)]
 pub(super) struct Reporter {
     /// The value of `--backup-dir`.
@@ -20,6 +23,8 @@ pub(super) struct Reporter {
     failing_since: Option<Instant>,
     /// The failures that were logged within the last [`REPEAT_INTERVAL`].
     logged: Vec<(String, Instant)>,
+    /// The warnings that were logged within the last [`IGNORED_REPEAT_INTERVAL`].
+    ignored: Vec<(String, Instant)>,
 }
 
 impl Reporter {
@@ -29,6 +34,7 @@ impl Reporter {
             metrics,
             failing_since: None,
             logged: Vec::new(),
+            ignored: Vec::new(),
         }
     }
 
@@ -39,6 +45,17 @@ impl Reporter {
         metrics.conflict.set(writer.has_conflict().into());
         for notice in writer.take_notices() {
             self.on_notice(notice);
+        }
+    }
+
+    /// Logs that the backup target holds objects that this member's keys do not authenticate.
+    pub(super) fn on_ignored_objects(&mut self, reason: String) {
+        self.ignored
+            .retain(|(_, at)| at.elapsed() < IGNORED_REPEAT_INTERVAL);
+        if self.ignored.iter().all(|(known, _)| *known != reason) {
+            let place = &self.target;
+            warn!(place, reason, "cannot authenticate some backup objects");
+            self.ignored.push((reason, Instant::now()));
         }
     }
 

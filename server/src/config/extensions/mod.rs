@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use quorate_etcd_cli::cobra::lookup::edit_distance;
 
+use super::backups::KEY_FILE;
 use super::flags::{FLAGS, Flag, find};
 use super::settings::Settings;
 use super::{ConfigError, MemberConfig, Notice, duration_text};
@@ -58,7 +59,8 @@ pub(super) fn resembling(name: &str) -> Option<&'static Flag> {
 /// Returns a notice for each setting that was ignored, was adjusted or looks like a mistake.
 ///
 /// # Errors
-/// Fails for a misspelled setting whose default would delete backups or leave the cluster open.
+/// Fails for a misspelled setting whose default would delete backups, or leave them or the cluster
+/// unprotected.
 pub(super) fn check(
     settings: &Settings,
     config: &MemberConfig,
@@ -72,7 +74,7 @@ pub(super) fn check(
 fn ignored(settings: &Settings) -> Result<Vec<Notice>, ConfigError> {
     let mut notices = Vec::new();
     for (Flag { name, .. }, cause) in settings.ignored() {
-        let is_security = matches!(*name, "require-auth" | PASSWORD);
+        let is_security = matches!(*name, "require-auth" | PASSWORD | KEY_FILE);
         let variable = format!("QUORATE_{}", super::environment::variable_name(name));
         let reason = match cause {
             Ignored::Empty if settings.is_set(name) => continue,
@@ -108,7 +110,7 @@ fn ignored(settings: &Settings) -> Result<Vec<Notice>, ConfigError> {
 /// Reports the settings whose effect another setting changes.
 fn adjusted(settings: &Settings, config: &MemberConfig) -> Vec<Notice> {
     let mut notices = Vec::new();
-    for name in ["backup-image-interval", "backup-retention"] {
+    for name in ["backup-image-interval", KEY_FILE, "backup-retention"] {
         if config.backups.is_none() && find(name).is_some_and(|it| settings.is_changed(it)) {
             notices.push(not_applied(name, "backups are off; set backup-dir"));
         }

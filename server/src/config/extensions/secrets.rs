@@ -1,4 +1,4 @@
-//! Hides passwords and URL credentials before a setting is logged.
+//! Hides passwords, keys and URL credentials before a setting is logged.
 
 pub(crate) const HIDDEN: &str = "***";
 
@@ -7,6 +7,10 @@ pub(crate) fn redact(name: &str, value: &str) -> String {
     let name = name.to_ascii_lowercase();
     // Container images pass passwords to their scripts in variables, which the server inherits.
     if !value.is_empty() && (name.contains("pass") || name.contains("secret")) {
+        return HIDDEN.to_owned();
+    }
+    // A backup key that was given in place of its file's path.
+    if value.contains("AGE-SECRET-KEY-") {
         return HIDDEN.to_owned();
     }
     match value.split_once(':') {

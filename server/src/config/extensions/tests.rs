@@ -11,6 +11,9 @@ use crate::config::{LogConfig, NotRunnable, NoticeLevel};
 
 type Outcome = Result<MemberConfig, NotRunnable>;
 
+/// Relative to the crate's directory, in which tests run.
+const SAMPLE_KEY_FILE: &str = "tests/data/backup-key.txt";
+
 fn with_file(text: &str, line: &str, variables: &[(&str, &str)]) -> Outcome {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, text).unwrap();
@@ -59,6 +62,7 @@ fn samples(flag: &Flag) -> (&'static str, Json, &'static str) {
         Kind::Size => ("512M", json!(512_000_000), "1G"),
         Kind::Quotas => ("/a/=1k", json!({"/a/": 1000}), "/b/=1k"),
         _ if flag.name == PASSWORD => ("one", json!("***"), "two"),
+        _ if flag.name == KEY_FILE => (SAMPLE_KEY_FILE, json!(SAMPLE_KEY_FILE), "/two"),
         _ => ("/one", json!("/one"), "/two"),
     }
 }
@@ -218,6 +222,8 @@ fn harmful_mistakes_prevent_startup() {
     for (text, reason) in [
         ("backup_retention: 90d", "backup-retention"),
         ("requireAuth: true", "require-auth"),
+        ("backup-keyfile: /a", KEY_FILE),
+        ("backup-dir: /a\nbackup-key-file: /missing", "No such file"),
         ("QUORATE_INITIAL_ROOT_PASSWORD: a", PASSWORD),
         (
             "peer-transport-security:\n  require-auth: true",
@@ -287,6 +293,8 @@ fn secrets_are_never_shown() {
         ("QUORATE_BACKUP_DIR", "s3:/key:hunter2@bucket"),
         ("QUORATE_BACKUP_DIR", "s3://bucket/a?key=hunter2"),
         ("ETCD_BACKUP_DIR", "https://user:hunter2@host"),
+        ("QUORATE_BACKUP_KEY_FILE", "AGE-SECRET-KEY-1hunter2"),
+        ("ETCD_BACKUP_KEY", "# created\nAGE-SECRET-KEY-1hunter2"),
     ] {
         let outcomes = [outcome("", &[variable]), with_file("", "", &[variable])];
         assert!(!format!("{outcomes:?}").contains("hunter2"), "{variable:?}");

@@ -37,8 +37,9 @@ const EXTENSION_RULES: [(&str, &str); 6] = [
     ),
     (
         "Errors",
-        "An invalid value prevents startup. So does a slightly misspelled `backup-retention`, \
-         `require-auth` or `initial-root-password`, unless the correct name is set too.",
+        "An invalid value prevents startup. So does a slightly misspelled `backup-key-file`, \
+         `backup-retention`, `require-auth` or `initial-root-password`, unless the correct name is \
+         set too.",
     ),
 ];
 

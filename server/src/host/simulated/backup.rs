@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use bytes::Bytes;
 use quorate_backup::{BackupTargetError, ObjectStore};
@@ -31,8 +30,20 @@ impl BackupTarget {
         Ok(Self)
     }
 
-    pub(crate) fn directory(&self) -> Option<&Path> {
-        None
+    pub(crate) fn with_key_file(self, _path: &str) -> std::result::Result<Self, String> {
+        Err("is not supported in a simulation".to_owned())
+    }
+
+    pub(crate) fn for_writer(self) -> Self {
+        self
+    }
+
+    pub(crate) fn take_warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    pub(crate) fn is_blocking(&self) -> bool {
+        false
     }
 
     pub(crate) fn start_upload(&self, path: &str, bytes: u64) -> Result<Upload> {

@@ -167,6 +167,7 @@ fn extension_fields(config: &MemberConfig) -> Fields {
     let (policies, repair) = (&config.policies, &config.repair);
     let target = config.backups.as_ref().map_or("", |it| &it.address);
     out.add("backup-dir", target);
+    out.add("backup-key-file", config.backup_key_file.as_str());
     out.add_flags(config, &["backup-image-interval", "backup-retention"]);
     out.add("require-auth", config.required_auth.is_some());
     let password = config.root_password().map_or("", |_| secrets::HIDDEN);
