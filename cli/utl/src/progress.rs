@@ -1,5 +1,5 @@
-//! Reports the progress of long operations on stderr. A terminal gets one line that is updated in
-//! place; other outputs get periodic lines.
+//! Reports the progress of long operations on stderr. A terminal gets a progress bar that is updated
+//! in place; other outputs get periodic lines.
 
 use std::io::{IsTerminal as _, Write as _, stderr};
 use std::time::{Duration, Instant};
@@ -14,6 +14,9 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The interval between updates when stderr is a terminal.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The width of the bar, which keeps the longest line within 80 columns.
+const BAR_COLUMNS: usize = 14;
 
 /// A progress indicator for an operation whose total size is known.
 #[derive(Debug)]
@@ -78,8 +81,15 @@ impl Progress {
             Unit::Entries => (self.done, self.total, "entries"),
         };
         let label = self.label;
+        let bar = match self.is_terminal {
+            true => {
+                let filled = "#".repeat(percent as usize * BAR_COLUMNS / 100);
+                format!("[{filled:BAR_COLUMNS$}] ")
+            }
+            false => String::new(),
+        };
         format!(
-            "{label}: {percent} % ({done} of {total} {unit}), {} s",
+            "{label}: {bar}{percent} % ({done} of {total} {unit}), {} s",
             elapsed.as_secs()
         )
     }
@@ -110,10 +120,16 @@ mod tests {
     #[test]
     fn line_shows_percentage_and_elapsed_time() {
         let mut progress = Progress::begin("reading", Unit::Bytes, 10 << 20);
-        progress.done = 5 << 20;
+        (progress.done, progress.is_terminal) = (5 << 20, false);
         let elapsed = Duration::from_secs(7);
         assert_eq!(progress.text(elapsed), "reading: 50 % (5 of 10 MiB), 7 s");
+        progress.is_terminal = true;
+        assert_eq!(
+            progress.text(elapsed),
+            "reading: [#######       ] 50 % (5 of 10 MiB), 7 s"
+        );
         progress = Progress::begin("applying", Unit::Entries, 0);
+        progress.is_terminal = false;
         assert_eq!(
             progress.text(elapsed),
             "applying: 100 % (0 of 0 entries), 7 s"
