@@ -1,7 +1,9 @@
 //! `backup list`: prints each timeline with the range of times and revisions that it can restore. A
 //! timeline is the backup of one Raft log: full snapshots and the log segments that follow them.
 
-use quorate_backup::{Moment, Summary, Timeline};
+use std::collections::BTreeSet;
+
+use quorate_backup::{Moment, Object, Summary, Timeline};
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::table::{draw, size};
 use serde_json::json;
@@ -12,7 +14,7 @@ use crate::output::{self, Format};
 
 pub(crate) const FLAGS: &[Flag] = &[CLUSTER];
 
-const COLUMNS: [&str; 9] = [
+const COLUMNS: [&str; 10] = [
     "CLUSTER",
     "FROM",
     "TO",
@@ -22,6 +24,7 @@ const COLUMNS: [&str; 9] = [
     "SIZE",
     "REMARK",
     "TIMELINE",
+    "KEYS",
 ];
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
@@ -37,8 +40,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     });
     match format {
         Format::Simple | Format::Table => {
-            let rows: Vec<_> = rows.map(|row| row.cells()).collect();
-            output::write(&draw(&COLUMNS, &rows));
+            let rows: Vec<_> = rows.collect();
+            let is_encrypted = rows.iter().any(|row| !row.key_ids().is_empty());
+            let columns = COLUMNS.len() - usize::from(!is_encrypted);
+            let rows = rows.iter().map(|row| row.cells()[..columns].to_vec());
+            output::write(&draw(&COLUMNS[..columns], &rows.collect::<Vec<_>>()));
         }
         Format::Json => {
             let rows: Vec<_> = rows.map(|row| row.json()).collect();
@@ -86,7 +92,22 @@ impl<'a> Row<'a> {
         })
     }
 
+    fn objects(&self) -> impl Iterator<Item = &'a Object> + use<'a> {
+        self.timeline.images.iter().chain(&self.timeline.segments)
+    }
+
+    fn key_ids(&self) -> Vec<&str> {
+        let ids: BTreeSet<_> = self.objects().filter_map(Object::key_id).collect();
+        ids.into_iter().collect()
+    }
+
+    fn unencrypted_count(&self) -> usize {
+        self.objects().filter(|it| it.key_id().is_none()).count()
+    }
+
     fn cells(&self) -> Vec<String> {
+        let mut keys = self.key_ids();
+        keys.extend((self.unencrypted_count() > 0).then_some("unencrypted"));
         let (first, from) = self.from.map_or_else(Default::default, |(revision, time)| {
             (revision.to_string(), time.to_string())
         });
@@ -100,6 +121,7 @@ impl<'a> Row<'a> {
             size(self.timeline.bytes()),
             self.remark.clone(),
             self.name.to_owned(),
+            keys.join(", "),
         ]
     }
 
@@ -116,6 +138,8 @@ impl<'a> Row<'a> {
             "logParts": self.timeline.segments.len(),
             "bytes": self.timeline.bytes(),
             "remark": self.remark,
+            "keys": self.key_ids(),
+            "unencryptedObjects": self.unencrypted_count(),
         })
     }
 }

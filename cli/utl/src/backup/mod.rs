@@ -8,6 +8,7 @@
 //! - `restore` loads a snapshot, applies the later entries, and writes a new data directory.
 //! - `verify` restores into a temporary directory, and reads the result back.
 
+pub(crate) mod encryption;
 pub(crate) mod list;
 mod rebuild;
 pub(crate) mod restore;
@@ -53,12 +54,19 @@ struct BackupSource {
 
 impl BackupSource {
     async fn open(arguments: &Arguments) -> Result<Self, Failure> {
-        let storage = BackupTarget::open(&arguments.positional[0]).map_err(Failure::general)?;
+        let storage = encryption::open_target(&arguments.positional[0], arguments)?;
         let clusters = Inventory::load_all(&storage).await;
         let clusters = clusters.map_err(Failure::general)?;
+        let ignored = storage.take_warnings();
+        print_warnings(&ignored);
         if clusters.is_empty() {
             let address = &arguments.positional[0];
-            return Err(Failure::general(format!("no backups found in {address}")));
+            let kind = if ignored.is_empty() { "" } else { "encrypted " };
+            let message = format!("no {kind}backups found in {address}");
+            return Err(Failure::general(message));
+        }
+        for cluster in &clusters {
+            print_warnings(&encryption::missing_heads(cluster));
         }
         Ok(Self { storage, clusters })
     }
@@ -99,7 +107,9 @@ impl BackupSource {
 /// revision or time to restore to.
 fn plan(cluster: &Inventory, target: RestorePoint, arguments: &Arguments) -> Result<Plan, Failure> {
     let timeline = Some(arguments.text("timeline")).filter(|name| !name.is_empty());
-    cluster.plan(target, timeline).map_err(Failure::general)
+    let mut plan = cluster.plan(target, timeline).map_err(Failure::general)?;
+    encryption::warn_of_unencrypted(&mut plan, arguments);
+    Ok(plan)
 }
 
 fn print_warnings(warnings: &[String]) {

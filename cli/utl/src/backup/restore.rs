@@ -4,12 +4,13 @@
 use std::path::Path;
 use std::time::Instant;
 
-use quorate_backup::RestoredState;
+use quorate_backup::{RestorePoint, RestoredState};
 use quorate_core::offline::RestorePlan;
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::duration;
 use quorate_server::disk::MmapDisk;
 
+use super::encryption::check_is_latest;
 use super::rebuild::rebuild;
 use super::{
     BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, plan, print_warnings, restore_point,
@@ -47,7 +48,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let data = destination.data.as_path();
     let restored = block_on(async {
         let source = BackupSource::open(arguments).await?;
-        let plan = plan(source.cluster(arguments)?, target, arguments)?;
+        let cluster = source.cluster(arguments)?;
+        let plan = plan(cluster, target, arguments)?;
+        if target == RestorePoint::Newest && arguments.text("timeline").is_empty() {
+            check_is_latest(&source.storage, cluster)?;
+        }
         // Create the data directory only after the backup was found, so that a mistyped backup
         // location leaves nothing behind.
         std::fs::create_dir_all(data).map_err(Failure::general)?;
