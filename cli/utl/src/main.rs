@@ -167,6 +167,8 @@ static CLI: CliSpec<Handler> = CliSpec {
         ],
     ),
     global: &[
+        backup::encryption::ALLOW_UNENCRYPTED,
+        backup::encryption::KEY_FILE,
         Flag::new(
             "timeout",
             Kind::Duration,
