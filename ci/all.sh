@@ -98,11 +98,13 @@ slow_tests() {
     with_test_build cargo test --no-fail-fast --test 'slow_*' --bins -- --test-threads "$((2 * $(nproc)))" "$@"
 }
 
-# The slow suites mark a test as ignored if it needs etcd, network namespaces or IPv6.
+# The slow suites mark a test as ignored if it needs etcd, age, network namespaces or IPv6.
 ignored_tests() {
     require_network_namespaces
     require_etcd
     debian_tool strace strace
+    # Debian's age is too old for post-quantum keys.
+    conda_tool age-keygen age || skip "cannot install age; install age 1.3 or micromamba"
     slow_tests --ignored --skip ipv6
 }
 

@@ -35,7 +35,7 @@ pub(super) fn timelines(target: &TestTarget) -> Vec<serde_json::Value> {
     serde_json::from_str(&run_ok(".", &arguments)).unwrap()
 }
 
-fn copy_directory(from: &Path, to: &Path) {
+pub(super) fn copy_directory(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();

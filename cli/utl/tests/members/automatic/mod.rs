@@ -1,6 +1,7 @@
 //! Tests automatic backups end to end: members write them, and `quorateutl backup` lists, verifies
 //! and restores them.
 
+mod encryption;
 mod faults;
 
 use std::path::{Path, PathBuf};
@@ -20,6 +21,8 @@ struct TestTarget {
     address: String,
     /// The directory in which the target's objects are stored as files.
     root: PathBuf,
+    /// A directory for files that do not belong in the target.
+    scratch: TempDir,
     _directory: TempDir,
 }
 
@@ -31,6 +34,7 @@ impl TestTarget {
             return Self {
                 address: path_str(&root).to_owned(),
                 root,
+                scratch: TempDir::new().unwrap(),
                 _directory: directory,
             };
         };
@@ -41,6 +45,7 @@ impl TestTarget {
         Self {
             address: format!("s3://{bucket}/{prefix}"),
             root,
+            scratch: TempDir::new().unwrap(),
             _directory: directory,
         }
     }
