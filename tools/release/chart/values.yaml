@@ -85,6 +85,12 @@ auth:
     # Empty selects the image's public CAs.
     caFilename: ca.crt
 
+backup:
+  # Encrypts automatic backups with a key file from `age-keygen`, in a Secret. Set QUORATE_BACKUP_DIR in extraEnvVars too.
+  encryption:
+    existingSecret: ""
+    filename: key.txt
+
 logLevel: info
 autoCompactionMode: ""
 autoCompactionRetention: ""

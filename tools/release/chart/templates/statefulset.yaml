@@ -3,6 +3,8 @@
 {{- $client := include "quorate.clientScheme" . }}
 {{- $peer := include "quorate.peerScheme" . }}
 {{- $ports := .Values.containerPorts }}
+{{- /* `helm upgrade --reuse-values` from an older chart has no defaults for these values. */}}
+{{- $encryption := (.Values.backup | default dict).encryption | default dict }}
 {{- include "quorate.checkValues" . }}
 {{- include "quorate.checkMembership" . }}
 {{- include "quorate.checkRollout" . }}
@@ -102,6 +104,9 @@ spec:
             {{- if ne (toString .Values.autoRejoin) "false" }}
             - { name: QUORATE_AUTO_REJOIN, value: "true" }
             {{- end }}
+            {{- if $encryption.existingSecret }}
+            - { name: QUORATE_BACKUP_KEY_FILE, value: "/etc/quorate/backup/{{ $encryption.filename | default "key.txt" }}" }
+            {{- end }}
             {{- if eq (include "quorate.livenessPort" .) "metrics" }}
             - { name: ETCD_LISTEN_METRICS_URLS, value: "http://0.0.0.0:{{ $ports.metrics }}" }
             {{- end }}
@@ -167,6 +172,9 @@ spec:
             - { name: {{ $side }}-certificates, mountPath: /etc/quorate/{{ $side }}, readOnly: true }
             {{- end }}
             {{- end }}
+            {{- if $encryption.existingSecret }}
+            - { name: backup-key, mountPath: /etc/quorate/backup, readOnly: true }
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -191,6 +199,11 @@ spec:
             secretName: {{ required (printf "auth.%s.existingSecret must name the secret that contains the TLS certificate" $side) .existingSecret | quote }}
         {{- end }}
         {{- end }}
+        {{- end }}
+        {{- with $encryption.existingSecret }}
+        - name: backup-key
+          secret:
+            secretName: {{ . | quote }}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}

@@ -1,7 +1,7 @@
 //! Runs the containers of a rendered Helm release as local processes, in place of a kubelet.
 //!
 //! Only addresses and paths are changed: pod addresses become loopback ports, and volumes become
-//! temporary directories. Secrets hold a certificate from a private CA.
+//! temporary directories. Secrets hold test keys, and a certificate from a private CA.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,6 +21,10 @@ use crate::release::{Release, items, text};
 /// The root password that the tests use when the chart refers to an existing Kubernetes Secret
 /// instead of creating one.
 const EXISTING_PASSWORD: &str = "-$(it's: odd)";
+
+/// The content of the Secret that `backup.encryption.existingSecret` names.
+const BACKUP_KEY: &str =
+    "AGE-SECRET-KEY-1YHPK8NGCZ5PW8YKG8NK523ENDHX9S5VAPMFHJM065ERVH6JHRU5Q5ZJ3GM";
 
 pub(crate) struct Pods {
     members: BTreeMap<u64, Process>,
@@ -259,6 +263,10 @@ impl Pods {
     }
 
     fn fill_secret(&self, directory: &Path) {
+        if directory.ends_with("backup") {
+            let name = text(&self.values["backup"]["encryption"]["filename"]);
+            return fs::write(directory.join(name), BACKUP_KEY).unwrap();
+        }
         let auth_section = directory.file_name().and_then(|name| name.to_str());
         let values = &self.values["auth"][auth_section.unwrap()];
         if let Some(method) = values["signMethod"].as_str() {

@@ -27,6 +27,7 @@ fn all_features_on() -> Value {
             "rbac": {"rootPassword": "password"},
             "token": {"type": "jwt", "signMethod": "ES256", "privateKey": {"existingSecret": "jwt"}},
         },
+        "backup": {"encryption": {"existingSecret": "backup-key"}},
         "metrics": {"enabled": true, "podMonitor": {"enabled": true}, "prometheusRule": {"enabled": true}},
         "persistentVolumeClaimRetentionPolicy": {"enabled": true},
         "service": {"type": "LoadBalancer"},

@@ -1,10 +1,12 @@
 //! Tests that the chart exposes neither data, the root password nor the peer port.
 
+use std::path::PathBuf;
+
 use serde_json::json;
 
-use crate::merged;
 use crate::pods::{Pods, root_password};
 use crate::release::{Release, items, text};
+use crate::{merged, wait_until};
 
 #[test]
 #[ignore = "needs helm: run ci/all.sh chart"]
@@ -25,6 +27,28 @@ fn auth_is_enabled_without_the_job_and_after_a_volume_is_lost() {
         pods.restart(&release, 0);
         check(&pods);
     }
+}
+
+#[test]
+#[ignore = "needs helm: run ci/all.sh chart"]
+fn backups_are_encrypted_with_the_key_in_the_secret() {
+    let target = tempfile::tempdir().unwrap();
+    let values = json!({
+        "backup": {"encryption": {"existingSecret": "backup-key", "filename": "keys"}},
+        "extraEnvVars": [{"name": "QUORATE_BACKUP_DIR", "value": target.path()}],
+    });
+    let mut pods = Pods::new(&values);
+    pods.start(&Release::install(&values).unwrap());
+    let mut snapshot = None;
+    wait_until("a snapshot is uploaded", || {
+        let children = |path: PathBuf| path.read_dir().unwrap().map(|it| it.unwrap().path());
+        let timelines = children(target.path().into()).flat_map(children);
+        let mut objects = timelines.flat_map(children);
+        snapshot = objects.find(|it| it.extension() == Some("db".as_ref()));
+        snapshot.is_some()
+    });
+    let content = std::fs::read(snapshot.unwrap()).unwrap();
+    assert!(content.starts_with(b"age-encryption.org/v1\n"));
 }
 
 #[test]
