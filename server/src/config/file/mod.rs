@@ -63,7 +63,10 @@ fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError>
         for flag in repeated.filter(|it| it.is_extension()) {
             settings.ignore(flag, Ignored::Repeated);
         }
-        for finding in audit::findings(&document) {
+        // Quorate's own keys have their own checks.
+        let mut findings = audit::findings(&document);
+        findings.retain(|it| !find(&it.key).is_some_and(Flag::is_extension));
+        for finding in findings {
             let (key, problem, remedy) = (finding.key, finding.problem, finding.remedy);
             if finding.is_fatal {
                 return Err(format!("configuration file: {key} is not supported; {remedy}").into());
