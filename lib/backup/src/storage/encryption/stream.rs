@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
-use age::stream::{StreamReader, StreamWriter};
+use age::stream::StreamWriter;
 use bytes::{Buf as _, Bytes};
 
 use super::key::{Key, ObjectKey};
@@ -233,11 +233,7 @@ pub(super) fn decrypt(
 }
 
 /// Authenticates the header of the object at `path`, and returns a reader of its plaintext.
-fn open<R: BufRead>(
-    key: &Key,
-    path: &str,
-    mut input: R,
-) -> io::Result<StreamReader<io::Chain<Cursor<Vec<u8>>, R>>> {
+fn open<R: BufRead>(key: &Key, path: &str, mut input: R) -> io::Result<impl Read + use<R>> {
     let mut start = Vec::new();
     let mut limited = input.by_ref().take(HEADER_BYTES_MAX);
     limited.read_to_end(&mut start)?;
@@ -248,5 +244,5 @@ fn open<R: BufRead>(
     let identity = ObjectKey { key, path };
     age::Decryptor::new_buffered(Read::chain(Cursor::new(start), input))
         .and_then(|it| it.decrypt(std::iter::once(&identity as _)))
-        .map_err(|_| io::ErrorKind::InvalidData.into())
+        .map_err(|_| io::Error::from(io::ErrorKind::InvalidData))
 }
