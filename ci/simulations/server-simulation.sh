@@ -20,6 +20,8 @@ regressions=(
     10000129 # A replay outruns its compactions.
     10000143 # A lone member is ready before its tasks have started.
     10000159 # An isolated member's peers send no health reports.
+    11000088 # A watcher's first read has a short timeout.
+    11000101 # Changes to users keep restarting a login.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

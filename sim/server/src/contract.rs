@@ -7,6 +7,7 @@ use quorate_net::client::ClientError;
 use quorate_proto::internal::errors;
 use quorate_sim::check::client::{Condition, Failure, Scope};
 use quorate_sim_clients::history::{Call, Outcome, Request};
+use tokio::time::sleep;
 
 use crate::features::Route;
 use crate::member::Role;
@@ -33,6 +34,27 @@ pub(crate) fn latency_max() -> Duration {
     match world::with(|it| it.features.auth && it.features.stalled_client) {
         true => NEIGHBOR_LATENCY_MAX,
         false => LATENCY_MAX,
+    }
+}
+
+/// Returns the further time for a request from `since`. As in etcd, each change to users or roles
+/// makes a request in flight log in and start again.
+fn retry_time(since: Duration) -> Duration {
+    world::with(|world| {
+        let changes = world.auth_changes.iter().filter(|it| **it >= since).count();
+        3 * changes as u32 * world.options.write_latency()
+    })
+}
+
+/// Completes when a request from `since` that may take `limit` is late.
+pub(crate) async fn until_late(since: Duration, limit: Duration) {
+    let left = || (since + limit + retry_time(since)).saturating_sub(world::with(|it| it.now()));
+    sleep(limit).await;
+    if !left().is_zero() {
+        world::with(|it| it.count(Condition::OutdatedToken.counter()));
+    }
+    while !left().is_zero() {
+        sleep(left()).await;
     }
 }
 
@@ -197,9 +219,11 @@ pub(crate) fn check_recorded_calls() {
             Caller::new(it.client, Route::All),
             Duration::from_nanos(it.since_ns),
         );
-        caller
-            .pinned()
-            .check_error("a watch or a membership change", since, &it.error);
+        if !is_abandoned(&it.error, now - since) {
+            caller
+                .pinned()
+                .check_error("a watch or a membership change", since, &it.error);
+        }
     }
     let history = recorder.history();
     let is_observed = |it: &&Call| Duration::from_nanos(it.returned) + MONITOR_DELAY <= now;
@@ -237,7 +261,7 @@ pub(crate) fn check_recorded_calls() {
             ),
             _ => (caller, invoked, returned - invoked),
         };
-        let late = (waited > latency_max()).then_some("no response in time");
+        let late = (waited > latency_max() + retry_time(invoked)).then_some("no response in time");
         if let Some(error) = error.filter(|it| !is_abandoned(it, waited)).or(late) {
             caller.check_error(format_args!("{:?}", call.request), since, error);
         }

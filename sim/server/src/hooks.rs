@@ -211,6 +211,7 @@ impl Director for Hooks {
                 let before = world.storage.auth_revision();
                 world.storage.follow(log, committed, world.now());
                 if world.storage.auth_revision() != before {
+                    world.auth_changes.push(world.now());
                     world.hold(Condition::OutdatedToken, Scope::Cluster, Duration::ZERO);
                 }
             }

@@ -76,6 +76,8 @@ pub struct World {
     /// When each client that only records its calls last finished one.
     pub(crate) last_calls: BTreeMap<u64, Duration>,
     pub(crate) checked_calls: usize,
+    /// When each change to users or roles was committed.
+    pub(crate) auth_changes: Vec<Duration>,
     /// The client that downloads snapshots.
     pub(crate) downloader: u64,
     pub(crate) requests: RequestTracker,
@@ -153,6 +155,7 @@ impl World {
             storage: Storage::new(),
             last_calls: BTreeMap::new(),
             checked_calls: 0,
+            auth_changes: Vec::new(),
             downloader: 0,
             requests: RequestTracker::default(),
             usage: BTreeMap::new(),

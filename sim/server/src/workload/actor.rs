@@ -13,7 +13,7 @@ use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::recorder::HistoryRecorder;
 use tokio::time::{sleep, timeout};
 
-use crate::contract::{Caller, MONITOR_DELAY, latency_max, require};
+use crate::contract::{Caller, MONITOR_DELAY, latency_max, require, until_late};
 use crate::features::Route;
 use crate::machines::client_url;
 use crate::world;
@@ -156,10 +156,13 @@ impl Deadline {
         request: impl Future<Output = Result<T, E>>,
     ) -> Option<T> {
         let (caller, invoked, mut request) = (self.caller, now(), pin!(request));
-        let (mut wait, mut delay) = (self.latency_max, None);
+        let mut delay = None;
         let result = loop {
-            if let Ok(result) = timeout(wait, &mut request).await {
-                break Some(result);
+            tokio::select! {
+                biased;
+                result = &mut request => break Some(result),
+                () = until_late(invoked, self.latency_max), if delay.is_none() => {}
+                () = sleep(MONITOR_DELAY), if delay.is_some() => {}
             }
             let cause = |failure, since| world::with(|it| caller.cause(it, failure, since));
             let found = match self.follows_leader {
@@ -167,7 +170,7 @@ impl Deadline {
                     .or(cause(Failure::Unavailable, now() - self.latency_max)),
                 false => cause(Failure::Unavailable, invoked),
             };
-            (wait, delay) = (MONITOR_DELAY, Some(found));
+            delay = Some(found);
             if found.is_none() {
                 break None;
             }

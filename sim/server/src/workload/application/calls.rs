@@ -122,9 +122,12 @@ impl Application {
             });
         };
         let mut outcome = Box::pin(self.record(actor, context, limit, request.clone()));
-        let outcome = match timeout(contract::latency_max(), &mut outcome).await {
-            Ok(outcome) => outcome,
-            Err(_) => tokio::join!(check("no response in time"), outcome).1,
+        let outcome = tokio::select! {
+            biased;
+            outcome = &mut outcome => outcome,
+            () = contract::until_late(invoked, contract::latency_max()) => {
+                tokio::join!(check("no response in time"), outcome).1
+            }
         };
         // A member reports the end of a short deadline as a timeout of its own.
         match contract::error_of(&outcome) {
