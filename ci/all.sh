@@ -54,6 +54,7 @@ check full compatibility data-exchange      with_test_build OPERATIONS=3000 ci/c
 check full compatibility encodings          with_test_build ci/against-etcd.sh encodings
 check full compatibility kubernetes-storage with_test_build ci/kubernetes.sh storage
 check full compatibility kubernetes-objects with_test_build ci/kubernetes.sh objects
+check full compatibility kubernetes-undo    with_test_build ci/kubernetes.sh undo
 check full load          hostile            hostile
 check full load          long-differential  ci/against-etcd.sh differential
 check full load          benchmarks         ci/against-etcd.sh benchmarks

@@ -1,6 +1,6 @@
 //! The options and checks for encrypted backups; see `docs/reference/backup-encryption.md`.
 
-use quorate_backup::{BackupTarget, Inventory, Plan, Summary};
+use quorate_backup::{BackupTarget, Inventory, Plan, RestorePoint, Summary};
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 
 use crate::failure::Failure;
@@ -69,8 +69,17 @@ pub(super) fn warn_of_unencrypted(plan: &mut Plan, arguments: &Arguments) {
     }
 }
 
-/// Fails if a leader without encryption may have backed up later writes than `cluster` has.
-pub(super) fn check_is_latest(target: &BackupTarget, cluster: &Inventory) -> Result<(), Failure> {
+/// Fails if the newest state is wanted, but a leader without encryption may have backed up later
+/// writes than `cluster` has.
+pub(super) fn check_is_latest(
+    target: &BackupTarget,
+    cluster: &Inventory,
+    point: RestorePoint,
+    arguments: &Arguments,
+) -> Result<(), Failure> {
+    if point != RestorePoint::Newest || !arguments.text("timeline").is_empty() {
+        return Ok(());
+    }
     let latest = cluster.timelines().iter().filter_map(Summary::latest);
     let latest = latest.max_by_key(|(_, time)| *time);
     match latest.zip(target.newest_unencrypted(cluster.cluster())) {

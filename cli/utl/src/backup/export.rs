@@ -38,6 +38,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let source = BackupSource::open(arguments).await?;
         let cluster = source.cluster(arguments)?;
         let plan = plan(cluster, target, arguments)?;
+        super::encryption::check_is_latest(&source.storage, cluster, target, arguments)?;
         let rebuilt = rebuild(&source.storage, plan, &std::env::temp_dir()).await?;
         Ok((cluster.cluster(), rebuilt))
     })?;

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Instant;
 
-use quorate_backup::{RestorePoint, RestoredState};
+use quorate_backup::RestoredState;
 use quorate_core::offline::RestorePlan;
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::duration;
@@ -50,9 +50,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let source = BackupSource::open(arguments).await?;
         let cluster = source.cluster(arguments)?;
         let plan = plan(cluster, target, arguments)?;
-        if target == RestorePoint::Newest && arguments.text("timeline").is_empty() {
-            check_is_latest(&source.storage, cluster)?;
-        }
+        check_is_latest(&source.storage, cluster, target, arguments)?;
         // Create the data directory only after the backup was found, so that a mistyped backup
         // location leaves nothing behind.
         std::fs::create_dir_all(data).map_err(Failure::general)?;

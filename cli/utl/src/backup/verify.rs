@@ -52,6 +52,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             verify_all_objects(&source, cluster).await?;
         }
         let chosen = super::plan(cluster, target, arguments)?;
+        super::encryption::check_is_latest(&source.storage, cluster, target, arguments)?;
         let timeline = chosen.timeline.clone();
         let rebuilt = rebuild(&source.storage, chosen, scratch.path()).await?;
         check_inventory(cluster, &timeline, target, arguments)?;

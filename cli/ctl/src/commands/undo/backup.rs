@@ -27,6 +27,12 @@ pub(super) struct BackupFlags {
     /// Read this timeline from `quorateutl backup list`
     #[arg(long, value_name = "NAME")]
     backup_timeline: Option<String>,
+    /// File with the keys of an encrypted backup (default: $QUORATE_BACKUP_KEY_FILE)
+    #[arg(long, value_name = "FILE")]
+    backup_key_file: Option<String>,
+    /// Also use the unencrypted objects of an encrypted backup, which could be forged
+    #[arg(long)]
+    allow_unencrypted: bool,
 }
 
 impl BackupFlags {
@@ -60,12 +66,15 @@ impl<'c> Export<'c> {
         let own_cluster = format!("{own_cluster:x}");
         let cluster = flags.backup_cluster.as_ref().unwrap_or(&own_cluster);
         let timeline = flags.backup_timeline.as_deref().unwrap_or_default();
+        let key_file = flags.backup_key_file.as_deref().unwrap_or_default();
         let process = quorateutl::launch("undo --backup", |tool| {
             Command::from(tool)
                 .args(["backup", "export", point, "--quoted"])
                 .arg(format!("--prefix={}", filter.is_prefix))
                 .arg(format!("--cluster={cluster}"))
                 .arg(format!("--timeline={timeline}"))
+                .arg(format!("--backup-key-file={key_file}"))
+                .arg(format!("--allow-unencrypted={}", flags.allow_unencrypted))
                 .arg("--")
                 .args(&flags.backup)
                 .arg(quote(&filter.key))

@@ -6,12 +6,12 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use quorate_backup::Moment;
-use quorate_testkit::{Member, assert_contains, quorate};
+use quorate_testkit::{Member, assert_contains, quorate, wait_until};
 use tempfile::TempDir;
 
 use super::{compact, ctl, fill, quoratectl, state};
 use crate::history::{backed_up, wait_for_backup};
-use crate::run_ok;
+use crate::{quorateutl, run_ok};
 
 #[tokio::test]
 async fn a_compacted_state_returns_by_revision_or_time() {
@@ -56,6 +56,34 @@ async fn a_compacted_state_returns_by_revision_or_time() {
     wait_for_backup(&target, member.put("unrelated", "").await).await;
     let output = ctl(member, &format!("{undo} --time {time}"), 0);
     assert_contains(&output, "Wrote 301 of 301 keys.");
+    assert_eq!(state(member).await, expected);
+}
+
+#[tokio::test]
+async fn an_encrypted_backup_needs_its_key() {
+    let (target, mut member) = (TempDir::new().unwrap(), Member::single());
+    let key = concat!(
+        "--backup-key-file=",
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/data/backup-format-2/new-key.txt"
+    );
+    member.args.push(key.to_owned());
+    let (member, path) = (&backed_up(member, &target), target.path().to_str().unwrap());
+    let good = fill(member, "/app/", 3).await;
+    let expected = state(member).await;
+    ctl(member, "del /app/ --prefix", 0);
+    compact(member).await;
+    wait_until("the history has the deletion", async || {
+        let output = quorateutl(
+            ".",
+            &["history", path, "/app/", "--prefix", "--deletes-only", key],
+        );
+        String::from_utf8_lossy(&output.stdout).contains("delete /app/")
+    })
+    .await;
+    let undo = format!("undo /app/ --prefix --rev {good} --yes --backup {path}");
+    assert_contains(&ctl(member, &undo, 1), "the backup is encrypted");
+    ctl(member, &format!("{undo} {key}"), 0);
     assert_eq!(state(member).await, expected);
 }
 
