@@ -177,7 +177,7 @@ async fn go_keep_alive_stream_leaves_a_member_that_has_not_applied_its_login() {
 
 #[tokio::test]
 async fn isolated_member_diverts_a_serializable_read_whose_login_it_lacks() {
-    let members = Cluster::temporary(2).started();
+    let mut members = Cluster::temporary(2).started();
     requests::enable_auth(members[0].channel()).await;
     members[1].pause(true);
     wait_until("the member cannot serve", async || {

@@ -168,7 +168,7 @@ fn changed_swapped_deleted_and_unencrypted_objects_are_noticed() {
     fs::write(segment.with_file_name(later), first("log-", "Z.pb")).unwrap();
     let error = restore_error(target, &[&key]);
     assert_contains(&error, "unencrypted objects continue until 2099");
-    let error = run_failing(".", &["backup", "verify", &target.address, &key]);
+    let error = run_failing(".", &["backup", "verify", &target.address, &key], 1);
     assert_contains(&error, "unencrypted objects continue until 2099");
     assert_contains(&verify(target, &[&key, "--revision=31"]), "2783783990");
 
