@@ -162,6 +162,7 @@ fn observe_outages(world: &mut World) -> (&'static str, Result<(), String>) {
         members: &members,
         voters: &voters,
         leader: leader.map(|(machine, status)| (machine, status.term.0)),
+        is_leader_throttled: false,
         caught_up: &caught_up,
     };
     let result = world.contract.observe(world.now_ns(), &topology);

@@ -23,6 +23,7 @@ fn run(
                 members: MEMBERS,
                 voters: MEMBERS,
                 leader,
+                is_leader_throttled: false,
                 caught_up: MEMBERS,
             },
         )?;

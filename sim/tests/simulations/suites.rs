@@ -56,7 +56,11 @@ fn injected_bugs_that_fail_a_client_are_caught() {
     for (runs, bug, anomaly) in [
         ("--suite=random", "events-unretained", "Spurious watch"),
         ("--suite=random", "alarm-cleared", "Alarm cleared"),
-        ("--suite=random", "needed-aside", "Write outage with free"),
+        (
+            "../scenarios/full-member-in-the-quorum.toml",
+            "needed-aside",
+            "Write outage with free",
+        ),
         (
             "../scenarios/two-faults-in-turn.toml",
             "pre-vote-dropped",

@@ -25,8 +25,6 @@ pub struct Contract {
     outages: BTreeMap<u64, Vec<outages::Outage>>,
     /// The leader that can reach a quorum, and its term.
     leader: Option<(u64, u64)>,
-    /// The same, even if that leader has fallen silent since.
-    last_leader: Option<(u64, u64)>,
     leader_changed_ns: u64,
     observed_ns: u64,
 }

@@ -24,6 +24,8 @@ pub struct Topology<'a> {
     pub voters: &'a [u64],
     /// The running leader with the highest term, and that term.
     pub leader: Option<(u64, u64)>,
+    /// Whether that leader's pauses are so short that it still sends its heartbeats.
+    pub is_leader_throttled: bool,
     /// The members that follow that leader and have caught up with it, including the leader.
     pub caught_up: &'a [u64],
 }
@@ -68,22 +70,18 @@ impl Contract {
             let reaches =
                 |it: &&u64| !current.contains(&(link(leader, **it), Condition::Partition));
             2 * topology.voters.iter().filter(reaches).count() > topology.voters.len()
-                && !current.contains(&(Scope::Member(leader), Condition::Paused))
+                && (topology.is_leader_throttled
+                    || !current.contains(&(Scope::Member(leader), Condition::Paused)))
         });
         let mut failover = None;
         if std::mem::replace(&mut self.leader, leader) != leader {
             self.leader_changed_ns = now_ns;
             failover = self.cause_of_failover();
         }
-        // A leader that is throttled, or whose links flap, can return before anyone replaces it.
-        let has_returned = leader.is_some() && self.last_leader == leader;
-        self.last_leader = leader.or(self.last_leader);
         let mut result = Ok(());
         for &member in topology.members {
             let cause = self.obstacle(member, topology, &current);
-            if let Some(cause) =
-                cause.or(failover.filter(|_| has_returned || self.ongoing(member).is_none()))
-            {
+            if let Some(cause) = cause.or(failover.filter(|_| self.ongoing(member).is_none())) {
                 self.extend_outage(member, from_ns, cause);
             }
             let can_serve = cause.is_none() && topology.caught_up.contains(&member);

@@ -131,6 +131,9 @@ fn observe(cx: &mut Context) -> Checked {
         members: &members,
         voters: &Vec::from_iter(raft.history.last().voters.iter().map(|it| it.0)),
         leader,
+        is_leader_throttled: cx
+            .leader()
+            .is_some_and(|it| cx.machines.process(it).is_throttled),
         caught_up: &Vec::from_iter(members.iter().copied().filter(is_caught_up)),
     };
     let result = cx.checks.contract.observe(cx.now_ns, &topology);

@@ -212,6 +212,7 @@ impl World {
     pub(crate) fn pause(&mut self, member: MemberId) {
         self.cx.recorder.note(Note::Paused, member, 0);
         self.cx.machines[&member].is_paused = true;
+        self.cx.machines[&member].set_throttled(false);
     }
 
     /// Resumes a paused process and schedules all events that became due during the pause.

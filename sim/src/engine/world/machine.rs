@@ -65,6 +65,8 @@ pub(crate) struct ProcessState {
     /// How little space or memory the member had before its latest step, and what it then decided.
     pub(super) pressure: Pressure,
     pub(super) space_status: SpaceStatus,
+    /// Whether the latest pause came from CPU throttling.
+    pub(super) is_throttled: bool,
     /// Since when the member has stored no entries, although there is no quorum without it.
     pub(super) blocks_quorum_ns: Option<u64>,
     pub(super) auto_compactor: Option<AutoCompactor>,
@@ -236,6 +238,12 @@ impl Machines {
 }
 
 impl Machine {
+    pub(super) fn set_throttled(&mut self, is_throttled: bool) {
+        if let Some(process) = &mut self.process {
+            process.is_throttled = is_throttled;
+        }
+    }
+
     /// Creates the machine of the member `id`, whose 1-based number is `number`.
     pub(super) fn with_options(id: MemberId, seed: u64, number: u64, options: &Options) -> Self {
         // A crash-point test runs the same seed many times, and cuts power at a different disk

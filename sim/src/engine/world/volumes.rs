@@ -104,6 +104,12 @@ impl World {
         if status.room_bytes.is_none() && status.shortage.is_none() {
             return Ok(());
         }
+        // A damaged value fails every checkpoint, so the WAL cannot be purged.
+        let has_damage = cx.machines[&member].may_see_corruption();
+        if has_damage && status.shortage == Some(Shortage::Checkpoints) {
+            cx.checks
+                .on_shortage(cx.now_ns, member, Condition::FullVolume);
+        }
         let is_new = status.shortage.is_some() && before.shortage.is_none();
         let is_justified = status.shortage != Some(Shortage::Disk)
             || small_volume(&cx.setup, &cx.machines[&member]).is_some()

@@ -24,6 +24,8 @@ use crate::runtime::record::notes::Note;
 const RESPONSES_PER_READ: usize = 8;
 /// On average, one read in this many finds the member without memory for events.
 const READS_PER_SHORTAGE: u64 = 16;
+/// The time by which a watcher's pause may outlast the faults. Convergence allows for more.
+const PAUSE_OVERRUN_NS: u64 = 16_000_000_000;
 
 impl World {
     pub(super) fn watcher_connects(&mut self, number: usize) {
@@ -76,6 +78,8 @@ impl World {
         };
         if !std::mem::replace(&mut watcher.is_read_scheduled, true) {
             let at_ns = self.cx.now_ns + watcher.stream.with_tail(pause_ns);
+            let at_ns =
+                at_ns.min(self.cx.now_ns.max(self.cx.setup.options.safety_ns) + PAUSE_OVERRUN_NS);
             self.cx
                 .schedule_in_process(at_ns, member, ProcessEvent::ReadWatchStream(number));
         }
@@ -104,7 +108,10 @@ impl World {
             let budget = ReplyBudget { batch_bytes, admit };
             let reply = match process.hub.next_reply_within(stream, &view, budget) {
                 Some(Pulled::Reply(reply)) => Some(reply),
-                Some(Pulled::Large(_)) => process.hub.next_reply(stream, &view),
+                // The simulated page cache can miss at the same step of every second attempt.
+                Some(Pulled::Large(_)) => {
+                    (0..4).find_map(|_| process.hub.next_reply(stream, &view))
+                }
                 None => None,
             };
             process.hub.set_client_waiting(stream, is_denied);

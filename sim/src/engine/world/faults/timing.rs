@@ -70,6 +70,7 @@ impl Faults {
                 && fault.target == Some(member)
             {
                 cx.machines[&member].is_paused = true;
+                cx.machines[&member].set_throttled(true);
                 return cx.schedule_after(fault.stream.below(delay), Event::FaultSteps(number));
             }
         }
