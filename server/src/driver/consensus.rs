@@ -14,6 +14,7 @@
 //! calling the `Node` directly. See the `inline` module.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use quorate_core::internal::SpaceStatus;
@@ -202,6 +203,12 @@ impl Consensus {
         self.availability
             .publish(now, self.node.availability(), &self.state);
         let counts = self.node.counts();
+        let size = match counts.is_compacting {
+            true => 0,
+            false => self.published.size_bytes,
+        };
+        let compacted_size = &self.state.compacted_size_bytes;
+        compacted_size.store(size, Ordering::Release);
         self.heartbeats.after_step(now, counts.heartbeats_late);
         if let Some(took) = self.state.metrics.work.publish(counts) {
             lines::finished_compaction(self.state.view.compact_revision(), took);

@@ -102,6 +102,8 @@ pub struct ServerState {
     leader: AtomicU64,
     learner: AtomicBool,
     size_bytes: AtomicU64,
+    /// The database size, or zero while a compaction may still reduce it.
+    pub(crate) compacted_size_bytes: AtomicU64,
     checkpoint: Mutex<CheckpointInfo>,
     /// The watch gauges of each event loop.
     watches: Mutex<Vec<Arc<WatchGauges>>>,
@@ -165,6 +167,7 @@ impl ServerState {
             leader: AtomicU64::new(0),
             learner: AtomicBool::new(false),
             size_bytes: AtomicU64::new(0),
+            compacted_size_bytes: AtomicU64::new(0),
             checkpoint: Mutex::default(),
             watches: Mutex::default(),
         };

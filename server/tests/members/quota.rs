@@ -132,6 +132,32 @@ async fn full_prefix_rejects_only_its_own_puts_until_it_is_compacted() {
 }
 
 #[tokio::test]
+async fn write_after_a_restart_waits_for_the_replayed_compactions() {
+    let quota = ["--quota-backend-bytes", "4000000"];
+    let mut members = Cluster::temporary(1).with_args(&quota).started();
+    let put = |key| Request::RequestPut(requests::put(&format!("key{key}"), [b'v'; 400]));
+    let txn = pb::TxnRequest {
+        success: (0..128).map(put).map(requests::operation).collect(),
+        ..Default::default()
+    };
+    let mut kv = members[0].kv();
+    for _ in 0..20 {
+        for _ in 0..20 {
+            kv.txn(txn.clone()).await.unwrap();
+        }
+        compact(&members[0], members[0].put("key", "").await).await;
+    }
+    members[0].kill();
+    members[0].launch();
+    let is_answered = async || match members[0].try_put("key", "").await {
+        Ok(_) => true,
+        Err(error) => error.code() == Code::ResourceExhausted,
+    };
+    wait_until("an answer to a put", is_answered).await;
+    assert_eq!(members[0].alarms().await, []);
+}
+
+#[tokio::test]
 async fn negative_quota_disables_the_limit() {
     let member = Member::single().with_flag(QUOTA[0], -1).started();
     for number in 0..10 {

@@ -6,12 +6,15 @@
 //! same error. The node decides that. Only a lack of memory is also checked here, to keep such
 //! requests out of the node's queue.
 
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
 use quorate_core::error::RequestError;
 use quorate_core::request::fits_quota;
 use quorate_etcd_cli::table::size;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tracing::warn;
 
@@ -22,6 +25,8 @@ use crate::event_loop::EventLoop;
 use crate::state::ServerState;
 use crate::state::prefix_quotas::{Growth, Reserved};
 
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
 /// Rejects a request if adding its `cost_bytes` would exceed the storage quota. If the member is
 /// near its memory limit, also rejects any request with a nonzero cost.
 pub(crate) async fn check(caller: &Caller, cost_bytes: u64) -> Result<(), Status> {
@@ -29,7 +34,8 @@ pub(crate) async fn check(caller: &Caller, cost_bytes: u64) -> Result<(), Status
     // read a shared counter.
     let state = caller.state();
     let fits = fits_quota(state.size_bytes(), cost_bytes, state.limits.quota_bytes);
-    if !fits {
+    // Boxed so that the timers do not enlarge the future of every write.
+    if !fits && !Box::pin(fits_after_compaction(state, cost_bytes)).await? {
         // Reject the request even if raising the alarm fails.
         let _ = raise_alarm(caller.event_loop()).await;
         return Err(status(&RequestError::NoSpace));
@@ -38,6 +44,24 @@ pub(crate) async fn check(caller: &Caller, cost_bytes: u64) -> Result<(), Status
         return Err(status(&RequestError::NoSpace));
     }
     Ok(())
+}
+
+/// Waits for a running compaction, and returns whether the request fits then. A WAL replay outruns
+/// its compactions, so a restarted member can briefly hold more than the cluster ever did.
+async fn fits_after_compaction(state: &ServerState, cost_bytes: u64) -> Result<bool, Status> {
+    let fits = |size: u64| fits_quota(size, cost_bytes, state.limits.quota_bytes);
+    let wait = async {
+        while !fits(state.size_bytes()) {
+            let compacted_size = state.compacted_size_bytes.load(Ordering::Acquire);
+            if !fits(compacted_size) || !state.status().alarms.is_empty() {
+                return false;
+            }
+            sleep(COMPACTION_POLL_INTERVAL).await;
+        }
+        true
+    };
+    let result = timeout(state.limits.request_timeout, wait).await;
+    result.map_err(|_| status(&RequestError::Timeout))
 }
 
 /// Reserves space under the prefix quotas for the puts that `list` adds. This raises no alarm.
