@@ -26,7 +26,7 @@ const IGNORED: [&str; 15] = [
 /// Quorate does not support etcd's legacy discovery flags, and etcd does not support Quorate's own
 /// flags. `force-new-cluster` is removed because it would make the member leave its cluster at
 /// every start.
-const DROPPED_ON_RESTART: [&str; 15] = [
+const DROPPED_ON_RESTART: [&str; 17] = [
     "discovery",
     "discovery-proxy",
     "force-new-cluster",
@@ -34,7 +34,9 @@ const DROPPED_ON_RESTART: [&str; 15] = [
     "auto-rejoin",
     "backup-dir",
     "backup-image-interval",
+    "backup-key-file",
     "backup-retention",
+    "initial-root-password",
     "leave-slow-disk-after",
     "promote-learners-after",
     "replace-members-after",
@@ -187,5 +189,11 @@ mod tests {
              --listen-client-urls http://127.0.0.1:1"
         );
         assert_eq!(rejected(&arguments("--enable-v2=false")), [""; 0]);
+    }
+
+    #[test]
+    fn secrets_that_only_quorate_accepts_are_dropped() {
+        let line = arguments("--backup-key-file key --name m1 --initial-root-password=secret");
+        assert_eq!(for_restart(&line).0, ["--name", "m1"]);
     }
 }
