@@ -72,11 +72,13 @@ impl<'c> Applier<'c> {
     pub(super) async fn run(mut self, mut plan: Plan) -> Result<(), Failure> {
         self.totals.planned = plan.write_count();
         let result = self.write_plan(&mut plan).await;
-        let state = format!(
-            "At least {} of {} keys were written. To resume, run the command again with \
-             --unchanged-since={}.",
-            self.totals.written, self.totals.planned, plan.unchanged_since
-        );
+        let (written, planned) = (self.totals.written, self.totals.planned);
+        let mut state = format!("At least {written} of {planned} keys were written.");
+        if !matches!(result, Err(UndoError::PlanCompacted(_))) {
+            let since = plan.unchanged_since;
+            state =
+                format!("{state} To resume, run the command again with --unchanged-since={since}.");
+        }
         let result = result.and_then(|()| self.report.result(&self.totals));
         result.map_err(|error| error.failure(&state))?;
         match self.totals.skipped {

@@ -88,8 +88,8 @@ impl<'c> Export<'c> {
         let header: Option<pb::ResponseHeader> = read(&mut output).await.map_err(read_error)?;
         let Some(header) = header else {
             return Err(UndoError::Backup(format!(
-                "quorateutl could not read the backup of cluster {cluster}; --backup-cluster and \
-                 --backup-timeline select another backup"
+                "quorateutl could not read the backup of cluster {cluster}. If it is the wrong \
+                 backup, select another with --backup-cluster and --backup-timeline"
             )));
         };
         Ok(Self {
