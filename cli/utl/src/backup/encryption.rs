@@ -69,8 +69,8 @@ pub(super) fn warn_of_unencrypted(plan: &mut Plan, arguments: &Arguments) {
     }
 }
 
-/// Fails if the newest state is wanted, but a leader without encryption may have backed up later
-/// writes than `cluster` has.
+/// Fails if the newest state is wanted, but the listing ignored objects that may hold later writes
+/// than `cluster` has.
 pub(super) fn check_is_latest(
     target: &BackupTarget,
     cluster: &Inventory,
@@ -81,9 +81,19 @@ pub(super) fn check_is_latest(
         return Ok(());
     }
     let latest = cluster.timelines().iter().filter_map(Summary::latest);
-    let latest = latest.max_by_key(|(_, time)| *time);
-    match latest.zip(target.newest_unencrypted(cluster.cluster())) {
-        Some(((revision, end), newest)) if newest > end => Err(Failure::general(format!(
+    let Some((revision, end)) = latest.max_by_key(|(_, time)| *time) else {
+        return Ok(());
+    };
+    let id = cluster.cluster();
+    if let Some(newest) = target.newest_undecryptable(id).filter(|it| *it >= end) {
+        return Err(Failure::general(format!(
+            "the unencrypted backup ends at {end}, but encrypted objects continue until {newest}; \
+             add --backup-key-file, or use --revision {revision} to restore the last unencrypted \
+             state"
+        )));
+    }
+    match target.newest_unencrypted(id) {
+        Some(newest) if newest > end => Err(Failure::general(format!(
             "the encrypted backup ends at {end}, but unencrypted objects continue until {newest}; \
              use --revision {revision} to restore the last authenticated state, or \
              --allow-unencrypted if you know that a member wrote them"

@@ -125,6 +125,12 @@ impl BackupTarget {
         self.encryption.newest_unencrypted(cluster)
     }
 
+    /// Returns the time of the newest encrypted object that a listing without a key has ignored.
+    #[doc(hidden, alias = "unstable")]
+    pub fn newest_undecryptable(&self, cluster: u64) -> Option<Moment> {
+        self.encryption.newest_undecryptable(cluster)
+    }
+
     /// Lists the backups of one cluster, or of all clusters if `cluster` is `None`.
     ///
     /// # Errors

@@ -111,7 +111,7 @@ fn the_stored_sample_restores_each_state_with_the_keys_of_its_time() {
     let [old, new, both] = [&[OLD][..], &[NEW], &[OLD, NEW]].map(|it| key_flag(target, it));
     // The expected hashes were reported by the member that wrote the sample.
     for (flags, hash) in [
-        (&[ALLOW][..], "3183573307"),
+        (&[ALLOW, "--revision=11"][..], "3183573307"),
         (&[&both, ALLOW, "--revision=6"], "250737840"),
         (&[&both, "--revision=16"], "3930703962"),
         (&[&both, "--all"], "2783783990"),
@@ -124,6 +124,8 @@ fn the_stored_sample_restores_each_state_with_the_keys_of_its_time() {
         assert_contains(&listed, key);
     }
     assert_contains(&restore_error(target, &[]), "the backup is encrypted");
+    let outdated = restore_error(target, &[ALLOW]);
+    assert_contains(&outdated, "add --backup-key-file, or use --revision 11");
     for (flag, missing) in [(&old, NEW_ID), (&new, OLD_ID)] {
         let error = restore_error(target, &[flag]);
         assert_contains(

@@ -62,6 +62,7 @@ enum SkipReason {
 struct Report {
     warnings: BTreeMap<(u64, SkipReason), String>,
     newest_unencrypted: BTreeMap<u64, Moment>,
+    newest_undecryptable: BTreeMap<u64, Moment>,
 }
 
 impl Encryption {
@@ -141,6 +142,11 @@ impl Encryption {
         self.lock_report().newest_unencrypted.get(&cluster).copied()
     }
 
+    pub(super) fn newest_undecryptable(&self, cluster: u64) -> Option<Moment> {
+        let report = self.lock_report();
+        report.newest_undecryptable.get(&cluster).copied()
+    }
+
     fn key_to_read(&self, path: &str) -> Result<Option<Arc<Key>>, BackupTargetError> {
         if label::key_id(path).is_some() {
             let index = self.key_index(path).ok_or_else(|| self.missing_key(path))?;
@@ -195,9 +201,13 @@ impl Encryption {
         let warning = format!("ignoring {count} object(s), the newest being {path}. {explanation}");
         let mut report = self.lock_report();
         report.warnings.insert((cluster, reason), warning);
-        if let (SkipReason::Unencrypted, Some(time)) = (reason, time) {
-            report.newest_unencrypted.insert(cluster, time);
-        }
+        let newest = match reason {
+            SkipReason::Unencrypted => &mut report.newest_unencrypted,
+            // A key holder fails on a head that it cannot decrypt, so it misses no later state.
+            SkipReason::UnknownKey if !self.has_keys() => &mut report.newest_undecryptable,
+            _ => return,
+        };
+        newest.extend(time.map(|time| (cluster, time)));
     }
 
     fn lock_report(&self) -> MutexGuard<'_, Report> {
