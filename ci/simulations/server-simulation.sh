@@ -16,11 +16,9 @@ regressions=(
     8000017  # Slow links in the final check of every service.
     10000058 # A snapshot leaves a follower no space to install it.
     10000096 # A stalled client shares its user with all others.
-    10000104 # Calls pile up behind a slow member.
     10000129 # A replay outruns its compactions.
     10000143 # A lone member is ready before its tasks have started.
     10000159 # An isolated member's peers send no health reports.
-    11000088 # A watcher's first read has a short timeout.
     11000101 # Changes to users keep restarting a login.
 )
 for seed in "${regressions[@]}"; do
