@@ -34,6 +34,7 @@ mod wal_replay;
 use std::process::ExitCode;
 
 use quorate_etcd_cli::cobra::completion::SHELLS;
+use quorate_etcd_cli::cobra::lookup::find_command_word;
 use quorate_etcd_cli::cobra::{Arguments, CliSpec, Command, Flag, Kind, Parsed, PositionalArgs};
 use quorate_proto::ETCD_VERSION;
 
@@ -218,10 +219,16 @@ fn version(_: &Arguments) -> Result<(), Failure> {
 }
 
 fn main() -> ExitCode {
-    let raw_arguments: Vec<String> = std::env::args_os()
+    let mut raw_arguments: Vec<String> = std::env::args_os()
         .skip(1)
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
+    // Released versions accept `h` for `hashkv`, although `history` starts with it too.
+    if let Some(at) = find_command_word(&raw_arguments, &[])
+        && raw_arguments[at] == "h"
+    {
+        raw_arguments[at] = "hashkv".to_owned();
+    }
     match CLI.parse(&raw_arguments) {
         Parsed::Help { usage, .. } => {
             output::write(&usage);
