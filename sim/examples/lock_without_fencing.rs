@@ -91,8 +91,8 @@ async fn increment(client: &Client, lease: i64, fenced: bool) -> Result<bool, Er
 /// Checks that the counter includes every increment that succeeded.
 fn check_no_lost_update(cluster: &mut Cluster, fenced: bool) {
     let increments = Rc::new(Cell::new(0));
-    let rounds = cluster.draw("rounds", 1..=6) as i64;
-    for worker in 1..=cluster.draw("workers", 1..=3) as i64 {
+    let rounds = cluster.draw("rounds", 1..=20) as i64;
+    for worker in 1..=cluster.draw("workers", 2..=3) as i64 {
         let (client, increments) = (cluster.client(), Rc::clone(&increments));
         cluster.spawn(async move {
             for round in 0..rounds {

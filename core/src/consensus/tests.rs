@@ -1,14 +1,12 @@
 //! Tests of one member's Raft layer against scripted peers, with delayed messages and slow writes.
 
-use std::time::Duration;
-
 use quorate_proto::raftpb::{ConfState, Entry, Message, MessageType};
 use raft::ProgressState;
 
 use super::*;
 use crate::interface::InFlight;
 use crate::testing::config;
-use crate::types::{Time, WriteNumber};
+use crate::types::WriteNumber;
 
 /// Creates member 1 of a three-member cluster. Its log starts with `entries` entries, all durable
 /// and of term 1. Each append message that the member sends carries at most one entry.
@@ -265,12 +263,52 @@ fn duplicated_read_index_request_does_not_confirm_later_reads() {
 }
 
 #[test]
-fn commit_index_is_piggybacked_unless_a_follower_waits() {
+fn read_needs_no_heartbeats_if_its_sender_completes_a_quorum_in_this_term() {
+    use raftpb::ConfChangeType::{ConfChangeAddLearnerNode, ConfChangeAddNode};
+
+    for (joiner, from, log_term, is_served) in [
+        (ConfChangeAddLearnerNode, 2, 2, true),
+        (ConfChangeAddLearnerNode, 2, 0, false),
+        (ConfChangeAddLearnerNode, 2, 3, false),
+        (ConfChangeAddLearnerNode, 4, 2, false),
+        (ConfChangeAddNode, 2, 2, false),
+    ] {
+        let mut leader = leader(10);
+        leader.enable_adaptive_availability();
+        leader.written(2);
+        leader.deliver(acknowledgment(2, 11));
+        let change = raftpb::ConfChange::new(0, joiner, 4, Bytes::new());
+        leader.apply_conf_change(&change).unwrap();
+        leader.drain();
+        let out = leader.deliver(Message {
+            entries: vec![Entry::normal(0, 0, Bytes::from_static(b"context"))],
+            log_term,
+            ..message(MessageType::MsgReadIndex, from, 0)
+        });
+        let expected = match is_served {
+            true => (MessageType::MsgReadIndexResp, 11),
+            false => (MessageType::MsgHeartbeat, 0),
+        };
+        assert_eq!(sent(&out, from), [expected], "{joiner:?} {from} {log_term}");
+    }
+}
+
+#[test]
+fn follower_names_its_term_in_a_read() {
+    let mut follower = member(1);
+    follower.enable_adaptive_availability();
+    follower.deliver(message(MessageType::MsgHeartbeat, 2, 1));
+    follower.read_index(b"context".to_vec());
+    let out = follower.drain();
+    assert!(messages(&out).map(|it| (it.to, it.log_term)).eq([(2, 1)]));
+}
+
+#[test]
+fn commit_index_is_sent_once_and_piggybacked_if_possible() {
     let mut leader = leader(1);
-    // Runs `notify_commit` at `now`, and returns the (receiver, entry count, commit index) of each
-    // message that the leader sends.
-    let notified = |leader: &mut Consensus, now: Time| {
-        leader.notify_commit(now);
+    // Returns the (receiver, entry count, commit index) of each message that the leader sends.
+    let notified = |leader: &mut Consensus| {
+        leader.notify_commit();
         let out = leader.drain();
         let notified = messages(&out).map(|it| (it.to, it.entries.len(), it.commit));
         let mut notified: Vec<_> = notified.collect();
@@ -284,28 +322,46 @@ fn commit_index_is_piggybacked_unless_a_follower_waits() {
         }
         assert_eq!(leader.committed(), Index(index));
     };
-    let start = Time(0);
     commit(&mut leader, 2, 2);
-    assert_eq!(notified(&mut leader, start), []);
     assert!(leader.propose(vec![Proposal::Request(Bytes::from_static(b"own"))]));
-    assert_eq!(notified(&mut leader, start), [(2, 1, 2), (3, 1, 2)]);
-    assert_eq!(leader.notify_deadline(), Time::NEVER);
+    assert_eq!(notified(&mut leader), [(2, 1, 2), (3, 1, 2)]);
 
     commit(&mut leader, 3, 3);
-    assert_eq!(notified(&mut leader, start), []);
-    let due = leader.notify_deadline();
-    assert!(due.since(start) < Duration::from_millis(1));
-    assert_eq!(notified(&mut leader, due), [(2, 0, 3), (3, 0, 3)]);
-    assert_eq!(leader.notify_deadline(), Time::NEVER);
+    assert_eq!(notified(&mut leader), [(2, 0, 3), (3, 0, 3)]);
+    assert_eq!(notified(&mut leader), []);
+}
 
-    leader.deliver(Message {
-        entries: vec![Entry::normal(0, 0, Bytes::from_static(b"forwarded"))],
-        ..message(MessageType::MsgProp, 2, 0)
-    });
-    commit(&mut leader, 4, 4);
-    assert_eq!(notified(&mut leader, start), [(2, 0, 4)]);
-    assert_eq!(notified(&mut leader, start), []);
-    assert_eq!(notified(&mut leader, due), [(2, 0, 4), (3, 0, 4)]);
+#[test]
+fn follower_responds_to_a_probe_but_not_to_a_commit_notification() {
+    let mut follower = member(3);
+    let mut responses = |commit: u64| {
+        let out = follower.deliver(Message {
+            index: 3,
+            log_term: 1,
+            commit,
+            ..message(MessageType::MsgApp, 2, 1)
+        });
+        messages(&out).map(|it| it.index).collect::<Vec<_>>()
+    };
+    assert_eq!(responses(1), [3], "the first acknowledgment is needed");
+    assert!(responses(2).is_empty());
+    assert_eq!(responses(2), [3], "a probe commits nothing");
+}
+
+#[test]
+fn full_entry_cache_is_kept_only_for_a_lagging_follower() {
+    let cached_from = |followers: &[u64]| {
+        let mut leader = leader(40);
+        leader.written(2);
+        for from in followers {
+            leader.deliver(acknowledgment(*from, 41));
+        }
+        let all = log::entry_bytes(&eraftpb::Entry::default()) * 60;
+        leader.on_applied(Index(41), all);
+        leader.raw.store().first_cached()
+    };
+    assert_eq!(cached_from(&[2]), 1);
+    assert!(cached_from(&[2, 3]) > 30);
 }
 
 #[test]

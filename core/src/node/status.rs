@@ -98,6 +98,19 @@ impl Node {
         self.cx.state.size_bytes()
     }
 
+    /// Returns whether the store can serve linearizable reads without ReadIndex, until the outputs
+    /// of the next flush take effect. That is so in a cluster of one member that has caught up: no
+    /// other member can lead, or apply an entry first.
+    #[doc(hidden, alias = "unstable")]
+    pub fn can_skip_read_index(&self) -> bool {
+        let cx = &self.cx;
+        cx.state.membership.members().count() == 1
+            && cx.consensus.is_leader()
+            && cx.consensus.can_confirm_reads()
+            && cx.state.index == cx.consensus.committed()
+            && !cx.lifecycle.is_stopped()
+    }
+
     /// The current term.
     pub fn term(&self) -> Term {
         self.cx.consensus.term()

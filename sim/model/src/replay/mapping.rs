@@ -105,7 +105,9 @@ impl Mapping {
                 )
             }
             (_, MessageType::MsgAppResp) => (to, Body::Ack(acknowledged(real.term)?)),
-            (_, MessageType::MsgReadIndex) => (to, Body::ReadIndex),
+            (_, MessageType::MsgReadIndex) => {
+                (to, Body::ReadIndex((real.log_term > 0).then_some(log_term)))
+            }
             (_, MessageType::MsgHeartbeat) => (None, Body::Heartbeat),
             (_, MessageType::MsgHeartbeatResp) => (to, Body::HeartbeatAck),
             (_, MessageType::MsgReadIndexResp) => (to, Body::ReadIndexReply(index(real.term))),

@@ -192,7 +192,14 @@ impl Step<'_> {
             Body::Proposal(_, Some(fence))
                 if !me.leads(fence) && self.spec.has(Safeguard::TermFence) => {}
             Body::Proposal(put, _) => me.raft.log.push(me.raft.term, Command::Put(put)),
-            Body::ReadIndex => self.start_read_round(from),
+            // The leader and one other voter are a quorum.
+            Body::ReadIndex(Some(term))
+                if me.leads(term) && me.applied.has_voter(from) && !me.is_etcd =>
+            {
+                let index = me.raft.commit;
+                self.send(Some(from), Body::ReadIndexReply(index));
+            }
+            Body::ReadIndex(_) => self.start_read_round(from),
             Body::Heartbeat => {
                 (me.role, me.leader) = (Role::Follower, Some(from));
                 self.send(Some(from), Body::HeartbeatAck);
@@ -212,9 +219,10 @@ impl Step<'_> {
     pub(super) fn start_read(&mut self) {
         self.me.read = Some(Read::Requested);
         self.history.read_must_see = self.history.acknowledged.map(|it| it.is_some());
+        let term = (!self.me.is_etcd).then_some(self.me.raft.term);
         match self.me.role {
             Role::Leader => self.start_read_round(self.me.id),
-            _ => self.send(self.me.leader, Body::ReadIndex),
+            _ => self.send(self.me.leader, Body::ReadIndex(term)),
         }
     }
 
@@ -262,7 +270,7 @@ impl Step<'_> {
     }
 
     fn message(&self, to: Option<Id>, body: Body) -> Message {
-        let is_forwarded = matches!(body, Body::Proposal(..) | Body::ReadIndex);
+        let is_forwarded = matches!(body, Body::Proposal(..) | Body::ReadIndex(_));
         let (from, term) = (self.me.id, if is_forwarded { 0 } else { self.me.raft.term });
         Message {
             from,

@@ -331,7 +331,7 @@ fn can_receive(me: &Member, message: &Message) -> bool {
     message.to.is_none_or(|to| to == me.id)
         && match message.body {
             Body::Proposal(..) => me.role == Role::Leader,
-            Body::ReadIndex => me.is_established(),
+            Body::ReadIndex(_) => me.is_established(),
             Body::ReadIndexReply(_) => me.role == Role::Follower,
             Body::HeartbeatAck => me.applied.has_voter(message.from),
             Body::Ack(_) => me.applied.has_member(message.from),

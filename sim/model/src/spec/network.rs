@@ -26,7 +26,8 @@ pub(crate) enum Body {
     Receipt(Index),
     /// A client write, and the term that it is fenced to.
     Proposal(u8, Option<Term>),
-    ReadIndex,
+    /// A request for a read index, and its sender's term unless that is etcd.
+    ReadIndex(Option<Term>),
     Heartbeat,
     HeartbeatAck,
     ReadIndexReply(Index),
@@ -119,7 +120,7 @@ impl Spec {
             }
             Body::HeartbeatAck => it.leads(term) && it.read_round.is_some(),
             Body::Proposal(_, Some(fence)) => it.leads(fence) || !self.has(Safeguard::TermFence),
-            Body::Proposal(..) | Body::ReadIndex => true,
+            Body::Proposal(..) | Body::ReadIndex(_) => true,
             _ => it.id != from && it.wal.term <= term,
         })
     }

@@ -211,6 +211,11 @@ impl World {
         {
             expect_valid(&mut self.cx, &call, entry::check(entry))?;
         }
+        let process = self.cx.machines.process(member);
+        if matches!(request, Request::ReadIndex) && process.node.can_skip_read_index() {
+            // The server would read now. The read also goes on, as if it had come a moment earlier.
+            self.cx.checks.immediate_read(process, &call)?;
+        }
         let position = self.cx.checks.raft.position(member);
         let pending = PendingRequest {
             client,

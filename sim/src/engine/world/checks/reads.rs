@@ -29,10 +29,19 @@ impl Checkers {
         last_read_revision: i64,
     ) -> Checked<Option<ReadResult>> {
         if matches!(call, Call::ReadTxn(txn) if !may_be_stale(txn)) {
-            let committed = self.revision_at(self.ledger.last());
-            return self.read(process, call, "linearizable.read", committed);
+            return self.immediate_read(process, call);
         }
         self.read(process, call, "serializable.read", last_read_revision)
+    }
+
+    /// Serves a read that must be linearizable without ReadIndex, and checks the result.
+    pub(crate) fn immediate_read(
+        &mut self,
+        process: &Process,
+        call: &Call,
+    ) -> Checked<Option<ReadResult>> {
+        let committed = self.revision_at(self.ledger.last());
+        self.read(process, call, "linearizable.read", committed)
     }
 
     /// Serves a linearizable read after ReadIndex has completed, and checks the result. Returns
