@@ -278,7 +278,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     flag(Policies, "leave-slow-disk-after", ExtendedDuration, "0s", Works, "Transfer leadership when an entry has waited this long for the leader's disk (0 to disable)."),
     flag(Policies, "adaptive-availability", Bool, "true", Works, "Work around a faulty member: replace a dead leader at once, retry lost proposals, serve despite a slow disk, move leadership to a healthier member, and divert clients while this member cannot serve."),
     flag(Policies, "auto-rejoin", Bool, "false", Works, "If this member's data is missing, diverged or damaged beyond repair, rejoin the cluster under a new ID and copy the data from the leader. A new cluster then forms only once all initial members have started."),
-    flag(Policies, "value-cache-bytes", Size, "0", Works, "Memory for values; the others are read from disk (0 for up to 512 MiB, of which 32 MiB for values of 1 KiB or more)."),
+    flag(Policies, "value-cache-bytes", Size, "0", Works, "Memory for values; the others are read from disk (0 for up to 512 MiB, of which 8 MiB for values of 1 KiB or more)."),
     flag(Policies, "prefix-quota-bytes", Kind::Quotas, "", Works, "Storage quotas for key prefixes, including history, as in '/a/=100MB,/b/=1GiB'. Puts under a full prefix fail, and no alarm is raised."),
     flag(Policies, "scrub-interval", ExtendedDuration, "10m0s", Works, "Longest pause between background verifications of the checkpoint and WAL (0 to disable)."),
 

@@ -1,6 +1,8 @@
 //! The size thresholds that have no flag.
 
-use quorate_core::wal;
+/// A quarter of etcd's segment size. The values of the open segment cannot be evicted from memory,
+/// and zero-filling the first segment delays a new member.
+const SEGMENT_BYTES: u64 = 16_000_000;
 
 /// Size thresholds of a member. Simulations use smaller values than the defaults.
 #[derive(Clone, Copy, Debug)]
@@ -18,7 +20,7 @@ pub struct Tuning {
 impl Default for Tuning {
     fn default() -> Self {
         Self {
-            segment_bytes: wal::Options::default().segment_bytes,
+            segment_bytes: SEGMENT_BYTES,
             checkpoint_bytes_min: 64 << 20,
             log_bytes_in_memory_max: 16 << 20,
         }

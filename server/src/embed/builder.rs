@@ -12,10 +12,6 @@ use crate::lifecycle::start_error::StartError;
 /// can never lead to another server.
 const NO_LISTENER: &str = "http://127.0.0.1:0";
 
-/// A quarter of the binary's WAL segment size. Zero-filling the first segment dominates the time
-/// that a new member needs to become ready.
-const SEGMENT_BYTES: u64 = 16_000_000;
-
 /// Each listen flag, with the flag that advertises it.
 const CLIENT_FLAGS: [&str; 2] = ["listen-client-urls", "advertise-client-urls"];
 const PEER_FLAGS: [&str; 2] = ["listen-peer-urls", "initial-advertise-peer-urls"];
@@ -133,7 +129,6 @@ impl Builder {
         let variable = |password| ("QUORATE_INITIAL_ROOT_PASSWORD".to_owned(), password);
         let environment = self.root_password.map(variable);
         let mut config = config::load(&arguments, environment.as_slice()).map_err(describe)?;
-        config.tuning.segment_bytes = SEGMENT_BYTES;
         if !has_clients {
             config.listen_client_urls.clear();
         }

@@ -78,10 +78,7 @@ fn open_wal_directory(
             ));
         }
     }
-    if is_freshly_restored(
-        &disk.root().join(&default.directory),
-        Path::new(&options.directory),
-    ) {
+    if is_freshly_restored(&disk.root().join(&default.directory), options) {
         return Err(format!(
             "the directory holds the WAL from before the data directory was restored, which would \
              undo the restore; replace its *.wal files with those in {}",
@@ -106,7 +103,7 @@ fn open_wal_directory(
 ///
 /// A segment that a restore has written is recognized by its size: it is smaller than a regular
 /// segment until a member opens it.
-fn is_freshly_restored(default: &Path, dedicated: &Path) -> bool {
+fn is_freshly_restored(default: &Path, dedicated: &wal::Options) -> bool {
     let newest = |directory: &Path| {
         let entries = directory.read_dir().into_iter().flatten().flatten();
         let segments = entries.filter(|it| it.path().extension().is_some_and(|it| it == "wal"));
@@ -115,9 +112,9 @@ fn is_freshly_restored(default: &Path, dedicated: &Path) -> bool {
             .filter_map(|file| Some((file.modified().ok()?, file.len())))
             .max()
     };
-    let both = newest(default).zip(newest(dedicated));
+    let both = newest(default).zip(newest(Path::new(&dedicated.directory)));
     both.is_some_and(|((restored_at, length), (used_at, _))| {
-        restored_at > used_at && length < wal::Options::default().segment_bytes
+        restored_at > used_at && length < dedicated.segment_bytes
     })
 }
 

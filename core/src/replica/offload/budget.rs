@@ -14,7 +14,7 @@ impl Default for CacheBudget {
     fn default() -> Self {
         Self {
             total: 512 << 20,
-            large: 32 << 20,
+            large: 8 << 20,
         }
     }
 }
