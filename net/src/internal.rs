@@ -4,5 +4,6 @@ pub use quorate_client::transport::BytesCodec;
 
 pub use quorate_core::RequestError;
 pub use quorate_core::internal::{migration_bytes_min, owner_of, volume_bytes_min};
+pub use quorate_core::request::is_read_only;
 
 pub use crate::rt::runtime::{bind_tcp, shutdown_write};

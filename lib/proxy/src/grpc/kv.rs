@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_net::grpc::etcdserverpb::kv_server::Kv;
+use quorate_net::internal::is_read_only;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as TxnOp;
 use tokio_stream::Empty;
@@ -134,8 +135,8 @@ impl Kv for KvProxy {
         self.namespace.prefix_txn(&mut txn);
         let mut ranges = Vec::new();
         collect_write_ranges(&txn, &mut ranges);
-        // A transaction without writes is safe to retry.
-        let read_only = ranges.is_empty();
+        // Only a transaction that bypasses the Raft log is retried.
+        let read_only = is_read_only(&txn);
         let _invalidation = self.cache.invalidate_on_drop(ranges);
         let send = || {
             self.upstream.call(read_only, |channel| {
