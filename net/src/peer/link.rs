@@ -74,7 +74,7 @@ impl Link {
         info!(peer = %format_args!("{:x}", member.0), ?urls, "added remote peer");
         let picker = Arc::new(EndpointPicker::default());
         picker.replace(urls.iter().map(String::as_str));
-        let status = Arc::new(Status::new(member));
+        let status = Arc::new(Status::new(member, Arc::clone(&shared.activity)));
         let pipeline = Arc::new(Pipeline::default());
         let mut tasks = start_pipeline(shared, member, &picker, &status, &pipeline);
         let [msgapp, message] =
@@ -196,7 +196,7 @@ impl Remote {
         if picker.all().is_empty() {
             return None;
         }
-        let status = Arc::new(Status::new(member));
+        let status = Arc::new(Status::new(member, Arc::clone(&shared.activity)));
         let pipeline = Arc::new(Pipeline::default());
         let tasks = start_pipeline(shared, member, &picker, &status, &pipeline);
         Some(Self {

@@ -281,7 +281,7 @@ mod tests {
             count.fetch_add(1, Ordering::Relaxed);
         });
         (
-            send_queue.attach(Arc::new(Status::new(MemberId(2))), on_lost),
+            send_queue.attach(Arc::new(Status::new(MemberId(2), Arc::default())), on_lost),
             lost,
         )
     }

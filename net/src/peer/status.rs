@@ -1,10 +1,11 @@
 //! Health and traffic counters of the link to one peer.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_core::MemberId;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
@@ -14,6 +15,8 @@ use tracing::{debug, info, warn};
 pub(crate) struct Status {
     member: MemberId,
     link: Mutex<LinkHealth>,
+    /// Notified when the link becomes active or inactive.
+    activity: Arc<Notify>,
     pub(crate) sent_bytes: AtomicU64,
     pub(crate) received_bytes: AtomicU64,
     pub(crate) sent_failures: AtomicU64,
@@ -61,10 +64,11 @@ pub struct PeerStatus {
 }
 
 impl Status {
-    pub(crate) fn new(member: MemberId) -> Self {
+    pub(crate) fn new(member: MemberId, activity: Arc<Notify>) -> Self {
         Self {
             member,
             link: Mutex::default(),
+            activity,
             sent_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             sent_failures: AtomicU64::new(0),
@@ -83,6 +87,7 @@ impl Status {
         let mut link = self.lock();
         if link.active_since.is_none() {
             link.active_since = Some(Instant::now());
+            self.activity.notify_one();
             info!("peer-id" = %format_args!("{:x}", self.member.0), "peer became active");
         }
     }
@@ -95,6 +100,7 @@ impl Status {
         let error = format_args!("{source}: {reason}");
         if self.lock().active_since.take().is_some() {
             self.disconnects.fetch_add(1, Ordering::Relaxed);
+            self.activity.notify_one();
             warn!("peer-id" = %peer, %error, "peer became inactive (message send to peer failed)");
         } else {
             debug!("peer-id" = %peer, %error, "peer deactivated again");

@@ -22,7 +22,7 @@ use quorate_core::{LeaseId, MemberId};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tracing::{info, warn};
 
 use super::client::{CallError, PeerClient};
@@ -82,6 +82,7 @@ pub(crate) struct Shared {
     pub(crate) client: PeerClient,
     pub(crate) config: TransportConfig,
     pub(super) runtime: Handle,
+    pub(super) activity: Arc<Notify>,
     events: Box<dyn Fn(Vec<PeerEvent>) + Send + Sync>,
     pub(super) on_peer_down: OnceLock<Box<dyn Fn(MemberId) + Send + Sync>>,
 }
@@ -115,6 +116,7 @@ impl Transport {
             client,
             config,
             runtime,
+            activity: Arc::default(),
             events: Box::new(events),
             on_peer_down: OnceLock::new(),
         };
@@ -278,6 +280,13 @@ impl Transport {
             .values()
             .map(Link::read_status)
             .collect()
+    }
+
+    /// Waits until a link has become active or inactive since the previous call. Only one task may
+    /// wait.
+    #[doc(hidden, alias = "unstable")]
+    pub async fn activity_changed(&self) {
+        self.shared.activity.notified().await;
     }
 
     /// Queries the versions of all peers concurrently. The result is `None` for a peer that does

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use quorate_core::boundary::Input;
 use quorate_core::internal::interface::{self, RequestIds};
 
-use crate::host::queue::{InlineWorker, Queue};
-use crate::host::sync::Instant;
+use crate::host::queue::Queue;
 use crate::io::IoThread;
 
 #[doc(hidden)]
@@ -45,32 +44,27 @@ impl IoThread {
     #[doc(hidden)]
     pub fn start(number: usize, parts: LoopParts) -> std::io::Result<Self> {
         let LoopParts { inbox, mailbox, state, ids, clock, seed, peers } = parts;
-        let inbox = Arc::new(Queue::inline_only(Box::new(Forwarder(inbox))));
-        Self::spawn(number, crate::event_loop::LoopParts { inbox, mailbox, state, ids, clock, seed, peers })
+        let (released, inbox) = (inbox, Arc::new(Queue::default()));
+        let forwarder = forward(Arc::clone(&inbox), released);
+        Self::spawn_with(number, crate::event_loop::LoopParts { inbox, mailbox, state, ids, clock, seed, peers }, forwarder)
     }
 }
 
-struct Forwarder(Arc<Queue<Input>>);
-
-#[rustfmt::skip]
-impl InlineWorker<interface::Input> for Forwarder {
-    fn can_run_inline(&self, _: &[interface::Input]) -> bool { true }
-    fn work(&mut self, batch: &mut Vec<interface::Input>) { self.0.append(&mut batch.drain(..).map(Into::into).collect()) }
-    fn deadline(&self) -> Option<Instant> { None }
-    fn on_close(self: Box<Self>) {}
+async fn forward(inbox: Arc<Queue<interface::Input>>, released: Arc<Queue<Input>>) {
+    let mut batch = Vec::new();
+    while inbox.take_async(&mut batch).await {
+        released.append(&mut batch.drain(..).map(Into::into).collect());
+    }
 }
 
 #[cfg(test)]
-#[test]
-fn inputs_reach_the_released_inbox() {
-    let (released, mut inputs) = (Arc::new(Queue::default()), Vec::new());
-    let inbox = Queue::inline_only(Box::new(Forwarder(Arc::clone(&released))));
-    for _ in 0..2 {
-        inbox.append_or_run_inline(&mut vec![interface::Input::Unreachable(Default::default())]);
-    }
+#[tokio::test]
+async fn inputs_reach_the_released_inbox() {
+    let (inbox, released) = (Arc::new(Queue::default()), Arc::new(Queue::default()));
+    inbox.push(interface::Input::Unreachable(Default::default()));
+    inbox.close();
+    forward(inbox, Arc::clone(&released)).await;
+    let mut inputs = Vec::new();
     released.take(&mut inputs, None);
-    assert!(matches!(
-        inputs[..],
-        [Input::Unreachable(_), Input::Unreachable(_)]
-    ));
+    assert!(matches!(inputs[..], [Input::Unreachable(_)]));
 }

@@ -7,11 +7,8 @@
 //! ```
 //!
 //! The outputs of one batch are grouped by destination, so each destination is woken at most once
-//! per batch. The consensus thread does no file or socket IO, and blocks only on its input queue
-//! (see the `host` module).
-//!
-//! While the consensus thread sleeps, the IO, peer and WAL threads can process their own inputs by
-//! calling the `Node` directly. See the `inline` module.
+//! per batch. The consensus thread does no file IO. It also runs the peer connections (see
+//! `io::peer`), so a Raft message passes through no other thread.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,7 +27,6 @@ use tracing::{error, info, warn};
 use super::availability::AvailabilityReporter;
 use super::corruption_check::{self, HashQuery};
 use super::events::{self, HeartbeatReporter};
-use super::inline::InlinePolicy;
 use super::peers::{PeerOutbox, PeerTask};
 use super::tickets::slot_of;
 use super::{checkpointer, repair, space};
@@ -38,7 +34,6 @@ use crate::config::ETCD_VERSION;
 use crate::event_loop::mailbox::{Mailbox, Reply};
 use crate::host::Worker;
 use crate::host::clock::{Clock, stopwatch};
-use crate::host::priority::ThreadPriority;
 use crate::host::queue::Queue;
 use crate::state::ServerState;
 use crate::telemetry::log::lines;
@@ -84,12 +79,6 @@ pub(crate) struct Consensus {
 impl Worker for Consensus {
     type Item = Input;
 
-    const PRIORITY: ThreadPriority = ThreadPriority::Critical;
-
-    /// The stack is large because applying a transaction is recursive, and etcd accepts
-    /// transactions that are nested 4,998 levels deep. Untouched stack pages cost no memory.
-    const STACK_BYTES: usize = 64 << 20;
-
     fn on_start(&self) {
         self.state.vitals.waits.watch("consensus");
     }
@@ -97,18 +86,6 @@ impl Worker for Consensus {
     fn deadline(&self) -> Option<Instant> {
         let deadline = self.node.deadline().min(self.batcher.deadline());
         self.clock.instant(deadline)
-    }
-
-    fn can_run_inline(&self, inputs: &[Input]) -> bool {
-        let status = &self.published;
-        let policy = InlinePolicy {
-            is_busy: status.committed > status.applied
-                || self.node.has_apply_backlog()
-                || self.node.counts().is_compacting,
-            is_leader: status.leader == Some(self.state.member),
-            committed: status.committed,
-        };
-        policy.allows(inputs)
     }
 
     fn work(&mut self, inputs: &mut Vec<Input>) {
@@ -199,6 +176,9 @@ impl Consensus {
         self.apply_token_changes(&mut outputs);
         self.submit_wal_work(&mut outputs);
         self.publish();
+        let can_skip = self.node.can_skip_read_index();
+        let skips_read_index = &self.state.skips_read_index;
+        skips_read_index.store(can_skip, Ordering::Release);
         space::publish(self.node.space(), &mut self.space, &self.state);
         self.availability
             .publish(now, self.node.availability(), &self.state);
@@ -317,11 +297,11 @@ impl Consensus {
                     revision,
                     peers,
                 };
-                self.send_to_peer_thread(PeerTask::GatherHashes(query));
+                self.start_peer_task(PeerTask::GatherHashes(query));
             }
-            Output::FetchValue(query) => self.send_to_peer_thread(PeerTask::FetchValue(query)),
+            Output::FetchValue(query) => self.start_peer_task(PeerTask::FetchValue(query)),
             Output::RejoinReply(ticket, state) => {
-                self.send_to_peer_thread(PeerTask::RejoinReply(ticket, state))
+                self.start_peer_task(PeerTask::RejoinReply(ticket, state))
             }
             Output::Decided(Decision { step, reason }) => warn!(
                 reason,
@@ -344,8 +324,8 @@ impl Consensus {
         }
     }
 
-    fn send_to_peer_thread(&self, task: PeerTask) {
-        // The send fails during shutdown, because the peer thread exits before this one.
+    fn start_peer_task(&self, task: PeerTask) {
+        // The send fails during shutdown, when no task is started anymore.
         let _ = self.sinks.peer_tasks.send(task);
     }
 

@@ -8,7 +8,6 @@ pub(crate) mod corruption_check;
 mod events;
 pub(crate) mod eviction;
 pub(crate) mod incremental_sync;
-mod inline;
 pub(crate) mod peers;
 mod repair;
 pub(crate) mod scrubber;

@@ -10,7 +10,7 @@ use quorate_proto::raftpb::Message;
 
 use super::corruption_check::HashQuery;
 
-/// Work for the peer thread. Its sender limits how many are unfinished.
+/// Work that needs peers, and so runs in a task of its own. Its sender limits how many are unfinished.
 #[derive(Debug)]
 pub(crate) enum PeerTask {
     GatherHashes(HashQuery),

@@ -1,7 +1,7 @@
 //! Receives snapshots from the leader, and writes them on a dedicated thread so that a slow disk
 //! cannot delay heartbeats.
 //!
-//! The peer thread passes each chunk to the snapshot thread, which appends it to a temporary file.
+//! A peer connection passes each chunk to the snapshot thread, which appends it to a temporary file.
 //! Each chunk is acknowledged before the next is read from the connection, so at most one chunk is
 //! in memory.
 //!
@@ -57,7 +57,7 @@ pub(crate) enum Work {
     },
 }
 
-/// The peer thread's handle for passing incoming snapshots to the snapshot thread.
+/// The peer service's handle for passing incoming snapshots to the snapshot thread.
 #[derive(Debug)]
 pub(crate) struct SnapshotReceiver {
     work: Arc<Queue<Work>>,

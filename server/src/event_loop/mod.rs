@@ -385,7 +385,7 @@ impl LoopState {
     fn send_requests(&self) {
         self.scheduled.set(false);
         let mut requests = self.requests.borrow_mut();
-        self.inbox.append_or_run_inline(requests.outbox());
+        self.inbox.append(requests.outbox());
     }
 
     fn write_sockets(&self) {

@@ -84,22 +84,24 @@ impl IdleCollector {
         }
     }
 
-    /// Returns when the next idle check is due.
-    pub(crate) fn next_check(&self) -> Instant {
-        self.next_check
-    }
-
     /// Releases the calling thread's free memory if the thread was busy and has become idle. Calls
     /// before the next check is due do nothing, so this is cheap to call often.
-    pub(crate) fn collect_if_idle(&mut self) {
+    ///
+    /// Returns when to call again, or `None` if that can wait until the thread has more work.
+    pub(crate) fn collect_if_idle(&mut self) -> Option<Instant> {
         let now = Instant::now();
         if now < self.next_check {
-            return;
+            return Some(self.next_check);
         }
         self.next_check = now + CHECK_INTERVAL;
         if self.should_collect(thread_cpu_time()) {
             mi_collect(true);
         }
+        self.has_worked().then_some(self.next_check)
+    }
+
+    fn has_worked(&self) -> bool {
+        self.cpu_at_last_check >= self.cpu_at_last_collect + COLLECT_CPU_TIME_MIN
     }
 
     /// Returns whether the thread is idle and has done enough work to justify releasing its free
@@ -107,8 +109,7 @@ impl IdleCollector {
     fn should_collect(&mut self, cpu_time: Duration) -> bool {
         let since_check = cpu_time.saturating_sub(self.cpu_at_last_check);
         self.cpu_at_last_check = cpu_time;
-        let should_collect = since_check < IDLE_CPU_TIME_MAX
-            && cpu_time.saturating_sub(self.cpu_at_last_collect) >= COLLECT_CPU_TIME_MIN;
+        let should_collect = since_check < IDLE_CPU_TIME_MAX && self.has_worked();
         if should_collect {
             self.cpu_at_last_collect = cpu_time;
         }

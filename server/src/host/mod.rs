@@ -6,7 +6,7 @@
 //!
 //! - A [`Worker`] drains its queue, processes the batch, and parks until more items arrive or its
 //!   deadline passes.
-//! - An event loop runs a future on its own single-threaded runtime.
+//! - An event loop runs tasks on its own single-threaded runtime. A worker can be one of them.
 //!
 //! In a real process these are OS threads. Under madsim they are tasks, so the same code runs in
 //! simulated time.
@@ -45,19 +45,15 @@ use std::time::Instant;
 use quorate_core::disk::Disk;
 
 use self::priority::ThreadPriority;
+use self::queue::Queue;
 
-const DEFAULT_STACK_BYTES: usize = 2 << 20;
-
-/// The logic of a thread that processes batches from a [`Queue`](crate::host::queue::Queue).
+/// The logic of a thread that processes batches from a [`Queue`].
 pub(crate) trait Worker: MaybeSend + 'static {
     /// The type of the queued items.
     type Item: Send + 'static;
 
     /// The scheduling priority of the worker's thread.
     const PRIORITY: ThreadPriority = ThreadPriority::Normal;
-
-    /// The stack size of the worker's thread. The default is the same as Rust's.
-    const STACK_BYTES: usize = DEFAULT_STACK_BYTES;
 
     /// Called once on the worker's thread, before the first batch.
     fn on_start(&self) {}
@@ -66,12 +62,6 @@ pub(crate) trait Worker: MaybeSend + 'static {
     /// there is no such deadline.
     fn deadline(&self) -> Option<Instant> {
         None
-    }
-
-    /// Returns whether `batch` is cheap enough to process inline. If so, the submitting thread is
-    /// allowed to call `work` directly, instead of waking the worker's thread.
-    fn can_run_inline(&self, _batch: &[Self::Item]) -> bool {
-        false
     }
 
     /// Processes and drains `batch`, which is empty if the worker was woken by its deadline.
@@ -93,6 +83,18 @@ where
     F: Future<Output: Send> + Send + 'static,
 {
     tokio::spawn(guarded(task))
+}
+
+/// Like [`Queue::take`], for a worker that is a task.
+async fn next_batch<T>(queue: &Queue<T>, batch: &mut Vec<T>, deadline: Option<Instant>) -> bool {
+    let Some(deadline) = deadline else {
+        return queue.take_async(batch).await;
+    };
+    tokio::select! {
+        biased;
+        is_open = queue.take_async(batch) => is_open,
+        () = tokio::time::sleep_until(deadline.into()) => true,
+    }
 }
 
 /// Locks a mutex and ignores poisoning, for data that stays usable after a partial update.

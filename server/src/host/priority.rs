@@ -2,8 +2,8 @@
 //!
 //! | Class      | Work                         | Priority            | Time slice |
 //! |------------|------------------------------|---------------------|------------|
-//! | Critical   | Consensus, WAL               | Raised if permitted | 100 µs     |
-//! | Normal     | Client and peer connections  | Same as the process | 400 µs     |
+//! | Critical   | Consensus and peers, WAL     | Raised if permitted | 100 µs     |
+//! | Normal     | Client connections           | Same as the process | 400 µs     |
 //! | Background | Checkpoints, large responses | Same as the process | 100 µs     |
 //!
 //! No thread runs below the process's priority or yields its CPU. The kernel compares nice values
@@ -16,6 +16,7 @@
 //! Since Linux 6.12, a thread can request short time slices without any privilege. Short slices
 //! lower the scheduling latency of the member's threads and leave their CPU share unchanged.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use tracing::debug;
@@ -49,6 +50,10 @@ const SHORT_SLICE: Duration = Duration::from_micros(100);
 /// default slice, whatever the machine.
 const NORMAL_SLICE: Duration = Duration::from_micros(400);
 
+/// Whether this process has raised a thread to [`CRITICAL_NICE`]. Threads that such a thread starts
+/// inherit that value.
+static HAS_RAISED: AtomicBool = AtomicBool::new(false);
+
 /// The scheduler settings that a thread requests.
 #[derive(Debug, PartialEq, Eq)]
 struct Settings {
@@ -74,7 +79,9 @@ impl ThreadPriority {
         let Ok(inherited) = thread_nice() else {
             return;
         };
-        let Settings { nice, slice } = Settings::new(self, inherited);
+        let is_raised = inherited == CRITICAL_NICE && HAS_RAISED.load(Relaxed);
+        let Settings { nice, slice } = Settings::new(self, if is_raised { 0 } else { inherited });
+        HAS_RAISED.fetch_or(nice < inherited, Relaxed);
         if nice != inherited
             && let Err(error) = set_thread_nice(nice)
         {
@@ -113,6 +120,11 @@ mod tests {
         for priority in [Critical, Normal, Background] {
             let thread = std::thread::spawn(move || {
                 priority.set_for_current_thread();
+                let child = std::thread::spawn(move || {
+                    Background.set_for_current_thread();
+                    nice()
+                });
+                assert_eq!(child.join().unwrap(), inherited);
                 (nice(), crate::host::sys::linux::time_slice())
             });
             let (actual, slice) = thread.join().unwrap();

@@ -15,8 +15,11 @@ use tokio::task::JoinHandle;
 
 use super::allocator::{IdleCollector, collect_when_idle};
 use super::priority::ThreadPriority;
-use super::queue::{InlineWorker, Queue};
-use super::{DEFAULT_STACK_BYTES, Thread, ThreadGroup, Worker};
+use super::queue::Queue;
+use super::{Thread, ThreadGroup, Worker, next_batch, spawn};
+
+/// The same as Rust's.
+const DEFAULT_STACK_BYTES: usize = 2 << 20;
 
 /// The number of tasks that a runtime polls between checks for IO events. With Tokio's default
 /// of 61, many milliseconds can pass between two checks under load. Frequent checks are cheap,
@@ -89,26 +92,48 @@ pub(crate) fn start_worker<W: Worker>(
 ) -> io::Result<Thread> {
     let (group, to_close) = (ThreadGroup::current(), Arc::clone(&queue));
     group.on_release(move || to_close.close());
-    Thread::start(name, W::STACK_BYTES, move || {
+    start_thread(name, move || {
         W::PRIORITY.set_for_current_thread();
         worker.on_start();
-        let mut worker: Box<dyn InlineWorker<W::Item>> = Box::new(Fenced { worker, group });
+        let mut worker = Fenced { worker, group };
         let (mut batch, mut collector) = (Vec::new(), IdleCollector::new());
+        let mut next_check = None;
         loop {
-            let is_open;
-            (worker, is_open) = queue.take_or_park(&mut batch, worker, collector.next_check());
+            let until = worker.deadline().into_iter().chain(next_check).min();
+            if !queue.take(&mut batch, until) {
+                return worker.on_close();
+            }
+            if !batch.is_empty() || worker.is_due() {
+                worker.work(&mut batch);
+            }
+            next_check = collector.collect_if_idle();
+        }
+    })
+}
+
+/// Like [`start_worker`], but runs `worker` as a task of the current runtime, until `queue` is
+/// closed. Its deadlines are rounded up to a millisecond.
+pub(crate) async fn run_worker<W: Worker>(_name: &str, queue: Arc<Queue<W::Item>>, worker: W) {
+    worker.on_start();
+    let group = ThreadGroup::current();
+    let (mut worker, mut batch) = (Fenced { worker, group }, Vec::new());
+    let task = spawn(async move {
+        loop {
+            let is_open = if queue.is_empty() && !worker.is_due() {
+                next_batch(&queue, &mut batch, worker.deadline()).await
+            } else {
+                // A busy worker must not keep the other tasks from their sockets.
+                tokio::task::yield_now().await;
+                queue.take(&mut batch, Some(Instant::now()))
+            };
             if !is_open {
                 return worker.on_close();
             }
-            let is_idle = batch.is_empty();
-            if !is_idle || worker.deadline().is_some_and(|it| it <= Instant::now()) {
-                worker.work(&mut batch);
-            }
-            if is_idle {
-                collector.collect_if_idle();
-            }
+            worker.work(&mut batch);
         }
-    })
+    });
+    // A panic has already been recorded.
+    let _ = task.await;
 }
 
 /// A worker that does nothing once its member has failed. Every reply, Raft message and WAL write
@@ -118,20 +143,13 @@ struct Fenced<W> {
     group: Arc<ThreadGroup>,
 }
 
-impl<W> Fenced<W> {
+impl<W: Worker> Fenced<W> {
     fn is_live(&self) -> bool {
         self.group.failure().is_none()
-    }
-}
-
-impl<W: Worker> InlineWorker<W::Item> for Fenced<W> {
-    fn can_run_inline(&self, batch: &[W::Item]) -> bool {
-        self.is_live() && self.worker.can_run_inline(batch)
     }
 
     fn work(&mut self, batch: &mut Vec<W::Item>) {
         if self.is_live() {
-            // A producer that runs the worker inline must return it to the queue.
             self.group.catch(|| self.worker.work(batch));
         }
         if !self.is_live() {
@@ -143,7 +161,11 @@ impl<W: Worker> InlineWorker<W::Item> for Fenced<W> {
         self.is_live().then(|| self.worker.deadline()).flatten()
     }
 
-    fn on_close(self: Box<Self>) {
+    fn is_due(&self) -> bool {
+        self.deadline().is_some_and(|it| it <= Instant::now())
+    }
+
+    fn on_close(self) {
         if self.is_live() {
             self.worker.on_close();
         }
@@ -151,7 +173,10 @@ impl<W: Worker> InlineWorker<W::Item> for Fenced<W> {
 }
 
 /// A single-threaded runtime whose thread has not been started yet.
-pub(crate) struct Runtime(tokio::runtime::Runtime);
+pub(crate) struct Runtime {
+    tokio: tokio::runtime::Runtime,
+    stack_bytes: usize,
+}
 
 impl Runtime {
     pub(crate) fn new() -> io::Result<Self> {
@@ -165,12 +190,23 @@ impl Runtime {
                 group.enter();
                 ThreadPriority::Background.set_for_current_thread();
             });
-        builder.build().map(Self)
+        Ok(Self {
+            tokio: builder.build()?,
+            stack_bytes: DEFAULT_STACK_BYTES,
+        })
+    }
+
+    /// Sets the stack size of the runtime's thread.
+    pub(crate) fn with_stack(self, stack_bytes: usize) -> Self {
+        Self {
+            stack_bytes,
+            ..self
+        }
     }
 
     /// Returns a handle for spawning tasks on the runtime.
     pub(crate) fn handle(&self) -> tokio::runtime::Handle {
-        self.0.handle().clone()
+        self.tokio.handle().clone()
     }
 
     /// Starts the runtime's thread, which exits when the future returned by `body` completes.
@@ -180,9 +216,9 @@ impl Runtime {
         priority: ThreadPriority,
         body: impl FnOnce() -> F + Send + 'static,
     ) -> io::Result<Thread> {
-        start_thread(name, move || {
+        Thread::start(name, self.stack_bytes, move || {
             priority.set_for_current_thread();
-            self.0.block_on(async {
+            self.tokio.block_on(async {
                 tokio::spawn(collect_when_idle());
                 body().await;
             });

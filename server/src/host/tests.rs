@@ -14,14 +14,9 @@ struct Echo(Sender<&'static str>);
 impl Worker for Echo {
     type Item = &'static str;
 
-    fn can_run_inline(&self, _: &[Self::Item]) -> bool {
-        true
-    }
-
     fn work(&mut self, batch: &mut Vec<Self::Item>) {
         for item in batch.drain(..) {
-            let is_inline = std::thread::current().name() != Some("echo");
-            assert!(!is_inline, "ran inline");
+            assert!(item != "bad", "bad item");
             self.0.send(item).unwrap();
         }
     }
@@ -52,20 +47,47 @@ fn no_worker_runs_after_a_wal_failure_on_another_thread() {
 }
 
 #[test]
-fn worker_that_panics_inline_fails_the_group_and_its_thread_still_exits() {
+fn worker_that_panics_in_a_task_fails_the_group_and_its_thread_still_exits() {
     let (group, queue) = (new_group(), Arc::new(Queue::default()));
     let (sender, processed) = channel();
-    start_worker("echo", Arc::clone(&queue), Echo(sender)).unwrap();
-    let failure = loop {
-        queue.append_or_run_inline(&mut vec!["item"]);
-        match group.failure() {
-            Some(failure) => break failure,
-            None => processed.recv().unwrap(),
-        };
-        // Let the worker park.
-        std::thread::sleep(Duration::from_millis(1));
+    queue.append(&mut vec!["before", "bad", "after"]);
+    queue.close();
+    let body = move || run_worker("echo", queue, Echo(sender));
+    let runtime = Runtime::new().unwrap();
+    runtime.start("echo", ThreadPriority::Normal, body).unwrap();
+    assert!(group.release(TIMEOUT).is_empty());
+    assert_eq!(processed.iter().collect::<Vec<_>>(), ["before"]);
+    let failure = group.failure().unwrap().to_string();
+    assert_eq!(failure, "thread echo panicked: bad item");
+}
+
+/// Always has more work.
+struct Busy(Instant);
+
+impl Worker for Busy {
+    type Item = ();
+
+    fn deadline(&self) -> Option<Instant> {
+        Some(self.0)
+    }
+
+    fn work(&mut self, _: &mut Vec<()>) {}
+
+    fn on_close(self) {}
+}
+
+#[test]
+fn busy_worker_lets_other_tasks_and_timers_run() {
+    let (group, queue) = (new_group(), Arc::new(Queue::default()));
+    let body = async move || {
+        let worker = run_worker("busy", Arc::clone(&queue), Busy(Instant::now()));
+        tokio::join!(worker, async {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            queue.close();
+        });
     };
-    assert!(failure.to_string().ends_with("panicked: ran inline"));
+    let runtime = Runtime::new().unwrap();
+    runtime.start("busy", ThreadPriority::Normal, body).unwrap();
     assert!(group.release(TIMEOUT).is_empty());
 }
 

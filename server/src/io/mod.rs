@@ -1,4 +1,4 @@
-//! The IO threads, which serve client connections. Peers have their own thread, in `peer`.
+//! The IO threads, which serve client connections. Peers are served in `peer`.
 //!
 //! Each thread runs an event loop. A new connection is assigned to the thread with the fewest
 //! connections, and never moves. This module passes requests to the `services` module without
@@ -102,12 +102,24 @@ pub struct IoThread {
 impl IoThread {
     /// Starts the IO thread with the given number.
     pub(crate) fn spawn(number: usize, parts: event_loop::LoopParts) -> std::io::Result<Self> {
+        Self::spawn_with(number, parts, async {})
+    }
+
+    /// Like [`Self::spawn`], but the thread also runs `task`.
+    pub(crate) fn spawn_with(
+        number: usize,
+        parts: event_loop::LoopParts,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> std::io::Result<Self> {
         let (connections, accepted) = mpsc::channel(ACCEPT_QUEUE_MAX);
         let (closing, closing_receiver) = watch::channel(false);
         let live = Arc::new(AtomicUsize::new(0));
         let thread = Runtime::new()?.start(&format!("io-{number}"), ThreadPriority::Normal, {
             let live = Arc::clone(&live);
-            move || run(parts, accepted, live, closing_receiver)
+            move || {
+                host::spawn(task);
+                run(parts, accepted, live, closing_receiver)
+            }
         })?;
         Ok(Self {
             entry: IoThreadSender { connections, live },

@@ -4,8 +4,7 @@
 //! |----------------|----------------------------------------------------------|
 //! | `member`       | The main thread: recovers the data, accepts connections  |
 //! | `io-0`..`io-n` | Serve client connections                                 |
-//! | `peers`        | Exchanges messages with the other members                |
-//! | `consensus`    | Runs the Raft state machine                              |
+//! | `consensus`    | Runs the Raft state machine and the peer connections     |
 //! | `log`          | Appends to the WAL and syncs it                          |
 //! | `checkpoints`  | Writes checkpoints                                       |
 //! | `snapshots`    | Stores received snapshots                                |
@@ -26,7 +25,7 @@ use quorate_core::node::Node;
 use quorate_core::replica::{self, Copied, Replica};
 use quorate_core::scrub::Scrubber;
 use quorate_core::wal::Metadata;
-use quorate_net::peer::{Identity, Transport, TransportConfig};
+use quorate_net::peer::{Identity, TransportConfig};
 use quorate_net::rt::{Bound, tunable};
 use tokio::sync::mpsc;
 
@@ -51,7 +50,7 @@ use crate::host::queue::Queue;
 use crate::host::{self, SharedDisk, Thread};
 use crate::http::HttpEndpoints;
 use crate::io::IoThread;
-use crate::io::peer::{PeerParts, PeerThread};
+use crate::io::peer::{ConsensusThread, PeerParts, Peers};
 use crate::state::prefix_quotas::{self, PrefixQuotas};
 use crate::state::{Limits, ServerState};
 use crate::telemetry::log::lines;
@@ -75,7 +74,6 @@ pub(crate) struct Member {
     pub(crate) event_loop: EventLoop,
     /// The threads that serve client connections.
     pub(crate) io: Vec<IoThread>,
-    peers: PeerThread,
     driver: Driver,
     backup: Option<Backup>,
 }
@@ -94,7 +92,7 @@ struct Driver {
     cancel_checkpoint: CancelFlag,
     /// This field and all fields below it are threads. At shutdown, they are joined in the order in
     /// which they are declared.
-    consensus_thread: Thread,
+    consensus_thread: ConsensusThread,
     wal_thread: Thread,
     checkpoint_thread: Thread,
     snapshot_thread: Thread,
@@ -103,10 +101,10 @@ struct Driver {
     space_thread: Thread,
 }
 
-/// The handles that the consensus and storage threads use to communicate with the peer and backup
-/// threads, and their settings.
+/// The handles that the consensus and storage threads use to communicate with the peers and the
+/// backup thread, and their settings.
 struct DriverLinks {
-    transport: Arc<Transport>,
+    peers: Peers,
     /// The queue of the thread that stores incoming snapshots.
     snapshot_queue: Arc<Queue<snapshots::Work>>,
     peer_tasks: mpsc::UnboundedSender<PeerTask>,
@@ -196,7 +194,7 @@ impl Member {
         host::spawn(prefix_quotas::run(Arc::clone(event_loop.state())));
         let snapshot_queue = Arc::new(Queue::default());
         let (peer_tasks, tasks) = mpsc::unbounded_channel();
-        let peers = start_peers(
+        let peers = create_peers(
             config,
             metadata,
             factory.next_parts(),
@@ -216,7 +214,7 @@ impl Member {
             disk,
             &factory,
             DriverLinks {
-                transport: Arc::clone(&peers.transport),
+                peers,
                 snapshot_queue,
                 peer_tasks,
                 copies,
@@ -238,7 +236,6 @@ impl Member {
             event_loop,
             driver,
             io,
-            peers,
             backup,
         })
     }
@@ -263,14 +260,13 @@ impl Member {
         if let Some(backup) = self.backup {
             backup.close().await;
         }
-        self.peers.close().await;
         self.driver.close().await;
     }
 }
 
 impl TicketSlots {
     /// Reserves one sequence of request IDs for each IO thread, plus three more: for the main
-    /// thread, for the peer thread, and for the Raft node's own proposals.
+    /// thread, for requests from peers, and for the Raft node's own proposals.
     fn new(metadata: Metadata, start_ms: u64, io_count: usize) -> Self {
         let slots = (io_count + 3).next_power_of_two();
         Self {
@@ -341,13 +337,14 @@ impl Driver {
             Arc::clone(&factory.parts.inbox),
             Arc::clone(&factory.parts.state),
         );
+        let transport = Arc::clone(&links.peers.transport);
         let log = Arc::new(Queue::default());
         let checkpoints = Arc::new(Queue::default());
         let sinks = OutputSinks {
             mailboxes: factory.mailboxes.clone(),
             wal: Arc::clone(&log),
             checkpoints: Arc::clone(&checkpoints),
-            peers: PeerOutbox::new(Arc::clone(&links.transport)),
+            peers: PeerOutbox::new(Arc::clone(&transport)),
             peer_tasks: links.peer_tasks.clone(),
             stop: stop_sender.clone(),
         };
@@ -379,7 +376,7 @@ impl Driver {
             monitor,
             state: Arc::clone(&state),
             inbox: Arc::clone(&inbox),
-            transport: Arc::clone(&links.transport),
+            transport: Arc::clone(&transport),
             due: std::time::Instant::now(),
         };
         // The node needs a measurement before its first request.
@@ -389,7 +386,7 @@ impl Driver {
             disk: IncrementalSyncDisk::with_metrics(disk.clone(), Arc::clone(&metrics)),
             inbox: Arc::clone(&inbox),
             state,
-            transport: links.transport,
+            transport,
             peer_tasks: links.peer_tasks,
         };
         let cancel_checkpoint = checkpointer.disk.cancel.clone();
@@ -404,7 +401,7 @@ impl Driver {
             host::start_worker("eviction", Arc::clone(&eviction_queue), eviction_worker)?;
         let scrub_thread = host::start_worker("scrubber", Arc::clone(&scrub_queue), scrubber)?;
         let space_thread = host::start_worker("space", Arc::clone(&space_queue), space)?;
-        let consensus = host::start_worker("consensus", Arc::clone(&inbox), consensus)?;
+        let consensus = links.peers.start(consensus)?;
         // Wake the Raft node immediately, so that a sole voter elects itself without waiting for
         // the first Raft tick.
         inbox.push(Input::Wake);
@@ -428,8 +425,7 @@ impl Driver {
     }
 
     async fn close(self) {
-        self.inbox.close();
-        self.consensus_thread.join().await;
+        self.consensus_thread.close().await;
         self.cancel_checkpoint.set();
         self.checkpoint_queue.close();
         self.snapshot_queue.close();
@@ -478,7 +474,7 @@ fn server_state(
     Ok(state)
 }
 
-fn start_peers(
+fn create_peers(
     config: &MemberConfig,
     metadata: Metadata,
     event_loop: LoopParts,
@@ -486,7 +482,7 @@ fn start_peers(
     snapshots: SnapshotReceiver,
     tasks: mpsc::UnboundedReceiver<PeerTask>,
     stop_sender: &mpsc::UnboundedSender<StopReason>,
-) -> Result<PeerThread, StartError> {
+) -> Result<Peers, StartError> {
     for (listener, _) in &peers.listeners {
         lines::serving_peers(&listener.local_address()?);
     }
@@ -496,7 +492,7 @@ fn start_peers(
         peer_urls: texts(&config.initial_advertise_peer_urls),
         process: host::entropy(),
     };
-    Ok(PeerThread::start(PeerParts {
+    Ok(Peers::new(PeerParts {
         identity,
         transport: peers.transport,
         listeners: peers.listeners,
@@ -509,11 +505,12 @@ fn start_peers(
 }
 
 fn purge_delay(config: &MemberConfig) -> PurgeDelay {
-    // As in etcd, the active segment counts, and 0 means no limit.
+    // As in etcd, the active segment counts, and 0 means no limit. The flag counts segments of
+    // etcd's size.
     let segments = config.max_wals.checked_sub(1).unwrap_or(u64::MAX);
     PurgeDelay {
         time: Duration::from_millis(tunable("purge delay", PURGE_DELAY_MS, 1) as u64),
-        bytes: segments.saturating_mul(config.tuning.segment_bytes),
+        bytes: segments.saturating_mul(4 * config.tuning.segment_bytes),
     }
 }
 

@@ -104,6 +104,8 @@ pub struct ServerState {
     size_bytes: AtomicU64,
     /// The database size, or zero while a compaction may still reduce it.
     pub(crate) compacted_size_bytes: AtomicU64,
+    /// Whether the store can serve a linearizable read at once, as in a cluster of one member.
+    pub(crate) skips_read_index: AtomicBool,
     checkpoint: Mutex<CheckpointInfo>,
     /// The watch gauges of each event loop.
     watches: Mutex<Vec<Arc<WatchGauges>>>,
@@ -168,6 +170,7 @@ impl ServerState {
             learner: AtomicBool::new(false),
             size_bytes: AtomicU64::new(0),
             compacted_size_bytes: AtomicU64::new(0),
+            skips_read_index: AtomicBool::new(false),
             checkpoint: Mutex::default(),
             watches: Mutex::default(),
         };

@@ -16,9 +16,9 @@ use tokio::task::JoinHandle;
 
 pub(crate) use self::backup::{BackupTarget, Upload};
 use self::director::{simulate_work_time, spawn_thread};
-use super::Worker;
 use super::priority::ThreadPriority;
 use super::queue::Queue;
+use super::{Worker, next_batch};
 
 pub(crate) const MEASURES_PROCESS: bool = false;
 
@@ -85,7 +85,7 @@ pub(crate) fn start_worker<W: Worker>(
     let task = spawn_thread(async move {
         worker.on_start();
         let mut batch = Vec::new();
-        while queue.take_async(&mut batch, worker.deadline()).await {
+        while next_batch(&queue, &mut batch, worker.deadline()).await {
             if !batch.is_empty() {
                 simulate_work_time(&name).await;
             }
@@ -94,6 +94,13 @@ pub(crate) fn start_worker<W: Worker>(
         worker.on_close();
     });
     Ok(Thread(task))
+}
+
+/// Like [`start_worker`], but waits for the task.
+pub(crate) async fn run_worker<W: Worker>(name: &str, queue: Arc<Queue<W::Item>>, worker: W) {
+    if let Ok(thread) = start_worker(name, queue, worker) {
+        thread.join().await;
+    }
 }
 
 /// Runs `body` in a new task.
@@ -109,6 +116,11 @@ impl Runtime {
     /// Never fails. The signature matches the real implementation.
     pub(crate) fn new() -> io::Result<Self> {
         Ok(Self)
+    }
+
+    /// Does nothing, because a task has no stack of its own.
+    pub(crate) fn with_stack(self, _bytes: usize) -> Self {
+        self
     }
 
     /// Returns the runtime of the simulated machine.

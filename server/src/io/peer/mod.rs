@@ -1,6 +1,6 @@
-//! The peer thread: runs the peer listeners and the Raft transport.
+//! The runtime of the consensus thread: the Raft node, the peer listeners and the transport.
 //!
-//! Peer traffic has a dedicated thread so that client load cannot delay heartbeats.
+//! No client is served here, so client load cannot delay heartbeats.
 
 mod rejoin_requests;
 mod value_fetch;
@@ -31,6 +31,7 @@ use tracing::warn;
 
 use self::rejoin_requests::RejoinRequests;
 use crate::config::ETCD_VERSION;
+use crate::driver::consensus::Consensus;
 use crate::driver::corruption_check;
 use crate::driver::peers::PeerTask;
 use crate::driver::snapshots::SnapshotReceiver;
@@ -44,27 +45,34 @@ use crate::state::ServerState;
 /// How often the leader polls the versions of its peers. etcd uses a similar interval.
 const VERSIONS_INTERVAL: Duration = Duration::from_secs(4);
 
-/// How often the state of the peer connections is polled. As in etcd, a membership change is
-/// accepted only once the peers have been connected for five seconds. Tools that change the
-/// membership wait exactly five seconds, so any delay in noticing a new connection could get their
-/// change rejected.
-const ACTIVITY_INTERVAL: Duration = Duration::from_millis(50);
+/// The stack is large because applying a transaction is recursive, and etcd accepts transactions
+/// that are nested 4,998 levels deep. Untouched stack pages cost no memory.
+const STACK_BYTES: usize = 64 << 20;
 
 /// The timeout of the leader's call to the peer URL of a member that wants to rejoin.
 const ADDRESS_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limit on such calls for one request. A member has one or two peer URLs.
 const PEER_URLS_CHECKED_MAX: usize = 8;
 
-/// The handle of the running peer thread.
-#[derive(Debug)]
-pub(crate) struct PeerThread {
-    /// The transport, which other threads use to send messages and requests to peers.
+/// The peer transport and its runtime, before the consensus thread has started.
+pub(crate) struct Peers {
+    /// The transport, which other threads use to send requests to peers.
     pub(crate) transport: Arc<Transport>,
+    runtime: Runtime,
+    listeners: PeerListeners,
+    event_loop: LoopParts,
+    snapshots: SnapshotReceiver,
+    tasks: mpsc::UnboundedReceiver<PeerTask>,
+}
+
+/// The handle of the running consensus thread.
+#[derive(Debug)]
+pub(crate) struct ConsensusThread {
     stop: watch::Sender<bool>,
     thread: Thread,
 }
 
-/// The arguments for starting the peer thread.
+/// The arguments for creating [`Peers`].
 #[derive(Debug)]
 pub(crate) struct PeerParts {
     pub(crate) identity: Identity,
@@ -73,8 +81,7 @@ pub(crate) struct PeerParts {
     pub(crate) listeners: Vec<(Bound, bool)>,
     /// The connection limit of each listener.
     pub(crate) connections_max: usize,
-    /// The resources for the peer thread's own event loop. Like the threads that serve clients, the
-    /// peer thread submits requests to the consensus thread through an event loop.
+    /// The resources for the event loop through which the peers' requests reach the Raft node.
     pub(crate) event_loop: LoopParts,
     /// Receives incoming snapshots.
     pub(crate) snapshots: SnapshotReceiver,
@@ -91,10 +98,9 @@ struct PeerListeners {
     tls: Option<PeerTls>,
 }
 
-impl PeerThread {
-    /// Creates the transport and starts the thread.
-    pub(crate) fn start(parts: PeerParts) -> std::io::Result<Self> {
-        let runtime = Runtime::new()?;
+impl Peers {
+    pub(crate) fn new(parts: PeerParts) -> std::io::Result<Self> {
+        let runtime = Runtime::new()?.with_stack(STACK_BYTES);
         let (inbox, state) = (
             Arc::clone(&parts.event_loop.inbox),
             Arc::clone(&parts.event_loop.state),
@@ -113,28 +119,44 @@ impl PeerThread {
         ));
         let inbox = Arc::clone(&parts.event_loop.inbox);
         transport.on_peer_down(move |peer| inbox.push(Input::PeerDown(peer)));
-        let (stop, stopped) = watch::channel(false);
-        let thread = runtime.start("peers", ThreadPriority::Normal, {
-            let transport = Arc::clone(&transport);
-            let (event_loop, snapshots, tasks) = (parts.event_loop, parts.snapshots, parts.tasks);
-            move || serve(transport, listeners, event_loop, snapshots, tasks, stopped)
-        })?;
         Ok(Self {
             transport,
-            stop,
-            thread,
+            runtime,
+            listeners,
+            event_loop: parts.event_loop,
+            snapshots: parts.snapshots,
+            tasks: parts.tasks,
         })
     }
 
-    /// Closes all peer connections and joins the thread.
+    /// Starts the thread that runs `consensus` and serves the peers.
+    pub(crate) fn start(self, consensus: Consensus) -> std::io::Result<ConsensusThread> {
+        let (stop, stopped) = watch::channel(false);
+        let (name, inbox) = ("consensus", Arc::clone(&self.event_loop.inbox));
+        let body = async move || {
+            let node = host::run_worker(name, Arc::clone(&inbox), consensus);
+            let (parts, snapshots) = (self.event_loop, self.snapshots);
+            let peers = async {
+                let (transport, listeners) = (self.transport, self.listeners);
+                serve(transport, listeners, parts, snapshots, self.tasks, stopped).await;
+                inbox.close();
+            };
+            futures_util::future::join(node, peers).await;
+        };
+        let thread = self.runtime.start(name, ThreadPriority::Critical, body)?;
+        Ok(ConsensusThread { stop, thread })
+    }
+}
+
+impl ConsensusThread {
+    /// Closes all peer connections, stops the Raft node and joins the thread.
     pub(crate) async fn close(self) {
         self.stop.send_replace(true);
         self.thread.join().await;
     }
 }
 
-/// Converts transport events to inputs for the Raft node, and adds them to the consensus thread's
-/// `inbox` as one batch.
+/// Converts transport events to inputs for the Raft node, and adds them to `inbox` as one batch.
 fn deliver(
     inbox: &Queue<Input>,
     state: &ServerState,
@@ -154,7 +176,7 @@ fn deliver(
             }
         }
     }
-    inbox.append_or_run_inline(&mut inputs);
+    inbox.append(&mut inputs);
 }
 
 async fn serve(
@@ -173,7 +195,7 @@ async fn serve(
         Arc::clone(&state),
         Arc::clone(&inbox),
     ));
-    host::spawn(poll_activity(Arc::clone(&transport), Arc::clone(&inbox)));
+    host::spawn(report_activity(Arc::clone(&transport), Arc::clone(&inbox)));
     let rejoins = Arc::new(RejoinRequests::default());
     host::spawn(run_tasks(
         peer_tasks,
@@ -240,7 +262,7 @@ async fn run_tasks(
     }
 }
 
-/// While this member is the leader, reports each peer's server version to the consensus thread,
+/// While this member is the leader, reports each peer's server version to the Raft node,
 /// which derives the cluster version from them.
 async fn poll_versions(
     transport: Arc<Transport>,
@@ -266,9 +288,9 @@ async fn poll_versions(
     }
 }
 
-/// Notifies the consensus thread whenever a peer connection goes up or down. The consensus thread
-/// needs to know which peers are connected in order to validate membership changes.
-async fn poll_activity(transport: Arc<Transport>, inbox: Arc<Queue<Input>>) {
+/// Notifies the Raft node whenever a peer connection goes up or down. The node needs to know which
+/// peers are connected in order to validate membership changes.
+async fn report_activity(transport: Arc<Transport>, inbox: Arc<Queue<Input>>) {
     let mut known: BTreeMap<MemberId, Option<Instant>> = BTreeMap::new();
     loop {
         let mut inputs = Vec::new();
@@ -294,14 +316,14 @@ async fn poll_activity(transport: Arc<Transport>, inbox: Arc<Queue<Input>>) {
             }
         }
         inbox.append(&mut inputs);
-        tokio::time::sleep(ACTIVITY_INTERVAL).await;
+        transport.activity_changed().await;
     }
 }
 
 /// Serves the peer API from this member's state.
 #[derive(Debug)]
 struct LocalPeerNode {
-    /// The event loop through which requests from peers reach the consensus thread.
+    /// The event loop through which requests from peers reach the Raft node.
     event_loop: EventLoop,
     snapshots: SnapshotReceiver,
     inbox: Arc<Queue<Input>>,

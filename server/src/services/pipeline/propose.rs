@@ -1,5 +1,7 @@
 //! Submits requests to Raft: proposals for writes, and ReadIndex for linearizable reads.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_core::apply::entry;
@@ -253,6 +255,9 @@ fn encode(
 /// Waits until the local store reflects everything that was committed before this call (ReadIndex).
 pub(crate) async fn read_index(event_loop: &EventLoop) -> Result<(), Status> {
     let state = event_loop.state();
+    if state.skips_read_index.load(Ordering::Acquire) {
+        return Ok(());
+    }
     let demand = Demand {
         gate: &state.gates.read_indexes,
         cost: 1,

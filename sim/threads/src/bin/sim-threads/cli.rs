@@ -24,7 +24,7 @@ const RACES: [(&str, &str); 4] = [
     ("EarlyPublish", "A transaction becomes visible before all of its keys are written"),
     ("EarlyUnlock", "A transaction releases the store's lock before it publishes its revision"),
     ("StaleRewrite", "A rewritten chunk overwrites another chunk that has taken its slot"),
-    ("LostWakeup", "A producer runs a queue's worker, and does not wake the consumer afterward"),
+    ("LostWakeup", "A consumer releases the queue's lock before it marks itself as asleep"),
 ];
 
 /// The name of a main thread, and its body.

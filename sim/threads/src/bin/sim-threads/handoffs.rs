@@ -1,5 +1,5 @@
-//! The server's handoffs: event loops submit requests to the consensus thread's `Queue` or run them
-//! inline, the WAL thread's `Queue` passes some of them back, and replies return through mailboxes.
+//! The server's handoffs: event loops submit requests to the consensus task's `Queue`, the WAL
+//! thread's `Queue` passes some of them back, and replies return through mailboxes.
 //!
 //! Virtual time advances only when all threads are blocked. Work that starts later than necessary
 //! therefore proves a lost wakeup, even if a timeout eventually covers it up.
@@ -14,7 +14,7 @@ use quorate_sim_threads::random::fork;
 use quorate_sim_threads::scheduler::{exercises, fail, now, sleep, spawn, wait_until};
 
 use crate::mailbox::{Delivery, Mailbox, Reply};
-use crate::queue::{InlineWorker, Queue};
+use crate::queue::Queue;
 use crate::sync::{Instant, block_on};
 
 const EVENT_LOOPS: usize = 2;
@@ -29,7 +29,6 @@ struct Request {
     /// Counts the requests of one event loop.
     number: u64,
     queued_at: Instant,
-    is_cheap: bool,
     stage: Stage,
 }
 
@@ -50,7 +49,6 @@ struct Queues {
 struct Consensus {
     queues: Arc<Queues>,
     random: Random,
-    deadline: Option<Instant>,
     idle_since: Instant,
     /// The number of requests received from each event loop.
     received: [u64; EVENT_LOOPS],
@@ -69,7 +67,6 @@ pub(crate) fn run(mut random: Random) {
     let consensus = Consensus {
         queues: Arc::clone(&queues),
         random: fork(&mut random),
-        deadline: None,
         idle_since: Instant::now(),
         received: [0; EVENT_LOOPS],
     };
@@ -98,37 +95,19 @@ pub(crate) fn run(mut random: Random) {
 }
 
 impl Consensus {
-    /// The loop of the server's `host::start_worker`.
+    /// The loop of the server's `host::run_worker`.
     fn run(mut self) {
         let (queues, mut batch) = (Arc::clone(&self.queues), Vec::new());
-        let idle_check = [millis(2), LOAD_TIME * 3][self.random.below(2)];
-        let mut worker: Box<dyn InlineWorker<Request>> = Box::new(self);
-        loop {
-            let until = Instant::now() + idle_check;
-            let is_open;
-            (worker, is_open) = queues.inbox.take_or_park(&mut batch, worker, until);
-            if !is_open {
-                return worker.on_close();
+        block_on(async {
+            while queues.inbox.take_async(&mut batch).await {
+                self.work(&mut batch);
             }
-            if !batch.is_empty() || worker.deadline().is_some_and(|it| it <= Instant::now()) {
-                worker.work(&mut batch);
-            }
-        }
-    }
-}
-
-impl InlineWorker<Request> for Consensus {
-    fn can_run_inline(&self, batch: &[Request]) -> bool {
-        batch.iter().all(|request| request.is_cheap)
+        });
+        queues.wal.close();
+        queues.mailboxes.iter().for_each(Mailbox::stopped);
     }
 
     fn work(&mut self, batch: &mut Vec<Request>) {
-        if let Some(deadline) = self.deadline {
-            check_prompt(
-                "the consensus thread's timer",
-                deadline.max(self.idle_since),
-            );
-        }
         for request in &*batch {
             check_prompt("a queued request", request.queued_at.max(self.idle_since));
         }
@@ -153,19 +132,6 @@ impl InlineWorker<Request> for Consensus {
             }
         }
         self.idle_since = Instant::now();
-        let delay = self.random.below(6);
-        self.deadline = (1..4)
-            .contains(&delay)
-            .then(|| Instant::now() + millis(delay));
-    }
-
-    fn deadline(&self) -> Option<Instant> {
-        self.deadline
-    }
-
-    fn on_close(self: Box<Self>) {
-        self.queues.wal.close();
-        self.queues.mailboxes.iter().for_each(Mailbox::stopped);
     }
 }
 
@@ -190,10 +156,9 @@ fn run_event_loop(queues: &Queues, event_loop: usize, mut random: Random, stops_
                 event_loop,
                 number: sent,
                 queued_at: Instant::now(),
-                is_cheap: random.below(4) > 0,
                 stage: [Stage::Read, Stage::Read, Stage::Write][random.below(3)],
             };
-            queues.inbox.append_or_run_inline(&mut vec![request]);
+            queues.inbox.push(request);
             sent += 1;
         }
         let idle_since = now();
