@@ -26,6 +26,16 @@ pub(crate) fn thread_cpu_seconds() -> f64 {
     nanoseconds.unwrap_or(0.0) / 1e9
 }
 
+/// Returns each live thread's CPU time in nanoseconds, and how often it has been scheduled.
+pub(crate) fn thread_schedules(pid: u32) -> impl Iterator<Item = [f64; 2]> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"));
+    threads.into_iter().flatten().filter_map(|thread| {
+        let text = fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
+        let mut fields = text.split_whitespace().flat_map(str::parse::<f64>);
+        Some([fields.next()?, fields.nth(1)?])
+    })
+}
+
 /// Resets the peak resident set size of a process to its current value.
 pub(crate) fn reset_peak(pid: u32) {
     // If the kernel lacks `clear_refs`, the peak covers the whole lifetime of the process.

@@ -8,6 +8,7 @@
 //! so it shows the server's limits. `tonic_client` shows what a typical application gets on the
 //! same cores, with and without TLS.
 
+mod everyday;
 pub(crate) mod greedy;
 mod handshakes;
 pub(crate) mod load;
@@ -48,6 +49,9 @@ pub(crate) struct Options {
     /// puts.
     #[arg(long)]
     sustained: bool,
+    /// Measure only the CPU time and thread wakeups when idle and at 100 requests per second.
+    #[arg(long, conflicts_with_all = ["sustained", "keys"])]
+    everyday: bool,
     #[command(flatten)]
     selection: sustained::Selection,
     /// Duration of one round.
@@ -85,6 +89,11 @@ impl Figures {
 /// Runs all workloads and writes the report.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let mut run = Comparison::start(options, options.members)?;
+    if options.everyday {
+        everyday::measure(&mut run).await?;
+        let name = format!("everyday-{}", options.members);
+        return report::write_report(&options.paths.output, &name, &run.rows).map(|()| true);
+    }
     let [ours, etcd] = &run.servers;
     let seconds = [options.fill(ours)?, options.fill(etcd)?];
     let label = format!("time to load {} keys", options.keys);
