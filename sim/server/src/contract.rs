@@ -13,7 +13,7 @@ use crate::features::Route;
 use crate::member::Role;
 use crate::world::{self, FAILOVER, World};
 
-/// The longest that a healthy cluster may keep a request waiting, including the client's failover.
+/// The longest that a healthy cluster may keep a request waiting, apart from its round trips.
 const LATENCY_MAX: Duration = Duration::from_secs(2);
 /// The time after which a member ends a stalled call that keeps another waiting.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,16 +25,20 @@ pub(crate) const COMPACTION_DELAY: Duration = Duration::from_secs(3);
 pub(crate) const SESSION_EXPIRED: &str = "session is expired";
 /// The proxy runs on the first client machine.
 const PROXY: u64 = 1;
-
-/// The longest wait of a program that shares its user or address with a stalled one.
-pub(crate) const NEIGHBOR_LATENCY_MAX: Duration = LATENCY_MAX.saturating_add(STALL_TIMEOUT);
+/// The round trips of a call that connects, probes, fails over and logs in before it is served.
+const ROUND_TRIPS_MAX: u32 = 8;
 
 /// Returns the longest wait of an ordinary client. With auth, the stalled client is root too.
 pub(crate) fn latency_max() -> Duration {
-    match world::with(|it| it.features.auth && it.features.stalled_client) {
-        true => NEIGHBOR_LATENCY_MAX,
-        false => LATENCY_MAX,
-    }
+    latency_beside(world::with(|it| {
+        it.features.auth && it.features.stalled_client
+    }))
+}
+
+/// Returns the longest wait of a program that may share its user or address with a stalled one.
+pub(crate) fn latency_beside(has_stalled_neighbor: bool) -> Duration {
+    let round_trips = ROUND_TRIPS_MAX * world::with(|it| it.write_latency());
+    LATENCY_MAX + round_trips + STALL_TIMEOUT * u32::from(has_stalled_neighbor)
 }
 
 /// Returns the further time for a request from `since`. As in etcd, each change to users or roles
@@ -42,7 +46,7 @@ pub(crate) fn latency_max() -> Duration {
 fn retry_time(since: Duration) -> Duration {
     world::with(|world| {
         let changes = world.auth_changes.iter().filter(|it| **it >= since).count();
-        3 * changes as u32 * world.options.write_latency()
+        3 * changes as u32 * world.write_latency()
     })
 }
 

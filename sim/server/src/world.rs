@@ -186,6 +186,16 @@ impl World {
         self.start.elapsed()
     }
 
+    /// Returns the latency of a write. A distant member's link holds it twice, for up to a sixth of
+    /// a heartbeat interval.
+    pub(crate) fn write_latency(&self) -> Duration {
+        let held = self
+            .features
+            .distant_member
+            .map(|_| self.options.heartbeat / 3);
+        self.options.write_latency() + held.unwrap_or_default()
+    }
+
     pub(crate) fn machines_with(&self, role: Role) -> Vec<usize> {
         (0..self.members.len())
             .filter(|it| self.members[*it].role == role)

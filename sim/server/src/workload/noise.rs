@@ -17,7 +17,7 @@ use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now};
 use super::auth;
 use super::probes::{revision_of, write_and_watch};
 use crate::backups::all_keys;
-use crate::contract::NEIGHBOR_LATENCY_MAX;
+use crate::contract::latency_beside;
 use crate::features::NOISY_PREFIX;
 use crate::member::Role;
 use crate::world;
@@ -104,7 +104,7 @@ pub(super) async fn share_identity(mut actor: Actor) {
 
         let healthy = identity.client(&urls, CALL_TIMEOUT);
         let mut deadline = Deadline::new(actor.caller(machine));
-        deadline.latency_max = NEIGHBOR_LATENCY_MAX;
+        deadline.latency_max = latency_beside(true);
         if actor.rng.chance(500_000) {
             deadline.expect("list", healthy.range(all_keys())).await;
         } else {

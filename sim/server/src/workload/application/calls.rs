@@ -117,7 +117,10 @@ impl Application {
                     .caller
                     .check_error(format_args!("{request:?}"), invoked, error);
             }
-            contract::require("majority.progress", initial.or_else(unavailable), || {
+            let is_behind_write = self.lost_write_at.get().is_some_and(|it| it >= invoked);
+            let cause = initial.or_else(unavailable);
+            let cause = cause.or(is_behind_write.then_some(Condition::Overload));
+            contract::require("majority.progress", cause, || {
                 format!("a call of {self} at {invoked:.2?} failed with \"{error}\": {request:?}")
             });
         };
@@ -126,6 +129,8 @@ impl Application {
             biased;
             outcome = &mut outcome => outcome,
             () = contract::until_late(invoked, contract::latency_max()) => {
+                let cause = || initial.or_else(unavailable);
+                let outcome = self.track_lost_write(&request, cause, outcome);
                 tokio::join!(check("no response in time"), outcome).1
             }
         };
@@ -136,6 +141,29 @@ impl Application {
             None => world::check("majority.progress", Ok(())),
         }
         outcome
+    }
+
+    /// Awaits a late call. An older member can lose a write, which then keeps its client's share of
+    /// the response memory until it times out.
+    async fn track_lost_write(
+        &self,
+        request: &Request,
+        cause: impl Fn() -> Option<Condition>,
+        mut outcome: impl Future<Output = Outcome> + Unpin,
+    ) -> Outcome {
+        let reserves = matches!(
+            request,
+            Request::Put(_) | Request::Delete(_) | Request::Txn(_)
+        );
+        let may_be_lost = reserves && world::with(|it| it.features.legacy_ppm > 0);
+        loop {
+            if may_be_lost && cause().is_some() {
+                self.lost_write_at.set(Some(now()));
+            }
+            if let Ok(outcome) = timeout(MONITOR_DELAY, &mut outcome).await {
+                return outcome;
+            }
+        }
     }
 
     /// Makes a call, cancels it after `limit`, and adds it to the history.
