@@ -447,3 +447,13 @@ fn lost_read_index_request_is_retried_within_an_election_timeout() {
     cluster.response(read).unwrap();
     assert!((200..300).contains(&cluster.now.since(start).as_millis()));
 }
+
+#[test]
+fn compaction_does_not_delay_the_commit_index_notification() {
+    let mut cluster = cluster(3);
+    (0..5000).for_each(|_| _ = cluster.start_put(1, "key", "value"));
+    cluster.run_for(SECOND);
+    cluster.compact(1, 5000, false).unwrap();
+    assert!(cluster.nodes[&1].counts().is_compacting);
+    assert!(cluster.nodes[&1].deadline().since(cluster.now) <= Duration::from_micros(500));
+}

@@ -542,10 +542,12 @@ impl Raft {
         tracked.just_restarted = true;
         // A sole voter becomes leader before its vote is durable. After a crash, it can therefore
         // lead the same term again and write different entries at the same indexes. Forget the
-        // entries of that term, so that the new ones are not reported as a log mismatch.
+        // lost entries of that term, so that the new ones are not reported as a log mismatch.
         let is_lost =
             |term| term > found.hard_state.term && self.leaders.get(&term) == Some(&member);
-        self.entries.retain(|(_, term), _| !is_lost(*term));
+        let survived = |index, term| tracked.shadow.durable.term(index) == Some(term);
+        self.entries
+            .retain(|&(index, term), _| !is_lost(term) || survived(index, term));
         Ok(())
     }
 }

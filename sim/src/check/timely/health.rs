@@ -36,6 +36,8 @@ const STABLE_DELAY_DIVISOR: u64 = 16;
 const STABLE_TICKS_MIN: u64 = 4;
 /// The time after which a member retries a lost ReadIndex request.
 const READ_RETRY: Duration = Duration::from_millis(500);
+/// The time for which a leader may wait for new entries before it sends its commit index alone.
+const COMMIT_NOTIFY_DELAY: Duration = Duration::from_micros(500);
 /// The clock rates that a healthy period allows, in parts per million of true speed.
 pub(crate) const CLOCK_RATES: std::ops::RangeInclusive<u64> = 900_000..=1_100_000;
 
@@ -195,7 +197,8 @@ impl Health {
             return Ok(());
         }
         let waited = Duration::from_nanos(now_ns - committed_ns);
-        let limit = Duration::from_nanos(self.latency_ns(committed_ns));
+        let limit_ns = slowest_ns(COMMIT_NOTIFY_DELAY) + self.latency_ns(committed_ns);
+        let limit = Duration::from_nanos(limit_ns);
         facts.check("timely.apply", waited <= limit, || {
             format!(
                 "{} lagged in a healthy cluster: entry {index} was still unapplied {waited:?} \

@@ -35,7 +35,7 @@ const FAILOVER_ELECTIONS: u64 = 5;
 const ISOLATION_ELECTIONS: u64 = 2;
 /// A member waits 20 ms before it bypasses its disk, and a request can meet several such waits.
 const BYPASS_NS: u64 = 80_000_000;
-/// Covers proposal batching and requests that are applied in steps.
+/// Covers proposal batching, commit index notifications and requests that are applied in steps.
 const BATCHING_NS: u64 = 5_000_000;
 /// A time after the end of every run.
 const NEVER_NS: u64 = u64::MAX / 2;
