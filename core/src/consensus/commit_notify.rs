@@ -1,33 +1,78 @@
 //! Commit index notification: an empty append that tells the followers to apply more entries.
 //!
 //! raft-rs would broadcast one for every acknowledgment that commits an entry, and each follower
-//! would respond. Here, the leader sends at most one per flush, and none if new entries carry the
-//! commit index. A follower does not respond if it would only repeat its last acknowledgment.
+//! would respond. Here, the leader sends at most one per flush. A busy leader briefly waits for new
+//! entries that can carry the commit index instead, unless a follower's client is waiting. A
+//! follower does not respond if it would only repeat its last acknowledgment.
+
+use std::time::Duration;
 
 use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
+use crate::types::Time;
+
+/// How long a busy leader waits for new entries. A client that writes sequentially sends its next
+/// request within this time.
+const NOTIFY_DELAY: Duration = Duration::from_micros(500);
 
 #[derive(Debug, Default)]
 pub(super) struct CommitNotifier {
     /// The commit index last sent to all followers.
     notified_index: u64,
+    /// The last index in the log when a follower last forwarded a request.
+    wanted_index: u64,
+    /// The end of the wait that began when the commit index first passed `notified_index`.
+    wait_until: Time,
+    is_waiting: bool,
+    /// Whether the last proposal came in time for that wait, so that the next one probably will.
+    is_busy: bool,
     /// The term and index of this member's last acknowledgment.
     acknowledged: (u64, u64),
 }
 
 impl Consensus {
-    /// Sends the commit index to the followers, unless they have been sent it already.
+    /// Sends a new commit index to the followers, if that is due.
     pub(crate) fn notify_commit(&mut self) {
-        if self.is_leader() && self.committed().0 > self.notifier.notified_index {
+        let committed = self.committed().0;
+        if self.is_leader() && committed > self.notifier.notified_index {
+            let notifier = &mut self.notifier;
+            if !std::mem::replace(&mut notifier.is_waiting, true) {
+                notifier.wait_until = self.now.after(NOTIFY_DELAY);
+            }
+            let is_wanted = notifier.notified_index < notifier.wanted_index;
+            if notifier.is_busy && !is_wanted && self.now < notifier.wait_until {
+                return;
+            }
             self.raw.raft.bcast_append();
         }
         self.mark_notified();
     }
 
-    /// Records that an append carries the current commit index.
-    pub(super) fn mark_notified(&mut self) {
+    /// Returns the deadline for the next call to [`Self::notify_commit`].
+    pub(super) fn notify_deadline(&self) -> Time {
+        match self.notifier.is_waiting {
+            true => self.notifier.wait_until,
+            false => Time::NEVER,
+        }
+    }
+
+    /// Records that the appends of a new proposal carry the commit index.
+    pub(super) fn on_proposed(&mut self) {
+        // A sole member has nobody to wait for.
+        let has_followers = self.raw.raft.prs().iter().len() > 1;
+        self.notifier.is_busy = has_followers && self.now <= self.notifier.wait_until;
+        self.mark_notified();
+    }
+
+    /// Records that a follower's client waits for the entries that are now in the log.
+    pub(super) fn on_forwarded(&mut self) {
+        self.notifier.wanted_index = self.last_index().0;
+    }
+
+    fn mark_notified(&mut self) {
         self.notifier.notified_index = self.committed().0;
+        self.notifier.is_waiting = false;
     }
 
     /// Passes a peer's message to raft-rs, and returns whether raft-rs accepted it.
@@ -54,8 +99,15 @@ impl Consensus {
     }
 
     pub(super) fn check_notifier(&self) {
+        let (notified, committed) = (self.notifier.notified_index, self.committed().0);
+        assert!(notified <= committed, "notified_not_beyond_committed");
+        assert_eq!(
+            self.notifier.is_waiting,
+            notified < committed,
+            "unsent_commit_index_has_a_deadline"
+        );
         assert!(
-            !self.is_leader() || self.notifier.notified_index == self.committed().0,
+            self.now < self.notify_deadline(),
             "commit_index_is_sent_when_due"
         );
     }

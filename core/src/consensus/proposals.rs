@@ -60,7 +60,7 @@ impl Consensus {
         message.set_msg_type(eraftpb::MessageType::MsgPropose);
         let accepted = self.raw.raft.step(message).is_ok();
         if accepted && self.is_leader() {
-            self.mark_notified();
+            self.on_proposed();
         }
         self.reseed();
         accepted

@@ -6,7 +6,7 @@ use raft::ProgressState;
 use super::*;
 use crate::interface::InFlight;
 use crate::testing::config;
-use crate::types::WriteNumber;
+use crate::types::{Time, WriteNumber};
 
 /// Creates member 1 of a three-member cluster. Its log starts with `entries` entries, all durable
 /// and of term 1. Each append message that the member sends carries at most one entry.
@@ -304,7 +304,7 @@ fn follower_names_its_term_in_a_read() {
 }
 
 #[test]
-fn commit_index_is_sent_once_and_piggybacked_if_possible() {
+fn commit_index_is_piggybacked_only_by_a_busy_leader_for_which_no_follower_waits() {
     let mut leader = leader(1);
     // Returns the (receiver, entry count, commit index) of each message that the leader sends.
     let notified = |leader: &mut Consensus| {
@@ -315,20 +315,45 @@ fn commit_index_is_sent_once_and_piggybacked_if_possible() {
         notified.sort_unstable();
         notified
     };
-    let commit = |leader: &mut Consensus, write: u64, index: u64| {
-        leader.written(write);
+    let commit = |leader: &mut Consensus, index: u64| {
+        leader.written(index);
         for from in [2, 3] {
             leader.deliver(acknowledgment(from, index));
         }
         assert_eq!(leader.committed(), Index(index));
     };
-    commit(&mut leader, 2, 2);
-    assert!(leader.propose(vec![Proposal::Request(Bytes::from_static(b"own"))]));
-    assert_eq!(notified(&mut leader), [(2, 1, 2), (3, 1, 2)]);
-
-    commit(&mut leader, 3, 3);
-    assert_eq!(notified(&mut leader), [(2, 0, 3), (3, 0, 3)]);
+    let propose = |leader: &mut Consensus| {
+        assert!(leader.propose(vec![Proposal::Request(Bytes::from_static(b"own"))]));
+    };
+    commit(&mut leader, 2);
+    assert_eq!(notified(&mut leader), [(2, 0, 2), (3, 0, 2)]);
     assert_eq!(notified(&mut leader), []);
+
+    propose(&mut leader);
+    leader.drain();
+    commit(&mut leader, 3);
+    assert_eq!(notified(&mut leader), []);
+    propose(&mut leader);
+    assert_eq!(notified(&mut leader), [(2, 1, 3), (3, 1, 3)]);
+    assert_eq!(leader.notify_deadline(), Time::NEVER);
+
+    commit(&mut leader, 4);
+    assert_eq!(notified(&mut leader), []);
+    leader.set_time(leader.notify_deadline());
+    assert_eq!(notified(&mut leader), [(2, 0, 4), (3, 0, 4)]);
+
+    leader.deliver(Message {
+        entries: vec![Entry::normal(0, 0, Bytes::from_static(b"forwarded"))],
+        ..message(MessageType::MsgProp, 2, 0)
+    });
+    commit(&mut leader, 5);
+    assert_eq!(notified(&mut leader), [(2, 0, 5), (3, 0, 5)]);
+
+    leader.set_time(Time(10_000_000));
+    propose(&mut leader);
+    leader.drain();
+    commit(&mut leader, 6);
+    assert_eq!(notified(&mut leader), [(2, 0, 6), (3, 0, 6)]);
 }
 
 #[test]
