@@ -47,6 +47,9 @@ const CHECKPOINT_BYTES_MIN: u64 = 64 << 20;
 /// The default of `--quota-backend-bytes`, and the smallest quota that this command recommends.
 const QUOTA_MIN: u64 = 2 << 30;
 
+/// On a volume of this many times the quota, the data reaches the quota before the volume is full.
+const VOLUME_PER_QUOTA: u64 = 3;
+
 /// The number of Kubernetes nodes for which sample objects are generated. The measured size is then
 /// scaled to `--nodes`.
 const SAMPLE_NODES: u64 = 100;
@@ -203,12 +206,14 @@ impl Requirements {
         format!(
             "data:   {} (counts against the quota)\n\
              memory: {} in use; provision {} per member\n\
-             disk:   {} per member; writes stop below {}\n\
+             disk:   {} per member for 50% growth, or {} for the whole quota; \
+             writes stop below {}\n\
              quota:  --quota-backend-bytes={}\n",
             size(data_size.checkpoint),
             size(self.memory_used),
             size(self.memory),
             size(self.disk),
+            size(VOLUME_PER_QUOTA * self.quota),
             size(self.disk_min),
             self.quota
         )
@@ -316,6 +321,20 @@ mod tests {
         assert_eq!(check(22), None);
         assert!(check(23).unwrap().contains("less than recommended"));
         assert!(check(46).unwrap().ends_with("is large enough\n"));
+    }
+
+    #[test]
+    fn the_text_names_a_volume_that_holds_the_whole_quota() {
+        let data_size = DataSize {
+            index: 0,
+            cache: 0,
+            checkpoint: 3 * GIB,
+        };
+        let text = Requirements::estimate(data_size).text(data_size);
+        assert!(text.contains("19 GB for the whole quota"), "{text}");
+        for quota in [100_000_000, QUOTA_MIN, 48 * GIB] {
+            assert!(volume_bytes_min(quota) <= VOLUME_PER_QUOTA * quota);
+        }
     }
 
     #[test]

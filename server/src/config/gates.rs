@@ -61,7 +61,9 @@ pub const GATES: [Gate; 12] = [
         "FastLeaseKeepAlive",
         Stage::Beta,
         true,
-        Support::NoEffect("keep-alives never wait for the applied index"),
+        Support::NoEffect(
+            "a keep-alive skips the apply backlog unless that may grant or revoke its lease",
+        ),
     ),
     gate("InitialCorruptCheck", Stage::Alpha, false, Support::Works),
     gate("LeaseCheckpoint", Stage::Alpha, false, Support::Works),
