@@ -9,9 +9,10 @@ name: m1
 data-dir: /var/lib/quorate/data
 listen-peer-urls: https://10.0.0.1:2380
 initial-advertise-peer-urls: https://10.0.0.1:2380
-listen-client-urls: https://10.0.0.1:2379,http://127.0.0.1:2379
+# Do not add an http URL, even on loopback: its clients would need no certificate.
+listen-client-urls: https://10.0.0.1:2379
 advertise-client-urls: https://10.0.0.1:2379
-# Serves health checks and /metrics without TLS, for monitoring.
+# Serves health checks and /metrics, but no keys. It has no TLS, so that probes need no certificate.
 listen-metrics-urls: http://10.0.0.1:2381
 
 # The initial members. A member that joins later needs `initial-cluster-state: existing`.
@@ -24,7 +25,7 @@ initial-cluster-token: quorate-1
 heartbeat-interval: 100
 election-timeout: 1000
 
-# An 8 GiB storage quota. Compaction keeps one hour of history.
+# An 8 GiB storage quota, for a volume of 24 GiB. Compaction keeps one hour of history.
 quota-backend-bytes: 8589934592
 auto-compaction-mode: periodic
 auto-compaction-retention: "1h"

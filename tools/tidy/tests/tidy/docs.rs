@@ -132,6 +132,18 @@ fn the_security_guide_only_adds_tls_to_the_deployed_member() {
     assert!(secured.starts_with(&deployed), "{deployed}\n{secured}");
 }
 
+/// A plain HTTP listener, even on loopback, would bypass the client certificates.
+#[test]
+fn the_production_configuration_serves_keys_only_over_tls() {
+    let file = read("docs/systemd/quorate.yml");
+    for key in ["listen-client-urls: ", "listen-peer-urls: "] {
+        let urls = file.lines().find_map(|it| it.strip_prefix(key)).unwrap();
+        for url in urls.split(',') {
+            assert!(url.starts_with("https://"), "{key}{url}");
+        }
+    }
+}
+
 /// Generated pages are exempt, because they must be complete.
 #[test]
 fn every_page_stays_short() {
