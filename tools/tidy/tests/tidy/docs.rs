@@ -80,6 +80,17 @@ fn every_link_resolves() {
 }
 
 #[test]
+fn the_index_lists_every_page() {
+    let (index, docs) = (read("docs/README.md"), root().join("docs"));
+    let pages = manual();
+    for page in pages.iter().filter_map(|it| it.strip_prefix(&docs).ok()) {
+        let link = format!("]({})", page.display());
+        let is_listed = page == Path::new("README.md") || index.contains(&link);
+        assert!(is_listed, "docs/README.md lacks {}", page.display());
+    }
+}
+
+#[test]
 fn every_source_path_exists() {
     let directories = "ci core ctl docs e2e net proto scenarios server sim tools";
     let mut checked = 0;
