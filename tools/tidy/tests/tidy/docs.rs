@@ -80,6 +80,17 @@ fn every_link_resolves() {
 }
 
 #[test]
+fn the_index_lists_every_page() {
+    let (index, docs) = (read("docs/README.md"), root().join("docs"));
+    let pages = manual();
+    for page in pages.iter().filter_map(|it| it.strip_prefix(&docs).ok()) {
+        let link = format!("]({})", page.display());
+        let is_listed = page == Path::new("README.md") || index.contains(&link);
+        assert!(is_listed, "docs/README.md lacks {}", page.display());
+    }
+}
+
+#[test]
 fn every_source_path_exists() {
     let directories = "ci core ctl docs e2e net proto scenarios server sim tools";
     let mut checked = 0;
@@ -130,6 +141,18 @@ fn the_security_guide_only_adds_tls_to_the_deployed_member() {
             .replace("client-urls https:", "client-urls http:")
     });
     assert!(secured.starts_with(&deployed), "{deployed}\n{secured}");
+}
+
+/// A plain HTTP listener, even on loopback, would bypass the client certificates.
+#[test]
+fn the_production_configuration_serves_keys_only_over_tls() {
+    let file = read("docs/systemd/quorate.yml");
+    for key in ["listen-client-urls: ", "listen-peer-urls: "] {
+        let urls = file.lines().find_map(|it| it.strip_prefix(key)).unwrap();
+        for url in urls.split(',') {
+            assert!(url.starts_with("https://"), "{key}{url}");
+        }
+    }
 }
 
 /// Generated pages are exempt, because they must be complete.
