@@ -231,8 +231,8 @@ groups:
           quorate_certificate_end_timestamp_seconds{job=~".*(quorate|etcd).*"} - time() < 7 * 24 * 3600
         labels: {severity: warning}
         annotations:
-          summary: "A TLS certificate of {{ $labels.instance }} expires in {{ $value }} s."
-          description: "Replace the certificate and key files. The member reloads them without a restart."
+          summary: "The {{ $labels.side }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          description: "Replace the certificate and key files, or rotate the CA as in docs/guides/secure.md. The member reloads them without a restart."
 
       - alert: QuorateBackupBehind
         expr: |
@@ -311,3 +311,123 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reports the condition {{ $labels.condition }}."
           description: "Clients may not notice, but another fault could stop the cluster. Run quoratectl check health."
+
+      - alert: QuorateMemberStarting
+        expr: |
+          quorate_starting{job=~".*(quorate|etcd).*"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is still starting (phase: {{ $labels.phase }})."
+          description: "The member serves no clients yet. In the phases others and cluster, it waits for a quorum; its log gives any connection error."
+
+      - alert: QuoratePeerLinkBroken
+        expr: |
+          quorate_peer_reachable{job=~".*(quorate|etcd).*"} == 0
+            and ignoring (instance, pod) max without (instance, pod) (quorate_peer_reachable{job=~".*(quorate|etcd).*"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach member {{ $labels.To }}, which another member reaches."
+          description: "Check the routes, firewalls and peer certificates between the two. Run quoratectl check health."
+
+      - alert: QuorateTlsFilesUnusable
+        expr: |
+          quorate_tls_files_unusable{job=~".*(quorate|etcd).*"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot load its changed {{ $labels.side }} TLS files."
+          description: "The member would not start with these files. Its log names the file and the error."
+
+      - alert: QuorateClientCertificateExpired
+        expr: |
+          max_over_time(quorate_tls_expired_client{job=~".*(quorate|etcd).*"}[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects a client whose certificate has expired."
+          description: "The member's log gives the client's address, in the line about a rejected connection."
+
+      - alert: QuoratePrefixQuotaLow
+        expr: |
+          max without (instance, pod) (quorate_prefix_quota_usage_ratio{job=~".*(quorate|etcd).*"}) >= 0.8 < 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A key prefix uses {{ $value | humanizePercentage }} of its quota."
+          description: "Run quoratectl check health to find the prefix. Delete keys and compact the history, or raise --prefix-quota-bytes."
+
+      - alert: QuoratePrefixQuotaFull
+        expr: |
+          max without (instance, pod) (quorate_prefix_quota_usage_ratio{job=~".*(quorate|etcd).*"}) >= 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A key prefix has reached its quota, so its puts are rejected."
+          description: "Run quoratectl check health to find the prefix. Delete keys and compact the history, or raise --prefix-quota-bytes."
+
+      - alert: QuorateSettingsDiffer
+        expr: |
+          max without (instance, pod) (quorate_settings_hash{job=~".*(quorate|etcd).*"})
+            != min without (instance, pod) (quorate_settings_hash{job=~".*(quorate|etcd).*"})
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The members differ in a setting that must be equal."
+          description: "Run quoratectl check health, which names the flag."
+
+      - alert: QuorateBackupNotOnAllMembers
+        expr: |
+          count without (instance, pod) (quorate_backup_conflict{job=~".*(quorate|etcd).*"})
+            < count without (instance, pod, version) (quorate_build_info{job=~".*(quorate|etcd).*"})
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Only {{ $value }} members have --backup-dir."
+          description: "Backups stop whenever a member without the flag is leader. Set it on all members."
+
+      - alert: QuorateAuthNotEnabled
+        expr: |
+          quorate_auth_setup_pending{job=~".*(quorate|etcd).*"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has --require-auth, but authentication is not enabled."
+          description: "The member rejects requests until you run quoratectl auth init."
+
+      - alert: QuorateLeaseLeak
+        expr: |
+          max without (instance, pod) (quorate_leases{job=~".*(quorate|etcd).*"} - etcd_debugging_mvcc_keys_total{job=~".*(quorate|etcd).*"}) >= 1000
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "At least {{ $value }} leases have no key."
+          description: "Leases count against the storage quota. Run quoratectl top to find the client that holds them."
+
+      - alert: QuorateWatchLeak
+        expr: |
+          etcd_debugging_mvcc_watcher_total{job=~".*(quorate|etcd).*"} > 2000
+            and min_over_time(etcd_debugging_mvcc_watcher_total{job=~".*(quorate|etcd).*"}[10m]) > max_over_time(etcd_debugging_mvcc_watcher_total{job=~".*(quorate|etcd).*"}[10m] offset 20m)
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: "The watches on {{ $labels.instance }} have grown for two hours, to {{ $value }}."
+          description: "Each watch takes memory. Run quoratectl top to find the client that holds them."
+
+      - alert: QuorateFileDescriptorsLow
+        expr: |
+          process_open_fds{job=~".*(quorate|etcd).*"} / process_max_fds{job=~".*(quorate|etcd).*"} >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors."
+          description: "At the limit, the member accepts no clients. Raise the limit, or find the client that opens too many connections."
+
+      - alert: QuorateRequestsRejected
+        expr: |
+          sum without (address, agent, user) (quorate_client_rejected_per_second{job=~".*(quorate|etcd).*"}) >= 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is overloaded, and rejects {{ $value }} requests per second."
+          description: "Run quoratectl top to find the busiest client."

@@ -5,4 +5,6 @@ pub use quorate_client::transport::BytesCodec;
 pub use quorate_core::RequestError;
 pub use quorate_core::internal::{migration_bytes_min, owner_of, volume_bytes_min};
 
+pub use crate::member_report::{Holder, MemberReport, MemberReportRequest, PrefixQuota, Setting};
 pub use crate::rt::runtime::{bind_tcp, shutdown_write};
+pub use crate::tls::go_errors::is_expired;

@@ -57,6 +57,8 @@ pub mod http_get;
 #[cfg_attr(doc, doc(hidden, alias = "unstable"))]
 pub mod internal;
 #[doc(hidden)]
+mod member_report;
+#[doc(hidden)]
 pub mod peer;
 #[doc(hidden)]
 pub mod rt;

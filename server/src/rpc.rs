@@ -106,6 +106,7 @@ methods! {
     Resign: ELECTION, "Resign", Unary, Voters, ByRules, None;
     PrefixLoad: DIAGNOSTICS, "PrefixLoad", Unary, Learners, Users, None;
     PrefixSpace: DIAGNOSTICS, "PrefixSpace", Unary, Learners, Users, None;
+    MemberReport: DIAGNOSTICS, "Member", Unary, Learners, Users, None;
 }
 
 /// The static properties of a gRPC method.

@@ -19,6 +19,15 @@ pub fn is_alert(error: &io::Error) -> bool {
     matches!(as_rustls_error(error), Some(Error::AlertReceived(_)))
 }
 
+/// Returns whether the handshake failed because the remote certificate or its CA has expired.
+pub fn is_expired(error: &io::Error) -> bool {
+    use CertificateError::{Expired, ExpiredContext};
+    matches!(
+        as_rustls_error(error),
+        Some(Error::InvalidCertificate(Expired | ExpiredContext { .. }))
+    )
+}
+
 /// Returns whether the handshake error suggests a plaintext server, which responds with non-TLS
 /// data or closes the connection.
 pub(crate) fn is_not_tls(error: &io::Error) -> bool {

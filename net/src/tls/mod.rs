@@ -16,7 +16,7 @@
 mod certificate;
 mod client;
 mod files;
-mod go_errors;
+pub(crate) mod go_errors;
 mod info;
 mod names;
 mod pem;

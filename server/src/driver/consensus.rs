@@ -209,6 +209,8 @@ impl Consensus {
         };
         let compacted_size = &self.state.compacted_size_bytes;
         compacted_size.store(size, Ordering::Release);
+        let (leases, _) = self.node.leases().size_hint();
+        self.state.metrics.checks.leases.set(leases as i64);
         self.heartbeats.after_step(now, counts.heartbeats_late);
         if let Some(took) = self.state.metrics.work.publish(counts) {
             lines::finished_compaction(self.state.view.compact_revision(), took);

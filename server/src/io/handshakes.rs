@@ -26,6 +26,7 @@ pub use crate::compat::io_handshakes::*;
 use crate::event_loop::TlsSession;
 use crate::host::priority::ThreadPriority;
 use crate::host::{self, Runtime};
+use crate::vitals::Vitals;
 
 /// The capacity of the queue of accepted connections for the handshake thread.
 const QUEUE_MAX: usize = 256;
@@ -64,8 +65,18 @@ struct PendingConnection {
 impl Handshakes {
     /// Starts the handshake thread, which exits when the last handle is dropped.
     pub fn start(threads: Vec<IoThreadSender>) -> io::Result<Self> {
+        Self::start_with_vitals(threads, Arc::default())
+    }
+
+    /// Like [`Self::start`], and reports expired client certificates to `vitals`.
+    pub(crate) fn start_with_vitals(
+        threads: Vec<IoThreadSender>,
+        vitals: Arc<Vitals>,
+    ) -> io::Result<Self> {
         let (sender, pending) = mpsc::channel(QUEUE_MAX);
-        Runtime::new()?.start("tls", ThreadPriority::Normal, move || run(pending, threads))?;
+        Runtime::new()?.start("tls", ThreadPriority::Normal, move || {
+            run(pending, threads, vitals)
+        })?;
         Ok(Self(sender))
     }
 
@@ -103,16 +114,23 @@ impl Handshakes {
     }
 }
 
-async fn run(mut pending: mpsc::Receiver<PendingConnection>, threads: Vec<IoThreadSender>) {
+async fn run(
+    mut pending: mpsc::Receiver<PendingConnection>,
+    threads: Vec<IoThreadSender>,
+    vitals: Arc<Vitals>,
+) {
     let threads: Arc<[IoThreadSender]> = threads.into();
     let gate = admission::handshake_gate();
     while let Some(pending) = pending.recv().await {
-        let (threads, gate) = (Arc::clone(&threads), gate.clone());
+        let (threads, gate, vitals) = (Arc::clone(&threads), gate.clone(), Arc::clone(&vitals));
         host::spawn(async move {
             let remote = pending.remote;
             let established = holder::run(Box::pin(establish(pending, &threads, &gate))).await;
             // The gate logs the handshakes that it ends.
             if let Ok(Err(error)) = established {
+                if quorate_net::internal::is_expired(&error) {
+                    vitals.tls.on_expired_client(host::clock::stopwatch());
+                }
                 log_rejected(remote, &error);
             }
         });

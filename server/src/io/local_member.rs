@@ -26,14 +26,11 @@ impl Member for LocalMember<'_> {
 
     fn gauges(&self) -> Gauges {
         let state = self.0.state();
-        for link in self
-            .0
-            .peers()
-            .map(|peers| peers.statuses())
-            .unwrap_or_default()
-        {
-            copy_peer_metrics(&state.metrics, &link);
+        let links = self.0.peers().map(|it| it.statuses()).unwrap_or_default();
+        for link in &links {
+            copy_peer_metrics(&state.metrics, link);
         }
+        state.sample_checks(&links);
         let status = state.status();
         let compact_revision = state.view.compact_revision().0;
         let watches = state.watch_counts();

@@ -1,6 +1,8 @@
 //! Accepts client connections and passes them to the IO threads. A TLS connection first goes to the
 //! handshake thread.
 
+use std::sync::Arc;
+
 use quorate_net::rt::{self, ConnectionLimit, JoinSet, Listener};
 use tracing::warn;
 
@@ -11,6 +13,7 @@ use crate::host;
 use crate::io::handshakes::{Handshakes, ListenerTls};
 use crate::io::{IoThreadSender, Traffic, assign_with_permit};
 use crate::telemetry::log::lines;
+use crate::vitals::Vitals;
 
 /// Starts the accept loops of the client and metrics listeners.
 pub(super) struct Acceptors {
@@ -31,9 +34,14 @@ impl Acceptors {
     pub(super) fn new(
         io_threads: Vec<IoThreadSender>,
         security: Option<ClientTls>,
+        vitals: &Arc<Vitals>,
     ) -> std::io::Result<Self> {
         let secure = match security {
-            Some(security) => Some((Handshakes::start(io_threads.clone())?, security)),
+            Some(security) => {
+                let handshakes =
+                    Handshakes::start_with_vitals(io_threads.clone(), Arc::clone(vitals))?;
+                Some((handshakes, security))
+            }
             None => None,
         };
         Ok(Self { io_threads, secure })

@@ -6,46 +6,49 @@ use quorate_net::tls::{TlsError, TlsInfo, self_signed};
 use tracing::{info, warn};
 
 use crate::config::{MemberConfig, Security, Url};
+use crate::vitals::TlsFiles;
 
-/// Returns the certificate files that the member presents. Each is labeled `client` or `peer`, for
-/// the kind of connection that uses it.
+/// Returns the certificates and CA bundles in use, each with its `side` label in the metrics.
 pub(crate) fn files(config: &MemberConfig) -> Vec<(&'static str, PathBuf)> {
-    let clients = config.listen_client_urls.iter();
-    let clients = clients
-        .chain(&config.listen_client_http_urls)
-        .chain(&config.listen_metrics_urls);
     let mut files = Vec::new();
-    for (side, security, is_used) in [
-        (
-            "client",
-            &config.client_security,
-            clients.clone().any(|url| url.scheme.is_tls()),
-        ),
-        (
-            "peer",
-            &config.peer_security,
-            config
-                .listen_peer_urls
-                .iter()
-                .any(|url| url.scheme.is_tls()),
-        ),
-    ] {
-        if !is_used {
+    for ([side, ca_side], security) in sides(config) {
+        let info = &security.info;
+        if info.is_empty() && security.auto_tls {
+            let generated = auto_tls_directory(&config.data_dir, side).join("cert.pem");
+            files.push((side, generated));
             continue;
         }
-        if security.info.is_empty() && security.auto_tls {
-            files.push((
-                side,
-                auto_tls_directory(&config.data_dir, side).join("cert.pem"),
-            ));
-        }
-        let info = &security.info;
-        let configured = [&info.cert_file, &info.client_cert_file]
-            .into_iter()
-            .filter(|name| !name.is_empty());
-        files.extend(configured.map(|name| (side, PathBuf::from(name))));
+        let configured = [
+            (side, &info.cert_file),
+            (side, &info.client_cert_file),
+            (ca_side, &info.trusted_ca_file),
+        ];
+        let configured = configured.into_iter().filter(|it| !it.1.is_empty());
+        files.extend(configured.map(|(side, name)| (side, PathBuf::from(name))));
     }
     files
+}
+
+/// Returns the TLS files that an operator can replace while the member runs.
+pub(crate) fn replaceable(config: &MemberConfig) -> Vec<TlsFiles> {
+    let configured = sides(config).filter(|(_, security)| !security.info.is_empty());
+    let files = configured.map(|([side, _], security)| TlsFiles::new(side, security.info.clone()));
+    files.collect()
+}
+
+/// Returns the labels and the settings of each side that listens with TLS.
+fn sides(config: &MemberConfig) -> impl Iterator<Item = ([&'static str; 2], &Security)> {
+    let has_tls = |urls: &Vec<Url>| urls.iter().any(|url| url.scheme.is_tls());
+    let client_urls = [
+        &config.listen_client_urls,
+        &config.listen_client_http_urls,
+        &config.listen_metrics_urls,
+    ];
+    let clients = (["client", "client-ca"], &config.client_security);
+    let peers = (["peer", "peer-ca"], &config.peer_security);
+    let clients = client_urls.into_iter().any(has_tls).then_some(clients);
+    let peers = has_tls(&config.listen_peer_urls).then_some(peers);
+    clients.into_iter().chain(peers)
 }
 
 fn auto_tls_directory(data_dir: &Path, side: &str) -> PathBuf {

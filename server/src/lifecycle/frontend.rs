@@ -48,7 +48,7 @@ impl Frontend {
     ) -> Result<Infallible, StartError> {
         let (config, state) = (launch.config, member.event_loop.state());
         let io_threads: Vec<_> = member.io.iter().map(IoThread::entry).collect();
-        let acceptors = Acceptors::new(io_threads.clone(), self.tls)?;
+        let acceptors = Acceptors::new(io_threads.clone(), self.tls, &launch.vitals)?;
         let sockets = self.listeners.sockets.into_iter();
         let (metrics, clients) = sockets.partition(|it| it.traffic == Traffic::Metrics);
         let mut tasks = JoinSet::new();

@@ -53,7 +53,7 @@ use crate::http::HttpEndpoints;
 use crate::io::IoThread;
 use crate::io::peer::{PeerParts, PeerThread};
 use crate::state::prefix_quotas::{self, PrefixQuotas};
-use crate::state::{Limits, ServerState};
+use crate::state::{Limits, ServerState, SharedSettings};
 use crate::telemetry::log::lines;
 use crate::telemetry::metrics::{self, Metrics};
 use crate::telemetry::spans::CallTracer;
@@ -470,6 +470,7 @@ fn server_state(
         config.data_dir.join(checkpoint::DATABASE),
     );
     state.prefix_quotas = PrefixQuotas::new(&config.prefix_quotas);
+    state.settings = SharedSettings::new(config);
     if let Some(options) = &config.tracing {
         let spans = CallTracer::open(options).map_err(StartError::Tracing)?;
         tracing::info!("distributed tracing setup enabled");

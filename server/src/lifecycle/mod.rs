@@ -86,7 +86,8 @@ pub(crate) async fn run<D: SharedDisk>(
     control.urls.send_replace(listeners.urls.clone());
     let config = &*listeners.advertise(config);
     let vitals = Arc::default();
-    let watchdog = || Watchdog::start(&vitals, certificates::files(config));
+    let files = certificates::files(config);
+    let watchdog = || Watchdog::start(&vitals, files, certificates::replaceable(config));
     let _watchdog = host::MEASURES_PROCESS.then(watchdog).transpose()?;
     vitals.start.enter(Phase::Directory);
     let disk = open_disk(config, vitals.start.activity.clone())?;

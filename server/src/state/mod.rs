@@ -6,8 +6,10 @@
 //! leader. Other threads only read the status.
 
 mod headers;
+mod holdings;
 mod limits;
 pub(crate) mod prefix_quotas;
+mod settings;
 #[cfg(madsim)]
 mod usage;
 mod watch_counts;
@@ -25,13 +27,17 @@ use quorate_core::repair::FileDamage;
 use quorate_core::request::fits_quota;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::wal::Metadata;
+use quorate_net::peer::PeerStatus;
 use quorate_proto::etcdserverpb::RangeRequest;
 use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::headers::{is_v38_client, with_client_version};
+pub(crate) use self::holdings::HeldWatches;
+use self::holdings::Holdings;
 pub use self::limits::Limits;
 pub(crate) use self::limits::io_thread_count;
 use self::prefix_quotas::PrefixQuotas;
+pub(crate) use self::settings::SharedSettings;
 pub use self::watch_counts::WatchCounts;
 pub(crate) use self::watch_counts::WatchGauges;
 use crate::admission::Gates;
@@ -40,7 +46,7 @@ pub use crate::compat::state::*;
 use crate::host::lock;
 use crate::host::queue::Queue;
 use crate::http::HttpEndpoints;
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::{CheckSample, Metrics};
 use crate::telemetry::prefixes::PrefixLoad;
 use crate::telemetry::spans::CallTracer;
 use crate::vitals::{SharedAvailability, Vitals};
@@ -77,6 +83,8 @@ pub struct ServerState {
     pub(crate) gates: Gates,
     pub(crate) prefix_quotas: PrefixQuotas,
     pub(crate) prefix_load: PrefixLoad,
+    pub(crate) holdings: Arc<Holdings>,
+    pub(crate) settings: SharedSettings,
     /// Allows one scan of the prefixes' sizes at a time, which bounds the memory of such scans.
     pub(crate) space_scan_permit: Semaphore,
     /// The revision of the latest physical compaction whose caller has waited too long.
@@ -144,6 +152,8 @@ impl ServerState {
             ),
             prefix_quotas: PrefixQuotas::default(),
             prefix_load: PrefixLoad::new(),
+            holdings: Arc::default(),
+            settings: SharedSettings::default(),
             space_scan_permit: Semaphore::new(1),
             limits,
             view,
@@ -279,6 +289,18 @@ impl ServerState {
             counts.lag = counts.lag.max(gauges.lag.load(Ordering::Relaxed));
         }
         counts
+    }
+
+    /// Updates the metrics that only a scrape needs.
+    pub(crate) fn sample_checks(&self, links: &[PeerStatus]) {
+        let quotas = self.prefix_quotas.usage();
+        let ratios = quotas.map(|(_, used, quota)| used as f64 / quota.max(1) as f64);
+        self.metrics.checks.set(CheckSample {
+            settings_hash: self.settings.hash(),
+            prefix_quota_ratio: ratios.fold(0.0, f64::max),
+            awaits_auth: self.guard.is_required && !self.guard.rules.is_enabled(),
+            probes: links.iter().map(|it| (it.member, it.healthy)).collect(),
+        });
     }
 
     fn copy_hot_fields(&self, status: &Status) {

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -48,6 +48,7 @@ pub(crate) struct PrefixQuotas {
 struct Quota {
     prefix: String,
     bytes: u64,
+    used_bytes: AtomicU64,
     is_full: AtomicBool,
     gate: Gate,
 }
@@ -68,6 +69,7 @@ impl PrefixQuotas {
         let quota = |(prefix, bytes): &(String, u64)| Quota {
             prefix: prefix.clone(),
             bytes: *bytes,
+            used_bytes: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
             gate: quota_gate(*bytes),
         };
@@ -94,6 +96,12 @@ impl PrefixQuotas {
         Some(growth).filter(|it| !it.bytes.is_empty())
     }
 
+    /// Returns each prefix with its last measured size and its quota.
+    pub(crate) fn usage(&self) -> impl Iterator<Item = (&str, u64, u64)> {
+        let quotas = self.quotas.iter();
+        quotas.map(|it| (&*it.prefix, it.used_bytes.load(Ordering::Relaxed), it.bytes))
+    }
+
     fn measure(&self, sizes: &mut PrefixSizes, view: &View) {
         let mut replaced = std::mem::take(&mut *lock(&self.outdated));
         let mut uncertain = lock(&self.uncertain);
@@ -104,6 +112,7 @@ impl PrefixQuotas {
         }
         drop(uncertain);
         for (quota, &size) in self.quotas.iter().zip(sizes.update(view)) {
+            quota.used_bytes.store(size, Ordering::Relaxed);
             let (prefix, is_full) = (&quota.prefix, size >= quota.bytes);
             match (quota.is_full.swap(is_full, Ordering::Relaxed), is_full) {
                 (false, true) => warn!(

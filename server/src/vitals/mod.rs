@@ -12,6 +12,7 @@ mod repair;
 mod space;
 mod start;
 mod syncs;
+mod tls;
 mod watchdog;
 
 use std::sync::Mutex;
@@ -22,6 +23,7 @@ pub(crate) use self::repair::Repair;
 pub(crate) use self::space::{SharedSpace, Spool};
 pub use self::start::{Activity, Phase, STARTUP_STALL_TIMEOUT, StartupProgress};
 pub use self::syncs::SyncLatency;
+pub(crate) use self::tls::TlsFiles;
 pub(crate) use self::watchdog::Watchdog;
 pub use crate::compat::vitals::*;
 use crate::host::lock;
@@ -42,13 +44,14 @@ pub struct Vitals {
     pub(crate) memory: memory::Memory,
     pub(crate) repair: Repair,
     pub(crate) space: SharedSpace,
+    pub(crate) tls: tls::TlsFaults,
     certificates: Mutex<Vec<Certificate>>,
 }
 
-/// The validity period of a certificate that the member presents.
+/// The validity period of a certificate that the member presents or trusts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// The kind of connection on which the member presents the certificate: `client` or `peer`.
+    /// `client` or `peer` for the kind of connection, with the suffix `-ca` for a trusted CA.
     pub side: &'static str,
     /// The start of the validity period, in Unix seconds.
     pub begins: i64,

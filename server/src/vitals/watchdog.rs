@@ -9,7 +9,7 @@ use quorate_net::tls::Validity;
 use tracing::{error, info, warn};
 
 use super::start::STARTUP_STALL_TIMEOUT;
-use super::{Certificate, Vitals};
+use super::{Certificate, TlsFiles, Vitals};
 use crate::config::duration_text;
 use crate::host::clock::stopwatch;
 use crate::host::priority::ThreadPriority;
@@ -33,7 +33,7 @@ const CPU_WAIT_RATIO_MAX: f64 = 0.75;
 const CPU_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const CERTIFICATE_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// How often the certificate files are read again.
+/// How often the certificate files are read again if they seem unchanged.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The state of the watchdog thread, which checks the member's health every second. The threshold
@@ -41,9 +41,9 @@ const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     vitals: Arc<Vitals>,
-    /// The certificate files that the member presents. Each is labeled `client` or `peer`, for the
-    /// kind of connection that uses it.
+    /// The certificate files and CA bundles, each with its [`Certificate::side`].
     files: Vec<(&'static str, PathBuf)>,
+    tls: Vec<TlsFiles>,
     /// The next slow-fsync warning is logged once the current WAL fsync has run for this long.
     sync_threshold: Duration,
     phase_threshold: Duration,
@@ -56,8 +56,10 @@ impl Watchdog {
     pub(crate) fn start(
         vitals: &Arc<Vitals>,
         files: Vec<(&'static str, PathBuf)>,
+        tls: Vec<TlsFiles>,
     ) -> std::io::Result<Periodic> {
         let mut watchdog = Self::new(Arc::clone(vitals), files);
+        watchdog.tls = tls;
         let check = move || {
             watchdog.check(stopwatch(), SystemTime::now());
             CHECK_INTERVAL
@@ -70,6 +72,7 @@ impl Watchdog {
         Self {
             vitals,
             files,
+            tls: Vec::new(),
             sync_threshold: SLOW_SYNC_THRESHOLD,
             phase_threshold: SLOW_PHASE_THRESHOLD,
             next_cpu_check: Duration::ZERO,
@@ -84,7 +87,11 @@ impl Watchdog {
         self.check_startup(now);
         self.check_sync(now);
         self.check_cpu(now);
-        if now >= self.next_certificate_check {
+        let mut has_changed = false;
+        for files in &mut self.tls {
+            has_changed |= files.check(&self.vitals.tls);
+        }
+        if has_changed || now >= self.next_certificate_check {
             self.next_certificate_check = now + CERTIFICATE_CHECK_INTERVAL;
             self.check_certificates(now, unix_seconds(date));
         }
@@ -194,7 +201,8 @@ const DISK_REMEDY: &str = "check for competing disk I/O (iostat -x 1) and for di
                            a member needs an fsync latency under 10 ms";
 
 fn log_certificate_expiry(side: &str, path: &Path, left: i64) {
-    let remedy = "overwrite the certificate and key files with renewed ones; no restart is needed";
+    let remedy = "overwrite the files with renewed ones, or remove a CA that is no longer used \
+                  from its bundle; no restart is needed";
     let path = path.display();
     if left < 0 {
         error!(%path, side, remedy, "the certificate has expired; TLS handshakes will fail");

@@ -1,14 +1,16 @@
-//! The `quorate.Diagnostics` service, which reports load and space by key prefix. It uses only local
-//! state, so it works without a leader.
+//! The `quorate.Diagnostics` service, which reports what the metrics must not reveal: key names,
+//! settings and idle clients. It uses only local state, so it works without a leader.
 
 use std::sync::Arc;
 
 use quorate_core::auth::{Identity, Rules};
 use quorate_core::error::RequestError;
-use quorate_net::diagnostics::{PrefixLoadRequest, PrefixReport, PrefixSpaceRequest};
+use quorate_net::diagnostics::{PrefixLoadRequest, PrefixReport, PrefixRow, PrefixSpaceRequest};
+use quorate_net::internal::{MemberReport, MemberReportRequest, PrefixQuota};
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
+use super::lease::recount_holders;
 use super::{HandlerFuture, reject, serve_without_stub};
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
@@ -31,6 +33,9 @@ pub(crate) fn route(event_loop: &EventLoop, request: http::Request<Body>) -> Han
         }
         Some(Rpc::PrefixSpace) => {
             serve_without_stub(state, request, move |it| space(caller.clone(), it))
+        }
+        Some(Rpc::MemberReport) => {
+            serve_without_stub(state, request, move |it| member(caller.clone(), it))
         }
         _ => reject(Status::unimplemented(
             "unknown method of quorate.Diagnostics",
@@ -72,6 +77,53 @@ async fn space(
         (has_more, scan) = run_blocking(slice).await?;
     }
     respond(&caller, &prefix, limit, move |it| scan.report(it)).await
+}
+
+async fn member(
+    caller: Caller,
+    _: Request<MemberReportRequest>,
+) -> Result<Response<MemberReport>, Status> {
+    caller.authorize(Rpc::MemberReport).await?;
+    let state = Arc::clone(caller.state());
+    let leases = state.metrics.checks.leases.value();
+    if state.holdings.begin_report(leases as u32) {
+        recount_holders(&caller).await;
+    }
+    let worker = state.gates.workers.acquire(1).await.or_status()?;
+    let reader = Reader::authorize(&caller, &[]).await?;
+    let build = move || {
+        let _worker = worker;
+        let mut hot_keys = state.prefix_load.hot_keys();
+        for row in &mut hot_keys.prefixes {
+            if reader
+                .rules
+                .permit_range(&reader.identity, &row.prefix, &[])
+                .is_err()
+            {
+                *row = PrefixRow {
+                    load: row.load,
+                    ..PrefixRow::default()
+                };
+            }
+        }
+        let quota = |(prefix, used_bytes, quota_bytes): (&str, u64, u64)| PrefixQuota {
+            prefix: reader
+                .permit(prefix.as_bytes())
+                .ok()
+                .map(|()| prefix.to_owned()),
+            quota_bytes,
+            used_bytes,
+        };
+        let is_admin = reader.rules.permit_admin(&reader.identity).is_ok();
+        Ok(MemberReport {
+            settings: state.settings.report(is_admin),
+            quotas: state.prefix_quotas.usage().map(quota).collect(),
+            watches: state.holdings.watch_holders(),
+            leases: state.holdings.lease_holders(),
+            hot_keys: Some(hot_keys),
+        })
+    };
+    run_blocking(build).await.map(Response::new)
 }
 
 /// Builds a report of the rows that the caller may read now, which can be long after the call began.

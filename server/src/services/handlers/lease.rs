@@ -2,6 +2,7 @@
 //! and TTL queries.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
 use quorate_core::auth::{Identity, Rules};
@@ -27,6 +28,9 @@ use crate::telemetry::spans::TraceContext;
 /// renewals, which helps a client that renews thousands of leases at once. Responses stay in
 /// request order.
 const PIPELINED_RENEWALS_MAX: usize = 64;
+
+/// A recount of the lease holders delays a grant or a report by at most this long.
+const RECOUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[async_trait]
 impl lease_server::Lease for Api {
@@ -188,7 +192,24 @@ pub(super) async fn grant_as(
         grant.id = (ticket.0 & i64::MAX as u64) as i64;
     }
     let fill = |internal: &mut pb::InternalRaftRequest| internal.lease_grant = Some(grant);
-    propose_with_ticket(ticket, caller, fill).await
+    let granted: pb::LeaseGrantResponse = propose_with_ticket(ticket, caller, fill).await?;
+    if caller.state().holdings.on_grant(granted.id) {
+        // Boxed so that the timer does not enlarge the future of every grant.
+        Box::pin(recount_holders(caller)).await;
+    }
+    Ok(granted)
+}
+
+/// Stops attributing the leases that have ended to their clients.
+pub(super) async fn recount_holders(caller: &Caller) {
+    let list = async {
+        let request = caller.event_loop().request(NodeRequest::LeaseLeases);
+        match tokio::time::timeout(RECOUNT_TIMEOUT, request).await {
+            Ok(Ok(NodeResponse::LeaseLeases(list))) => Some(list.leases),
+            _ => None,
+        }
+    };
+    caller.state().holdings.recount(list).await;
 }
 
 #[cfg(test)]

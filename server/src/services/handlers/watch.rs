@@ -33,6 +33,7 @@ use crate::event_loop::EventLoop;
 use crate::services::pipeline::caller::Caller;
 use crate::services::pipeline::incremental;
 use crate::services::pipeline::leader_watch::{OnOutage, ResponseStream};
+use crate::state::HeldWatches;
 use crate::telemetry::spans::{OperationSpan, TraceContext};
 
 #[async_trait]
@@ -62,6 +63,7 @@ impl watch_server::Watch for Api {
             pending_auth: None,
             memory: WatchMemory::new(self.state().gates.events.clone()),
             spans,
+            held: HeldWatches::new(&self.state().holdings),
         };
         let responses = on_outage.wrap(self.state(), watches);
         let body = Body::new(WatchBody::new(
@@ -87,6 +89,7 @@ struct WatchSession {
     pending_auth: Option<AuthFuture>,
     memory: WatchMemory,
     spans: WatchSpans,
+    held: HeldWatches,
 }
 
 /// The trace spans of one Watch call. Each watch has a span that lasts until the watch is canceled.
@@ -250,6 +253,7 @@ impl Stream for WatchSession {
                 ))));
             }
             self.spans.on_response(&reply.response);
+            self.held.on_response(&reply.response);
         }
         Poll::Ready(Some(Ok((pulled, charge))))
     }

@@ -12,6 +12,7 @@
 //!   revisions, sizes), so that this state is not duplicated here.
 
 mod backups;
+mod checks;
 mod clients;
 mod exposition;
 mod grpc;
@@ -33,6 +34,7 @@ use crate::host::lock;
 use crate::vitals::Vitals;
 
 pub use self::backups::BackupMetrics;
+pub(crate) use self::checks::CheckSample;
 pub use self::clients::{Client, Cost, Costs};
 pub use self::exposition::CONTENT_TYPE;
 pub use self::grpc::{CODES, METHODS, Method, MethodMetrics, MethodType, method_index};
@@ -75,6 +77,7 @@ pub struct Metrics {
     pub work: WorkMetrics,
     /// The member's health, for scrapes only. All other code uses `ServerState::vitals`.
     pub vitals: Arc<Vitals>,
+    pub(crate) checks: checks::CheckMetrics,
 
     /// The latency of WAL fsyncs.
     pub wal_fsync: Histogram,
@@ -296,6 +299,7 @@ impl Metrics {
             identity,
             work: WorkMetrics::default(),
             vitals: Arc::default(),
+            checks: checks::CheckMetrics::default(),
             wal_fsync: Histogram::new(FROM_1_MS),
             wal_write: Histogram::new(FROM_1_MS),
             checkpoint: Histogram::new(FROM_1_MS),

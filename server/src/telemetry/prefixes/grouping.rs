@@ -1,7 +1,7 @@
 //! Chooses the prefixes that a key or a range counts under.
 
 /// Bounds the length of a prefix, because clients choose the keys.
-const EXAMINED_BYTES_MAX: usize = 256;
+pub(super) const EXAMINED_BYTES_MAX: usize = 256;
 
 /// The default storage prefixes of Kubernetes and OpenShift.
 const KUBERNETES_ROOTS: [&[u8]; 3] = [b"/registry/", b"/kubernetes.io/", b"/openshift.io/"];

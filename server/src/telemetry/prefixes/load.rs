@@ -17,7 +17,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 
-use super::grouping::{covering_prefix, shared_prefix};
+use super::grouping::{EXAMINED_BYTES_MAX, covering_prefix, shared_prefix};
 use super::tally::{Amount, RowFilter, Tally};
 
 /// A report covers the current and the previous period, like the metrics of the top clients.
@@ -25,6 +25,10 @@ const PERIOD: Duration = Duration::from_secs(30);
 
 /// The prefixes per level and period. A prefix with over 0.2% of the load is always among them.
 const PREFIXES_MAX: usize = 1024;
+
+/// The single keys that are tracked per period, and that are reported.
+const KEYS_MAX: usize = 128;
+const HOT_KEYS_MAX: usize = 5;
 
 /// Rough costs in bytes transferred. They rank the prefixes, and are not reported.
 const READ_WEIGHT: u64 = 2048;
@@ -44,20 +48,26 @@ pub(crate) struct PrefixLoad {
     periods: Mutex<Periods>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Periods {
     index: u32,
     /// The current and the previous period.
     tallies: [Tally<Load>; 2],
+    /// The same for the operations on single keys.
+    keys: [Tally<Load>; 2],
 }
 
 impl PrefixLoad {
     pub(crate) fn new() -> Self {
-        let tallies = [PREFIXES_MAX; 2].map(Tally::new);
+        let periods = Periods {
+            index: 0,
+            tallies: [PREFIXES_MAX; 2].map(Tally::new),
+            keys: [KEYS_MAX; 2].map(Tally::new),
+        };
         Self {
             start: Instant::now(),
             threshold: AtomicU64::new(0),
-            periods: Mutex::new(Periods { index: 0, tallies }),
+            periods: Mutex::new(periods),
         }
     }
 
@@ -148,27 +158,51 @@ impl PrefixLoad {
         self.report_at(self.start.elapsed(), filter)
     }
 
+    /// Lists the busiest single keys. The caller must check read permissions.
+    pub(crate) fn hot_keys(&self) -> PrefixReport {
+        let filter = RowFilter {
+            limit: HOT_KEYS_MAX,
+            is_visible: &|_| true,
+        };
+        self.rank(self.start.elapsed(), &filter, |it| &it.keys)
+    }
+
     fn report_at(&self, now: Duration, filter: &RowFilter<'_>) -> PrefixReport {
-        let periods = self.periods_at(now).clone();
-        let window = now.saturating_sub(PERIOD * periods.index.saturating_sub(1));
+        self.rank(now, filter, |it| &it.tallies)
+    }
+
+    fn rank(
+        &self,
+        now: Duration,
+        filter: &RowFilter<'_>,
+        select: fn(&Periods) -> &[Tally<Load>; 2],
+    ) -> PrefixReport {
+        let periods = self.periods_at(now);
+        let (index, tallies) = (periods.index, select(&periods).clone());
+        drop(periods);
+        let window = now.saturating_sub(PERIOD * index.saturating_sub(1));
         PrefixReport {
             // A rate over a shorter window would be meaningless.
             window_ms: window.as_millis().max(1_000) as u64,
-            ..Tally::report(&periods.tallies, filter)
+            ..Tally::report(&tallies, filter)
         }
     }
 
     fn record(&self, key: &[u8], range_end: &[u8], load: Load) {
         let one_in = (self.threshold.load(Ordering::Relaxed) / load.weight().max(1)).max(1);
         if is_sampled(one_in) {
-            self.add(covering_prefix(key, range_end), times(load, one_in));
+            let is_key = range_end.is_empty() && load.read_keys <= 1;
+            self.add(covering_prefix(key, range_end), is_key, times(load, one_in));
         }
     }
 
     #[cold]
-    fn add(&self, key: &[u8], load: Load) {
+    fn add(&self, key: &[u8], is_key: bool, load: Load) {
         let mut periods = self.periods_at(self.start.elapsed());
         periods.tallies[0].add(key, 0, load);
+        if is_key && key.len() <= EXAMINED_BYTES_MAX {
+            periods.keys[0].add_key(key, load);
+        }
         if self.threshold.load(Ordering::Relaxed) < THRESHOLD_MAX {
             self.threshold.fetch_add(THRESHOLD_STEP, Ordering::Relaxed);
         }
@@ -180,6 +214,8 @@ impl PrefixLoad {
         for _ in (periods.index..index).take(2) {
             periods.tallies[1] = Tally::new(PREFIXES_MAX);
             periods.tallies.reverse();
+            periods.keys[1] = Tally::new(KEYS_MAX);
+            periods.keys.reverse();
             periods.index = index;
             self.threshold.store(0, Ordering::Relaxed);
         }

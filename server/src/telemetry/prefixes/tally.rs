@@ -56,6 +56,12 @@ impl<T: Amount> Tally<T> {
         }
     }
 
+    /// Counts `amount` for the whole of `key`, at the first level.
+    pub(super) fn add_key(&mut self, key: &[u8], amount: T) {
+        self.total.add(amount);
+        self.tables[0].add(key, amount, self.capacity);
+    }
+
     /// Adds up `tallies`, and lists the heaviest prefixes.
     pub(super) fn report(tallies: &[Self], filter: &RowFilter<'_>) -> PrefixReport {
         let [prefixes, subprefixes] = [0, 1].map(|level| {

@@ -19,13 +19,18 @@ pub fn render_start(vitals: &Vitals) -> String {
 }
 
 pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
+    let now = stopwatch();
+    let current = vitals.start.current_phase(now).map(|it| it.0);
     for (phase, duration) in vitals.start.phase_durations() {
+        out.metric("quorate_starting")
+            .help("1 for the startup phase in progress; 0 for all phases once clients are served.")
+            .labels(&[("phase", phase.name())])
+            .gauge(current == Some(phase));
         out.metric("quorate_start_phase_seconds")
             .help("Duration of each startup phase in seconds, including the phase in progress.")
             .labels(&[("phase", phase.name())])
             .gauge(duration.as_secs_f64());
     }
-    let now = stopwatch();
     out.metric("quorate_wal_sync_in_flight_seconds")
         .help("Elapsed time of the WAL fsync in progress, in seconds; 0 if there is none.")
         .gauge(vitals.syncs.in_flight(now).as_secs_f64());
@@ -73,10 +78,22 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
             .labels(&[("side", certificate.side)])
             .gauge(certificate.begins);
         out.metric("quorate_certificate_end_timestamp_seconds")
-            .help("Expiration of the TLS certificate, as a Unix timestamp in seconds.")
+            .help(
+                "Expiration of the TLS certificate, as a Unix timestamp in seconds. The sides \
+                 client-ca and peer-ca are the trusted CAs that expire first.",
+            )
             .labels(&[("side", certificate.side)])
             .gauge(certificate.ends);
     }
+    for (side, is_unusable) in vitals.tls.unusable() {
+        out.metric("quorate_tls_files_unusable")
+            .help("1 if a changed certificate, key, CA bundle or revocation list cannot be loaded.")
+            .labels(&[("side", side)])
+            .gauge(is_unusable);
+    }
+    out.metric("quorate_tls_expired_client")
+        .help("1 if a client was rejected for an expired certificate in the last minute.")
+        .gauge(vitals.tls.has_expired_client(now));
 }
 
 fn write_space(status: SpaceStatus, out: &mut Exposition) {

@@ -110,6 +110,11 @@ fn populated_metrics() -> (Metrics, Gauges) {
         begins: 1,
         ends: 2,
     }]);
+    metrics.vitals.tls.set_unusable("client", false);
+    metrics.checks.set(CheckSample {
+        probes: vec![(MemberId(2), true)],
+        ..CheckSample::default()
+    });
     let request = r#"{"name":"b","peer_urls":[],"cause":"missing","new_id":1,
         "has_checked_peers":false}"#;
     let (request, verdict) = (serde_json::from_str(request), Verdict::NotLeader);

@@ -1,0 +1,97 @@
+//! The settings that must be equal on all members. A difference makes the cluster's behavior depend
+//! on which member leads, or on which one a client uses.
+
+use std::time::Duration;
+
+use quorate_net::internal::Setting;
+use sha2::{Digest as _, Sha256};
+
+use crate::config::retention::Retention;
+use crate::config::{MemberConfig, duration_text};
+
+/// Only administrators see these values, because they name keys or storage locations.
+const PRIVATE: [&str; 2] = ["backup-dir", "prefix-quota-bytes"];
+
+/// Flag names and their effective values, normalized so that equal settings have equal text.
+#[derive(Debug, Default)]
+pub(crate) struct SharedSettings(Vec<(&'static str, String)>);
+
+impl SharedSettings {
+    pub(crate) fn new(config: &MemberConfig) -> Self {
+        let text = |value: &dyn ToString| value.to_string();
+        let quota = |(prefix, bytes): &(String, u64)| format!("{prefix}={bytes}");
+        let mut quotas: Vec<_> = config.prefix_quotas.iter().map(quota).collect();
+        quotas.sort_unstable();
+        let retention = match config.retention {
+            Retention::All => "0".to_owned(),
+            Retention::Time(time) => duration_text(time),
+            Retention::Revisions(count) => format!("{count} revisions"),
+        };
+        // The paths of the JWT keys may differ.
+        let token = config.auth_token.split(',');
+        let mut token: Vec<_> = token.filter(|it| !it.contains("-key=")).collect();
+        token.sort_by_key(|it| (it.contains('='), *it));
+        let (clients, peers) = (&config.client_security.info, &config.peer_security.info);
+        let mut settings = vec![
+            ("quota-backend-bytes", text(&config.quota_bytes)),
+            ("prefix-quota-bytes", quotas.join(",")),
+            ("auto-compaction-retention", retention),
+            ("max-request-bytes", text(&config.max_request_bytes)),
+            ("max-txn-ops", text(&config.max_txn_ops)),
+            ("max-learners", text(&config.max_learners)),
+            ("pre-vote", text(&config.pre_vote)),
+            ("strict-reconfig-check", text(&config.strict_reconfig_check)),
+            ("unsafe-no-fsync", text(&config.unsafe_no_fsync)),
+            ("auth-token", token.join(",")),
+            ("require-auth", text(&config.required_auth.is_some())),
+            ("client-cert-auth", text(&clients.client_cert_auth)),
+            ("peer-client-cert-auth", text(&peers.client_cert_auth)),
+        ];
+        let policies = &config.policies;
+        let mut durations = vec![
+            ("heartbeat-interval", config.heartbeat_interval),
+            ("election-timeout", config.election_timeout()),
+            ("auth-token-ttl", config.auth_token_ttl),
+            ("corrupt-check-time", config.corrupt_check_interval),
+            ("promote-learners-after", policies.promote_learners_after),
+            ("replace-members-after", policies.replace_members_after),
+            ("leave-slow-disk-after", policies.leave_slow_disk_after),
+        ];
+        if let Some(backups) = &config.backups {
+            let has_key = !config.backup_key_file.is_empty();
+            settings.extend([
+                ("backup-dir", text(&backups.address.trim_end_matches('/'))),
+                ("backup-key-file", text(if has_key { &"set" } else { &"" })),
+            ]);
+            durations.extend([
+                ("backup-image-interval", backups.image_interval),
+                ("backup-retention", backups.kept.unwrap_or(Duration::ZERO)),
+            ]);
+        }
+        settings.extend(durations.into_iter().map(|it| (it.0, duration_text(it.1))));
+        Self(settings)
+    }
+
+    /// Returns a hash of all settings, for the metrics.
+    pub(crate) fn hash(&self) -> u16 {
+        let line = |(flag, value): &(_, String)| format!("{flag}={value}\n");
+        short_hash(&self.0.iter().map(line).collect::<String>())
+    }
+
+    pub(crate) fn report(&self, is_admin: bool) -> Vec<Setting> {
+        let setting = |(flag, value): &(&str, String)| Setting {
+            flag: (*flag).to_owned(),
+            value: match is_admin || value.is_empty() || !PRIVATE.contains(flag) {
+                true => value.clone(),
+                false => format!("(hidden, hash {:04x})", short_hash(value)),
+            },
+        };
+        self.0.iter().map(setting).collect()
+    }
+}
+
+/// Sixteen bits reveal a difference, but are too few to recover a value from.
+fn short_hash(text: &str) -> u16 {
+    let digest = Sha256::digest(text.as_bytes());
+    u16::from_be_bytes([digest[0], digest[1]])
+}
