@@ -331,6 +331,16 @@ pub(crate) struct Session {
     pub(crate) command_timeout: Duration,
 }
 
+/// The clients of a command that must work when a login fails. Neither has connected yet.
+#[derive(Debug)]
+pub(crate) struct DiagnosisSession {
+    pub(crate) with_user: Client,
+    pub(crate) anonymous: Client,
+    pub(crate) printer: Printer,
+    /// The certificate files in use, each with its flag.
+    pub(crate) certificates: Vec<(&'static str, String)>,
+}
+
 /// Connection settings for a second cluster, the destination of `make-mirror`.
 #[derive(Debug)]
 pub(crate) struct Destination {
@@ -407,6 +417,36 @@ impl Context {
         timeout: CallTimeout,
         known_variables: &[&str],
     ) -> Result<Session, Failure> {
+        let (flags, printer, config) = self.prepare(timeout, known_variables).await?;
+        Ok(Session {
+            client: connect(config).await?,
+            printer,
+            dial_timeout: flags.dial_timeout,
+            command_timeout: flags.command_timeout,
+        })
+    }
+
+    /// Like [`Context::open`], but does not log in.
+    pub(crate) async fn open_for_diagnosis(&self) -> Result<DiagnosisSession, Failure> {
+        let (flags, printer, config) = self.prepare(CallTimeout::FromFlag, &[]).await?;
+        let files = [("--cert", flags.cert), ("--cacert", flags.cacert)].into_iter();
+        Ok(DiagnosisSession {
+            with_user: Client::new(config.clone()).map_err(connection_failure)?,
+            anonymous: Client::new(Config {
+                user: None,
+                ..config
+            })
+            .map_err(connection_failure)?,
+            printer,
+            certificates: files.filter_map(|it| Some((it.0, it.1?))).collect(),
+        })
+    }
+
+    async fn prepare(
+        &self,
+        timeout: CallTimeout,
+        known_variables: &[&str],
+    ) -> Result<(GlobalFlags, Printer, Config), Failure> {
         let mut flags = self.flags.clone();
         self.apply_environment(&mut flags, known_variables)?;
         if flags.debug {
@@ -422,13 +462,7 @@ impl Context {
         };
         let endpoints = flags.resolve_endpoints(SrvResolver::system).await?;
         let config = config(&flags, &endpoints, timeout)?;
-        let client = connect(config).await?;
-        Ok(Session {
-            client,
-            printer,
-            dial_timeout: flags.dial_timeout,
-            command_timeout: flags.command_timeout,
-        })
+        Ok((flags, printer, config))
     }
 
     /// Creates a client for a second cluster, reusing the global dial timeout, keepalive settings
@@ -528,13 +562,16 @@ fn config(flags: &GlobalFlags, texts: &[String], timeout: CallTimeout) -> Result
 
 /// Creates the client, and authenticates if a user is configured.
 async fn connect(config: Config) -> Result<Client, Failure> {
-    let to_failure = |error: ClientError| match error {
+    let client = Client::new(config).map_err(connection_failure)?;
+    client.log_in().await.map_err(connection_failure)?;
+    Ok(client)
+}
+
+fn connection_failure(error: ClientError) -> Failure {
+    match error {
         ClientError::NoEndpoints => {
             Failure::new(Exit::Connection, "etcdclient: no available endpoints")
         }
         error => Failure::new(Exit::Connection, describe_error(&error)),
-    };
-    let client = Client::new(config).map_err(to_failure)?;
-    client.log_in().await.map_err(to_failure)?;
-    Ok(client)
+    }
 }

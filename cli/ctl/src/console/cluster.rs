@@ -14,7 +14,7 @@ use super::members::{MEMBER_TIMEOUT, MemberClients};
 use super::overview::Overview;
 use super::response::{ApiError, Body, stream};
 use crate::health::{
-    ClientUsage, Examination, Finding, StatusError, by_cpu_usage, examine, unix_now,
+    ClientUsage, Examination, Finding, StatusError, Unchecked, by_cpu_usage, examine, unix_now,
 };
 use crate::prefixes::{self, ROWS, Ranking, Rates, Space};
 
@@ -44,6 +44,7 @@ struct Member {
     is_denied: bool,
     is_rejoining: bool,
     findings: Vec<Finding>,
+    unchecked: Vec<Unchecked>,
     condition: Option<String>,
     is_quorate: bool,
     /// Quorate's own version. The one in `status` is that of the etcd API.
@@ -188,6 +189,7 @@ impl Member {
             is_leader: member.id == leader,
             is_rejoining: is_rejoining(member),
             findings: result.findings,
+            unchecked: result.unchecked,
             ..Self::default()
         };
         let state = match result.state {

@@ -54,10 +54,14 @@ impl ClientUsage {
     /// Returns a display name: the authenticated user, or else the address and user agent. The user
     /// agent is untrusted input, so escape the result before printing it.
     pub(crate) fn name(&self) -> String {
-        match (self.user.as_str(), self.agent.as_str()) {
-            ("", "") => self.address.clone(),
-            ("", agent) => format!("{} ({agent})", self.address),
-            (user, _) => format!("user {user}"),
-        }
+        client_name(&self.user, &self.address, &self.agent)
+    }
+}
+
+pub(super) fn client_name(user: &str, address: &str, agent: &str) -> String {
+    match (user, agent) {
+        ("", "") => address.to_owned(),
+        ("", agent) => format!("{address} ({agent})"),
+        (user, _) => format!("user {user}"),
     }
 }

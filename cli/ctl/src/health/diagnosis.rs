@@ -1,12 +1,12 @@
 //! Diagnoses a member by comparing its status and metrics with thresholds, and suggests a remedy
 //! for each problem.
 
-use quorate_net::tls::Validity;
 use quorate_proto::etcdserverpb as pb;
-use serde::Serialize;
 
+pub(crate) use super::finding::{Finding, finding};
 use super::metrics::Metrics;
-use super::{clients, space};
+pub(crate) use super::unreachable::diagnose_unreachable;
+use super::{certificates, clients, space};
 
 /// A disk is reported as slow if its slowest recent WAL fsync took at least this many seconds. Such
 /// a delay is likely to cause a leader election. On a healthy disk, an fsync takes under 10 ms.
@@ -39,9 +39,14 @@ const LAG_MAX: u64 = 5_000;
 /// write, in seconds. A working backup lags by only a few seconds.
 const BACKUP_SECONDS_MAX: f64 = 60.0;
 
+/// The threshold once an upload has failed, which a slow first snapshot cannot explain.
+const FAILING_BACKUP_SECONDS_MAX: f64 = 10.0;
+
 /// A problem is reported when a member uses this fraction of its storage quota, of the data that
 /// its volume can hold, or of its file descriptor limit.
 pub(crate) const NEARLY_FULL_RATIO: f64 = 0.8;
+
+const REPAIR_DISK: &str = "check for disk errors (`dmesg`), and repair the disk; keep its data";
 
 /// The status and metrics fetched from one member.
 #[derive(Debug)]
@@ -76,13 +81,23 @@ impl MemberState {
             .any(|it| it.contains("NOSPACE") || it.contains("CORRUPT"))
     }
 
+    /// Returns whether the member runs Quorate and has loaded its data.
+    pub(super) fn is_quorate(&self) -> bool {
+        self.metrics().value("quorate_log_last_index", "").is_some()
+    }
+
+    pub(super) fn sees_quorum(&self) -> bool {
+        let condition = self.condition();
+        self.status.leader != 0 && !matches!(condition.as_deref(), Some("quorum_hung" | "isolated"))
+    }
+
     pub(crate) fn is_backup_failing(&self) -> bool {
         check_backup(&self.metrics()).is_some()
     }
 }
 
 /// The reason why a member's status is missing.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum StatusError {
     Unreachable(String),
     Denied,
@@ -99,59 +114,6 @@ impl StatusError {
             .critical(),
         }
     }
-}
-
-/// A problem and its suggested remedy.
-#[derive(Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Finding {
-    pub(crate) problem: String,
-    pub(crate) remedy: String,
-    /// Whether client requests are failing, or would fail if one more member stopped.
-    pub(crate) is_critical: bool,
-    /// Whether the size of the data is a cause, so that the largest prefix is worth a scan.
-    pub(crate) is_about_space: bool,
-}
-
-impl Finding {
-    pub(crate) fn about_space(self) -> Self {
-        Self {
-            is_about_space: true,
-            ..self
-        }
-    }
-
-    pub(crate) fn critical(self) -> Self {
-        Self {
-            is_critical: true,
-            ..self
-        }
-    }
-}
-
-pub(crate) fn finding(problem: impl Into<String>, remedy: impl Into<String>) -> Finding {
-    Finding {
-        problem: problem.into(),
-        remedy: remedy.into(),
-        is_critical: false,
-        is_about_space: false,
-    }
-}
-
-/// Returns the finding for an unreachable member. The remedy depends on whether `error` mentions a
-/// certificate.
-pub(crate) fn diagnose_unreachable(error: &str, id: u64) -> Finding {
-    let remedy = if error.to_lowercase().contains("certificate") {
-        "check the issuer, host names and expiry date of the client and server certificates \
-         (`openssl x509 -noout -text -in FILE`)"
-            .to_owned()
-    } else {
-        format!(
-            "check the member's log and start it if it is down; if it is permanently lost, run \
-             `quoratectl member remove {id:x}`, then `quoratectl member add`"
-        )
-    };
-    finding(format!("unreachable: {error}"), remedy).critical()
 }
 
 /// Returns all problems of a member, most severe first. `committed` is the cluster's commit index,
@@ -175,8 +137,15 @@ pub(crate) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
                  differs; restart it with --auto-rejoin, or replace it (`member remove`, then \
                  `member add` with an empty data directory) and run `quoratectl alarm disarm`",
             );
-            findings.push(corrupt.critical());
+            findings.push(corrupt.critical().needs_quorum());
         }
+    }
+    if metrics.is_set("quorate_auth_setup_pending") {
+        let pending = finding(
+            "authentication is not enabled: --require-auth rejects all requests until it is",
+            "run `quoratectl auth init`",
+        );
+        findings.push(pending.critical().needs_quorum());
     }
     findings.extend(space::check(status, &metrics));
     // The remedy for a slow disk would distract from the one for a hung disk.
@@ -188,7 +157,7 @@ pub(crate) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
     }
     findings.extend(check_cpu(&metrics));
     findings.extend(check_noisy_client(&metrics));
-    findings.extend(check_certificates(&metrics, now));
+    findings.extend(certificates::check(&metrics, now));
     let lag = committed.saturating_sub(status.raft_applied_index);
     if lag > LAG_MAX {
         findings.push(finding(
@@ -226,13 +195,15 @@ fn check_condition(state: &MemberState) -> Option<Finding> {
             "stalled disk: it has stopped following the leader, and diverts its clients",
             "check for disk errors (`dmesg`); replace the member if the disk does not recover",
         )
-        .critical(),
+        .critical()
+        .or_without_quorum(REPAIR_DISK),
         "disk_hung" => finding(
             "hung disk: it still serves clients, but does not count toward the quorum",
             "stop no other member; check for disk errors (`dmesg`), and replace this member if the \
              disk does not recover",
         )
-        .critical(),
+        .critical()
+        .or_without_quorum(REPAIR_DISK),
         "disk_full" => finding(
             "out of the quorum: it stores no entries, and diverts its clients",
             "stop no other member until this one has free space",
@@ -249,8 +220,7 @@ fn check_condition(state: &MemberState) -> Option<Finding> {
 
 fn check_disk(metrics: &Metrics<'_>) -> Option<Finding> {
     let remedy = "check for competing I/O (`iostat -x 1`) and disk errors (`dmesg`); move the \
-                  data to a disk with fsync latency below 10 ms, or transfer leadership with \
-                  `quoratectl move-leader`";
+                  data to a disk with fsync latency below 10 ms";
     let in_flight = metrics.value("quorate_wal_sync_in_flight_seconds", "");
     let longest = metrics.value("quorate_wal_sync_longest_seconds", "");
     if let Some(seconds) = in_flight.filter(|seconds| *seconds >= 1.0) {
@@ -317,28 +287,6 @@ fn check_noisy_client(metrics: &Metrics<'_>) -> Option<Finding> {
     })
 }
 
-fn check_certificates(metrics: &Metrics<'_>, now: i64) -> Vec<Finding> {
-    let sides = [("client", r#"side="client""#), ("peer", r#"side="peer""#)];
-    let due = sides.into_iter().filter_map(|(side, label)| {
-        let validity = Validity {
-            begins: metrics.value("quorate_certificate_begin_timestamp_seconds", label)? as i64,
-            ends: metrics.value("quorate_certificate_end_timestamp_seconds", label)? as i64,
-        };
-        validity.is_renewal_due(now).then(|| {
-            let state = match validity.ends - now {
-                left if left < 0 => "has expired".to_owned(),
-                left if left < 2 * 24 * 3600 => format!("expires in {} hours", left / 3600),
-                left => format!("expires in {} days", left / (24 * 3600)),
-            };
-            finding(
-                format!("the TLS certificate for {side} connections {state}"),
-                "replace the certificate and key files; the member reloads them without a restart",
-            )
-        })
-    });
-    due.collect()
-}
-
 fn check_open_files(metrics: &Metrics<'_>) -> Option<Finding> {
     let open = metrics.value("process_open_fds", "")?;
     let limit = metrics.value("process_max_fds", "")?;
@@ -355,17 +303,18 @@ fn check_open_files(metrics: &Metrics<'_>) -> Option<Finding> {
 }
 
 fn check_backup(metrics: &Metrics<'_>) -> Option<Finding> {
-    if metrics
-        .value("quorate_backup_conflict", "")
-        .is_some_and(|it| it > 0.0)
-    {
+    if metrics.is_set("quorate_backup_conflict") {
         return Some(finding(
             "backup conflict: another cluster with the same ID writes to the backup target",
             "stop the other cluster, or give it its own --backup-dir",
         ));
     }
     let lag = metrics.value("quorate_backup_behind_seconds", "")?;
-    (lag >= BACKUP_SECONDS_MAX).then(|| {
+    let lag_max = match metrics.is_set("quorate_backup_failures_total") {
+        true => FAILING_BACKUP_SECONDS_MAX,
+        false => BACKUP_SECONDS_MAX,
+    };
+    (lag >= lag_max).then(|| {
         finding(
             format!(
                 "backup lag: the last {} s of writes are not backed up",
@@ -501,7 +450,9 @@ mod tests {
     #[test]
     fn backup_lag_is_reported() {
         let lag = |seconds| problems_in(&format!("quorate_backup_behind_seconds {seconds}"));
-        assert_eq!(lag(3.2), "");
+        assert_eq!(lag(30.0), "");
+        let failing = "quorate_backup_behind_seconds 30\nquorate_backup_failures_total 4";
+        assert!(problems_in(failing).starts_with("backup lag"));
         assert!(problems_in("quorate_backup_conflict 1").starts_with("backup conflict"));
         assert_eq!(
             lag(90.5),
@@ -525,6 +476,23 @@ mod tests {
              the TLS certificate for peer connections has expired"
         );
         assert_eq!(problems_in(&metrics("client", 720)), "");
+    }
+
+    #[test]
+    fn no_remedy_needs_a_missing_quorum() {
+        let mut state =
+            member_state("quorate_shortage{cause=\"disk\"} 1\nquorate_auth_setup_pending 1");
+        state.status.db_size_quota = 50_000_000;
+        state.status.db_size = 50_000_000;
+        state.status.errors = ["CORRUPT", "NOSPACE"].map(str::to_owned).to_vec();
+        let mut findings = diagnose_member(&state, 0, 0);
+        findings.push(diagnose_unreachable("refused", 7));
+        assert_eq!(findings.len(), 5);
+        for mut finding in findings {
+            assert!(finding.remedy.contains("`quoratectl "), "{finding:?}");
+            finding.assume_no_quorum();
+            assert!(!finding.remedy.contains("`quoratectl "), "{finding:?}");
+        }
     }
 
     #[test]

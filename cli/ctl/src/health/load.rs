@@ -102,7 +102,7 @@ fn blame_prefix(load: &Ranking<Rates>, measure: fn(&Rates) -> f64) -> String {
     })
 }
 
-fn blame_client(clients: &[ClientUsage], measure: fn(&ClientUsage) -> f64) -> String {
+pub(super) fn blame_client(clients: &[ClientUsage], measure: fn(&ClientUsage) -> f64) -> String {
     let client = clients
         .iter()
         .max_by(|a, b| measure(a).total_cmp(&measure(b)));

@@ -16,6 +16,11 @@ impl Metrics<'_> {
         found.1.parse().ok()
     }
 
+    /// Returns whether the metric `name` is present and positive.
+    pub(super) fn is_set(&self, name: &str) -> bool {
+        self.value(name, "").is_some_and(|it| it > 0.0)
+    }
+
     /// Returns the labels and value of every well-formed sample of the metric `name`.
     pub(super) fn series(&self, name: &str) -> impl Iterator<Item = (Labels, f64)> {
         self.lines(name)

@@ -10,11 +10,14 @@ const WAIT: &str =
 pub(super) fn check_files(state: &MemberState) -> Option<Finding> {
     let metrics = Metrics(state.metrics.as_deref()?);
     if metrics.value("quorate_repair_damaged_value", "")? > 0.0 {
-        return Some(finding(
-            "damaged value: requests that need it fail until another member supplies a copy",
-            "start any stopped members; if none has a copy, delete the key that the log names, \
+        return Some(
+            finding(
+                "damaged value: requests that need it fail until another member supplies a copy",
+                "start any stopped members; if none has a copy, delete the key that the log names, \
              then compact and defragment. Do not restart this member before then",
-        ));
+            )
+            .or_without_quorum("start any stopped members, and do not restart this one"),
+        );
     }
     let files = metrics.value("quorate_repair_damaged_files", "")?;
     (files > 0.0).then(|| {

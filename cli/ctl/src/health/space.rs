@@ -5,62 +5,103 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::diagnosis::{Finding, NEARLY_FULL_RATIO, finding};
 use super::metrics::Metrics;
-
-const FREE_SPACE: &str = "delete unneeded keys and run `quoratectl compaction REVISION`, remove \
-                          other files from the volume, or enlarge it";
+use super::usage::{END_LEASES, lease_bytes};
 
 /// A volume with less room is almost full even if the data is small, as when other files fill it.
 const ROOM_BYTES_MIN: f64 = 16e6;
 
+/// Less data than this is not what fills a volume or the memory.
+const DATA_BYTES_MIN: i64 = 4_000_000;
+
+const ENLARGE_VOLUME: &str = "remove other files from the volume, or enlarge it";
+
+/// The member's data, as the cause of a lack of space.
+struct Data {
+    bytes: i64,
+    is_mostly_leases: bool,
+}
+
 pub(super) fn check(status: &pb::StatusResponse, metrics: &Metrics<'_>) -> Vec<Finding> {
-    let shortage = check_shortage(metrics);
-    let quota = check_quota(status, shortage.is_some());
-    let volume = shortage.or_else(|| check_volume(status, metrics));
+    let data = Data {
+        bytes: status.db_size,
+        is_mostly_leases: lease_bytes(metrics) > status.db_size as f64 / 2.0,
+    };
+    let shortage = check_shortage(&data, metrics);
+    let quota = check_quota(status, &data, shortage.is_some());
+    let volume = shortage.or_else(|| check_volume(&data, metrics));
     volume.into_iter().chain(quota).collect()
 }
 
-fn check_shortage(metrics: &Metrics<'_>) -> Option<Finding> {
-    let cause = metrics.label("quorate_shortage", "cause")?;
-    let (problem, remedy) = match cause.as_str() {
-        "disk" => (
+impl Data {
+    /// Advises to shrink the data, or else to `add_space`. `then` follows either step.
+    fn blame(&self, problem: &str, add_space: &'static str, then: &str) -> Finding {
+        let (cause, shrink) = match self.is_mostly_leases {
+            true => ("; leases take most of the space", END_LEASES),
+            false => (
+                "",
+                "delete unneeded keys and run `quoratectl compaction REVISION` and \
+                 `quoratectl defrag`",
+            ),
+        };
+        finding(
+            format!("{problem}{cause}"),
+            format!("{shrink}, or {add_space}{then}"),
+        )
+        .about_space(!self.is_mostly_leases)
+        .or_without_quorum(add_space)
+    }
+
+    /// Like [`Self::blame`], for a resource that the data shares with other things.
+    fn blame_if_large(&self, problem: &str, add_space: &'static str, then: &str) -> Finding {
+        if self.bytes >= DATA_BYTES_MIN {
+            return self.blame(problem, add_space, then);
+        }
+        let problem = format!("{problem}; the data is too small to be the cause");
+        finding(problem, format!("{add_space}{then}")).or_without_quorum(add_space)
+    }
+}
+
+fn check_shortage(data: &Data, metrics: &Metrics<'_>) -> Option<Finding> {
+    let then = "; the member then recovers and clears its alarm";
+    let found = match metrics.label("quorate_shortage", "cause")?.as_str() {
+        "disk" => data.blame_if_large(
             "volume full: the next checkpoint and the WAL would not fit if the data grew",
-            FREE_SPACE,
+            ENLARGE_VOLUME,
+            &format!("{then}. If only this member stays full, restart it with --auto-rejoin"),
         ),
-        "checkpoints" => (
+        "checkpoints" => finding(
             "failing checkpoints: the WAL has reached its limit, and no checkpoint has freed it",
-            "check the disk's speed, and search the member's log for \"cannot write a checkpoint\"",
+            format!(
+                "check the disk's speed, and search the member's log for \"cannot write a \
+                 checkpoint\"{then}"
+            ),
         ),
-        "memory" => (
+        "memory" => data.blame_if_large(
             "memory limit reached: writes are rejected",
-            "delete unneeded keys and run `quoratectl compaction REVISION`, or raise the limit",
+            "raise the memory limit",
+            then,
         ),
         _ => return None,
     };
-    let mut remedy = format!("{remedy}; the member then recovers and clears its alarm");
-    if cause == "disk" {
-        remedy += ". If only this member stays full, restart it with --auto-rejoin";
-    }
-    Some(Finding {
-        is_about_space: cause != "checkpoints",
-        ..finding(problem, remedy).critical()
-    })
+    Some(found.critical())
 }
 
-fn check_volume(status: &pb::StatusResponse, metrics: &Metrics<'_>) -> Option<Finding> {
+fn check_volume(data: &Data, metrics: &Metrics<'_>) -> Option<Finding> {
     let room = metrics.value("quorate_disk_room_bytes", "")?;
-    let data = status.db_size as f64;
-    let is_low = room < ROOM_BYTES_MIN || data >= (data + room) * NEARLY_FULL_RATIO;
+    let bytes = data.bytes as f64;
+    let is_low = room < ROOM_BYTES_MIN || bytes >= (bytes + room) * NEARLY_FULL_RATIO;
     (room >= 0.0 && is_low).then(|| {
-        let (data, room) = (size(data as u64), size(room as u64));
-        let problem = format!("volume almost full: its {data} of data can grow by only {room}");
-        finding(problem, FREE_SPACE).about_space()
+        let (bytes, room) = (size(bytes as u64), size(room as u64));
+        let problem = format!("volume almost full: its {bytes} of data can grow by only {room}");
+        data.blame_if_large(&problem, ENLARGE_VOLUME, "")
     })
 }
 
-fn check_quota(status: &pb::StatusResponse, has_shortage: bool) -> Option<Finding> {
-    let remedy = "delete unneeded keys and run `quoratectl compaction REVISION` and \
-                  `quoratectl defrag`, or raise --quota-backend-bytes; then clear any alarm with \
-                  `quoratectl alarm disarm`";
+fn check_quota(status: &pb::StatusResponse, data: &Data, has_shortage: bool) -> Option<Finding> {
+    let blame = |problem: &str| {
+        let then = "; then clear any alarm with `quoratectl alarm disarm`";
+        data.blame(problem, "raise --quota-backend-bytes", then)
+    };
     // etcd 3.5 does not report its quota.
     let share =
         (status.db_size_quota > 0).then(|| status.db_size as f64 / status.db_size_quota as f64);
@@ -72,16 +113,17 @@ fn check_quota(status: &pb::StatusResponse, has_shortage: bool) -> Option<Findin
                 "fix the member that reports the cause; if none does, run `quoratectl alarm disarm`",
             )
             .critical()
-            .about_space()
+            .needs_quorum()
         }),
         _ if has_alarm => {
             let problem = "storage quota exceeded (alarm NOSPACE): writes are rejected";
-            Some(finding(problem, remedy).critical().about_space())
+            Some(blame(problem).critical())
         }
         share => {
             let percent = (share? * 100.0) as u64;
-            let problem = format!("storage quota almost full: {percent}% used; writes are rejected at 100%");
-            Some(finding(problem, remedy).about_space())
+            Some(blame(&format!(
+                "storage quota almost full: {percent}% used; writes are rejected at 100%"
+            )))
         }
     }
 }
@@ -102,9 +144,10 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_that_other_files_fill_is_reported() {
+    fn keys_are_not_blamed_for_a_volume_that_other_files_fill() {
         let metrics = Metrics("quorate_disk_room_bytes 9000000");
-        assert!(check(&pb::StatusResponse::default(), &metrics)[0].is_about_space);
+        let found = &check(&pb::StatusResponse::default(), &metrics)[0];
+        assert!(!found.is_about_space && found.remedy == ENLARGE_VOLUME);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use quorate_etcd_cli::table::{draw, size};
 use quorate_net::client::{Client, ClientError};
 use quorate_net::diagnostics::{PrefixLoadRequest, PrefixRow, PrefixSpaceRequest};
 pub(crate) use quorate_net::diagnostics::{PrefixReport, Space};
+use quorate_net::internal::{MemberReport, MemberReportRequest};
 use serde::Serialize;
 use tonic::Code;
 
@@ -73,6 +74,17 @@ pub(crate) async fn fetch_load(member: &Client) -> Result<PrefixReport, String> 
         limit: REQUESTED_ROWS,
     };
     member.inner().call(request).await.map_err(explain)
+}
+
+/// Fetches one member's settings, prefix quotas, hot keys, and holders of watches and leases.
+pub(crate) async fn fetch_report(member: &Client) -> Result<MemberReport, String> {
+    let report = member.inner().call(MemberReportRequest {}).await;
+    report.map_err(|error| match error.code() {
+        Code::Unimplemented => {
+            "this needs a direct connection to Quorate 0.1.3 or later".to_owned()
+        }
+        _ => explain(error),
+    })
 }
 
 /// Measures the keys under `prefix`. The member scans all their versions, so do not poll this.

@@ -10,6 +10,7 @@ mod check;
 mod completion;
 mod concurrency;
 mod failover;
+mod health;
 mod members;
 mod security;
 mod server;

@@ -6,8 +6,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
+use tonic::Code;
 
-use crate::health::diagnosis::{Finding, finding};
+use crate::failure::describe_cause;
+use crate::health::{Examination, Finding, finding, outvoted_by, unchecked};
 
 /// Members disagree briefly during an election or a change, so a disagreement must last this many
 /// rounds.
@@ -33,27 +35,52 @@ struct Claim {
     value: String,
 }
 
-/// Returns the lasting disagreements, each with the index of a member that is not in the majority.
-pub(super) async fn check(members: &[(usize, &Client)]) -> Vec<(usize, Finding)> {
-    if members.len() < 2 {
-        return Vec::new();
-    }
-    let mut lasting = dissent(&collect(members).await);
+/// One round of queries. A failed call yields no claim.
+#[derive(Default)]
+struct Round {
+    claims: Vec<Claim>,
+    /// The reason for each member that gave no hash.
+    unhashed: BTreeMap<usize, String>,
+}
+
+/// Adds the lasting disagreements to the results of the members that are not in the majority, and
+/// records whose data was not compared. `members` pairs an index into `results` with a client.
+pub(super) async fn check(members: &[(usize, &Client)], results: &mut [Examination]) {
+    let mut round = collect(members).await;
+    let mut lasting = dissent(&round.claims);
     for _ in 1..ROUNDS {
         if !lasting.is_empty() {
             tokio::time::sleep(ROUND_INTERVAL).await;
-            let current = dissent(&collect(members).await);
+            round = collect(members).await;
+            let current = dissent(&round.claims);
             lasting.retain(|key, _| current.contains_key(key));
         }
     }
-    lasting
-        .into_iter()
-        .map(|((member, _), it)| (member, it))
-        .collect()
+    for ((member, _), finding) in lasting {
+        results[member].findings.push(finding);
+    }
+    for (member, _) in members {
+        let gap = round
+            .gap(*member)
+            .map(|it| unchecked("data divergence", it));
+        results[*member].unchecked.extend(gap);
+    }
 }
 
-/// Queries all members. A failed call yields no claim.
-async fn collect(members: &[(usize, &Client)]) -> Vec<Claim> {
+impl Round {
+    /// Returns why the data of `member` was compared with that of no other member.
+    fn gap(&self, member: usize) -> Option<&str> {
+        let hashes = || self.claims.iter().filter(|it| it.topic == Topic::Hash);
+        let Some(own) = hashes().find(|it| it.member == member) else {
+            let reason = self.unhashed.get(&member);
+            return Some(reason.map_or("the member has stopped responding", String::as_str));
+        };
+        let is_compared = hashes().any(|it| it.member != member && it.scope == own.scope);
+        (!is_compared).then_some("no other member has a hash for the same range of revisions")
+    }
+}
+
+async fn collect(members: &[(usize, &Client)]) -> Round {
     let statuses = join_all(members.iter().map(|(_, client)| client.status())).await;
     let statuses: Vec<_> = members
         .iter()
@@ -70,14 +97,20 @@ async fn collect(members: &[(usize, &Client)]) -> Vec<Claim> {
     let calls = statuses
         .iter()
         .map(|(member, status)| claims_of(*member, status, revision));
-    join_all(calls).await.into_iter().flatten().collect()
+    let mut round = Round::default();
+    for (((member, _), _), (claims, error)) in statuses.iter().zip(join_all(calls).await) {
+        round.claims.extend(claims);
+        round.unhashed.extend(error.map(|it| (*member, it)));
+    }
+    round
 }
 
+/// Also returns the reason if there is no claim about the hash.
 async fn claims_of(
     (member, client): (usize, &Client),
     status: &pb::StatusResponse,
     revision: Option<i64>,
-) -> Vec<Claim> {
+) -> (Vec<Claim>, Option<String>) {
     let mut claims = Vec::new();
     let mut claim = |topic, scope, value| {
         claims.push(Claim {
@@ -98,7 +131,7 @@ async fn claims_of(
         claim(Topic::Leader, 0, format!("{:x}", status.leader));
     }
     if status.is_learner {
-        return claims;
+        return (claims, Some("a learner serves no hash".to_owned()));
     }
     if let Ok(list) = client.member_list(false).await {
         let describe = |it: &pb::Member| {
@@ -112,16 +145,24 @@ async fn claims_of(
         ids.sort_unstable();
         claim(Topic::Membership, 0, format!("[{}]", ids.join(", ")));
     }
-    if let Some(revision) = revision
-        && let Ok(it) = client.hash_kv(revision).await
-    {
-        claim(
-            Topic::Hash,
-            it.compact_revision,
-            format!("hash {} at revision {revision}", it.hash),
-        );
-    }
-    claims
+    let Some(revision) = revision else {
+        return (claims, Some("no member has a leader".to_owned()));
+    };
+    let reason = match client.hash_kv(revision).await {
+        Ok(it) => {
+            let value = format!("hash {} at revision {revision}", it.hash);
+            claim(Topic::Hash, it.compact_revision, value);
+            return (claims, None);
+        }
+        Err(error) => match error.code() {
+            Code::PermissionDenied => {
+                "comparing hashes needs the root role; pass --user root".to_owned()
+            }
+            Code::DeadlineExceeded => "the hash timed out; raise --command-timeout".to_owned(),
+            _ => format!("the hash failed: {}", describe_cause(&error)),
+        },
+    };
+    (claims, Some(reason))
 }
 
 fn dissent(claims: &[Claim]) -> BTreeMap<(usize, Topic), Finding> {
@@ -129,14 +170,13 @@ fn dissent(claims: &[Claim]) -> BTreeMap<(usize, Topic), Finding> {
         let comparable = claims
             .iter()
             .filter(|it| (it.topic, it.scope) == (own.topic, own.scope));
-        let (equal, others): (Vec<_>, Vec<_>) = comparable.partition(|it| it.value == own.value);
-        let other = others.first().filter(|_| others.len() >= equal.len())?;
+        let other = outvoted_by(&own.value, comparable.map(|it| &it.value))?;
         Some(((own.member, own.topic), describe(own, other)))
     };
     claims.iter().filter_map(check).collect()
 }
 
-fn describe(own: &Claim, other: &Claim) -> Finding {
+fn describe(own: &Claim, other: &str) -> Finding {
     let problem = match own.topic {
         Topic::Cluster => "members disagree about the cluster ID",
         Topic::Leader => "split brain: members disagree about the leader",
@@ -145,12 +185,13 @@ fn describe(own: &Claim, other: &Claim) -> Finding {
     };
     finding(
         format!(
-            "{problem}: this member has {}, but another has {}",
-            own.value, other.value
+            "{problem}: this member has {}, but another has {other}",
+            own.value
         ),
         "unless this member is only cut off or catching up, save a snapshot of each side and decide \
          which is correct; then stop the wrong members, and replace them as if their disks were lost",
     )
+    .needs_quorum()
 }
 
 #[cfg(test)]

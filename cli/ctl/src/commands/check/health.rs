@@ -1,13 +1,35 @@
-//! The `check health` command, which reports each member's problems and their remedies.
+//! The `check health` command, which reports each member's problems with their remedies, and the
+//! checks that it could not make.
 
-use quorate_net::client::Client;
+use clap::Args;
+use futures_util::future::join_all;
+use quorate_net::client::{Client, Endpoint};
+use quorate_proto::etcdserverpb as pb;
 use serde::Serialize;
+use tonic::Code;
 
 use super::agreement;
-use crate::failure::Failure;
-use crate::globals::{CallTimeout, Context};
-use crate::health::{Examination, Finding, Member, examine, list_members};
+use crate::commands::HiddenArgs;
+use crate::failure::{Exit, Failure, describe_cause};
+use crate::globals::Context;
+use crate::health::{
+    Examination, Finding, Member, Unchecked, check_own_certificate, discover, examine, finding,
+    unchecked, unix_now,
+};
 use crate::prefixes;
+
+/// Flags of `check health`.
+#[derive(Debug, Args)]
+pub(crate) struct Health {
+    /// Also read metrics from these URLs, which respond while a member is starting
+    #[arg(long, value_delimiter = ',')]
+    metrics_endpoints: Vec<Endpoint>,
+    /// Also fail if a check could not be made
+    #[arg(long)]
+    strict: bool,
+    #[command(flatten)]
+    args: HiddenArgs,
+}
 
 /// One member's entry in the report.
 #[derive(Debug, Serialize)]
@@ -16,7 +38,17 @@ struct MemberHealth {
     name: String,
     endpoint: String,
     role: &'static str,
+    verdict: Verdict,
     problems: Vec<Problem>,
+    unchecked: Vec<Unchecked>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Verdict {
+    Healthy,
+    Unverified,
+    Unhealthy,
 }
 
 #[derive(Debug, Serialize)]
@@ -28,26 +60,84 @@ struct Problem {
     remedy: String,
 }
 
-pub(super) async fn run(context: &Context) -> Result<(), Failure> {
-    let session = context.open(CallTimeout::FromFlag).await?;
-    let (mut members, unlisted) = list_members(&session.client).await?;
-    members.extend(unlisted);
-    let mut results = examine(&members, None).await;
-    let clients: Vec<_> = (0..members.len())
-        .filter(|at| results[*at].state.is_ok())
-        .filter_map(|at| Some((at, members[at].client.as_deref().ok()?)))
-        .collect();
-    for (at, finding) in agreement::check(&clients).await {
-        results[at].findings.push(finding);
+impl Health {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let session = context.open_for_diagnosis().await?;
+        let (anonymous, with_user) = (&session.anonymous, &session.with_user);
+        let discovery = discover(anonymous, with_user, &self.metrics_endpoints).await?;
+        let members = &discovery.members;
+        let mut results = examine(members, None).await;
+        let clients: Vec<_> = (0..members.len())
+            .filter(|at| results[*at].state.is_ok())
+            .filter_map(|at| Some((at, members[at].client.as_deref().ok()?)))
+            .collect();
+        if members.len() > 1 {
+            agreement::check(&clients, &mut results).await;
+        }
+        check_commits(&clients, &mut results).await;
+        for result in &mut results {
+            let files = session.certificates.iter();
+            let own =
+                files.filter_map(|(flag, path)| check_own_certificate(flag, path, unix_now()));
+            result.findings.extend(own);
+            result
+                .unchecked
+                .splice(..0, discovery.unchecked.iter().cloned());
+        }
+        let keys = largest_prefix(&clients, &results).await;
+        let has_all_statuses = discovery.has_member_list && clients.len() == members.len();
+        let report: Vec<_> = members
+            .iter()
+            .zip(results)
+            .map(|(member, result)| summarize(member, result, keys.as_deref()))
+            .collect();
+        session.printer.report(&report, || format_report(&report))?;
+        let has = |verdict| report.iter().any(|it| it.verdict == verdict);
+        if discovery.has_login_failed && !has(Verdict::Unhealthy) {
+            return Err(Failure::raw(Exit::Connection, String::new()));
+        }
+        let is_incomplete = !has_all_statuses || (self.strict && has(Verdict::Unverified));
+        Failure::silent_if(has(Verdict::Unhealthy) || is_incomplete)
     }
-    let keys = largest_prefix(&clients, &results).await;
-    let report: Vec<_> = members
+}
+
+/// Verifies that each voter with a leader can commit. Listing the alarms goes through the Raft log,
+/// and changes nothing.
+async fn check_commits(clients: &[(usize, &Client)], results: &mut [Examination]) {
+    let has_leader = |at: usize| {
+        let status = results[at].state.as_ref().map(|it| &it.status);
+        status.is_ok_and(|it| it.leader != 0 && !it.is_learner)
+    };
+    let voters = clients.iter().filter(|it| has_leader(it.0));
+    let calls = voters.map(async |(at, it)| (*at, it.alarm(pb::AlarmRequest::default()).await));
+    let outcomes = join_all(calls).await;
+    let (mut has_committed, mut has_stalled) = (false, false);
+    for (at, outcome) in outcomes {
+        let Err(error) = outcome else {
+            has_committed = true;
+            continue;
+        };
+        let cause = describe_cause(&error);
+        if matches!(error.code(), Code::DeadlineExceeded | Code::Unavailable) {
+            has_stalled = true;
+            let stalled = finding(
+                format!("writes do not commit through this member: {cause}"),
+                "fix the other findings; if there are none, check the leader's disk and network",
+            );
+            results[at].findings.push(stalled.critical());
+        } else {
+            results[at].unchecked.push(unchecked("writes", cause));
+        }
+    }
+    // Without a leader, `examine` knows that there is no quorum, but later findings do not.
+    let is_leaderless = results
         .iter()
-        .zip(results)
-        .map(|(member, result)| summarize(member, result, keys.as_deref()))
-        .collect();
-    session.printer.report(&report, || format_report(&report))?;
-    Failure::silent_if(report.iter().any(|member| !member.problems.is_empty()))
+        .flat_map(|it| &it.state)
+        .all(|it| it.status.leader == 0);
+    if !has_committed && (has_stalled || (is_leaderless && !clients.is_empty())) {
+        let findings = results.iter_mut().flat_map(|it| &mut it.findings);
+        findings.for_each(Finding::assume_no_quorum);
+    }
 }
 
 /// Describes the largest prefix, if any member lacks space.
@@ -67,12 +157,6 @@ async fn largest_prefix(clients: &[(usize, &Client)], results: &[Examination]) -
 }
 
 fn summarize(member: &Member, result: Examination, keys: Option<&str>) -> MemberHealth {
-    let role = match &result.state {
-        Ok(state) if state.status.leader == member.id => "leader",
-        Ok(state) if state.status.is_learner => "learner",
-        Ok(_) => "follower",
-        Err(_) => "unknown",
-    };
     let problem = |finding: Finding| Problem {
         keys: keys.filter(|_| finding.is_about_space).map(str::to_owned),
         cause: finding.problem,
@@ -82,31 +166,69 @@ fn summarize(member: &Member, result: Examination, keys: Option<&str>) -> Member
         id: format!("{:x}", member.id),
         name: member.name.clone(),
         endpoint: member.endpoint(),
-        role,
+        role: result.role,
+        verdict: match (result.findings.is_empty(), result.unchecked.is_empty()) {
+            (true, true) => Verdict::Healthy,
+            (true, false) => Verdict::Unverified,
+            (false, _) => Verdict::Unhealthy,
+        },
         problems: result.findings.into_iter().map(problem).collect(),
+        unchecked: result.unchecked,
     }
 }
 
+/// Prints the details that all members share only once, at the end.
 fn format_report(members: &[MemberHealth]) -> String {
+    let details: Vec<_> = members.iter().map(format_details).collect();
+    let is_shared = |it: &&String| details.len() > 1 && details.iter().all(|own| own.contains(it));
     let mut text = String::new();
-    for member in members {
-        let name = member.name.escape_debug();
-        let verdict = if member.problems.is_empty() {
-            "healthy"
-        } else {
-            "NOT HEALTHY"
-        };
+    for (member, own) in members.iter().zip(&details) {
         let MemberHealth {
             id, endpoint, role, ..
         } = member;
-        text += &format!("{name} ({id}, {role}, {endpoint}): {verdict}\n");
-        for problem in &member.problems {
-            text += &format!("  cause:  {}\n", problem.cause.escape_debug());
-            if let Some(keys) = &problem.keys {
-                text += &format!("  keys:   {}\n", keys.escape_debug());
-            }
-            text += &format!("  remedy: {}\n", problem.remedy);
-        }
+        let name = if member.name.is_empty() {
+            "member"
+        } else {
+            &member.name
+        };
+        let id = if id == "0" { "ID unknown" } else { id };
+        let verdict = match member.verdict {
+            Verdict::Healthy => "healthy",
+            Verdict::Unverified => "NOT FULLY CHECKED",
+            Verdict::Unhealthy => "NOT HEALTHY",
+        };
+        text += &format!(
+            "{} ({id}, {role}, {endpoint}): {verdict}\n",
+            name.escape_debug()
+        );
+        text.extend(own.iter().filter(|it| !is_shared(it)).map(String::as_str));
+    }
+    let shared = details.iter().take(1).flatten().filter(is_shared);
+    let shared: String = shared.map(String::as_str).collect();
+    if !shared.is_empty() {
+        text += &format!("all of these members:\n{shared}");
     }
     text
+}
+
+fn format_details(member: &MemberHealth) -> Vec<String> {
+    let problems = member.problems.iter().map(|problem| {
+        let mut text = format!("  cause:  {}\n", printable(&problem.cause));
+        if let Some(keys) = &problem.keys {
+            text += &format!("  keys:   {}\n", printable(keys));
+        }
+        text + &format!("  remedy: {}\n", problem.remedy)
+    });
+    let gaps = member.unchecked.iter();
+    let gaps = gaps.map(|it| format!("  not checked: {} ({})\n", it.check, printable(&it.reason)));
+    problems.chain(gaps).collect()
+}
+
+/// Escapes text that can hold key or client names, except for apostrophes.
+fn printable(text: &str) -> String {
+    let parts: Vec<_> = text
+        .split('\'')
+        .map(|it| it.escape_debug().to_string())
+        .collect();
+    parts.join("'")
 }

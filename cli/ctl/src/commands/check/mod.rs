@@ -38,7 +38,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Subcommand)]
 pub(crate) enum Check {
     /// Diagnose each member of the cluster and suggest a remedy for every problem found
-    Health(HiddenArgs),
+    Health(health::Health),
     /// Show the key prefixes that hold the most space, with live data and history apart
     Space(prefix_space::PrefixSpace),
     /// Check whether a running etcd cluster can migrate to Quorate, and print the migration and
@@ -97,7 +97,7 @@ struct Workload {
 impl Check {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self {
-            Self::Health(_) => health::run(context).await,
+            Self::Health(health) => health.run(context).await,
             Self::Space(space) => space.run(context).await,
             Self::Migration { volume_bytes, .. } => migration::run(context, volume_bytes).await,
             Self::Perf { flags, prefix } => {

@@ -8,6 +8,7 @@ use quorate_etcd_cli::table::size;
 
 use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context, parse_int_flag};
+use crate::health::{Metrics, lease_bytes};
 use crate::prefixes::{self, Space};
 
 const COLUMNS: &[&str] = &["PREFIX", "SHARE", "KEYS", "LIVE", "OLD VERSIONS", "HISTORY"];
@@ -32,6 +33,7 @@ impl PrefixSpace {
             return Err(Failure::arguments("--limit must be between 1 and 1000"));
         };
         let session = context.open(CallTimeout::FromFlag).await?;
+        let is_everything = prefix.is_empty();
         let ranking = prefixes::fetch_space(&session.client, prefix, limit).await;
         let ranking = ranking.map_err(Failure::general)?;
         let cells = |space: &Space| {
@@ -43,8 +45,17 @@ impl PrefixSpace {
                 size(space.history_bytes),
             ]
         };
-        session
-            .printer
-            .report(&ranking, || ranking.table(COLUMNS, cells))
+        let mut text = ranking.table(COLUMNS, cells);
+        if is_everything && let Ok(metrics) = session.client.metrics().await {
+            let bytes = lease_bytes(&Metrics(&metrics)) as u64;
+            // Leases are worth a mention once they are a tenth of the keys' size.
+            if bytes > (ranking.total.live_bytes + ranking.total.history_bytes) / 10 {
+                text += &format!(
+                    "Leases take another {}; `quoratectl top` shows who holds them.\n",
+                    size(bytes)
+                );
+            }
+        }
+        session.printer.report(&ranking, || text)
     }
 }

@@ -22,10 +22,15 @@ function health({ overview, members }) {
         return ["bad", "Writes are rejected", "An alarm is active."];
     const affected = members.filter((member) => member.findings.length);
     if (!affected.length) {
+        if (members.some((member) => member.unchecked.length)) {
+            return ["", "Not fully checked", "No problem was found, but some checks could not be made."];
+        }
         return [
             "good",
             "Healthy",
-            `${members.length === 1 ? "The member is" : `All ${members.length} members are`} reachable.`,
+            members.length === 1
+                ? "The member is reachable."
+                : `All ${members.length} members are reachable. Their data is not compared.`,
         ];
     }
     const isCritical = affected.some((member) => member.findings.some((finding) => finding.isCritical));
@@ -79,5 +84,22 @@ export function actions({ members }, keys) {
         const steps = `${capitalized(remedy)}.`.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
         return h("li", {}, h("span", { class: `badge ${isCritical ? "bad" : "warn"}` }, isCritical ? "critical" : "warning"), h("div", {}, lines, isAboutSpace && keys && h("p", {}, quoted(keys)), h("p", { class: "muted" }, steps)));
     });
-    return panel("What to do", ["To also compare the members' data, run ", h("code", {}, "quoratectl check health")], items.length ? h("ul", { class: "plain-list findings" }, items) : h("p", {}, "No action is needed."));
+    items.push(...gaps(members));
+    return panel("What to do", ["To also compare the members' data, run ", h("code", {}, "quoratectl check health")], items.length
+        ? h("ul", { class: "plain-list findings" }, items)
+        : h("p", {}, "The checks on this page found no problem."));
+}
+/** Lists the checks that were not made, each with the members that it concerns. */
+function gaps(members) {
+    const groups = new Map();
+    for (const member of members) {
+        for (const { check, reason } of member.unchecked) {
+            const text = `${capitalized(check)}: ${reason}`;
+            groups.set(text, [...(groups.get(text) ?? []), member.name || member.id]);
+        }
+    }
+    return [...groups].map(([text, names]) => {
+        const line = h("p", {}, h("b", {}, quoted(names.join(", ")), " · "), quoted(text));
+        return h("li", {}, h("span", { class: "badge" }, "not checked"), h("div", {}, line));
+    });
 }

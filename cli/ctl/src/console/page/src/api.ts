@@ -132,6 +132,7 @@ export interface Member {
   isDenied: boolean;
   isRejoining: boolean;
   findings: Finding[];
+  unchecked: { check: string; reason: string }[];
   condition: string | null;
   isQuorate: boolean;
   quorateVersion: string | null;

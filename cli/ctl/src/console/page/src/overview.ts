@@ -1,5 +1,5 @@
 // The top of the cluster page: health, fault tolerance, backup, and the problems with their remedies.
-import type { Cluster, Finding } from "./api.js";
+import type { Cluster, Finding, Member } from "./api.js";
 import { type Child, h, quoted } from "./dom.js";
 import { capitalized, duration, plural } from "./format.js";
 import { panel, type Tone } from "./widgets.js";
@@ -33,10 +33,15 @@ function health({ overview, members }: Cluster): Verdict {
   if (overview.service === "alarm") return ["bad", "Writes are rejected", "An alarm is active."];
   const affected = members.filter((member) => member.findings.length);
   if (!affected.length) {
+    if (members.some((member) => member.unchecked.length)) {
+      return ["", "Not fully checked", "No problem was found, but some checks could not be made."];
+    }
     return [
       "good",
       "Healthy",
-      `${members.length === 1 ? "The member is" : `All ${members.length} members are`} reachable.`,
+      members.length === 1
+        ? "The member is reachable."
+        : `All ${members.length} members are reachable. Their data is not compared.`,
     ];
   }
   const isCritical = affected.some((member) => member.findings.some((finding) => finding.isCritical));
@@ -93,9 +98,27 @@ export function actions({ members }: Cluster, keys: string): HTMLElement {
       h("div", {}, lines, isAboutSpace && keys && h("p", {}, quoted(keys)), h("p", { class: "muted" }, steps)),
     );
   });
+  items.push(...gaps(members));
   return panel(
     "What to do",
     ["To also compare the members' data, run ", h("code", {}, "quoratectl check health")],
-    items.length ? h("ul", { class: "plain-list findings" }, items) : h("p", {}, "No action is needed."),
+    items.length
+      ? h("ul", { class: "plain-list findings" }, items)
+      : h("p", {}, "The checks on this page found no problem."),
   );
+}
+
+/** Lists the checks that were not made, each with the members that it concerns. */
+function gaps(members: Member[]): HTMLLIElement[] {
+  const groups = new Map<string, string[]>();
+  for (const member of members) {
+    for (const { check, reason } of member.unchecked) {
+      const text = `${capitalized(check)}: ${reason}`;
+      groups.set(text, [...(groups.get(text) ?? []), member.name || member.id]);
+    }
+  }
+  return [...groups].map(([text, names]) => {
+    const line = h("p", {}, h("b", {}, quoted(names.join(", ")), " · "), quoted(text));
+    return h("li", {}, h("span", { class: "badge" }, "not checked"), h("div", {}, line));
+  });
 }

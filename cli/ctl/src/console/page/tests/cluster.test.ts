@@ -51,6 +51,7 @@ for (const setting of settings().filter(({ isTls }) => !isTls)) {
     await shows("Members", "one leader");
     await shows("Requests", /\d\d:\d\d.*one \d/);
     if (setting.name === "etcd") await shows("Busiest prefixes", "does not report prefixes");
+    if (setting.name === "etcd") await shows("What to do", /not checked.*etcd does not report them/);
     cluster.members[0]!.kill("SIGKILL");
     await shows("Recent events", /(two|three)Elected in term/);
     await shows("What to do", /one · Unreachable.*Connection refused/);

@@ -1,0 +1,203 @@
+//! Finds the members to diagnose. A login needs a quorum, and the member list needs a login, so
+//! this falls back to the given endpoints.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use quorate_net::client::{Client, ClientError, Endpoint};
+
+use super::diagnosis::StatusError;
+use super::finding::{Unchecked, unchecked};
+use super::observation::{Observation, is_denied, member_id, scrape, target};
+use super::{Member, fetch_members};
+use crate::failure::describe_cause;
+
+/// Each attempt has the dial timeout, which a password hash on a busy member can exceed.
+const LOGIN_ATTEMPTS: usize = 3;
+
+#[derive(Default)]
+pub(crate) struct Discovery {
+    pub(crate) members: Vec<Member>,
+    /// Applies to all members.
+    pub(crate) unchecked: Vec<Unchecked>,
+    pub(crate) has_login_failed: bool,
+    pub(crate) has_member_list: bool,
+}
+
+/// An endpoint, and what it serves without a login.
+struct Probe {
+    endpoint: Endpoint,
+    observation: Observation,
+}
+
+impl Probe {
+    /// Is highest for the member that is most likely to serve a login.
+    fn login_rank(&self) -> Option<(bool, bool, u64)> {
+        let status = self.observation.best_state()?.status;
+        Some((
+            !status.is_learner,
+            status.leader != 0,
+            status.raft_applied_index,
+        ))
+    }
+
+    fn has_leader(&self) -> Option<bool> {
+        Some(self.observation.best_state()?.status.leader != 0)
+    }
+}
+
+/// `anonymous` has the same endpoints as `with_user`, but never logs in.
+pub(crate) async fn discover(
+    anonymous: &Client,
+    with_user: &Client,
+    metrics_endpoints: &[Endpoint],
+) -> Result<Discovery, ClientError> {
+    let probes = anonymous.endpoints().iter().map(async |endpoint| {
+        let client = anonymous.with_endpoint(endpoint.clone())?;
+        let (endpoint, observation) = (endpoint.clone(), Observation::fetch(&client, None).await);
+        Ok::<_, ClientError>(Probe {
+            endpoint,
+            observation,
+        })
+    });
+    let scrapes = metrics_endpoints.iter().map(async |it| {
+        let scraped = async { scrape(&anonymous.with_endpoint(it.clone())?).await };
+        scraped.await.map_err(|error| describe_cause(&error))
+    });
+    let (probes, scrapes) = tokio::join!(join_all(probes), join_all(scrapes));
+    let probes = probes.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let mut discovery = Discovery::default();
+    let client = discovery.log_in(anonymous, with_user, &probes).await?;
+    match client {
+        Some(client) => discovery.list(&client, probes).await,
+        None => discovery.use_endpoints(anonymous, probes),
+    }
+    for (endpoint, scraped) in metrics_endpoints.iter().zip(scrapes) {
+        discovery.add_metrics(endpoint, scraped);
+    }
+    Ok(discovery)
+}
+
+impl Discovery {
+    /// Returns a client for the endpoints that respond, if there are any. It is anonymous if the
+    /// login fails, because a client certificate may still identify a user.
+    async fn log_in(
+        &mut self,
+        anonymous: &Client,
+        with_user: &Client,
+        probes: &[Probe],
+    ) -> Result<Option<Client>, ClientError> {
+        let mut serving: Vec<_> = probes
+            .iter()
+            .filter(|it| it.observation.serves_grpc())
+            .collect();
+        serving.sort_by_key(|it| Reverse(it.login_rank()));
+        let Some(first) = serving.first() else {
+            return Ok(None);
+        };
+        let is_leaderless = first.has_leader() == Some(false);
+        let endpoints: Vec<_> = serving.iter().map(|it| it.endpoint.clone()).collect();
+        let client = with_user.with_endpoints(endpoints.clone())?;
+        let mut result = client.log_in().await;
+        for _ in 1..LOGIN_ATTEMPTS {
+            if !is_leaderless && result.as_ref().is_err_and(ClientError::is_transient) {
+                result = client.log_in().await;
+            }
+        }
+        let Err(error) = result else {
+            return Ok(Some(client));
+        };
+        let cause = describe_cause(&error);
+        let reason = match error.is_transient() || error.code() == tonic::Code::DeadlineExceeded {
+            true => format!("the login failed, and it needs a quorum: {cause}"),
+            false => format!("the login failed; correct --user and its password: {cause}"),
+        };
+        self.has_login_failed = true;
+        self.unchecked
+            .push(unchecked("all that needs a login", reason));
+        anonymous.with_endpoints(endpoints).map(Some)
+    }
+
+    async fn list(&mut self, client: &Client, probes: Vec<Probe>) {
+        let known = probes
+            .iter()
+            .filter_map(|it| Some((it.observation.id()?, &it.endpoint)));
+        let known: Vec<_> = known.collect();
+        let (members, unlisted) = match fetch_members(client, &known).await {
+            Ok(lists) => lists,
+            Err(error) => {
+                let reason = match is_denied(&error) {
+                    true if self.has_login_failed => "listing them needs a login".to_owned(),
+                    true => "authentication is enabled: pass --user root".to_owned(),
+                    false => format!("cannot list them: {}", describe_cause(&error)),
+                };
+                self.unchecked
+                    .push(unchecked("members outside --endpoints", reason));
+                return self.use_endpoints(client, probes);
+            }
+        };
+        self.has_member_list = true;
+        self.members = members.into_iter().chain(unlisted).collect();
+        let failed = probes
+            .into_iter()
+            .filter(|it| !it.observation.serves_grpc());
+        for Probe {
+            endpoint,
+            observation,
+        } in failed
+        {
+            let address = target(&endpoint.to_string());
+            let is_same = |it: &&mut Member| target(&it.endpoint()) == address;
+            match (self.members.iter_mut().find(is_same), &observation.status) {
+                // Another request would only wait for the same timeout.
+                (Some(member), _)
+                    if member.endpoint() == endpoint.to_string() || observation.is_silent =>
+                {
+                    member.observation = Some(observation);
+                }
+                (None, Err(StatusError::Unreachable(error))) => {
+                    let reason = format!("{endpoint} is unreachable: {error}");
+                    self.unchecked.push(unchecked("one of --endpoints", reason));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn use_endpoints(&mut self, client: &Client, probes: Vec<Probe>) {
+        for Probe {
+            endpoint,
+            observation,
+        } in probes
+        {
+            let client = client.with_endpoint(endpoint).map(Arc::new);
+            let client = client.map_err(|error| describe_cause(&error));
+            let mut member = Member::unlisted(observation.id().unwrap_or(0), "", client);
+            member.observation = Some(observation).filter(|it| !it.serves_grpc());
+            self.members.push(member);
+        }
+    }
+
+    /// Gives the metrics to the member that they identify, or else to an entry of their own.
+    fn add_metrics(&mut self, endpoint: &Endpoint, scraped: Result<String, String>) {
+        let id = scraped.as_deref().ok().and_then(member_id);
+        if let Some(member) = self.members.iter_mut().find(|it| Some(it.id) == id) {
+            member.metrics = scraped.ok();
+            return;
+        }
+        let observation = match scraped {
+            Ok(metrics) => Observation {
+                status: Err(StatusError::Denied),
+                metrics: Ok(metrics),
+                is_silent: false,
+                is_waiting: false,
+            },
+            Err(error) => Observation::failed(error),
+        };
+        let client = Err("only its metrics endpoint is known".to_owned());
+        let mut member = Member::unlisted(id.unwrap_or(0), "", client);
+        (member.observation, member.metrics_endpoint) = (Some(observation), endpoint.to_string());
+        self.members.push(member);
+    }
+}

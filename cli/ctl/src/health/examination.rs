@@ -1,0 +1,188 @@
+//! Runs the checks that are cheap enough to poll, and records which of them could not be made.
+
+use futures_util::future::join_all;
+use quorate_client::raw::with_deadline;
+use quorate_net::internal::MemberReport;
+use tokio::time::Instant;
+
+use super::diagnosis::{self, MemberState, StatusError};
+use super::finding::{Finding, Unchecked, unchecked};
+use super::observation::Observation;
+use super::peers::{self, Peer};
+use super::{Member, certificates, load, repair, unix_now, unreachable, usage};
+use crate::prefixes::{self, PrefixReport};
+
+/// The data fetched from one member, and the problems that it shows.
+pub(crate) struct Examination {
+    pub(crate) state: Result<MemberState, StatusError>,
+    /// `None` if the member did not respond.
+    pub(crate) load: Option<Result<PrefixReport, String>>,
+    pub(crate) role: &'static str,
+    pub(crate) findings: Vec<Finding>,
+    pub(crate) unchecked: Vec<Unchecked>,
+}
+
+/// All responses of one member.
+struct Evidence {
+    observation: Observation,
+    /// Derived from the metrics if the status is missing.
+    state: Option<MemberState>,
+    load: Option<Result<PrefixReport, String>>,
+    report: Option<Result<MemberReport, String>>,
+}
+
+/// Examines all members concurrently. `deadline` is for clients without a call timeout.
+pub(crate) async fn examine(members: &[Member], deadline: Option<Instant>) -> Vec<Examination> {
+    let evidence = join_all(members.iter().map(|it| Evidence::collect(it, deadline))).await;
+    let pairs = || members.iter().zip(&evidence);
+    let all: Vec<_> = pairs().map(|(member, it)| it.peer(member)).collect();
+    let states: Vec<_> = all.iter().filter_map(|it| it.state).collect();
+    let reports: Vec<_> = all.iter().filter_map(|it| it.report).collect();
+    let leases = usage::check_leases(&states, &reports);
+    let has_quorum = states.iter().any(|it| it.sees_quorum());
+    let examine = |(member, evidence): (&Member, &Evidence)| {
+        let (own, now) = (evidence.peer(member), unix_now());
+        let (links, unprobed) = peers::check_links(own, &all, now);
+        let mut findings = evidence.diagnose(member, &states, now);
+        findings.extend(links);
+        findings.extend(peers::check_backup(own, &all));
+        findings.extend(peers::check_settings(own, &all));
+        findings.extend(leases.clone().filter(|_| own.state.is_some()));
+        if !has_quorum {
+            findings.iter_mut().for_each(Finding::assume_no_quorum);
+        }
+        let (status, metrics) = (&evidence.observation.status, &evidence.observation.metrics);
+        let metrics = metrics.clone().ok();
+        Examination {
+            state: status.clone().map(|status| MemberState { status, metrics }),
+            load: evidence.load.clone(),
+            role: match own.state.map(|it| &it.status) {
+                Some(status) if status.leader != 0 && status.leader == member.id => "leader",
+                Some(status) if status.is_learner => "learner",
+                Some(_) => "follower",
+                None => "unknown",
+            },
+            findings,
+            unchecked: evidence.gaps(member).into_iter().chain(unprobed).collect(),
+        }
+    };
+    pairs().map(examine).collect()
+}
+
+impl Evidence {
+    async fn collect(member: &Member, deadline: Option<Instant>) -> Self {
+        let client = member
+            .client
+            .as_ref()
+            .ok()
+            .filter(|_| member.observation.is_none());
+        let (observation, load, report) = tokio::join!(
+            member.observe(deadline),
+            async { with_deadline(deadline, prefixes::fetch_load(client?)).await },
+            async { with_deadline(deadline, prefixes::fetch_report(client?)).await },
+        );
+        Self {
+            state: observation.best_state(),
+            observation,
+            load,
+            report,
+        }
+    }
+
+    fn peer<'a>(&'a self, member: &'a Member) -> Peer<'a> {
+        Peer {
+            id: member.id,
+            name: &member.name,
+            state: self.state.as_ref(),
+            report: self.report.iter().flatten().next(),
+        }
+    }
+
+    /// Runs the checks that concern only this member. `all` has the known states of all members.
+    fn diagnose(&self, member: &Member, all: &[&MemberState], now: i64) -> Vec<Finding> {
+        let (observation, state) = (&self.observation, self.state.as_ref());
+        let identity = (member.name.as_str(), member.is_rejoining);
+        let rejoin = repair::check_rejoin(
+            identity,
+            state.filter(|_| observation.serves_grpc() || observation.is_waiting),
+            all,
+        );
+        let starting = state.and_then(|it| unreachable::check_starting(&it.metrics()));
+        let outage = || match &observation.status {
+            _ if observation.is_waiting => None,
+            _ if observation.is_silent => Some(unreachable::diagnose_silent()),
+            Err(error @ StatusError::Unreachable(_)) => Some(error.finding(member.id)),
+            Ok(_) | Err(StatusError::Denied) => None,
+        };
+        let is_starting = starting.is_some();
+        let mut findings = Vec::from_iter(rejoin.or(starting).or_else(outage));
+        let Some(state) = state else {
+            return findings;
+        };
+        // A member that is loading its data has no Raft state yet.
+        if is_starting && !state.is_quorate() {
+            findings.extend(certificates::check(&state.metrics(), now));
+            return findings;
+        }
+        let committed = all.iter().map(|it| it.status.raft_index).max();
+        let load = self.load.iter().flatten().next();
+        findings.extend(repair::check_files(state));
+        findings.extend(diagnosis::diagnose_member(
+            state,
+            committed.unwrap_or(0),
+            now,
+        ));
+        findings.extend(load::check(state, load));
+        findings.extend(usage::check(state, self.peer(member).report, load));
+        findings
+    }
+
+    /// Lists the checks for which this member's responses are missing.
+    fn gaps(&self, member: &Member) -> Vec<Unchecked> {
+        let (observation, mut gaps) = (&self.observation, Vec::new());
+        if self.state.is_none() && !observation.serves_grpc() {
+            return vec![unchecked("its state", "it does not respond")];
+        }
+        let metered = "certificates, disk, memory, peer links and backup";
+        match (&observation.metrics, &self.state) {
+            (Err(error), _) => gaps.push(unchecked(
+                metered,
+                format!("cannot read /metrics; pass --metrics-endpoints: {error}"),
+            )),
+            (Ok(text), _) if !text.contains("\nquorate_") => {
+                gaps.push(unchecked(metered, "etcd does not report them"));
+            }
+            (Ok(text), _) if !text.contains("\nquorate_starting") => gaps.push(unchecked(
+                "CA certificates and peer links",
+                "this release does not report them",
+            )),
+            _ => {}
+        }
+        let error = |it: Option<&Result<(), &String>>| match it {
+            Some(result) => result.err().cloned(),
+            None => Some("the request timed out".to_owned()),
+        };
+        let report = self.report.as_ref().map(|it| it.as_ref().map(drop));
+        let load = self.load.as_ref().map(|it| it.as_ref().map(drop));
+        let reason = match (&observation.status, &member.client) {
+            (Ok(_), _) => error(report.as_ref()).or_else(|| error(load.as_ref())),
+            (Err(_), Err(reason)) => Some(reason.clone()),
+            (Err(StatusError::Denied), _) => {
+                Some("no user who may read them is logged in".to_owned())
+            }
+            (Err(StatusError::Unreachable(_)), _) => Some(
+                match observation.is_waiting {
+                    true => "its status timed out; a member that lags cannot verify a login",
+                    false => "it serves only metrics",
+                }
+                .to_owned(),
+            ),
+        };
+        let check = match observation.status {
+            Ok(_) => "settings, load, watches and lease holders",
+            Err(_) => "data, settings, load, watches and lease holders",
+        };
+        gaps.extend(reason.map(|it| unchecked(check, it)));
+        gaps
+    }
+}

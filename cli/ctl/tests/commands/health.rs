@@ -1,0 +1,286 @@
+//! Stages incidents on real members, and checks that `check health` names each cause.
+
+use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
+use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::retry::wait_for;
+use quorate_testkit::{
+    CertificateAuthority, Cluster, Member, assert_contains, free_address, http, requests,
+    wait_until,
+};
+
+use super::run_at;
+
+const ROOT: &str = "--user=root:password of root";
+const ALICE: &str = "--user=alice:password of alice";
+
+fn health(endpoints: &str, flags: &[&str]) -> String {
+    run_at(endpoints, &[&["check", "health"], flags].concat(), b"", &[])
+}
+
+/// Repeats the check until its output contains `cause`, and returns that output.
+async fn diagnosis(endpoints: &str, flags: &[&str], cause: &str) -> String {
+    let attempt = async || {
+        let text = health(endpoints, flags);
+        println!("{text}");
+        Some(text).filter(|it| it.contains(cause))
+    };
+    let text = wait_for(cause, attempt).await;
+    assert!(!text.ends_with("exit 0\n"), "{text}");
+    text
+}
+
+async fn cluster_with_passwords() -> (Cluster, String) {
+    let cluster = Cluster::temporary(3).with_args(&["--bcrypt-cost=4"]);
+    let cluster = cluster.serving().await.unwrap();
+    requests::enable_auth(cluster[0].channel()).await;
+    let endpoints = cluster.client_urls().join(",");
+    (cluster, endpoints)
+}
+
+#[tokio::test]
+async fn a_check_that_the_user_may_not_make_is_named() {
+    let (_cluster, endpoints) = cluster_with_passwords().await;
+    wait_until("root can make every check", async || {
+        let text = health(&endpoints, &[ROOT]);
+        text.contains(", leader, ") && !text.contains("not checked")
+    })
+    .await;
+    for (flags, reason) in [
+        (
+            &[ALICE, "--strict"][..],
+            "data divergence (comparing hashes needs the root role",
+        ),
+        (&["--user=root:wrong"], "correct --user and its password"),
+        (&[], "authentication is enabled: pass --user root"),
+    ] {
+        let text = diagnosis(&endpoints, flags, reason).await;
+        assert!(!text.contains(": healthy"), "{text}");
+    }
+    assert_contains(
+        &health(&endpoints, &[ALICE, "-w=json"]),
+        r#"{"check":"data divergence""#,
+    );
+}
+
+#[tokio::test]
+async fn a_lost_quorum_is_diagnosed_without_a_login() {
+    let (mut cluster, endpoints) = cluster_with_passwords().await;
+    cluster[0].kill();
+    cluster[1].kill();
+    let flags = [ROOT, "--command-timeout=2s"];
+    let text = diagnosis(&endpoints, &flags, "cause:  no leader").await;
+    assert_contains(&text, "the login failed, and it needs a quorum");
+    assert!(!text.contains("member remove"), "{text}");
+}
+
+#[tokio::test]
+async fn a_member_that_cannot_verify_the_login_is_diagnosed_from_its_metrics() {
+    let with_password = |it: Member| it.with_variable("QUORATE_INITIAL_ROOT_PASSWORD", "x");
+    let mut cluster = Cluster::temporary(2).map(with_password).started();
+    cluster[0].kill();
+    // The token is from a login that this member has not applied, as on one that lags.
+    let flags = [
+        "--auth-jwt-token=abcdefghijklmnop.999999",
+        "--command-timeout=2s",
+    ];
+    let text = diagnosis(&cluster[1].client_address(), &flags, "cause:  no leader").await;
+    assert_contains(&text, "a member that lags cannot verify a login");
+    assert!(!text.contains("unreachable"), "{text}");
+}
+
+#[tokio::test]
+async fn a_member_that_waits_for_a_quorum_is_not_taken_for_a_lost_host() {
+    let metrics = format!("http://{}", free_address());
+    let mut cluster =
+        Cluster::temporary(3).map(|it| it.with_flag("--listen-metrics-urls", &metrics));
+    cluster[0].launch();
+    let (endpoint, timeout) = (cluster[0].client_address(), "--command-timeout=2s");
+    diagnosis(&endpoint, &[timeout], "starting or frozen").await;
+    let flags = [timeout, "--metrics-endpoints", &metrics];
+    diagnosis(&endpoint, &flags, "it has been waiting for a quorum").await;
+}
+
+#[tokio::test]
+async fn every_certificate_in_use_is_checked() {
+    let (ca, address) = (CertificateAuthority::new(), free_address());
+    ca.issue("client", "client", &[]);
+    ca.issue_expired("old", "old", &[]);
+    let read = |name| std::fs::read_to_string(ca.path(name)).unwrap();
+    let bundle = ca.path("bundle.pem");
+    std::fs::write(&bundle, read("ca.pem")).unwrap();
+    let mut member = Member::temporary(0)
+        .with_certificate(&ca)
+        .with_tls_listener(&address)
+        .with_flag("--trusted-ca-file", &bundle)
+        .with_flag("--peer-trusted-ca-file", &bundle)
+        .with_flag("--peer-cert-file", ca.path("server.pem"))
+        .with_flag("--peer-key-file", ca.path("server.key"));
+    member.peer_url = member.peer_url.replace("http:", "https:");
+    member.start();
+    let endpoint = format!("https://{address}");
+    let check = async |name: &str, cause| {
+        let cacert = format!("--cacert={bundle}");
+        let cert = format!("--cert={}.pem", ca.path(name));
+        let key = format!("--key={}.key", ca.path(name));
+        diagnosis(
+            &endpoint,
+            &[&cacert, &cert, &key, "--command-timeout=2s"],
+            cause,
+        )
+        .await
+    };
+    let text = check("old", "the certificate in --cert, or its CA, has expired").await;
+    assert_contains(&text, "old.pem has expired");
+    let text = check("client", "expired client certificate").await;
+    assert!(!text.contains("a CA certificate"), "{text}");
+
+    std::fs::write(&bundle, read("ca.pem") + &read("old.pem")).unwrap();
+    let text = check("client", "--peer-trusted-ca-file has expired").await;
+    assert_contains(&text, "in --trusted-ca-file has expired");
+    assert_contains(&text, "this command's --cacert file");
+
+    std::fs::write(ca.path("server.key"), read("client.key")).unwrap();
+    check("client", "unusable TLS files").await;
+    member.wait_for_log("cannot use the changed TLS files");
+}
+
+#[tokio::test]
+async fn a_full_prefix_is_named_only_to_users_who_may_read_it() {
+    let flags = ["--prefix-quota-bytes=/jobs/=10000", "--bcrypt-cost=4"];
+    let member = Member::temporary(0).with_args(&flags).started();
+    let endpoint = member.client_address();
+    member.put("/jobs/secret", [7; 20_000]).await;
+    requests::enable_auth(member.channel()).await;
+    diagnosis(&endpoint, &[ROOT], "prefix quota exceeded: /jobs/ uses").await;
+    assert_contains(&run_at(&endpoint, &["top", ROOT], b"", &[]), "/jobs/secret");
+    for text in [
+        diagnosis(
+            &endpoint,
+            &[ALICE],
+            "exceeded: a prefix that this user may not read",
+        )
+        .await,
+        diagnosis(&endpoint, &[], "exceeded: a prefix (log in").await,
+        run_at(&endpoint, &["top", ALICE], b"", &[]),
+        http::get(&endpoint, "/metrics").text,
+    ] {
+        assert!(!text.contains("/jobs/"), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn settings_that_must_match_are_compared() {
+    let target = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::temporary(3).with_args(&["--bcrypt-cost=4"]);
+    for at in [0, 1] {
+        cluster[at]
+            .args
+            .push(format!("--backup-dir={}", target.path().display()));
+    }
+    cluster[2]
+        .args
+        .push("--prefix-quota-bytes=/jobs/=1000".to_owned());
+    let cluster = cluster.serving().await.unwrap();
+    let endpoints = cluster.client_urls().join(",");
+    requests::enable_auth(cluster[0].channel()).await;
+    let cause = "--prefix-quota-bytes is /jobs/=1000 here, but unset on another member";
+    let text = diagnosis(&endpoints, &[ROOT], cause).await;
+    assert_eq!(text.matches("mismatched").count(), 1, "{text}");
+    assert_eq!(text.matches("no --backup-dir").count(), 1, "{text}");
+    let text = diagnosis(&endpoints, &[ALICE], "--prefix-quota-bytes is (hidden").await;
+    assert!(!text.contains("/jobs/"), "{text}");
+    diagnosis(&endpoints, &[], "mismatched settings").await;
+}
+
+#[tokio::test]
+async fn a_lease_leak_is_blamed_on_its_client_and_not_on_keys() {
+    let flags = ["--quota-backend-bytes=80000", "--unsafe-no-fsync"];
+    let member = Member::temporary(0).with_args(&flags).started();
+    let (endpoint, mut leases) = (member.client_address(), member.lease());
+    member.put("/config/a", "v").await;
+    let mut ids = Vec::new();
+    let grant = pb::LeaseGrantRequest { id: 0, ttl: 86_400 };
+    while let Ok(granted) = leases.lease_grant(grant).await {
+        ids.push(granted.into_inner().id);
+    }
+    let text = diagnosis(&endpoint, &[], &format!(") holds about {}", ids.len())).await;
+    assert_contains(&text, "writes are rejected; leases take most of the space");
+    assert!(
+        !text.contains("/config/") && !text.contains("unneeded keys"),
+        "{text}"
+    );
+    assert_contains(
+        &run_at(&endpoint, &["check", "space"], b"", &[]),
+        "Leases take another",
+    );
+    for id in ids.drain(3..) {
+        leases
+            .lease_revoke(pb::LeaseRevokeRequest { id })
+            .await
+            .unwrap();
+    }
+    wait_until("only the remaining leases count", async || {
+        run_at(&endpoint, &["top"], b"", &[]).contains(" 3 leases")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_watch_leak_names_its_user_until_the_stream_ends() {
+    let member = Member::temporary(0)
+        .with_args(&["--bcrypt-cost=4"])
+        .started();
+    let endpoint = member.client_address();
+    requests::enable_auth(member.channel()).await;
+    let login = requests::authenticate("alice", &requests::password("alice"));
+    let token = member
+        .auth()
+        .authenticate(login)
+        .await
+        .unwrap()
+        .into_inner()
+        .token;
+    let creations = tokio_stream::iter(vec![requests::watch("k", "", 0); 2_500]);
+    let request = requests::with_token(&token, creations);
+    let responses = WatchClient::new(member.channel()).watch(request).await;
+    let mut responses = responses.unwrap().into_inner();
+    for _ in 0..2_500 {
+        responses.message().await.unwrap().unwrap();
+    }
+    diagnosis(
+        &endpoint,
+        &[ROOT],
+        "watch leak: user alice holds 2500 watches",
+    )
+    .await;
+    assert_contains(&run_at(&endpoint, &["top", ROOT], b"", &[]), "2500 watches");
+    drop(responses);
+    wait_until("the watches are released", async || {
+        !health(&endpoint, &[ROOT]).contains("watch leak")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_link_that_fails_in_one_direction_names_its_peer() {
+    let mut cluster = Cluster::temporary(3);
+    // The member can dial its peers, but nothing listens at the URL that they dial.
+    cluster[2]
+        .args
+        .push(format!("--listen-peer-urls=http://{}", free_address()));
+    let cluster = cluster.serving().await.unwrap();
+    let cause = format!(
+        "broken peer link: it cannot reach member {}",
+        cluster[2].name
+    );
+    diagnosis(&cluster[0].client_address(), &[], &cause).await;
+}
+
+#[tokio::test]
+async fn a_member_that_requires_authentication_says_how_to_enable_it() {
+    let member = Member::temporary(0)
+        .with_args(&["--require-auth"])
+        .started();
+    let cause = "cause:  authentication is not enabled";
+    diagnosis(&member.client_address(), &[], cause).await;
+}
