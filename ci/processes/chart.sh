@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Tests the Helm chart: renders it for every value of its schema, runs its pods as local processes, and installs and
-# upgrades it on a Kubernetes control plane on loopback. Also tests the image's tags with kubeadm, which needs root or
-# user namespaces. Installs missing tools, and fails if it cannot.
+# Tests the Helm chart: renders it for every value of its schema, evaluates its alerts, runs its pods as local
+# processes, and installs and upgrades it on a Kubernetes control plane on loopback. Also tests the image's tags with
+# kubeadm, which needs root or user namespaces. Installs missing tools, and fails if it cannot.
 # Uses the binaries that `cargo test` has built, if any. Usage: ci/processes/chart.sh [TEST FILTER | --skip TEST FILTER]...
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -20,6 +20,8 @@ require kube-controller-manager kubernetes-server
 require kubeadm kubernetes-server
 require kubectl kubernetes-client
 require curl curl
+# conda-forge's Prometheus has no promtool.
+debian_tool promtool prometheus
 helm version --short
 kube-apiserver --version
 

@@ -246,7 +246,8 @@ metrics:
     enabled: false
     namespace: ""
     additionalLabels: {}
-    # Defaults to the rules in docs/monitoring/alerts.yaml.
+    # Defaults to the rules in docs/monitoring/alerts.yaml, limited to this release. They select the labels job,
+    # namespace and app_kubernetes_io_instance, as the PodMonitor sets them.
     rules: []
 
 # Additional Kubernetes manifests. They are rendered as templates, so they can use the chart's values.

@@ -12,8 +12,9 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  # The alert rules select members by this job name.
+  # The alert rules select members by these two labels and the namespace.
   jobLabel: app.kubernetes.io/component
+  podTargetLabels: [app.kubernetes.io/instance]
   namespaceSelector:
     matchNames: [{{ $.Release.Namespace | quote }}]
   selector:
@@ -50,7 +51,8 @@ spec:
     - name: {{ $name | quote }}
       rules: {{- toYaml .prometheusRule.rules | nindent 8 }}
   {{- else }}
-  {{- $.Files.Get "alerts.yaml" | nindent 2 }}
+  {{- $own := printf `job="etcd",namespace=%q,app_kubernetes_io_instance=%q` $.Release.Namespace $.Release.Name }}
+  {{- $.Files.Get "alerts.yaml" | replace `{job=~".*(quorate|etcd).*"` (print "{" $own) | nindent 2 }}
   {{- end }}
 {{- end }}
 {{- end }}

@@ -1,8 +1,9 @@
 //! Tests of the Helm chart.
 //!
-//! The tests marked `#[ignore]` need helm, Kubernetes, curl and the workspace's binaries, and fail
-//! without them. `ci/processes/chart.sh` installs the tools and runs those tests.
+//! The tests marked `#[ignore]` need helm, promtool, Kubernetes, curl and the workspace's binaries,
+//! and fail without them. `ci/processes/chart.sh` installs the tools and runs those tests.
 
+mod alerts;
 mod kubernetes;
 mod lifecycle;
 mod pods;
