@@ -5,7 +5,7 @@ use super::metrics::Metrics;
 
 /// Parts of the client's connection errors, which are only text, each with its remedy. The first
 /// match applies. An error that starts with "remote error" is the member's verdict on this client.
-const TLS_REMEDIES: [(&str, &str); 8] = [
+const TLS_REMEDIES: [(&str, &str); 9] = [
     (
         "remote error: tls: expired",
         "the member finds that the certificate in --cert, or its CA, has expired or is not yet \
@@ -38,12 +38,12 @@ const TLS_REMEDIES: [(&str, &str); 8] = [
         "TLS handshake",
         "the member does not serve TLS at this endpoint; use an http:// endpoint",
     ),
-    (
-        "h2 protocol error",
-        "the endpoint may require TLS, or not be a client port; use https:// and pass --cacert",
-    ),
+    ("h2 protocol error", USE_TLS),
+    ("invalid HTTP version", USE_TLS),
 ];
 
+const USE_TLS: &str =
+    "the endpoint may require TLS, or not be a client port; use https:// and pass --cacert";
 const REACH_PEERS: &str = "start the other members; if they run, search this member's log for \
                            \"failed to dial peer\" and theirs for \"rejected connection\", which \
                            give the network or certificate error";

@@ -117,6 +117,7 @@ async fn every_certificate_in_use_is_checked() {
         .with_flag("--peer-key-file", ca.path("server.key"));
     member.peer_url = member.peer_url.replace("http:", "https:");
     member.start();
+    diagnosis(&address, &["--command-timeout=2s"], "may require TLS").await;
     let endpoint = format!("https://{address}");
     let check = async |name: &str, cause| {
         let cacert = format!("--cacert={bundle}");
