@@ -38,6 +38,7 @@ use self::gateway::{Gateway, Services};
 use crate::admission::accounting::charge_to_current_client;
 pub use crate::compat::http::*;
 use crate::config::{ETCD_VERSION, MemberConfig};
+use crate::telemetry::history::History;
 use crate::telemetry::metrics::{CONTENT_TYPE, Gauges, Metrics};
 
 /// The member state and operations that the HTTP endpoints need.
@@ -92,7 +93,8 @@ struct Shared {
     /// The JSON gateway, if it is enabled. Decoding its descriptors would delay every start.
     gateway: Option<LazyLock<Gateway>>,
     metrics: Arc<Metrics>,
-    /// Limits rendering of `/metrics` to one request at a time.
+    history: Arc<History>,
+    /// Limits rendering of `/metrics` and `/debug/history` to one request at a time.
     render_permit: Arc<Semaphore>,
     /// The process's command line, reported by `/debug/vars`.
     arguments: Vec<String>,
@@ -118,11 +120,17 @@ impl HttpEndpoints {
                     .gateway
                     .then(|| LazyLock::new(Gateway::new as fn() -> _)),
                 metrics,
+                history: Arc::new(History::new()),
                 render_permit: Arc::new(Semaphore::new(1)),
                 arguments,
                 pprof_enabled: config.profiles,
             }),
         }
+    }
+
+    /// Returns the samples that `/debug/history` serves.
+    pub(crate) fn history(&self) -> &History {
+        &self.shared.history
     }
 
     /// Handles a request for any endpoint except the JSON gateway. Ignores the request body.
@@ -209,8 +217,8 @@ impl HttpEndpoints {
         }
         let checks = health::checks_at(path);
         let is_health = checks.is_some() || path == "/health";
-        let exists =
-            is_health || (is_client_listener && matches!(path, "/version" | "/debug/vars"));
+        let is_client_path = matches!(path, "/version" | "/debug/history" | "/debug/vars");
+        let exists = is_health || (is_client_listener && is_client_path);
         if !exists {
             return error(StatusCode::NOT_FOUND, "404 page not found");
         }
@@ -226,24 +234,37 @@ impl HttpEndpoints {
             }
             (None, "/health") => health::health(&self.shared.metrics, request.uri(), member).await,
             (None, "/version") => version(member),
+            (None, "/debug/history") => self.debug_history(request).await,
             (None, _) => self.debug_vars(),
         }
     }
 
     async fn metrics(&self, request_headers: &HeaderMap, member: &impl Member) -> HttpResponse {
-        let text = self.render(member.gauges()).await;
+        let (metrics, gauges) = (Arc::clone(&self.shared.metrics), member.gauges());
+        let text = self.render(move || metrics.render(&gauges)).await;
         compression::set_body(respond(CONTENT_TYPE, ""), text, request_headers).await
     }
 
-    /// Renders the metrics, one request at a time. Rendering takes about a millisecond, so it runs
+    async fn debug_history<B>(&self, request: &Request<B>) -> HttpResponse {
+        let after = query::values(request.uri().query(), "after");
+        let Ok(after) = after.first().map_or(Ok(0), |it| it.parse()) else {
+            let message = "the parameter `after` must be a Unix time in milliseconds";
+            return error(StatusCode::BAD_REQUEST, message);
+        };
+        let history = Arc::clone(&self.shared.history);
+        let member = self.shared.metrics.identity.member;
+        let text = self.render(move || history.render(member, after)).await;
+        compression::set_body(respond("application/json", ""), text, request.headers()).await
+    }
+
+    /// Renders a body, one request at a time. Rendering takes about a millisecond, so it runs
     /// on the blocking thread pool to avoid stalling the IO thread's connections. Outside a Tokio
     /// runtime, it runs on the calling thread.
-    async fn render(&self, gauges: Gauges) -> String {
-        let metrics = Arc::clone(&self.shared.metrics);
+    async fn render(&self, render: impl FnOnce() -> String + Send + 'static) -> String {
         if tokio::runtime::Handle::try_current().is_err() {
-            return metrics.render(&gauges);
+            return render();
         }
-        let render = charge_to_current_client(move || metrics.render(&gauges));
+        let render = charge_to_current_client(render);
         let permit = Arc::clone(&self.shared.render_permit).acquire_owned();
         // Only one request at a time is allowed to render the metrics. Wait for the permit in a
         // separate task, so that rendering starts as soon as the permit is granted. Without that

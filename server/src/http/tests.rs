@@ -401,3 +401,29 @@ async fn metrics_are_rendered_off_the_io_thread() {
     let page = body(response.await);
     assert!(String::from_utf8_lossy(&page).contains("\netcd_server_has_leader "));
 }
+
+#[test]
+fn history_is_served_to_clients_without_a_leader() {
+    let state = crate::event_loop::tests::state(crate::state::Limits::default());
+    crate::telemetry::history::sample_if_due(&state, None);
+    let member = without_leader();
+    let send = |listener, text: &str| send(&state.pages, listener, text, &member);
+    let report = |query: &str| -> serde_json::Value {
+        let response = send(ListenerKind::Client, &format!("GET /debug/history{query}"));
+        serde_json::from_str(response.split_once("\n\n").unwrap().1).unwrap()
+    };
+    let all = report("");
+    assert_eq!(all["member"], format!("{:x}", state.member.0));
+    assert_eq!(all["samples"].as_array().unwrap().len(), 1);
+    let newer = report(&format!("?after={}", all["samples"][0]["at"]));
+    assert_eq!(newer["samples"], serde_json::json!([]));
+    assert_eq!(member.reads.get(), 0);
+    for (listener, text, code) in [
+        (ListenerKind::Client, "GET /debug/history?after=noon", "400"),
+        (ListenerKind::Client, "GET /debug/history?after=-1", "400"),
+        (ListenerKind::Client, "POST /debug/history", "405"),
+        (ListenerKind::Metrics, "GET /debug/history", "404"),
+    ] {
+        assert!(send(listener, text).starts_with(code), "{text}");
+    }
+}

@@ -1,5 +1,6 @@
 //! Logs, metrics, traces and statistics by key prefix. They observe the member, and never steer it.
 
+pub(crate) mod history;
 #[doc(hidden)]
 pub mod log;
 #[doc(hidden)]

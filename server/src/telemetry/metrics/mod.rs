@@ -69,8 +69,8 @@ pub struct Identity {
 /// All metrics of one member, shared by all of its threads.
 #[derive(Debug)]
 pub struct Metrics {
-    identity: Identity,
-    threads: ThreadShards,
+    pub(crate) identity: Identity,
+    pub(super) threads: ThreadShards,
     /// Metrics of background work: applying entries, compaction, snapshots and backups.
     pub work: WorkMetrics,
     /// The member's health, for scrapes only. All other code uses `ServerState::vitals`.

@@ -181,7 +181,7 @@ static NEXT_SHARD: AtomicUsize = AtomicUsize::new(0);
 
 /// The per-thread metric shards of one member.
 #[derive(Debug)]
-pub(super) struct ThreadShards {
+pub(crate) struct ThreadShards {
     // Each shard is boxed separately to avoid false sharing.
     shards: [Box<ThreadMetrics>; THREADS_MAX],
 }
@@ -207,7 +207,7 @@ impl ThreadShards {
     }
 
     /// Sums a counter over all shards.
-    pub(super) fn sum(&self, counter: impl Fn(&ThreadMetrics) -> &Counter) -> u64 {
+    pub(crate) fn sum(&self, counter: impl Fn(&ThreadMetrics) -> &Counter) -> u64 {
         let shards = self.assigned().iter();
         shards.map(|thread| counter(thread).value()).sum()
     }
@@ -226,7 +226,7 @@ impl ThreadShards {
     }
 
     /// Returns the request latencies for an index into [`REQUEST_TYPES`].
-    pub(super) fn request_duration(
+    pub(crate) fn request_duration(
         &self,
         request_type: usize,
         succeeded: bool,
