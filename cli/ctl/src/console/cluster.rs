@@ -38,7 +38,8 @@ struct Member {
     is_learner: bool,
     is_leader: bool,
     status: Option<Status>,
-    pulse: Option<MetricTotals>,
+    /// The resident memory in bytes.
+    memory: Option<f64>,
     /// The reason why `status` is missing; otherwise empty.
     error: String,
     is_denied: bool,
@@ -49,12 +50,7 @@ struct Member {
     /// Quorate's own version. The one in `status` is that of the etcd API.
     quorate_version: Option<String>,
     disk_room: Option<f64>,
-    /// The age of the WAL fsync that is in progress.
-    pending_sync_seconds: Option<f64>,
     uptime_seconds: Option<f64>,
-    leader_changes: Option<f64>,
-    /// The rejoins that this member has admitted as leader.
-    rejoins: Option<f64>,
     clients: Vec<ClientUsage>,
     reports_prefixes: bool,
     prefix_error: Option<String>,
@@ -79,20 +75,6 @@ struct Status {
 struct Alarm {
     member: String,
     kind: &'static str,
-}
-
-/// A member's cumulative counters and resident memory. The browser derives rates from two
-/// successive samples.
-#[derive(Debug, Default, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct MetricTotals {
-    requests: f64,
-    failed: f64,
-    syncs: f64,
-    sync_seconds: f64,
-    commits: f64,
-    commit_seconds: f64,
-    memory: f64,
 }
 
 #[derive(Debug, Deserialize)]
@@ -204,15 +186,12 @@ impl Member {
         let metrics = state.metrics();
         let value = |name| metrics.value(name, "");
         Self {
-            pulse: state.metrics.as_deref().map(MetricTotals::parse),
+            memory: value("process_resident_memory_bytes"),
             condition: state.condition(),
             is_quorate: value("quorate_log_last_index").is_some(),
             quorate_version: metrics.label("quorate_build_info", "version"),
             disk_room: state.disk_room(),
-            pending_sync_seconds: value("quorate_wal_sync_in_flight_seconds"),
             uptime_seconds: value("process_start_time_seconds").map(|it| unix_now() as f64 - it),
-            leader_changes: value("etcd_server_leader_changes_seen_total"),
-            rejoins: value("quorate_rejoin_replacements_total"),
             clients: by_cpu_usage(&metrics),
             reports_prefixes: matches!(result.load, Some(Ok(_))),
             prefix_error: result.load.and_then(Result::err),
@@ -235,33 +214,6 @@ impl From<pb::StatusResponse> for Status {
             revision: status.header.map_or(0, |header| header.revision),
             errors: status.errors,
         }
-    }
-}
-
-impl MetricTotals {
-    /// Parses Prometheus text and sums each relevant metric across its labels.
-    fn parse(metrics: &str) -> Self {
-        let mut totals = Self::default();
-        for line in metrics.lines() {
-            let Some((series, value)) = line.rsplit_once(' ') else {
-                continue;
-            };
-            let name = series.split('{').next().unwrap_or_default();
-            let sum = match name {
-                "grpc_server_handled_total" if series.contains(r#"grpc_code="OK""#) => {
-                    &mut totals.requests
-                }
-                "grpc_server_handled_total" => &mut totals.failed,
-                "etcd_disk_wal_fsync_duration_seconds_count" => &mut totals.syncs,
-                "etcd_disk_wal_fsync_duration_seconds_sum" => &mut totals.sync_seconds,
-                "etcd_disk_backend_commit_duration_seconds_count" => &mut totals.commits,
-                "etcd_disk_backend_commit_duration_seconds_sum" => &mut totals.commit_seconds,
-                "process_resident_memory_bytes" => &mut totals.memory,
-                _ => continue,
-            };
-            *sum += value.parse::<f64>().unwrap_or_default();
-        }
-        totals
     }
 }
 
@@ -335,31 +287,4 @@ pub(crate) async fn snapshot(client: Arc<Client>) -> Result<Body, ClientError> {
         }
     });
     Ok(body)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn metrics_are_summed_across_labels() {
-        let metrics = r#"
-# TYPE grpc_server_handled_total counter
-grpc_server_handled_total{grpc_code="OK",grpc_method="Put"} 3
-grpc_server_handled_total{grpc_code="OK",grpc_method="Range"} 4
-grpc_server_handled_total{grpc_code="Internal",grpc_method="Put"} 2
-etcd_disk_wal_fsync_duration_seconds_sum 0.5
-etcd_disk_wal_fsync_duration_seconds_count 10
-process_resident_memory_bytes 1.5e+07
-"#;
-        let expected = MetricTotals {
-            requests: 7.0,
-            failed: 2.0,
-            syncs: 10.0,
-            sync_seconds: 0.5,
-            memory: 1.5e7,
-            ..MetricTotals::default()
-        };
-        assert_eq!(MetricTotals::parse(metrics), expected);
-    }
 }

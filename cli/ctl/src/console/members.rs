@@ -37,6 +37,18 @@ impl MemberClients {
         client.ok_or_else(|| ApiError::new(StatusCode::BAD_GATEWAY, "no connection to this member"))
     }
 
+    /// Returns a client for each known member, and for each of the other `--endpoints`. Sends no
+    /// request, so it also works when the members cannot be listed.
+    pub(super) fn all(&self, client: &Client) -> Vec<Arc<Client>> {
+        let mut all: Vec<_> = self.clients().values().cloned().collect();
+        for endpoint in client.endpoints() {
+            if all.iter().all(|it| it.endpoints()[0] != *endpoint) {
+                all.extend(client.with_endpoint(endpoint.clone()).map(Arc::new));
+            }
+        }
+        all
+    }
+
     pub(super) fn leader_or(&self, fallback: &Arc<Client>) -> Arc<Client> {
         let leader = self.leader.load(Relaxed);
         Arc::clone(self.clients().get(&leader).unwrap_or(fallback))

@@ -22,6 +22,7 @@ mod members;
 mod mock_kv;
 mod octets;
 mod overview;
+mod recording;
 mod response;
 mod streams;
 
@@ -273,6 +274,9 @@ impl Console {
                 json(&access::auth_overview(client, user).await?)
             }
             "cluster" => json(&cluster::status(client, &self.members).await?),
+            "recordings" => {
+                json(&recording::fetch_all(client, &self.members, &parse_json(body)?).await)
+            }
             "space" => json(&cluster::space(&self.members, parse_json(body)?).await?),
             "maintain" => {
                 let operation: Maintenance = parse_json(body)?;

@@ -17,7 +17,7 @@ impl Metrics<'_> {
     }
 
     /// Returns the labels and value of every well-formed sample of the metric `name`.
-    pub(super) fn series(&self, name: &str) -> impl Iterator<Item = (Labels, f64)> {
+    pub(crate) fn series(&self, name: &str) -> impl Iterator<Item = (Labels, f64)> {
         self.lines(name)
             .filter_map(|(text, value)| Some((parse_labels(text)?, value.parse().ok()?)))
     }

@@ -14,6 +14,9 @@ const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumFracti
 export function compact(value) {
     return value > 0 && value < 0.1 ? "<0.1" : COMPACT.format(value).replace("K", "k");
 }
+export function milliseconds(ms) {
+    return ms < 1000 ? `${compact(ms)} ms` : `${compact(ms / 1000)} s`;
+}
 export function shortSize(bytes) {
     return size(bytes).replace(/bytes?/, "B");
 }

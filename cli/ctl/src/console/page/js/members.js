@@ -1,9 +1,10 @@
 import { grouped, size } from "./bytes.js";
 import { button, h, quoted } from "./dom.js";
-import { capitalized, clock, compact, duration, plural } from "./format.js";
+import { faultOf } from "./events.js";
+import { capitalized, duration, milliseconds, plural } from "./format.js";
 import { transferLeadership } from "./maintenance.js";
 import { canChange } from "./state.js";
-import { faultOf, syncMs } from "./timeline.js";
+import { syncMs } from "./timeline.js";
 import { cells, meter, note, panel, table } from "./widgets.js";
 const COLUMNS = ["Member", "Condition", "Version", "Database", "Disk room", "Raft lag", "WAL fsync", "Memory", ""];
 export function membersPanel(members, timeline) {
@@ -13,7 +14,7 @@ export function membersPanel(members, timeline) {
     return panel("Members", term && `Term ${term}`, table("members", COLUMNS, rows));
 }
 function row(member, committed, timeline) {
-    const { status, pulse, diskRoom, uptimeSeconds } = member;
+    const { status, memory, diskRoom, uptimeSeconds } = member;
     const name = [
         h("b", { title: `ID ${member.id}` }, quoted(member.name || "(not started)")),
         " ",
@@ -30,7 +31,7 @@ function row(member, committed, timeline) {
         const reason = h("td", { colspan: COLUMNS.length - 2, class: "muted" }, quoted(capitalized(member.error)));
         return h("tr", {}, cells(name, condition), reason);
     }
-    const sync = timeline.series(member.id, syncMs).at(-1)?.value;
+    const sync = timeline.current(member.id, syncMs);
     const canLead = canChange() && !member.isLeader && !member.isLearner && !faultOf(member);
     const quota = status.quota > 0 && [
         h("span", { class: "muted" }, ` of ${size(status.quota)}`),
@@ -38,7 +39,7 @@ function row(member, committed, timeline) {
     ];
     return h("tr", {}, cells(name, condition, member.isQuorate
         ? [`Quorate ${member.quorateVersion ?? ""}`, note(`etcd API ${status.version}`)]
-        : `etcd ${pulse ? "" : "API "}${status.version}`, [size(status.size), quota, status.sizeInUse < 0.9 * status.size && note(`${size(status.sizeInUse)} in use`)], diskRoom === null ? "–" : [size(diskRoom), fullness(status.size / (status.size + diskRoom))], [grouped(Math.max(0, committed - status.applied)), note(`index ${grouped(status.applied)}`)], !sync ? "–" : sync < 1000 ? `${compact(sync)} ms` : h("span", { class: "badge bad" }, duration(sync / 1000)), pulse?.memory ? size(pulse.memory) : "–", [
+        : `etcd ${memory === null ? "API " : ""}${status.version}`, [size(status.size), quota, status.sizeInUse < 0.9 * status.size && note(`${size(status.sizeInUse)} in use`)], diskRoom === null ? "–" : [size(diskRoom), fullness(status.size / (status.size + diskRoom))], [grouped(Math.max(0, committed - status.applied)), note(`index ${grouped(status.applied)}`)], !sync ? "–" : sync < 1000 ? milliseconds(sync) : h("span", { class: "badge bad" }, duration(sync / 1000)), memory ? size(memory) : "–", [
         canLead && button("Make leader…", () => transferLeadership(member)),
         h("a", { class: "button", href: `file/snapshot/${member.id}.db`, download: true }, "Snapshot"),
     ]));
@@ -50,17 +51,4 @@ function conditionOf(member) {
 }
 function fullness(ratio) {
     return meter(ratio, ratio >= 0.95 ? "bad" : ratio >= 0.8 ? "warn" : "");
-}
-export function eventsPanel(members, { events }) {
-    const rows = events.map(({ at, isLate, member, text, tone }) => h("tr", {}, cells(`${isLate ? "before " : ""}${clock(at)}`, quoted(member), h("span", { class: tone }, capitalized(text)))));
-    // The counters cover the time before the page was opened.
-    const oldest = members.toSorted((a, b) => (b.uptimeSeconds ?? -1) - (a.uptimeSeconds ?? -1))[0];
-    const rejoins = members.reduce((sum, member) => sum + (member.rejoins ?? 0), 0);
-    const totals = oldest?.uptimeSeconds != null && [
-        plural(oldest.leaderChanges ?? 0, "election"),
-        oldest.rejoins !== null && ` and ${plural(rejoins, "rejoin")}`,
-        ` seen in the last ${duration(oldest.uptimeSeconds)}`,
-    ];
-    const empty = h("p", { class: "muted" }, "No elections, failures or rejoins since this page was opened.");
-    return panel("Recent events", totals, rows.length ? table("events", ["Time", "Member", "Event"], rows) : empty);
 }

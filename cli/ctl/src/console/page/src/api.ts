@@ -100,14 +100,35 @@ export interface Access {
   roles: { name: string; permissions: Permission[] }[];
 }
 
-export interface Pulse {
-  requests: number;
+/** A member at one time. Counters are totals since the start of its process. */
+export interface Sample {
+  at: number;
+  succeeded: number;
   failed: number;
+  /** The number of key-value requests that took up to 1 ms, 2 ms, ..., 8.192 s, and more. */
+  latency: number[];
   syncs: number;
   syncSeconds: number;
-  commits: number;
-  commitSeconds: number;
-  memory: number;
+  pendingSyncSeconds: number;
+  /** The term of the last log entry. etcd does not report it. */
+  term: number | null;
+  hasLeader: boolean;
+  isLeader: boolean;
+  condition: string | null;
+  alarms: string[];
+  /** `probeMs` is null if the last probe failed. A scraped sample has only `isActive`. */
+  links: ({ peer: string; receivedBytes: number; probeMs: number | null } | { peer: string; isActive: boolean })[];
+}
+
+/** Times are Unix milliseconds on the sampler's clock. `now` is the time of the request. */
+export interface Recording {
+  member: string;
+  endpoint: string;
+  /** Whether the member keeps no history, so that the only sample comes from its metrics. */
+  isScraped: boolean;
+  startedAt: number;
+  now: number;
+  samples: Sample[];
 }
 
 export interface Member {
@@ -127,7 +148,7 @@ export interface Member {
     revision: number;
     errors: string[];
   } | null;
-  pulse: Pulse | null;
+  memory: number | null;
   error: string;
   isDenied: boolean;
   isRejoining: boolean;
@@ -136,10 +157,7 @@ export interface Member {
   isQuorate: boolean;
   quorateVersion: string | null;
   diskRoom: number | null;
-  pendingSyncSeconds: number | null;
   uptimeSeconds: number | null;
-  leaderChanges: number | null;
-  rejoins: number | null;
   clients: ClientUsage[];
   reportsPrefixes: boolean;
   prefixError: string | null;
@@ -220,6 +238,7 @@ interface Calls {
   revoke: [{ id: string }, null];
   access: [object, Access];
   cluster: [object, Cluster];
+  recordings: [{ after: Record<string, number> }, Recording[]];
   space: [{ member: string }, Ranking<Space> & { summary: string }];
   maintain: [Maintenance, null];
 }

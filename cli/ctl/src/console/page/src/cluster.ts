@@ -1,20 +1,27 @@
 // The cluster page: polls the cluster and lays out the panels.
 import { ask, type Cluster } from "./api.js";
-import { h, quoted } from "./dom.js";
-import { capitalized, clock } from "./format.js";
+import { button, h, quoted } from "./dom.js";
+import { eventsOf, eventsPanel } from "./events.js";
+import { capitalized, clock, compact, milliseconds } from "./format.js";
+import { linksPanel } from "./links.js";
 import { maintenance } from "./maintenance.js";
-import { eventsPanel, membersPanel } from "./members.js";
+import { membersPanel } from "./members.js";
 import { actions, summary, tile } from "./overview.js";
 import { plot } from "./plot.js";
 import { state } from "./state.js";
-import { failureRate, type Measure, requestRate, syncMs, Timeline } from "./timeline.js";
+import { failureRate, HISTORY_MS, latencyMs, type Measure, requestRate, syncMs, Timeline } from "./timeline.js";
 import { clientsPanel, loadPanel, SpacePanel } from "./usage.js";
 import { note } from "./widgets.js";
 
 const POLL_INTERVAL_MS = 2000;
+/** Members take a sample every 5 s. For etcd, each request is a scrape, which is not free. */
+const SAMPLES_INTERVAL_MS = 3000;
+const SPANS_MS = [60_000, 300_000, 900_000, HISTORY_MS];
 
 /** Kept while other views are shown. */
 const timeline = new Timeline();
+/** The length of the charts' time axis. Until the user chooses one, it fits the data. */
+let chosenSpan: number | undefined;
 
 export function clusterView(): HTMLElement {
   const content = h("div", {}, h("p", { class: "muted" }, "Loading…"));
@@ -22,54 +29,95 @@ export function clusterView(): HTMLElement {
   let render = (): HTMLElement[] => [];
   const redraw = () => update(content, render());
   const space = new SpacePanel(redraw);
-  void (async () => {
-    do {
-      // Members are sampled at the start of a poll, however long a faulty one delays its end.
-      const at = Date.now();
-      try {
-        const cluster = await ask("cluster", {});
-        timeline.record(cluster.members, at);
-        render = () => draw(cluster, at, space);
-        space.observe(cluster.members);
-      } catch (error) {
-        const reason = quoted(capitalized((error as Error).message));
-        render = () => [
-          title("", at),
-          tile("Health", ["bad", "Cannot query the cluster", reason]),
-          eventsPanel([], timeline),
-        ];
-      }
+  const pollCluster = async (at: number) => {
+    try {
+      const cluster = await ask("cluster", {});
+      timeline.addPoll(cluster.members, at);
+      render = () => draw(cluster, at, space, redraw);
+      space.observe(cluster.members);
+    } catch (error) {
+      const reason = quoted(capitalized((error as Error).message));
+      render = () => [title("", at), tile("Health", ["bad", "Cannot query the cluster", reason]), history(redraw)];
+    }
+  };
+  const pollSamples = async (at: number) => {
+    // If quoratectl is gone, the other poll reports that.
+    timeline.addRecordings(await ask("recordings", { after: timeline.cursors() }).catch(() => []), at);
+  };
+  const repeat = async (poll: (at: number) => Promise<void>, intervalMs: number) => {
+    for (;;) {
+      await new Promise((resolve) => setTimeout(resolve, intervalMs));
+      if (!view.isConnected) return;
+      await poll(Date.now());
       redraw();
-      await new Promise((resolve) => setTimeout(resolve, POLL_INTERVAL_MS));
-    } while (view.isConnected);
+    }
+  };
+  void (async () => {
+    // The first poll discovers the members. After that, neither loop waits for the other.
+    await pollCluster(Date.now());
+    redraw();
+    void repeat(pollCluster, POLL_INTERVAL_MS);
+    await pollSamples(Date.now());
+    redraw();
+    void repeat(pollSamples, SAMPLES_INTERVAL_MS);
   })();
   return view;
 }
 
-function draw(cluster: Cluster, at: number, space: SpacePanel): HTMLElement[] {
+function draw(cluster: Cluster, at: number, space: SpacePanel, redraw: () => void): HTMLElement[] {
   const { members } = cluster;
-  const elections = timeline.events.filter((event) => event.isElection && !event.isLate).map((event) => event.at);
-  const chart = (title: string, unit: string, measure: Measure) => {
-    const series = members.map(({ id, name }) => ({ name: name || id, points: timeline.series(id, measure) }));
-    return plot(title, unit, series, at, elections);
-  };
   return [
     title(cluster.id, at),
     summary(cluster),
     actions(cluster, space.summary),
     membersPanel(members, timeline),
-    h(
-      "div",
-      { class: "cards" },
-      chart("Requests", "per second", requestRate),
-      chart("Failed requests", "per second", failureRate),
-      chart("WAL fsync latency", "milliseconds", syncMs),
-    ),
+    history(redraw),
     h("div", { class: "cards pair" }, clientsPanel(members), loadPanel(cluster)),
-    h("div", { class: "cards pair" }, eventsPanel(members, timeline), space.draw(members)),
+    space.draw(members),
     h("h2", {}, "Maintenance"),
     maintenance(cluster),
   ];
+}
+
+/** Draws the panels that need only samples, and so neither a quorum nor a login. */
+function history(redraw: () => void): HTMLElement {
+  const now = Date.now();
+  const events = eventsOf(timeline, now);
+  const oldest = Math.min(now, ...[...timeline.tracks.values()].map(({ readings }) => readings[0]?.at ?? now));
+  const span = chosenSpan ?? SPANS_MS.find((span) => oldest >= now - span) ?? HISTORY_MS;
+  const elections = events.filter((event) => event.isElection && !event.isLate).map((event) => event.at);
+  const ids = timeline.members();
+  const chart = (title: string, unit: string, format: (value: number) => string, measure: Measure) => {
+    const series = ids.map((id) => ({
+      name: timeline.nameOf(id),
+      points: timeline.series(id, measure),
+      current: timeline.current(id, measure) ?? (timeline.latest(id) ? "–" : "no data"),
+    }));
+    return plot(title, unit, format, series, { now, span, elections });
+  };
+  const choose = (option: number) => () => {
+    chosenSpan = option;
+    redraw();
+  };
+  const spans = SPANS_MS.map((option) =>
+    button(`${option / 60_000} min`, choose(option), { "aria-pressed": `${option === span}` }),
+  );
+  const scraped = ids.filter((id) => timeline.latest(id)?.[1].isScraped).map((id) => timeline.nameOf(id));
+  const limit = scraped.length > 0 && ["Recorded only while this page is open: ", quoted(scraped.join(", "))];
+  return h(
+    "div",
+    { class: "sampled" },
+    h("div", { class: "cards pair" }, linksPanel(timeline), eventsPanel(events, timeline)),
+    h("div", { class: "bar spans" }, note(limit), h("span", { class: "gap" }), spans),
+    h(
+      "div",
+      { class: "cards pair" },
+      chart("Requests", "per second", compact, requestRate),
+      chart("Failed requests", "per second", compact, failureRate),
+      chart("Request latency", "99th percentile of reads and writes", milliseconds, latencyMs),
+      chart("WAL fsync latency", "mean", milliseconds, syncMs),
+    ),
+  );
 }
 
 function title(id: string, at: number): HTMLElement {

@@ -17,6 +17,10 @@ export function compact(value: number): string {
   return value > 0 && value < 0.1 ? "<0.1" : COMPACT.format(value).replace("K", "k");
 }
 
+export function milliseconds(ms: number): string {
+  return ms < 1000 ? `${compact(ms)} ms` : `${compact(ms / 1000)} s`;
+}
+
 export function shortSize(bytes: number): string {
   return size(bytes).replace(/bytes?/, "B");
 }

@@ -1,11 +1,12 @@
-// The table of members, and the list of elections, failures and rejoins.
+// The table of members.
 import type { Member } from "./api.js";
 import { grouped, size } from "./bytes.js";
 import { button, type Child, h, quoted } from "./dom.js";
-import { capitalized, clock, compact, duration, plural } from "./format.js";
+import { faultOf } from "./events.js";
+import { capitalized, duration, milliseconds, plural } from "./format.js";
 import { transferLeadership } from "./maintenance.js";
 import { canChange } from "./state.js";
-import { faultOf, syncMs, type Timeline } from "./timeline.js";
+import { syncMs, type Timeline } from "./timeline.js";
 import { cells, meter, note, panel, type Tone, table } from "./widgets.js";
 
 const COLUMNS = ["Member", "Condition", "Version", "Database", "Disk room", "Raft lag", "WAL fsync", "Memory", ""];
@@ -18,7 +19,7 @@ export function membersPanel(members: Member[], timeline: Timeline): HTMLElement
 }
 
 function row(member: Member, committed: number, timeline: Timeline): HTMLElement {
-  const { status, pulse, diskRoom, uptimeSeconds } = member;
+  const { status, memory, diskRoom, uptimeSeconds } = member;
   const name = [
     h("b", { title: `ID ${member.id}` }, quoted(member.name || "(not started)")),
     " ",
@@ -35,7 +36,7 @@ function row(member: Member, committed: number, timeline: Timeline): HTMLElement
     const reason = h("td", { colspan: COLUMNS.length - 2, class: "muted" }, quoted(capitalized(member.error)));
     return h("tr", {}, cells(name, condition), reason);
   }
-  const sync = timeline.series(member.id, syncMs).at(-1)?.value;
+  const sync = timeline.current(member.id, syncMs);
   const canLead = canChange() && !member.isLeader && !member.isLearner && !faultOf(member);
   const quota = status.quota > 0 && [
     h("span", { class: "muted" }, ` of ${size(status.quota)}`),
@@ -49,12 +50,12 @@ function row(member: Member, committed: number, timeline: Timeline): HTMLElement
       condition,
       member.isQuorate
         ? [`Quorate ${member.quorateVersion ?? ""}`, note(`etcd API ${status.version}`)]
-        : `etcd ${pulse ? "" : "API "}${status.version}`,
+        : `etcd ${memory === null ? "API " : ""}${status.version}`,
       [size(status.size), quota, status.sizeInUse < 0.9 * status.size && note(`${size(status.sizeInUse)} in use`)],
       diskRoom === null ? "–" : [size(diskRoom), fullness(status.size / (status.size + diskRoom))],
       [grouped(Math.max(0, committed - status.applied)), note(`index ${grouped(status.applied)}`)],
-      !sync ? "–" : sync < 1000 ? `${compact(sync)} ms` : h("span", { class: "badge bad" }, duration(sync / 1000)),
-      pulse?.memory ? size(pulse.memory) : "–",
+      !sync ? "–" : sync < 1000 ? milliseconds(sync) : h("span", { class: "badge bad" }, duration(sync / 1000)),
+      memory ? size(memory) : "–",
       [
         canLead && button("Make leader…", () => transferLeadership(member)),
         h("a", { class: "button", href: `file/snapshot/${member.id}.db`, download: true }, "Snapshot"),
@@ -71,24 +72,4 @@ function conditionOf(member: Member): [string, Tone] {
 
 function fullness(ratio: number): Child {
   return meter(ratio, ratio >= 0.95 ? "bad" : ratio >= 0.8 ? "warn" : "");
-}
-
-export function eventsPanel(members: Member[], { events }: Timeline): HTMLElement {
-  const rows = events.map(({ at, isLate, member, text, tone }) =>
-    h(
-      "tr",
-      {},
-      cells(`${isLate ? "before " : ""}${clock(at)}`, quoted(member), h("span", { class: tone }, capitalized(text))),
-    ),
-  );
-  // The counters cover the time before the page was opened.
-  const oldest = members.toSorted((a, b) => (b.uptimeSeconds ?? -1) - (a.uptimeSeconds ?? -1))[0];
-  const rejoins = members.reduce((sum, member) => sum + (member.rejoins ?? 0), 0);
-  const totals = oldest?.uptimeSeconds != null && [
-    plural(oldest.leaderChanges ?? 0, "election"),
-    oldest.rejoins !== null && ` and ${plural(rejoins, "rejoin")}`,
-    ` seen in the last ${duration(oldest.uptimeSeconds)}`,
-  ];
-  const empty = h("p", { class: "muted" }, "No elections, failures or rejoins since this page was opened.");
-  return panel("Recent events", totals, rows.length ? table("events", ["Time", "Member", "Event"], rows) : empty);
 }

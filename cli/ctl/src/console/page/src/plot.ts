@@ -1,37 +1,50 @@
 // A line chart over time, with one line per member.
 import { h, quoted, s } from "./dom.js";
-import { clock, compact } from "./format.js";
-import { HISTORY_MS, type Point } from "./timeline.js";
+import { clock } from "./format.js";
+import type { Point } from "./timeline.js";
 import { panel } from "./widgets.js";
 
 export interface Series {
   name: string;
   /** Oldest first. */
   points: Point[];
+  /** The latest value, or the reason why there is none. */
+  current: number | string;
 }
 
-/** The time axis has the shortest of these lengths that fits the data. */
-const SPANS_MS = [60_000, 180_000, 360_000];
+export interface TimeAxis {
+  now: number;
+  span: number;
+  /** Each is drawn as a dashed line. */
+  elections: number[];
+}
+
+const TICKS = 6;
+const TICK_STEPS_MS = [10_000, 60_000, 180_000, 600_000];
 const COLORS = 7;
 
-/** Draws a dashed line at each time in `elections`. */
-export function plot(title: string, unit: string, series: Series[], now: number, elections: number[]): HTMLElement {
-  const points = series.flatMap((line) => line.points);
-  const span = SPANS_MS.find((span) => points.every(({ at }) => at >= now - span)) ?? HISTORY_MS;
-  const top = axisMax(Math.max(1, ...points.map(({ value }) => value ?? 0)));
+export function plot(
+  title: string,
+  unit: string,
+  format: (value: number) => string,
+  series: Series[],
+  { now, span, elections }: TimeAxis,
+): HTMLElement {
+  const visible = series.map((line) => line.points.filter(({ at }) => at >= now - span));
+  const top = axisMax(Math.max(1, ...visible.flat().map(({ value }) => value ?? 0)));
   const x = (at: number) => 100 * (1 - (now - at) / span);
   const color = (index: number) => `series-${index % COLORS}`;
-  const lines = series.map((line, index) =>
-    segments(line.points).map((segment) => {
+  const lines = visible.map((points, index) =>
+    segments(points).map((segment) => {
       // Repeating the first point makes a lone one visible.
       const path = [segment[0]!, ...segment].map(({ at, value }) => `${x(at)},${100 * (1 - value! / top)}`);
       return s("polyline", { class: color(index), points: path.join(" ") });
     }),
   );
-  const step = Math.min(span / 3, 180_000);
-  const ticks = [3, 2, 1, 0]
-    .map((back) => (Math.floor(now / step) - back) * step)
-    .filter((at) => x(at) >= 0 && x(at) <= 95);
+  const step = TICK_STEPS_MS.find((step) => step * TICKS >= span) ?? span;
+  const ticks = Array.from({ length: TICKS }, (_, back) => (Math.floor(now / step) - back) * step).filter(
+    (at) => x(at) >= 0 && x(at) <= 95,
+  );
   const times = ticks.map((at) => {
     const label = h("time", {}, step < 60_000 ? clock(at) : clock(at).slice(0, 5));
     label.style.left = `${x(at)}%`;
@@ -47,11 +60,10 @@ export function plot(title: string, unit: string, series: Series[], now: number,
     marked.map((at) => vertical("election", at)),
     lines,
   );
-  const scale = [top, top / 2, 0].map((value) => h("span", {}, compact(value)));
-  const legend = series.map(({ name, points }, index) => {
-    const value = points.at(-1)?.value ?? null;
-    const current = value === null ? h("span", { class: "muted" }, "no data") : h("b", {}, compact(value));
-    return h("span", {}, h("span", { class: `mark ${color(index)}` }), quoted(name), " ", current);
+  const scale = [top, top / 2, 0].map((value) => h("span", {}, value ? format(value) : 0));
+  const legend = series.map(({ name, current }, index) => {
+    const value = typeof current === "string" ? h("span", { class: "muted" }, current) : h("b", {}, format(current));
+    return h("span", {}, h("span", { class: `mark ${color(index)}` }), quoted(name), " ", value);
   });
   return panel(
     title,

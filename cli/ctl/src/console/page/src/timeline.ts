@@ -1,104 +1,145 @@
-// Derives rates and events from successive polls. Members keep no such history.
-import type { Member, Pulse } from "./api.js";
-import type { Tone } from "./widgets.js";
+// The last hour of each member's samples, from which the charts, events and peer links are derived.
+import type { Member, Recording, Sample } from "./api.js";
 
-export const HISTORY_MS = 600_000;
-/** Polls that are further apart, as while another view is open, are not consecutive. */
-const GAP_MS = 20_000;
-const EVENTS_MAX = 50;
+export const HISTORY_MS = 3_600_000;
+/** Samples that are further apart, as around a pause of the member, are not consecutive. */
+export const GAP_MS = 20_000;
 
-/** A null value means that the member did not respond, and leaves a gap in a chart. */
+/** A sample whose times are converted to the browser's clock, so that members can be compared. */
+export interface Reading extends Sample {
+  /** The time on the sampler's clock, which gives exact intervals. */
+  sampledAt: number;
+  /** The process's start on the sampler's clock. Counters are comparable only within one run. */
+  run: number;
+  isScraped: boolean;
+}
+
+interface Track {
+  endpoint: string;
+  /** Whether the member responded to the last request for samples. */
+  isCurrent: boolean;
+  /** Oldest first. */
+  readings: Reading[];
+}
+
+/** The member list at one time. It has what samples lack: reachability, rejoins, and etcd's term. */
+export interface Poll {
+  at: number;
+  /** The time of the preceding poll, even if that poll was not kept. */
+  previousAt: number;
+  members: Member[];
+}
+
+/** A null value leaves a gap in a chart. */
 export interface Point {
   at: number;
   value: number | null;
 }
 
-export interface ClusterEvent {
-  at: number;
-  /** Whether the event happened at an unknown time before `at`. */
-  isLate: boolean;
-  isElection: boolean;
-  member: string;
-  text: string;
-  tone: Tone;
-}
-
-export type Measure = (before: Pulse, now: Pulse, seconds: number, member: Member) => number | null;
+export type Measure = (before: Sample, now: Sample, seconds: number) => number | null;
 
 export const requestRate: Measure = (before, now, seconds) =>
-  (now.requests + now.failed - before.requests - before.failed) / seconds;
+  (now.succeeded + now.failed - before.succeeded - before.failed) / seconds;
 
 export const failureRate: Measure = (before, now, seconds) => (now.failed - before.failed) / seconds;
 
+/** The 99th percentile, interpolated within its bucket as Prometheus does. */
+export const latencyMs: Measure = (before, now) => {
+  const counts = now.latency.map((count, bucket) => count - (before.latency[bucket] ?? 0));
+  let rank = 0.99 * counts.reduce((sum, count) => sum + count, 0);
+  for (const [bucket, count] of counts.entries()) {
+    if (count > 0 && rank <= count) {
+      const lower = bucket === 0 ? 0 : 2 ** (bucket - 1);
+      // The last bucket has no upper bound.
+      return bucket === counts.length - 1 ? lower : lower + ((2 ** bucket - lower) * rank) / count;
+    }
+    rank -= count;
+  }
+  return null;
+};
+
 /** The mean latency, or the age of a stuck fsync, which the counters do not include yet. */
-export const syncMs: Measure = (before, now, _, { pendingSyncSeconds }) => {
-  if (pendingSyncSeconds && pendingSyncSeconds >= 1) return 1000 * pendingSyncSeconds;
+export const syncMs: Measure = (before, now) => {
+  if (now.pendingSyncSeconds >= 1) return 1000 * now.pendingSyncSeconds;
   return now.syncs > before.syncs
     ? (1000 * (now.syncSeconds - before.syncSeconds)) / (now.syncs - before.syncs)
     : null;
 };
 
-const CONDITIONS: Record<string, [string, Tone]> = {
-  slow_disk: ["slow disk", "warn"],
-  slow_links: ["slow network", "warn"],
-  isolated: ["isolated", "bad"],
-  no_leader: ["no leader", "bad"],
-  disk_stalled: ["stalled disk", "bad"],
-  disk_hung: ["hung disk", "bad"],
-  quorum_hung: ["no quorum", "bad"],
-  disk_low: ["low disk space", "warn"],
-  disk_full: ["full disk", "bad"],
-};
-
-/** Returns nothing for a member whose process, disk and network work. */
-export function faultOf({ isRejoining, isDenied, status, condition }: Member): [string, Tone] | undefined {
-  if (isRejoining) return ["rejoining", "warn"];
-  if (!status) return isDenied ? ["no permission", ""] : ["unreachable", "bad"];
-  if (!condition || condition === "healthy") return undefined;
-  return CONDITIONS[condition] ?? [condition.replaceAll("_", " "), "warn"];
+export function isConsecutive(before: Reading | undefined, now: Reading): before is Reading {
+  return before?.run === now.run && now.sampledAt - before.sampledAt <= GAP_MS;
 }
 
 export class Timeline {
-  /** Newest first. */
-  events: ClusterEvent[] = [];
-  private polls: { at: number; members: Member[] }[] = [];
-  private term = 0;
+  readonly tracks = new Map<string, Track>();
+  /** The first poll, and each one that differs from its predecessor. Oldest first. */
+  polls: Poll[] = [];
+  private polledAt = 0;
+  private readonly names = new Map<string, string>();
 
-  record(members: Member[], at: number): void {
+  /** Adds the response to a request for samples that was sent at `at`. */
+  addRecordings(recordings: Recording[], at: number): void {
+    for (const track of this.tracks.values()) track.isCurrent = false;
+    for (const { member, endpoint, isScraped, startedAt, now, samples } of recordings) {
+      const readings = this.tracks.get(member)?.readings ?? [];
+      const last = readings.at(-1);
+      for (const sample of samples) {
+        if (last?.run === startedAt && sample.at <= last.sampledAt) continue;
+        readings.push({ ...sample, at: at + sample.at - now, sampledAt: sample.at, run: startedAt, isScraped });
+      }
+      this.tracks.set(member, { endpoint, isCurrent: true, readings });
+    }
+    for (const track of this.tracks.values()) {
+      track.readings = track.readings.filter((reading) => reading.at >= at - HISTORY_MS);
+    }
+  }
+
+  addPoll(members: Member[], at: number): void {
+    for (const { id, name } of members) if (name) this.names.set(id, name);
+    const key = (members: Member[]) =>
+      members.map((it) => [it.id, !it.status, it.isDenied, it.isRejoining, it.isLeader && it.status?.term]).join();
     const last = this.polls.at(-1);
-    const add = (member: Member, text: string, tone: Tone, isElection = false) => {
-      if (!last) return;
-      const event = { at, isLate: at - last.at > GAP_MS, isElection, member: member.name || member.id, text, tone };
-      this.events = [event, ...this.events].slice(0, EVENTS_MAX);
-    };
-    for (const member of last?.members ?? []) {
-      if (!members.some(({ id }) => id === member.id)) add(member, "Removed from the cluster", "");
-    }
-    for (const member of members) {
-      const before = last?.members.find(({ id }) => id === member.id);
-      const fault = faultOf(member);
-      if (!before) add(member, member.isRejoining ? "Rejoining with a new ID" : "Added to the cluster", "");
-      else if (fault?.[0] === faultOf(before)?.[0]) continue;
-      else if (fault) add(member, ...fault);
-      else add(member, before.isRejoining ? "Rejoined as a voter" : "Recovered", "good");
-    }
-    const leader = members.find((member) => member.isLeader);
-    if (leader?.status && leader.status.term > this.term) {
-      this.term = leader.status.term;
-      add(leader, `Elected in term ${this.term}`, "", true);
-    }
-    this.polls = [...this.polls.filter((poll) => poll.at >= at - HISTORY_MS), { at, members }];
+    if (!last || key(last.members) !== key(members)) this.polls.push({ at, previousAt: this.polledAt, members });
+    while (this.polls[1] && this.polls[1].at < at - HISTORY_MS) this.polls.shift();
+    this.polledAt = at;
+  }
+
+  /** Returns the time of the newest sample from each endpoint, on the sampler's clock. */
+  cursors(): Record<string, number> {
+    const tracks = [...this.tracks.values()];
+    return Object.fromEntries(tracks.map(({ endpoint, readings }) => [endpoint, readings.at(-1)?.sampledAt ?? 0]));
+  }
+
+  /** Returns the IDs of the members. Without a member list, they come from the samples. */
+  members(): string[] {
+    const listed = this.polls.at(-1)?.members;
+    if (listed) return listed.map(({ id }) => id);
+    const peers = [...this.tracks.values()].flatMap(({ readings }) => readings.at(-1)?.links ?? []);
+    return [...new Set([...this.tracks.keys(), ...peers.map(({ peer }) => peer)])].sort();
+  }
+
+  nameOf(id: string): string {
+    return this.names.get(id) ?? this.tracks.get(id)?.endpoint.replace(/^https?:\/\//, "") ?? id;
+  }
+
+  /** Returns the member's last two readings, unless it has stopped responding. */
+  latest(id: string): [before: Reading | undefined, now: Reading] | undefined {
+    const track = this.tracks.get(id);
+    const now = track?.readings.at(-1);
+    return track?.isCurrent && now ? [track.readings.at(-2), now] : undefined;
+  }
+
+  current(id: string, measure: Measure): number | null {
+    const latest = this.latest(id);
+    return latest ? measured(measure, ...latest) : null;
   }
 
   series(id: string, measure: Measure): Point[] {
-    return this.polls.slice(1).map((poll, index) => {
-      const previous = this.polls[index]!;
-      const [before, now] = [previous, poll].map(({ members }) => members.find((member) => member.id === id));
-      const elapsed = poll.at - previous.at;
-      if (!before?.pulse || !now?.pulse || elapsed <= 0 || elapsed > GAP_MS) return { at: poll.at, value: null };
-      const value = measure(before.pulse, now.pulse, elapsed / 1000, now);
-      // A restart resets the counters.
-      return { at: poll.at, value: value !== null && value >= 0 ? value : null };
-    });
+    const readings = this.tracks.get(id)?.readings ?? [];
+    return readings.map((now, index) => ({ at: now.at, value: measured(measure, readings[index - 1], now) }));
   }
+}
+
+function measured(measure: Measure, before: Reading | undefined, now: Reading): number | null {
+  return isConsecutive(before, now) ? measure(before, now, (now.sampledAt - before.sampledAt) / 1000) : null;
 }

@@ -12,7 +12,7 @@ export function note(...text: Child[]): HTMLElement {
   return h("div", { class: "note" }, text);
 }
 
-export function table(kind: string, columns: string[], rows: Child): HTMLElement {
+export function table(kind: string, columns: Child[], rows: Child): HTMLElement {
   const head = columns.map((name) => h("th", { scope: "col" }, name));
   return h("div", { class: "wide" }, h("table", { class: kind }, h("tr", {}, head), rows));
 }

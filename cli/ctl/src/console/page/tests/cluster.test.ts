@@ -1,8 +1,8 @@
 // The cluster page during incidents on real members. If SHOTS names a directory, screenshots are saved there.
 import assert from "node:assert/strict";
 import { after, afterEach, test } from "node:test";
-import type { Member } from "../src/api.js";
-import { requestRate, Timeline } from "../src/timeline.js";
+import { setTimeout } from "node:timers/promises";
+import type { Recording, Sample } from "../src/api.js";
 import {
   type Cluster,
   closeBrowser,
@@ -50,21 +50,75 @@ for (const setting of settings().filter(({ isTls }) => !isTls)) {
     }
     await shows("Members", "one leader");
     await shows("Requests", /\d\d:\d\d.*one \d/);
+    await shows("Peer links", setting.name === "etcd" ? /(connected.*){6}/ : /(upRTT.*){6}/);
+    assert.equal(await page.getByText("only while this page is open").count(), setting.name === "etcd" ? 1 : 0);
     if (setting.name === "etcd") await shows("Busiest prefixes", "does not report prefixes");
     cluster.members[0]!.kill("SIGKILL");
     await shows("Recent events", /(two|three)Elected in term/);
     await shows("What to do", /one · Unreachable.*Connection refused/);
     await shows("Fault tolerance", "Cannot lose a member");
     await shows("Requests", "one no data");
+    await shows("Recent events", /two(Has no connection to|Disconnected from) one/);
     await shot(`failover-${setting.name}`);
     cluster.members[1]!.kill("SIGKILL");
     await shows("Health", "Unavailable");
     await shot(`no-quorum-${setting.name}`);
     cluster.members[2]!.kill("SIGKILL");
     await shows("Health", "Cannot query the cluster");
+    await shows("Recent events", /Elected in term/);
     await close();
   });
 }
+
+/** Waits until the member at `url` has recorded a sample that satisfies `isWanted`. */
+async function recorded(url: string, isWanted: (sample: Sample, index: number) => boolean): Promise<void> {
+  const history = async () => (await (await fetch(`${url}/debug/history`)).json()) as Recording;
+  while (!(await history()).samples.some(isWanted)) await setTimeout(200);
+}
+
+const linksUp = ({ links }: Sample) => links.filter((link) => "probeMs" in link && link.probeMs !== null).length;
+
+test("a page opened after a one-way partition shows its direction and start", {
+  skip,
+  timeout: 120_000,
+}, async () => {
+  const cluster = await startCluster({ ...quorate, members: 3, hasRelays: true });
+  await Promise.all(cluster.urls.map((url) => recorded(url, (sample) => linksUp(sample) === 2)));
+  // The third member can connect to the others, but they cannot connect to it.
+  cluster.relays[2]!.setBlocked(true);
+  await recorded(cluster.urls[0]!, (sample, index) => index > 1 && linksUp(sample) === 1);
+  const { region, shows, shot, close } = await open(cluster);
+  const link = (from: string, column: number, hasText: RegExp) => {
+    const row = region("Peer links").locator("tr", { hasText: `From ${from}` });
+    return row.locator("td").nth(column).filter({ hasText }).waitFor();
+  };
+  // The columns are sorted by name: one, three, two.
+  for (const from of ["one", "two"]) await link(from, 1, /^cannot connect/);
+  for (const column of [0, 2]) await link("three", column, /^up/);
+  await link("one", 2, /^up/);
+  await shows("Recent events", /\done(Cannot connect|Has no connection) to three.*Started/);
+  await shot("one-way");
+  cluster.relays[2]!.setBlocked(false);
+  await shows("Recent events", "oneReconnected to three");
+  await shows("Peer links", /(upRTT.*){6}/);
+  await close();
+});
+
+test("a page opened without a quorum shows the time before", { skip, timeout: 120_000 }, async () => {
+  const cluster = await startCluster({ ...quorate, members: 3 });
+  const url = cluster.urls[0]!;
+  await recorded(url, () => true);
+  cluster.ctl("put", "/a", "1");
+  await recorded(url, (sample) => sample.succeeded > 0 && sample.hasLeader);
+  for (const member of cluster.members.slice(1)) member.kill("SIGKILL");
+  await recorded(url, (sample) => sample.succeeded > 0 && !sample.hasLeader);
+  const { region, shows, shot, close } = await open(cluster);
+  await shows("Recent events", /one(No leader|Isolated).*lected in term/);
+  await shows("Peer links", /From one–down.*down/);
+  await region("Request latency").locator("polyline").first().waitFor({ state: "attached" });
+  await shot("opened-without-quorum");
+  await close();
+});
 
 test("a member with a hung disk does not count toward the quorum", { skip }, async () => {
   const cluster = await startCluster({ ...quorate, members: 3 }, `--backup-dir=${folder()}`);
@@ -74,6 +128,7 @@ test("a member with a hung disk does not count toward the quorum", { skip }, asy
   const tracer = await hangDisk(cluster.members[2]!);
   await shows("What to do", /three · (Hung|Stalled) disk/);
   await shows("Fault tolerance", "Cannot lose a member");
+  await shows("Recent events", /three(Hung|Stalled) disk/);
   await shot("hung-disk");
   tracer.kill("SIGKILL");
   await shows("Recent events", "threeRecovered");
@@ -95,29 +150,4 @@ test("the prefix behind NOSPACE is named, as text", { skip }, async () => {
   assert.equal(await page.locator("main img").count(), 0);
   await shot("nospace");
   await close();
-});
-
-const member = (fields: object) => ({ id: "a", name: "a", status: {}, ...fields }) as Member;
-
-test("a rate has gaps for an outage, a restart and a pause in polling", () => {
-  const timeline = new Timeline();
-  const record = (requests: number | null, second: number) =>
-    timeline.record([member({ pulse: requests && { requests, failed: 0 } })], 1000 * second);
-  [10, 30, null, 50, 5, 6].forEach(record);
-  record(900, 100);
-  const values = timeline.series("a", requestRate).map(({ value }) => value);
-  assert.deepEqual(values, [20, null, null, null, 1, null]);
-});
-
-test("a rejoin is recorded step by step", () => {
-  const timeline = new Timeline();
-  for (const fields of [{}, { status: null }, { id: "b", isRejoining: true }, { id: "b" }])
-    timeline.record([member(fields)], 0);
-  const texts = timeline.events.map(({ text }) => text).reverse();
-  assert.deepEqual(texts, [
-    "unreachable",
-    "Removed from the cluster",
-    "Rejoining with a new ID",
-    "Rejoined as a voter",
-  ]);
 });

@@ -1,7 +1,7 @@
 // Real servers, the console before them and a browser before that: all on loopback, in folders that go with them.
 import { type ChildProcess, execFileSync, spawn } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
-import { createServer } from "node:net";
+import { connect, createServer, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
@@ -17,6 +17,8 @@ export interface Setting {
   hasUsers: boolean;
   /** One if it is not said. */
   members?: number;
+  /** Whether peers reach each member through a relay, which `setBlocked` controls. */
+  hasRelays?: boolean;
 }
 
 /** Quorate, and etcd if ETCD names its binary; with and without TLS and users. ONLY names one of them. */
@@ -75,6 +77,41 @@ async function freePort(): Promise<number> {
   return port;
 }
 
+interface Relay {
+  port: number;
+  /** Closes all connections through the relay and rejects new ones, or accepts them again. */
+  setBlocked: (isBlocked: boolean) => void;
+}
+
+async function startRelay(target: number): Promise<Relay> {
+  const sockets = new Set<Socket>();
+  let isBlocked = false;
+  const server = createServer((client) => {
+    if (isBlocked) return void client.destroy();
+    const member = connect(target, "127.0.0.1");
+    for (const [from, to] of [
+      [client, member],
+      [member, client],
+    ] as const) {
+      sockets.add(from.setNoDelay());
+      from.pipe(to);
+      // A "close" event follows every error.
+      from.on("error", () => {});
+      from.on("close", () => {
+        sockets.delete(from);
+        to.destroy();
+      });
+    }
+  });
+  await new Promise<void>((done) => server.listen(0, "127.0.0.1", done));
+  running.push(() => server.close());
+  const setBlocked = (value: boolean) => {
+    isBlocked = value;
+    if (isBlocked) for (const socket of sockets) socket.destroy();
+  };
+  return { port: (server.address() as { port: number }).port, setBlocked };
+}
+
 export function folder(): string {
   const folder = mkdtempSync(join(tmpdir(), "console-"));
   running.push(() => rmSync(folder, { recursive: true, force: true, maxRetries: 5 }));
@@ -104,6 +141,9 @@ export interface Cluster {
   flags: string[];
   ctl: (...args: string[]) => string;
   members: ChildProcess[];
+  /** The client URL of each member. */
+  urls: string[];
+  relays: Relay[];
 }
 
 /** Members of its own, with the user `root` if there are users. */
@@ -112,19 +152,20 @@ export async function startCluster(setting: Setting, ...more: string[]): Promise
   const tls = setting.isTls ? certificate() : undefined;
   const names = ["one", "two", "three"].slice(0, setting.members ?? 1);
   const places = await Promise.all(
-    names.map(async (name) => ({
-      name,
-      url: `${scheme}://127.0.0.1:${await freePort()}`,
-      peerUrl: `http://127.0.0.1:${await freePort()}`,
-    })),
+    names.map(async (name) => {
+      const peerPort = await freePort();
+      const relay = setting.hasRelays ? await startRelay(peerPort) : undefined;
+      const url = `${scheme}://127.0.0.1:${await freePort()}`;
+      return { name, url, peerPort, peerUrl: `http://127.0.0.1:${relay?.port ?? peerPort}`, relay };
+    }),
   );
-  const members = places.map(({ name, url, peerUrl }) =>
+  const members = places.map(({ name, url, peerPort, peerUrl }) =>
     start(setting.binary, [
       `--name=${name}`,
       `--data-dir=${join(folder(), "data")}`,
       `--listen-client-urls=${url}`,
       `--advertise-client-urls=${url}`,
-      `--listen-peer-urls=${peerUrl}`,
+      `--listen-peer-urls=http://127.0.0.1:${peerPort}`,
       `--initial-advertise-peer-urls=${peerUrl}`,
       `--initial-cluster=${places.map((place) => `${place.name}=${place.peerUrl}`).join(",")}`,
       // Passwords of tests need no slow hash.
@@ -149,7 +190,8 @@ export async function startCluster(setting: Setting, ...more: string[]): Promise
     run("auth", "enable");
     flags.push("--user=root:secret");
   }
-  return { flags, ctl: run, members };
+  const relays = places.flatMap(({ relay }) => relay ?? []);
+  return { flags, ctl: run, members, urls: places.map(({ url }) => url), relays };
 }
 
 /** Blocks every fsync of `member` until the returned process is killed. */
