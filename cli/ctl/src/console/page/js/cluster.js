@@ -9,7 +9,7 @@ import { membersPanel } from "./members.js";
 import { actions, summary, tile } from "./overview.js";
 import { plot } from "./plot.js";
 import { state } from "./state.js";
-import { failureRate, HISTORY_MS, latencyMs, requestRate, syncMs, Timeline } from "./timeline.js";
+import { failureRate, HISTORY_MS, LATENCY_MS_MAX, latencyMs, requestRate, syncMs, Timeline, } from "./timeline.js";
 import { clientsPanel, loadPanel, SpacePanel } from "./usage.js";
 import { note } from "./widgets.js";
 const POLL_INTERVAL_MS = 2000;
@@ -35,7 +35,11 @@ export function clusterView() {
         }
         catch (error) {
             const reason = quoted(capitalized(error.message));
-            render = () => [title("", at), tile("Health", ["bad", "Cannot query the cluster", reason]), history(redraw)];
+            render = () => [
+                title("", at),
+                tile("Health", ["bad", "Cannot query the cluster", [reason, leaderHint()]]),
+                history(redraw),
+            ];
         }
     };
     const pollSamples = async (at) => {
@@ -84,12 +88,13 @@ function history(redraw) {
     const span = chosenSpan ?? SPANS_MS.find((span) => oldest >= now - span) ?? HISTORY_MS;
     const elections = events.filter((event) => event.isElection && !event.isLate).map((event) => event.at);
     const ids = timeline.members();
-    const chart = (title, unit, format, measure) => {
-        const series = ids.map((id) => ({
-            name: timeline.nameOf(id),
-            points: timeline.series(id, measure),
-            current: timeline.current(id, measure) ?? (timeline.latest(id) ? "–" : "no data"),
-        }));
+    const chart = (title, unit, measure, format = compact, legend = format) => {
+        const series = ids.map((id) => {
+            const value = timeline.current(id, measure);
+            const absent = h("span", { class: "muted" }, timeline.latest(id) ? "–" : "no data");
+            const current = value === null ? absent : h("b", {}, legend(value));
+            return { name: timeline.nameOf(id), points: timeline.series(id, measure), current };
+        });
         return plot(title, unit, format, series, { now, span, elections });
     };
     const choose = (option) => () => {
@@ -99,7 +104,16 @@ function history(redraw) {
     const spans = SPANS_MS.map((option) => button(`${option / 60_000} min`, choose(option), { "aria-pressed": `${option === span}` }));
     const scraped = ids.filter((id) => timeline.latest(id)?.[1].isScraped).map((id) => timeline.nameOf(id));
     const limit = scraped.length > 0 && ["Recorded only while this page is open: ", quoted(scraped.join(", "))];
-    return h("div", { class: "sampled" }, h("div", { class: "cards pair" }, linksPanel(timeline), eventsPanel(events, timeline)), h("div", { class: "bar spans" }, note(limit), h("span", { class: "gap" }), spans), h("div", { class: "cards pair" }, chart("Requests", "per second", compact, requestRate), chart("Failed requests", "per second", compact, failureRate), chart("Request latency", "99th percentile of reads and writes", milliseconds, latencyMs), chart("WAL fsync latency", "mean", milliseconds, syncMs)));
+    return h("div", { class: "sampled" }, h("div", { class: "cards pair" }, linksPanel(timeline), eventsPanel(events, timeline)), h("div", { class: "bar spans" }, note(limit), h("span", { class: "gap" }), spans), h("div", { class: "cards pair" }, chart("Requests", "per second, including failed ones", requestRate), chart("Failed requests", "per second", failureRate), chart("Request latency", "99th percentile of reads and writes", latencyMs, milliseconds, latencyBound), chart("WAL fsync latency", "mean", syncMs, milliseconds)));
+}
+function latencyBound(ms) {
+    return ms > LATENCY_MS_MAX ? `> ${milliseconds(LATENCY_MS_MAX)}` : `≤ ${milliseconds(ms)}`;
+}
+/** Explains a failure to list the members, if the samples show a likely cause. */
+function leaderHint() {
+    const samples = timeline.members().flatMap((id) => timeline.latest(id)?.[1] ?? []);
+    const isLeaderless = samples.length > 0 && samples.every((sample) => !sample.hasLeader);
+    return isLeaderless ? ". No member that responds has a leader, and a login needs one." : "";
 }
 function title(id, at) {
     return h("div", { class: "bar" }, h("h2", {}, "Cluster"), h("span", { class: "muted mono" }, id), h("span", { class: "gap" }), note(`Quorate console ${state.about.version} · updated ${clock(at)}`));

@@ -26,10 +26,7 @@ export function plot(title, unit, format, series, { now, span, elections }) {
     const marked = elections.filter((at) => x(at) >= 0);
     const picture = s("svg", { class: "plot", viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": title }, [0, 50, 100].map((y) => s("line", { class: "grid", x1: 0, x2: 100, y1: y, y2: y })), ticks.map((at) => vertical("grid", at)), marked.map((at) => vertical("election", at)), lines);
     const scale = [top, top / 2, 0].map((value) => h("span", {}, value ? format(value) : 0));
-    const legend = series.map(({ name, current }, index) => {
-        const value = typeof current === "string" ? h("span", { class: "muted" }, current) : h("b", {}, format(current));
-        return h("span", {}, h("span", { class: `mark ${color(index)}` }), quoted(name), " ", value);
-    });
+    const legend = series.map(({ name, current }, index) => h("span", {}, h("span", { class: `mark ${color(index)}` }), quoted(name), " ", current));
     return panel(title, unit, h("div", { class: "chart" }, h("div", { class: "y-axis" }, scale), picture, h("div", { class: "x-axis" }, times)), h("div", { class: "legend" }, legend, marked.length > 0 && h("span", { class: "election" }, "election")));
 }
 /** Rounds up to a number whose half is also round. */

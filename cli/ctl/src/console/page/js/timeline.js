@@ -3,16 +3,15 @@ export const HISTORY_MS = 3_600_000;
 export const GAP_MS = 20_000;
 export const requestRate = (before, now, seconds) => (now.succeeded + now.failed - before.succeeded - before.failed) / seconds;
 export const failureRate = (before, now, seconds) => (now.failed - before.failed) / seconds;
-/** The 99th percentile, interpolated within its bucket as Prometheus does. */
+/** The last latency bucket holds the requests that took longer than this. */
+export const LATENCY_MS_MAX = 8192;
+/** The upper bound of the bucket that holds the 99th percentile. The last bucket counts as twice its lower bound. */
 export const latencyMs = (before, now) => {
     const counts = now.latency.map((count, bucket) => count - (before.latency[bucket] ?? 0));
     let rank = 0.99 * counts.reduce((sum, count) => sum + count, 0);
     for (const [bucket, count] of counts.entries()) {
-        if (count > 0 && rank <= count) {
-            const lower = bucket === 0 ? 0 : 2 ** (bucket - 1);
-            // The last bucket has no upper bound.
-            return bucket === counts.length - 1 ? lower : lower + ((2 ** bucket - lower) * rank) / count;
-        }
+        if (count > 0 && rank <= count)
+            return 2 ** bucket;
         rank -= count;
     }
     return null;
@@ -75,7 +74,8 @@ export class Timeline {
         if (listed)
             return listed.map(({ id }) => id);
         const peers = [...this.tracks.values()].flatMap(({ readings }) => readings.at(-1)?.links ?? []);
-        return [...new Set([...this.tracks.keys(), ...peers.map(({ peer }) => peer)])].sort();
+        const ids = new Set([...this.tracks.keys(), ...peers.map(({ peer }) => peer)]);
+        return [...ids].sort((a, b) => this.nameOf(a).localeCompare(this.nameOf(b)));
     }
     nameOf(id) {
         return this.names.get(id) ?? this.tracks.get(id)?.endpoint.replace(/^https?:\/\//, "") ?? id;

@@ -9,7 +9,16 @@ import { membersPanel } from "./members.js";
 import { actions, summary, tile } from "./overview.js";
 import { plot } from "./plot.js";
 import { state } from "./state.js";
-import { failureRate, HISTORY_MS, latencyMs, type Measure, requestRate, syncMs, Timeline } from "./timeline.js";
+import {
+  failureRate,
+  HISTORY_MS,
+  LATENCY_MS_MAX,
+  latencyMs,
+  type Measure,
+  requestRate,
+  syncMs,
+  Timeline,
+} from "./timeline.js";
 import { clientsPanel, loadPanel, SpacePanel } from "./usage.js";
 import { note } from "./widgets.js";
 
@@ -37,7 +46,11 @@ export function clusterView(): HTMLElement {
       space.observe(cluster.members);
     } catch (error) {
       const reason = quoted(capitalized((error as Error).message));
-      render = () => [title("", at), tile("Health", ["bad", "Cannot query the cluster", reason]), history(redraw)];
+      render = () => [
+        title("", at),
+        tile("Health", ["bad", "Cannot query the cluster", [reason, leaderHint()]]),
+        history(redraw),
+      ];
     }
   };
   const pollSamples = async (at: number) => {
@@ -87,12 +100,13 @@ function history(redraw: () => void): HTMLElement {
   const span = chosenSpan ?? SPANS_MS.find((span) => oldest >= now - span) ?? HISTORY_MS;
   const elections = events.filter((event) => event.isElection && !event.isLate).map((event) => event.at);
   const ids = timeline.members();
-  const chart = (title: string, unit: string, format: (value: number) => string, measure: Measure) => {
-    const series = ids.map((id) => ({
-      name: timeline.nameOf(id),
-      points: timeline.series(id, measure),
-      current: timeline.current(id, measure) ?? (timeline.latest(id) ? "–" : "no data"),
-    }));
+  const chart = (title: string, unit: string, measure: Measure, format = compact, legend = format) => {
+    const series = ids.map((id) => {
+      const value = timeline.current(id, measure);
+      const absent = h("span", { class: "muted" }, timeline.latest(id) ? "–" : "no data");
+      const current = value === null ? absent : h("b", {}, legend(value));
+      return { name: timeline.nameOf(id), points: timeline.series(id, measure), current };
+    });
     return plot(title, unit, format, series, { now, span, elections });
   };
   const choose = (option: number) => () => {
@@ -112,12 +126,23 @@ function history(redraw: () => void): HTMLElement {
     h(
       "div",
       { class: "cards pair" },
-      chart("Requests", "per second", compact, requestRate),
-      chart("Failed requests", "per second", compact, failureRate),
-      chart("Request latency", "99th percentile of reads and writes", milliseconds, latencyMs),
-      chart("WAL fsync latency", "mean", milliseconds, syncMs),
+      chart("Requests", "per second, including failed ones", requestRate),
+      chart("Failed requests", "per second", failureRate),
+      chart("Request latency", "99th percentile of reads and writes", latencyMs, milliseconds, latencyBound),
+      chart("WAL fsync latency", "mean", syncMs, milliseconds),
     ),
   );
+}
+
+function latencyBound(ms: number): string {
+  return ms > LATENCY_MS_MAX ? `> ${milliseconds(LATENCY_MS_MAX)}` : `≤ ${milliseconds(ms)}`;
+}
+
+/** Explains a failure to list the members, if the samples show a likely cause. */
+function leaderHint(): string {
+  const samples = timeline.members().flatMap((id) => timeline.latest(id)?.[1] ?? []);
+  const isLeaderless = samples.length > 0 && samples.every((sample) => !sample.hasLeader);
+  return isLeaderless ? ". No member that responds has a leader, and a login needs one." : "";
 }
 
 function title(id: string, at: number): HTMLElement {

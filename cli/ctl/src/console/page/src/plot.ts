@@ -1,5 +1,5 @@
 // A line chart over time, with one line per member.
-import { h, quoted, s } from "./dom.js";
+import { type Child, h, quoted, s } from "./dom.js";
 import { clock } from "./format.js";
 import type { Point } from "./timeline.js";
 import { panel } from "./widgets.js";
@@ -9,7 +9,7 @@ export interface Series {
   /** Oldest first. */
   points: Point[];
   /** The latest value, or the reason why there is none. */
-  current: number | string;
+  current: Child;
 }
 
 export interface TimeAxis {
@@ -61,10 +61,9 @@ export function plot(
     lines,
   );
   const scale = [top, top / 2, 0].map((value) => h("span", {}, value ? format(value) : 0));
-  const legend = series.map(({ name, current }, index) => {
-    const value = typeof current === "string" ? h("span", { class: "muted" }, current) : h("b", {}, format(current));
-    return h("span", {}, h("span", { class: `mark ${color(index)}` }), quoted(name), " ", value);
-  });
+  const legend = series.map(({ name, current }, index) =>
+    h("span", {}, h("span", { class: `mark ${color(index)}` }), quoted(name), " ", current),
+  );
   return panel(
     title,
     unit,

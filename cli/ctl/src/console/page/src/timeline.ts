@@ -43,16 +43,15 @@ export const requestRate: Measure = (before, now, seconds) =>
 
 export const failureRate: Measure = (before, now, seconds) => (now.failed - before.failed) / seconds;
 
-/** The 99th percentile, interpolated within its bucket as Prometheus does. */
+/** The last latency bucket holds the requests that took longer than this. */
+export const LATENCY_MS_MAX = 8192;
+
+/** The upper bound of the bucket that holds the 99th percentile. The last bucket counts as twice its lower bound. */
 export const latencyMs: Measure = (before, now) => {
   const counts = now.latency.map((count, bucket) => count - (before.latency[bucket] ?? 0));
   let rank = 0.99 * counts.reduce((sum, count) => sum + count, 0);
   for (const [bucket, count] of counts.entries()) {
-    if (count > 0 && rank <= count) {
-      const lower = bucket === 0 ? 0 : 2 ** (bucket - 1);
-      // The last bucket has no upper bound.
-      return bucket === counts.length - 1 ? lower : lower + ((2 ** bucket - lower) * rank) / count;
-    }
+    if (count > 0 && rank <= count) return 2 ** bucket;
     rank -= count;
   }
   return null;
@@ -115,7 +114,8 @@ export class Timeline {
     const listed = this.polls.at(-1)?.members;
     if (listed) return listed.map(({ id }) => id);
     const peers = [...this.tracks.values()].flatMap(({ readings }) => readings.at(-1)?.links ?? []);
-    return [...new Set([...this.tracks.keys(), ...peers.map(({ peer }) => peer)])].sort();
+    const ids = new Set([...this.tracks.keys(), ...peers.map(({ peer }) => peer)]);
+    return [...ids].sort((a, b) => this.nameOf(a).localeCompare(this.nameOf(b)));
   }
 
   nameOf(id: string): string {

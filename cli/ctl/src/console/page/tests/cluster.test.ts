@@ -53,8 +53,14 @@ for (const setting of settings().filter(({ isTls }) => !isTls)) {
     await shows("Peer links", setting.name === "etcd" ? /(connected.*){6}/ : /(upRTT.*){6}/);
     assert.equal(await page.getByText("only while this page is open").count(), setting.name === "etcd" ? 1 : 0);
     if (setting.name === "etcd") await shows("Busiest prefixes", "does not report prefixes");
+    const term = Number(/Term (\d+)/.exec(await region("Members").innerText())![1]);
     cluster.members[0]!.kill("SIGKILL");
-    await shows("Recent events", /(two|three)Elected in term/);
+    // The list also has the elections from before the page was opened.
+    const earlier = Array.from({ length: term }, (_, index) => index + 1).join("|");
+    await region("Recent events")
+      .locator("tr", { hasText: new RegExp(`(two|three)Elected in term (?!(${earlier})$)`) })
+      .first()
+      .waitFor();
     await shows("What to do", /one · Unreachable.*Connection refused/);
     await shows("Fault tolerance", "Cannot lose a member");
     await shows("Requests", "one no data");
@@ -113,10 +119,18 @@ test("a page opened without a quorum shows the time before", { skip, timeout: 12
   for (const member of cluster.members.slice(1)) member.kill("SIGKILL");
   await recorded(url, (sample) => sample.succeeded > 0 && !sample.hasLeader);
   const { region, shows, shot, close } = await open(cluster);
-  await shows("Recent events", /one(No leader|Isolated).*lected in term/);
+  await shows("Recent events", /one(No leader|Isolated).*oneStarted/);
   await shows("Peer links", /From one–down.*down/);
   await region("Request latency").locator("polyline").first().waitFor({ state: "attached" });
   await shot("opened-without-quorum");
+  await close();
+});
+
+test("the history is shown without a login", { skip }, async () => {
+  const cluster = await startCluster({ ...quorate, hasUsers: true });
+  const { shows, close } = await open({ ...cluster, flags: cluster.flags.filter((it) => !it.startsWith("--user")) });
+  await shows("Health", "Cannot query the cluster");
+  await shows("Recent events", /127\.0\.0\.1:\d+Started/);
   await close();
 });
 

@@ -51,8 +51,8 @@ test("a rate has gaps for a restart and a pause, and a repeated sample counts on
 test("latency is the 99th percentile of the requests between two samples", () => {
   const p99 = (before: number[], now: number[]) =>
     latencyMs(sample({ latency: before }), sample({ latency: now }), 5);
-  assert.equal(p99([0, 0, 0, 500], [98, 0, 2, 500]), 3);
-  assert.equal(p99([0, 0, 0, 0], [0, 0, 0, 1]), 4);
+  assert.equal(p99([0, 0, 0, 500], [98, 0, 2, 500]), 4);
+  assert.equal(p99([0, 0, 0, 0], [995, 0, 0, 5]), 1);
   assert.equal(p99([7, 0, 0, 0], [7, 0, 0, 0]), null);
 });
 
