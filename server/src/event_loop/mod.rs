@@ -249,7 +249,8 @@ impl EventLoop {
             self.local().watches.borrow().update_lag();
             let metrics = &self.state().metrics;
             metrics.thread().costs.advance(stopwatch());
-            crate::telemetry::history::sample_if_due(self.state(), self.peers().map(Arc::as_ref));
+            let state = self.state();
+            state.pages.sample_history(&state.status(), self.peers());
         }
     }
 

@@ -25,10 +25,12 @@ use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
+use quorate_core::node::Status;
 pub(crate) use quorate_daemon::http_endpoints::HttpResponse;
 #[cfg(not(madsim))]
 use quorate_daemon::http_endpoints::profiles;
 use quorate_daemon::http_endpoints::{error, plain, query};
+use quorate_net::peer::Transport;
 use quorate_net::rt::JoinSet;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
@@ -128,9 +130,13 @@ impl HttpEndpoints {
         }
     }
 
-    /// Returns the samples that `/debug/history` serves.
-    pub(crate) fn history(&self) -> &History {
-        &self.shared.history
+    /// Takes a sample for `/debug/history` if one is due. Call this every second, from any number
+    /// of threads.
+    pub(crate) fn sample_history(&self, status: &Status, peers: Option<&Arc<Transport>>) {
+        let Shared {
+            history, metrics, ..
+        } = &*self.shared;
+        history.sample_if_due(metrics, status, peers.map(Arc::as_ref));
     }
 
     /// Handles a request for any endpoint except the JSON gateway. Ignores the request body.

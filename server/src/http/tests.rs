@@ -405,7 +405,7 @@ async fn metrics_are_rendered_off_the_io_thread() {
 #[test]
 fn history_is_served_to_clients_without_a_leader() {
     let state = crate::event_loop::tests::state(crate::state::Limits::default());
-    crate::telemetry::history::sample_if_due(&state, None);
+    state.pages.sample_history(&state.status(), None);
     let member = without_leader();
     let send = |listener, text: &str| send(&state.pages, listener, text, &member);
     let report = |query: &str| -> serde_json::Value {

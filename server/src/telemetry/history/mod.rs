@@ -10,14 +10,15 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quorate_core::node::Status;
 use quorate_core::types::MemberId;
 use quorate_net::peer::Transport;
 use serde::{Serialize, Serializer};
 
 use self::sample::Sample;
+use super::metrics::Metrics;
 use crate::host::clock::stopwatch;
 use crate::host::lock;
-use crate::state::ServerState;
 
 /// Just under 5 s, so that a timer that fires every second samples on every fifth tick despite
 /// jitter. A working peer link carries at least two heartbeats in this time.
@@ -50,15 +51,6 @@ struct Report {
     samples: Vec<Sample>,
 }
 
-/// Takes a sample if one is due. Call this every second, from any number of threads.
-pub(crate) fn sample_if_due(state: &ServerState, peers: Option<&Transport>) {
-    let history = state.pages.history();
-    history.record_if_due(history.now(), |at| {
-        let links = peers.map(Transport::statuses).unwrap_or_default();
-        Sample::take(at, state, &links)
-    });
-}
-
 impl History {
     pub(crate) fn new() -> Self {
         let unix_time = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -67,6 +59,18 @@ impl History {
             origin: stopwatch(),
             samples: Mutex::new(VecDeque::with_capacity(SAMPLES_MAX)),
         }
+    }
+
+    pub(crate) fn sample_if_due(
+        &self,
+        metrics: &Metrics,
+        status: &Status,
+        peers: Option<&Transport>,
+    ) {
+        self.record_if_due(self.now(), |at| {
+            let links = peers.map(Transport::statuses).unwrap_or_default();
+            Sample::take(at, metrics, status, &links)
+        });
     }
 
     /// Returns the samples that are newer than `after`, as JSON.

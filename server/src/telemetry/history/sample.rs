@@ -1,13 +1,13 @@
 //! The counters and states that the history records. `quoratectl` builds the same JSON from the
 //! `/metrics` of members that keep no history (`cli/ctl/src/console/recording.rs`).
 
+use quorate_core::node::Status;
 use quorate_core::types::MemberId;
 use quorate_net::peer::PeerStatus;
 use serde::Serialize;
 
 use super::hexadecimal;
 use crate::host::clock::stopwatch;
-use crate::state::ServerState;
 use crate::telemetry::metrics::{CODES, METHODS, MethodType, Metrics, REQUEST_TYPES};
 
 /// Bounds the size of a sample. Clusters rarely have more than seven members.
@@ -56,8 +56,7 @@ struct Link {
 }
 
 impl Sample {
-    pub(super) fn take(at: u64, state: &ServerState, links: &[PeerStatus]) -> Self {
-        let (metrics, status) = (&state.metrics, state.status());
+    pub(super) fn take(at: u64, metrics: &Metrics, status: &Status, links: &[PeerStatus]) -> Self {
         let (succeeded, failed) = count_requests(metrics);
         let syncs = metrics.wal_fsync.snapshot();
         let alarms = status.alarms.iter().map(|it| it.alarm().as_str_name());
@@ -71,11 +70,11 @@ impl Sample {
             latency: count_by_latency(metrics),
             syncs: syncs.count(),
             sync_seconds: syncs.sum as f64 * syncs.buckets.unit,
-            pending_sync_seconds: state.vitals.syncs.in_flight(stopwatch()).as_secs_f64(),
+            pending_sync_seconds: metrics.vitals.syncs.in_flight(stopwatch()).as_secs_f64(),
             term: status.last.1.0,
             has_leader: status.leader.is_some(),
-            is_leader: status.leader == Some(state.member),
-            condition: state.availability().get().condition.name(),
+            is_leader: status.leader == Some(metrics.identity.member),
+            condition: metrics.vitals.availability.get().condition.name(),
             alarms: alarms.into(),
             links: links.iter().take(LINKS_MAX).map(Link::from).collect(),
         }

@@ -6,7 +6,11 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::event_loop::tests::state;
-use crate::state::Limits;
+use crate::state::{Limits, ServerState};
+
+fn take(at: u64, state: &ServerState, links: &[PeerStatus]) -> Sample {
+    Sample::take(at, &state.metrics, &state.status(), links)
+}
 
 fn link(peer: u64, healthy: bool) -> PeerStatus {
     PeerStatus {
@@ -46,7 +50,7 @@ fn an_hour_of_a_huge_cluster_fits_in_a_megabyte() {
     let links: Vec<_> = (0..100).map(|peer| link(peer, true)).collect();
     // Polling ten times per second gives the shortest interval between samples.
     for now in (0..3 * 3_600_000).step_by(100) {
-        history.record_if_due(now, |at| Sample::take(at, &state, &links));
+        history.record_if_due(now, |at| take(at, &state, &links));
     }
     let samples = lock(&history.samples);
     let span_ms = samples.back().unwrap().at - samples[0].at;
@@ -83,7 +87,7 @@ fn a_sample_has_exactly_these_fields() {
         }
     }
     state.metrics.wal_fsync.observe(Duration::from_secs(2));
-    let sample = Sample::take(5, &state, &[link(0xa, true), link(u64::MAX, false)]);
+    let sample = take(5, &state, &[link(0xa, true), link(u64::MAX, false)]);
     let expected = json!({
         "at": 5,
         "succeeded": 2,
@@ -109,7 +113,7 @@ fn a_sample_has_exactly_these_fields() {
 fn a_reader_gets_only_the_samples_that_it_lacks() {
     let (history, state) = (History::new(), state(Limits::default()));
     for second in 1..=12 {
-        history.record_if_due(1000 * second, |at| Sample::take(at, &state, &[]));
+        history.record_if_due(1000 * second, |at| take(at, &state, &[]));
     }
     let times = |after| -> Vec<Value> {
         let report: Value = serde_json::from_str(&history.render(state.member, after)).unwrap();

@@ -1,4 +1,3 @@
-// The state of the link between each pair of members, in each direction.
 import { h, quoted } from "./dom.js";
 import { milliseconds } from "./format.js";
 import { isConsecutive } from "./timeline.js";
@@ -35,15 +34,34 @@ export function linkState(sender, receiver) {
         return ["disconnected", "bad", "direction unknown"];
     return [reports.includes(true) ? "connected" : "unknown", "", ""];
 }
-export function linksPanel(timeline) {
-    const ids = timeline.members();
-    if (ids.length < 2)
-        return panel("Peer links", "", h("p", { class: "muted" }, "The cluster has no peers."));
+function currentState(timeline, from, to) {
     const view = (id, peer) => {
         const latest = timeline.latest(id);
         return latest ? linkView(...latest, peer) : {};
     };
-    const state = (from, to) => linkState(view(from, to), view(to, from));
+    return linkState(view(from, to), view(to, from));
+}
+/** Adds a finding for each broken link that no member's fault explains. Raft can work around such a link. */
+export function withLinkFindings(members, timeline) {
+    const sound = members.filter(({ status, condition }) => status && (condition ?? "healthy") === "healthy");
+    return members.map((member) => {
+        const peers = sound.includes(member) ? sound.filter((peer) => peer !== member) : [];
+        const findings = peers.flatMap(({ id }) => {
+            const [label, tone] = currentState(timeline, member.id, id);
+            if (tone !== "bad" && tone !== "warn")
+                return [];
+            const problem = `broken link to ${timeline.nameOf(id)}: ${label}`;
+            const remedy = "check the routes, firewalls and certificates between the peer URLs";
+            return [{ problem, remedy, isCritical: false, isAboutSpace: false }];
+        });
+        return { ...member, findings: [...member.findings, ...findings] };
+    });
+}
+export function linksPanel(timeline) {
+    const ids = timeline.members();
+    if (ids.length < 2)
+        return panel("Peer links", "", h("p", { class: "muted" }, "The cluster has no peers."));
+    const state = (from, to) => currentState(timeline, from, to);
     const cell = (from, to) => {
         if (from === to)
             return h("span", { class: "muted" }, "–");

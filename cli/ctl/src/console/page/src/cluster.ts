@@ -3,7 +3,7 @@ import { ask, type Cluster } from "./api.js";
 import { button, h, quoted } from "./dom.js";
 import { eventsOf, eventsPanel } from "./events.js";
 import { capitalized, clock, compact, milliseconds } from "./format.js";
-import { linksPanel } from "./links.js";
+import { linksPanel, withLinkFindings } from "./links.js";
 import { maintenance } from "./maintenance.js";
 import { membersPanel } from "./members.js";
 import { actions, summary, tile } from "./overview.js";
@@ -77,8 +77,9 @@ export function clusterView(): HTMLElement {
   return view;
 }
 
-function draw(cluster: Cluster, at: number, space: SpacePanel, redraw: () => void): HTMLElement[] {
-  const { members } = cluster;
+function draw(polled: Cluster, at: number, space: SpacePanel, redraw: () => void): HTMLElement[] {
+  const members = withLinkFindings(polled.members, timeline);
+  const cluster = { ...polled, members };
   return [
     title(cluster.id, at),
     summary(cluster),

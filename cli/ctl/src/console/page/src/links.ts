@@ -1,4 +1,5 @@
 // The state of the link between each pair of members, in each direction.
+import type { Finding, Member } from "./api.js";
 import { type Child, h, quoted } from "./dom.js";
 import { milliseconds } from "./format.js";
 import { isConsecutive, type Reading, type Timeline } from "./timeline.js";
@@ -46,14 +47,34 @@ export function linkState(sender: LinkView, receiver: LinkView): LinkState {
   return [reports.includes(true) ? "connected" : "unknown", "", ""];
 }
 
-export function linksPanel(timeline: Timeline): HTMLElement {
-  const ids = timeline.members();
-  if (ids.length < 2) return panel("Peer links", "", h("p", { class: "muted" }, "The cluster has no peers."));
+function currentState(timeline: Timeline, from: string, to: string): LinkState {
   const view = (id: string, peer: string) => {
     const latest = timeline.latest(id);
     return latest ? linkView(...latest, peer) : {};
   };
-  const state = (from: string, to: string) => linkState(view(from, to), view(to, from));
+  return linkState(view(from, to), view(to, from));
+}
+
+/** Adds a finding for each broken link that no member's fault explains. Raft can work around such a link. */
+export function withLinkFindings(members: Member[], timeline: Timeline): Member[] {
+  const sound = members.filter(({ status, condition }) => status && (condition ?? "healthy") === "healthy");
+  return members.map((member) => {
+    const peers = sound.includes(member) ? sound.filter((peer) => peer !== member) : [];
+    const findings = peers.flatMap(({ id }): Finding[] => {
+      const [label, tone] = currentState(timeline, member.id, id);
+      if (tone !== "bad" && tone !== "warn") return [];
+      const problem = `broken link to ${timeline.nameOf(id)}: ${label}`;
+      const remedy = "check the routes, firewalls and certificates between the peer URLs";
+      return [{ problem, remedy, isCritical: false, isAboutSpace: false }];
+    });
+    return { ...member, findings: [...member.findings, ...findings] };
+  });
+}
+
+export function linksPanel(timeline: Timeline): HTMLElement {
+  const ids = timeline.members();
+  if (ids.length < 2) return panel("Peer links", "", h("p", { class: "muted" }, "The cluster has no peers."));
+  const state = (from: string, to: string) => currentState(timeline, from, to);
   const cell = (from: string, to: string): Child => {
     if (from === to) return h("span", { class: "muted" }, "–");
     const [label, tone, detail] = state(from, to);
