@@ -38,7 +38,7 @@ function linkFault({ receives, connects, isActive }) {
     if (isActive === false)
         return ["disconnected from", "bad"];
     if (connects === false)
-        return receives ? ["cannot connect to", "warn"] : ["has no connection to", "bad"];
+        return ["cannot connect to", "bad"];
     return receives === false ? ["receives nothing from", "warn"] : undefined;
 }
 /** Returns the events of the hour before `now`, newest first. */
@@ -57,7 +57,8 @@ export function eventsOf(timeline, now) {
         lastTexts.set(subject, text);
         return text !== last;
     };
-    return events.filter((event) => isNew(event) && event.at >= now - HISTORY_MS).reverse();
+    // The margin keeps the faults that the oldest sample shows.
+    return events.filter((event) => isNew(event) && event.at >= now - HISTORY_MS - GAP_MS).reverse();
 }
 function isStarting({ sampledAt, run }) {
     return sampledAt - run < STARTUP_MS;

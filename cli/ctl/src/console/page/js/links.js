@@ -41,9 +41,9 @@ function currentState(timeline, from, to) {
     };
     return linkState(view(from, to), view(to, from));
 }
-/** Adds a finding for each broken link that no member's fault explains. Raft can work around such a link. */
+/** Adds a finding for each broken link between working members. Raft may hide such a fault. */
 export function withLinkFindings(members, timeline) {
-    const sound = members.filter(({ status, condition }) => status && (condition ?? "healthy") === "healthy");
+    const sound = members.filter(({ status, condition }) => status && ["healthy", "partial_partition"].includes(condition ?? "healthy"));
     return members.map((member) => {
         const peers = sound.includes(member) ? sound.filter((peer) => peer !== member) : [];
         const findings = peers.flatMap(({ id }) => {

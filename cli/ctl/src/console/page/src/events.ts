@@ -59,7 +59,7 @@ function sampleFault({ condition, hasLeader }: Sample): Fault | undefined {
 
 function linkFault({ receives, connects, isActive }: LinkView): Fault | undefined {
   if (isActive === false) return ["disconnected from", "bad"];
-  if (connects === false) return receives ? ["cannot connect to", "warn"] : ["has no connection to", "bad"];
+  if (connects === false) return ["cannot connect to", "bad"];
   return receives === false ? ["receives nothing from", "warn"] : undefined;
 }
 
@@ -78,7 +78,8 @@ export function eventsOf(timeline: Timeline, now: number): ClusterEvent[] {
     lastTexts.set(subject, text);
     return text !== last;
   };
-  return events.filter((event) => isNew(event) && event.at >= now - HISTORY_MS).reverse();
+  // The margin keeps the faults that the oldest sample shows.
+  return events.filter((event) => isNew(event) && event.at >= now - HISTORY_MS - GAP_MS).reverse();
 }
 
 function isStarting({ sampledAt, run }: Reading): boolean {

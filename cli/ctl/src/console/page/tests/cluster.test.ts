@@ -64,7 +64,7 @@ for (const setting of settings().filter(({ isTls }) => !isTls)) {
     await shows("What to do", /one · Unreachable.*Connection refused/);
     await shows("Fault tolerance", "Cannot lose a member");
     await shows("Requests", "one no data");
-    await shows("Recent events", /two(Has no connection to|Disconnected from) one/);
+    await shows("Recent events", /two(Cannot connect to|Disconnected from) one/);
     await shot(`failover-${setting.name}`);
     cluster.members[1]!.kill("SIGKILL");
     await shows("Health", "Unavailable");
@@ -102,7 +102,7 @@ test("a page opened after a one-way partition shows its direction and start", {
   for (const from of ["one", "two"]) await link(from, 1, /^cannot connect/);
   for (const column of [0, 2]) await link("three", column, /^up/);
   await link("one", 2, /^up/);
-  await shows("Recent events", /\done(Cannot connect|Has no connection) to three.*Started/);
+  await shows("Recent events", /\doneCannot connect to three.*Started/);
   await shows("What to do", "one, two · Broken link to three: cannot connect");
   await shot("one-way");
   cluster.relays[2]!.setBlocked(false);

@@ -98,7 +98,7 @@ test("a fault that is older than the history is not dated to its start", () => {
   add(timeline, "a", LONG_AGO, { 0: cut, 5: cut, 10: { links: links(20, 1) }, 70: { links: links(30, 1) } });
   assert.deepEqual(story(timeline), [
     "before 0 a isolated",
-    "before 5 a has no connection to b",
+    "before 5 a cannot connect to b",
     "10 a recovered",
     "10 a reconnected to b",
     "70 a resumed after a pause of about 60 s",
@@ -114,7 +114,7 @@ test("a failing link is one event, and a worse partition is not a recovery", () 
   add(timeline, "a", LONG_AGO, { 0: link(1, 1), 5: link(2, 1), 10: partial, 15: link(2, null) });
   assert.deepEqual(story(timeline), [
     "10 a partial partition",
-    "10 a has no connection to b",
+    "10 a cannot connect to b",
     "15 a no longer reports “partial partition”",
   ]);
 });
