@@ -249,6 +249,8 @@ impl EventLoop {
             self.local().watches.borrow().update_lag();
             let metrics = &self.state().metrics;
             metrics.thread().costs.advance(stopwatch());
+            let state = self.state();
+            state.pages.sample_history(&state.status(), self.peers());
         }
     }
 
