@@ -442,6 +442,18 @@ impl Context {
         })
     }
 
+    /// Returns a client without a call timeout. Its login may time out, as without a quorum.
+    pub(crate) async fn open_without_quorum(&self) -> Result<Client, Failure> {
+        let (.., config) = self.prepare(CallTimeout::Unlimited, &[]).await?;
+        let client = Client::new(config).map_err(connection_failure)?;
+        match client.log_in().await {
+            Err(error) if error.code() != tonic::Code::DeadlineExceeded => {
+                Err(connection_failure(error))
+            }
+            _ => Ok(client),
+        }
+    }
+
     async fn prepare(
         &self,
         timeout: CallTimeout,

@@ -172,6 +172,15 @@ pub(crate) struct ResponseFuture {
     handler: HandlerFuture,
 }
 
+impl Drop for ResponseFuture {
+    fn drop(&mut self) {
+        if self.call.is_unanswered() {
+            let metrics = &self.services.event_loop.state().metrics;
+            self.call.end_with(metrics, tonic::Code::Cancelled as i32);
+        }
+    }
+}
+
 impl Future for ResponseFuture {
     type Output = Result<Response<Body>, Infallible>;
 

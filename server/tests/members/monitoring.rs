@@ -1,7 +1,8 @@
 //! Tests that a healthy cluster exports the metrics used by the alert rules and dashboard of etcd's
 //! monitoring mixin.
 
-use quorate_testkit::{Cluster, requests};
+use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
+use quorate_testkit::{Cluster, requests, wait_until};
 
 use crate::metrics::Metrics;
 
@@ -101,4 +102,25 @@ async fn etcd_mixin_finds_its_metrics_and_raises_no_alerts() {
             "{in_use} of {size}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_call_that_its_client_abandons_is_counted() {
+    let mut cluster = Cluster::temporary(2).serving().await.unwrap();
+    cluster[1].kill();
+    let count = |name, labels: &[&str]| {
+        let scrape = Metrics::of(&cluster[0]);
+        let series = scrape.series(name);
+        let matching = series.filter(|it| labels.iter().all(|label| it.0.contains(label)));
+        matching.map(|it| it.1).sum::<f64>()
+    };
+    let mut kv = KvClient::new(cluster[0].channel());
+    let has_started = async || count("grpc_server_started_total", &["DeleteRange"]) == 1.0;
+    tokio::select! {
+        result = kv.delete_range(requests::delete("key", "")) => panic!("{result:?}"),
+        () = wait_until("the call has started", has_started) => {}
+    }
+    let labels = ["DeleteRange", "Canceled"];
+    let is_counted = async || count("grpc_server_handled_total", &labels) == 1.0;
+    wait_until("the call is counted", is_counted).await;
 }

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use super::lease_session::ShutdownSignal;
 use crate::console::{About, Console, ListenOptions};
 use crate::failure::Failure;
-use crate::globals::{CallTimeout, Context};
+use crate::globals::Context;
 
 /// Flags of `ui`.
 #[derive(Debug, Args)]
@@ -48,15 +48,10 @@ impl Ui {
         })?;
         let tls = self.tls(address.ip())?;
         let mut shutdown = ShutdownSignal::new()?;
-        let session = context.open(CallTimeout::Unlimited).await?;
+        let client = context.open_without_quorum().await?;
         let about = About {
             version: env!("CARGO_PKG_VERSION"),
-            endpoints: session
-                .client
-                .endpoints()
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
+            endpoints: client.endpoints().iter().map(ToString::to_string).collect(),
             user: context.user_name(),
             is_read_only: self.read_only,
             separator: self.separator,
@@ -70,7 +65,7 @@ impl Ui {
             is_loopback: address.ip().is_loopback(),
             names: self.listen_name,
         };
-        let console = Console::new(session.client, about, &options);
+        let console = Console::new(client, about, &options);
         let scheme = if options.tls.is_some() {
             "https"
         } else {

@@ -8,7 +8,7 @@ use quorate_testkit::{
     wait_until,
 };
 
-use super::run_at;
+use super::{background, run_at};
 
 const ROOT: &str = "--user=root:password of root";
 const ALICE: &str = "--user=alice:password of alice";
@@ -71,6 +71,7 @@ async fn a_lost_quorum_is_diagnosed_without_a_login() {
     let text = diagnosis(&endpoints, &flags, "cause:  no leader").await;
     assert_contains(&text, "the login failed, and it needs a quorum");
     assert!(!text.contains("member remove"), "{text}");
+    background(&endpoints, &[ROOT, "ui"]).wait_for_log("Open this URL");
 }
 
 #[tokio::test]

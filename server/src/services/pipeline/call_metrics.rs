@@ -69,6 +69,11 @@ impl CallTracker {
         request_stats::collect(&mut self.stats, poll)
     }
 
+    /// Whether this is a unary call that has not ended. If it is dropped, its client has given up.
+    pub(crate) fn is_unanswered(&self) -> bool {
+        self.stats.is_some()
+    }
+
     /// Returns whether the call has a trace span.
     pub(crate) fn is_traced(&self) -> bool {
         self.span.is_some()
