@@ -1,7 +1,7 @@
 //! Forces a snapshot transfer between two versions of the server.
 //!
 //! A leader sends a snapshot only after it has purged a WAL segment that a follower needs, and no
-//! flag reduces the segment size of 64 MB. So one member stays down while the others fill and purge
+//! flag reduces the segment size. So one member stays down while the others fill and purge
 //! a segment.
 
 use quorate_sim::check::Violation;
