@@ -37,9 +37,9 @@ pub(crate) enum ThreadPriority {
     Background,
 }
 
-/// The nice value of latency-critical threads. With this value, competing threads get only
-/// about a thirtieth of the CPU time, so an even higher priority would gain nothing.
-const CRITICAL_NICE: i32 = -15;
+/// The nice value of latency-critical threads, which then get three times a competitor's CPU time.
+/// A higher priority starves the IO threads under load, so batches shrink and throughput falls.
+const CRITICAL_NICE: i32 = -5;
 
 /// The shortest scheduler time slice that Linux allows. Latency-critical threads use it, and so
 /// do background threads. With a longer slice, a background thread would also wait longer
