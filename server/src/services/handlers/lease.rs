@@ -29,7 +29,7 @@ use crate::telemetry::spans::TraceContext;
 /// request order.
 const PIPELINED_RENEWALS_MAX: usize = 64;
 
-/// A recount of the lease holders delays a grant or a report by at most this long.
+/// A recount of the lease holders delays a report by at most this long.
 const RECOUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[async_trait]
@@ -194,8 +194,8 @@ pub(super) async fn grant_as(
     let fill = |internal: &mut pb::InternalRaftRequest| internal.lease_grant = Some(grant);
     let granted: pb::LeaseGrantResponse = propose_with_ticket(ticket, caller, fill).await?;
     if caller.state().holdings.on_grant(granted.id) {
-        // Boxed so that the timer does not enlarge the future of every grant.
-        Box::pin(recount_holders(caller)).await;
+        let caller = caller.clone();
+        crate::host::spawn(async move { recount_holders(&caller).await });
     }
     Ok(granted)
 }
