@@ -9,9 +9,9 @@ use super::metrics::Metrics;
 
 const RENEW: &str =
     "replace the certificate and key files; the member reloads them without a restart";
-const ROTATE: &str = "add a new CA to the bundle of every member and client, replace the \
-                      certificates, and remove the old CA from the bundles; members reload the \
-                      files without a restart";
+const ROTATE: &str = "if no certificate uses that CA, remove it from the bundle. Otherwise, add a \
+                      new CA to the bundle of every member and client, replace the certificates, \
+                      and remove the old CA; members reload the files without a restart";
 
 /// The `side` label, the name and the remedy of each certificate.
 const SIDES: [(&str, &str, &str); 4] = [
@@ -53,11 +53,12 @@ pub(super) fn check(metrics: &Metrics<'_>, now: i64) -> Vec<Finding> {
         }
     }
     if metrics.is_set("quorate_tls_expired_client") {
-        findings.push(finding(
+        let found = finding(
             "expired client certificate: the member rejected a client for it in the last minute",
             "search the member's log for \"rejected connection\", which gives the client's \
              address, and renew that client's certificate",
-        ));
+        );
+        findings.push(found.warning());
     }
     findings
 }
@@ -76,6 +77,7 @@ pub(crate) fn check_own_certificate(flag: &str, path: &str, now: i64) -> Option<
         validity,
         now,
     )
+    .map(Finding::warning)
 }
 
 fn check_dates(name: &str, remedy: &str, validity: Validity, now: i64) -> Option<Finding> {

@@ -73,6 +73,9 @@ pub(crate) async fn discover(
         Some(client) => discovery.list(&client, probes).await,
         None => discovery.use_endpoints(anonymous, probes),
     }
+    if discovery.members.len() > 1 && !discovery.has_login_failed {
+        discovery.log_in_at_each_member().await;
+    }
     for (endpoint, scraped) in metrics_endpoints.iter().zip(scrapes) {
         discovery.add_metrics(endpoint, scraped);
     }
@@ -96,6 +99,7 @@ impl Discovery {
         let Some(first) = serving.first() else {
             return Ok(None);
         };
+        let is_learner = first.login_rank().is_some_and(|(is_voter, ..)| !is_voter);
         let is_leaderless = first.has_leader() == Some(false);
         let endpoints: Vec<_> = serving.iter().map(|it| it.endpoint.clone()).collect();
         let client = with_user.with_endpoints(endpoints.clone())?;
@@ -110,6 +114,7 @@ impl Discovery {
         };
         let cause = describe_cause(&error);
         let reason = match error.is_transient() || error.code() == tonic::Code::DeadlineExceeded {
+            _ if is_learner => "a learner serves no login; add a voter to --endpoints".to_owned(),
             true => format!("the login failed, and it needs a quorum: {cause}"),
             false => format!("the login failed; correct --user and its password: {cause}"),
         };
@@ -117,6 +122,14 @@ impl Discovery {
         self.unchecked
             .push(unchecked("all that needs a login", reason));
         anonymous.with_endpoints(endpoints).map(Some)
+    }
+
+    /// The other side of a split brain would wait forever to apply the first login.
+    async fn log_in_at_each_member(&self) {
+        let serving = self.members.iter().filter(|it| it.observation.is_none());
+        let clients = serving.filter_map(|it| it.client.as_deref().ok());
+        // A member that cannot serve a login keeps the first token.
+        join_all(clients.map(Client::log_in)).await;
     }
 
     async fn list(&mut self, client: &Client, probes: Vec<Probe>) {

@@ -12,6 +12,9 @@ pub(crate) struct Finding {
     pub(crate) is_critical: bool,
     /// Whether the size of the keys is a cause, so that the largest prefix is worth a scan.
     pub(crate) is_about_space: bool,
+    /// Whether this can be intended, or concerns only a client, so that it fails no check.
+    #[serde(skip)]
+    pub(crate) is_warning: bool,
     /// Replaces a `remedy` that needs a quorum while the cluster has none.
     #[serde(skip)]
     offline_remedy: Option<&'static str>,
@@ -30,6 +33,7 @@ pub(crate) fn finding(problem: impl Into<String>, remedy: impl Into<String>) -> 
         remedy: remedy.into(),
         is_critical: false,
         is_about_space: false,
+        is_warning: false,
         offline_remedy: None,
     }
 }
@@ -50,6 +54,13 @@ impl Finding {
     pub(crate) fn critical(self) -> Self {
         Self {
             is_critical: true,
+            ..self
+        }
+    }
+
+    pub(crate) fn warning(self) -> Self {
+        Self {
+            is_warning: true,
             ..self
         }
     }

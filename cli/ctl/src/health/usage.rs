@@ -29,7 +29,8 @@ const HOT_WRITES: f64 = 50.0;
 const HOT_READS: f64 = 500.0;
 
 pub(super) const END_LEASES: &str = "stop the client that leaks leases, and wait for their TTL or \
-                                     revoke them (`quoratectl lease list`, `lease revoke`)";
+                                     revoke those without keys (`quoratectl lease list`, \
+                                     `lease timetolive --keys`, `lease revoke`)";
 
 /// The load on one key.
 #[derive(Debug, Serialize)]
@@ -86,10 +87,15 @@ pub(super) fn check(
         .filter(|it| is_leaking(it, WATCHES_MAX));
     findings.extend(leaking.map(|it| {
         finding(
-            format!("watch leak: {} holds {} watches", holder_name(it), it.count),
+            format!(
+                "possible watch leak: {} holds {} watches",
+                holder_name(it),
+                it.count
+            ),
             "make the client cancel the watches that it no longer needs, or watch a prefix; \
              restarting the client releases them",
         )
+        .warning()
     }));
     findings.extend(load.and_then(|it| check_hot_key(state, report, it)));
     findings
@@ -119,7 +125,8 @@ pub(super) fn check_leases(states: &[&MemberState], reports: &[&MemberReport]) -
         }
     }
     holders.sort_by_key(|it| Reverse(it.count));
-    if leases - keys < KEYLESS_LEASES_MAX {
+    let may_have_keys = leases - keys < KEYLESS_LEASES_MAX;
+    if may_have_keys {
         holders.retain(|it| is_leaking(it, LEASES_MAX));
         holders.first()?;
     }
@@ -133,7 +140,14 @@ pub(super) fn check_leases(states: &[&MemberState], reports: &[&MemberReport]) -
     );
     let bytes = size((leases * LEASE_BYTES) as u64);
     let problem = format!("lease leak: {leases} leases for {keys} keys take {bytes}; {holder}");
-    Some(finding(problem, END_LEASES).needs_quorum())
+    Some(match may_have_keys {
+        true => finding(
+            format!("possible {problem}"),
+            "let the client's keys share leases",
+        )
+        .warning(),
+        false => finding(problem, END_LEASES).needs_quorum(),
+    })
 }
 
 fn is_leaking(holder: &Holder, count_max: u64) -> bool {
@@ -179,14 +193,15 @@ fn check_hot_key(
     };
     let HotKey { name, rates } = hot_keys(report).into_iter().find(is_hot)?;
     let client = blame_client(&by_cpu_usage(&state.metrics()), |it| it.requests);
-    Some(finding(
+    let found = finding(
         format!(
             "hot key: {name} gets {:.0} writes/s and {:.0} reads/s{client}",
             rates.writes, rates.reads
         ),
         "make the client write the key less often, and watch it instead of polling; \
          `quoratectl top` shows all busy clients and keys",
-    ))
+    );
+    Some(found.warning())
 }
 
 #[cfg(test)]
@@ -219,15 +234,13 @@ mod tests {
                 leases: vec![holder],
                 ..MemberReport::default()
             };
-            check_leases(&[&state], &[&report, &report]).map(|it| it.problem)
+            check_leases(&[&state], &[&report, &report])
         };
-        assert!(
-            problem(12_000, 1)
-                .unwrap()
-                .ends_with("user ann holds about 12000")
-        );
+        let held = problem(12_000, 1).unwrap();
+        assert!(held.problem.ends_with("user ann holds about 12000"));
+        assert!(held.is_warning && !held.remedy.contains("revoke"));
         assert_eq!(problem(12_000, 6_000), None);
-        assert!(problem(10, 6_000).is_some(), "the leases have no keys");
+        assert!(!problem(10, 6_000).unwrap().is_warning, "they have no keys");
     }
 
     #[test]

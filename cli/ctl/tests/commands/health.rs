@@ -90,6 +90,21 @@ async fn a_member_that_cannot_verify_the_login_is_diagnosed_from_its_metrics() {
 }
 
 #[tokio::test]
+async fn a_split_brain_is_found_with_a_password() {
+    let start = |number| Member::temporary(number).with_args(&["--bcrypt-cost=4"]);
+    let members = [0, 1].map(|number| start(number).started());
+    // The second member never reaches the index of a login at the first.
+    for _ in 0..100 {
+        members[0].put("key", "value").await;
+    }
+    for member in &members {
+        requests::enable_auth(member.channel()).await;
+    }
+    let endpoints = members.each_ref().map(Member::client_address).join(",");
+    diagnosis(&endpoints, &[ROOT], "split brain").await;
+}
+
+#[tokio::test]
 async fn a_member_that_waits_for_a_quorum_is_not_taken_for_a_lost_host() {
     let metrics = format!("http://{}", free_address());
     let mut cluster =
@@ -126,7 +141,7 @@ async fn every_certificate_in_use_is_checked() {
         let key = format!("--key={}.key", ca.path(name));
         diagnosis(
             &endpoint,
-            &[&cacert, &cert, &key, "--command-timeout=2s"],
+            &[&cacert, &cert, &key, "--command-timeout=2s", "--strict"],
             cause,
         )
         .await
@@ -251,9 +266,15 @@ async fn a_watch_leak_names_its_user_until_the_stream_ends() {
     }
     diagnosis(
         &endpoint,
-        &[ROOT],
-        "watch leak: user alice holds 2500 watches",
+        &[ROOT, "--strict"],
+        "warning: possible watch leak: user alice holds 2500 watches",
     )
+    .await;
+    wait_until("a warning alone passes", async || {
+        let text = health(&endpoint, &[ROOT]);
+        // A busy machine can add other causes.
+        text.contains("cause:") || (text.contains(": WARNING") && text.ends_with("exit 0\n"))
+    })
     .await;
     assert_contains(&run_at(&endpoint, &["top", ROOT], b"", &[]), "2500 watches");
     drop(responses);

@@ -24,7 +24,7 @@ pub(crate) struct Health {
     /// Also read metrics from these URLs, which respond while a member is starting
     #[arg(long, value_delimiter = ',')]
     metrics_endpoints: Vec<Endpoint>,
-    /// Also fail if a check could not be made
+    /// Also fail on a warning, or if a check could not be made
     #[arg(long)]
     strict: bool,
     #[command(flatten)]
@@ -40,6 +40,7 @@ struct MemberHealth {
     role: &'static str,
     verdict: Verdict,
     problems: Vec<Problem>,
+    warnings: Vec<Problem>,
     unchecked: Vec<Unchecked>,
 }
 
@@ -48,6 +49,7 @@ struct MemberHealth {
 enum Verdict {
     Healthy,
     Unverified,
+    Warning,
     Unhealthy,
 }
 
@@ -96,7 +98,8 @@ impl Health {
         if discovery.has_login_failed && !has(Verdict::Unhealthy) {
             return Err(Failure::raw(Exit::Connection, String::new()));
         }
-        let is_incomplete = !has_all_statuses || (self.strict && has(Verdict::Unverified));
+        let has_doubts = has(Verdict::Unverified) || has(Verdict::Warning);
+        let is_incomplete = !has_all_statuses || (self.strict && has_doubts);
         Failure::silent_if(has(Verdict::Unhealthy) || is_incomplete)
     }
 }
@@ -162,17 +165,21 @@ fn summarize(member: &Member, result: Examination, keys: Option<&str>) -> Member
         cause: finding.problem,
         remedy: finding.remedy,
     };
+    let (warnings, problems): (Vec<_>, Vec<_>) =
+        result.findings.into_iter().partition(|it| it.is_warning);
     MemberHealth {
         id: format!("{:x}", member.id),
         name: member.name.clone(),
         endpoint: member.endpoint(),
         role: result.role,
-        verdict: match (result.findings.is_empty(), result.unchecked.is_empty()) {
-            (true, true) => Verdict::Healthy,
-            (true, false) => Verdict::Unverified,
-            (false, _) => Verdict::Unhealthy,
+        verdict: match () {
+            () if !problems.is_empty() => Verdict::Unhealthy,
+            () if !warnings.is_empty() => Verdict::Warning,
+            () if !result.unchecked.is_empty() => Verdict::Unverified,
+            () => Verdict::Healthy,
         },
-        problems: result.findings.into_iter().map(problem).collect(),
+        problems: problems.into_iter().map(problem).collect(),
+        warnings: warnings.into_iter().map(problem).collect(),
         unchecked: result.unchecked,
     }
 }
@@ -195,6 +202,7 @@ fn format_report(members: &[MemberHealth]) -> String {
         let verdict = match member.verdict {
             Verdict::Healthy => "healthy",
             Verdict::Unverified => "NOT FULLY CHECKED",
+            Verdict::Warning => "WARNING",
             Verdict::Unhealthy => "NOT HEALTHY",
         };
         text += &format!(
@@ -219,9 +227,17 @@ fn format_details(member: &MemberHealth) -> Vec<String> {
         }
         text + &format!("  remedy: {}\n", problem.remedy)
     });
+    let warnings = member.warnings.iter();
+    let warnings = warnings.map(|it| {
+        format!(
+            "  warning: {}\n  remedy: {}\n",
+            printable(&it.cause),
+            it.remedy
+        )
+    });
     let gaps = member.unchecked.iter();
     let gaps = gaps.map(|it| format!("  not checked: {} ({})\n", it.check, printable(&it.reason)));
-    problems.chain(gaps).collect()
+    problems.chain(warnings).chain(gaps).collect()
 }
 
 /// Escapes text that can hold key or client names, except for apostrophes.
