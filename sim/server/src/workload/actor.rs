@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_sim::check::client::Failure;
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::recorder::HistoryRecorder;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::contract::{Caller, MONITOR_DELAY, latency_max, require, until_late};
 use crate::features::Route;
@@ -189,7 +189,10 @@ impl Deadline {
     }
 }
 
-/// Runs a series of requests and streams, which must succeed within `limit`.
+/// The sequential round trips of a script, with its two connections and logins.
+const SCRIPT_WRITES_MAX: u32 = 16;
+
+/// Runs a series of requests and streams, which must succeed within `limit` and its round trips.
 pub(super) async fn run_script(
     caller: Caller,
     name: &str,
@@ -197,9 +200,12 @@ pub(super) async fn run_script(
     script: impl Future<Output = Result<(), ClientError>>,
 ) -> Result<(), ClientError> {
     let started = now();
-    let result = timeout(limit, script)
-        .await
-        .unwrap_or(Err(ClientError::Deadline));
+    let limit = limit + SCRIPT_WRITES_MAX * world::with(|it| it.write_latency());
+    let result = tokio::select! {
+        biased;
+        result = script => result,
+        () = until_late(started, limit) => Err(ClientError::Deadline),
+    };
     if let Err(error) = &result {
         sleep(MONITOR_DELAY).await;
         caller
