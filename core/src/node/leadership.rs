@@ -115,10 +115,11 @@ impl Leadership {
 
     /// Starts an election immediately if this member is the only voter, without waiting for an
     /// election timeout. Does nothing while more than `CAMPAIGN_UNAPPLIED_MAX` committed entries
-    /// are unapplied.
+    /// are unapplied, or while this member follows a removed leader: if that is etcd, it serves
+    /// reads without a quorum until it exits, a second later.
     pub(super) fn campaign_if_sole_voter(cx: &mut Context) {
         let has_backlog = cx.consensus.committed().0 > cx.state.index.0 + CAMPAIGN_UNAPPLIED_MAX;
-        if !cx.consensus.is_leader() && cx.consensus.is_single_voter() && !has_backlog {
+        if cx.consensus.leader().is_none() && cx.consensus.is_single_voter() && !has_backlog {
             cx.consensus.campaign();
         }
     }

@@ -232,6 +232,18 @@ fn removed_leader_notifies_followers_and_exits() {
 }
 
 #[test]
+fn last_voter_waits_for_an_election_timeout_after_its_leader_is_removed() {
+    let (mut cluster, leader) = Cluster::with_leader(2);
+    cluster.connect_all();
+    cluster.remove_leader_without_transfer(leader);
+    let last = leader % 2 + 1;
+    cluster.run_until("the removal", |it| it.status(last).members.len() == 1);
+    cluster.run_for(Duration::from_millis(800));
+    assert!(!cluster.nodes[&last].is_leader());
+    cluster.wait_until_leads(last);
+}
+
+#[test]
 fn follower_holds_proposals_until_a_removed_leader_is_replaced() {
     let (mut cluster, leader) = Cluster::with_leader(3);
     cluster.connect_all();
