@@ -14,7 +14,7 @@ const RESERVE_MIN: usize = 150;
 
 /// The maximum number of file descriptors that are reserved for files and outgoing connections. It
 /// is enough to keep all WAL segments of a 100 GB database open.
-const RESERVE_MAX: usize = 2048;
+const RESERVE_MAX: usize = 8192;
 
 /// The maximum number of connections to the metrics listeners. The limit is higher than any
 /// plausible number of scrapers and health probes.
@@ -69,6 +69,6 @@ mod tests {
             (budget.clients, budget.peers, budget.metrics)
         };
         assert_eq!(shares(1024), (532, 204, 32));
-        assert_eq!(shares(65_536), (61_440, 1024, 1024));
+        assert_eq!(shares(65_536), (55_296, 1024, 1024));
     }
 }

@@ -362,7 +362,10 @@ impl Driver {
             Arc::clone(&state),
             Arc::clone(&inbox),
         );
-        let monitor = SpaceMonitor::new(disk.clone(), replica.wal_options().clone());
+        // The plan's reserves are fractions of a segment, and must hold the largest request.
+        let mut planned = replica.wal_options().clone();
+        planned.segment_bytes *= (state.limits.request_bytes_max as u64 >> 20).clamp(1, 4);
+        let monitor = SpaceMonitor::new(disk.clone(), planned);
         if monitor.owns_alarm() {
             node.adopt_alarm();
         }
