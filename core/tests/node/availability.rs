@@ -455,5 +455,6 @@ fn compaction_does_not_delay_the_commit_index_notification() {
     cluster.run_for(SECOND);
     cluster.compact(1, 5000, false).unwrap();
     assert!(cluster.nodes[&1].counts().is_compacting);
-    assert!(cluster.nodes[&1].deadline().since(cluster.now) <= Duration::from_micros(500));
+    cluster.step();
+    assert_eq!(cluster.status(2).committed, cluster.status(1).committed);
 }
