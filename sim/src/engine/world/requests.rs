@@ -213,7 +213,7 @@ impl World {
         }
         let process = self.cx.machines.process(member);
         if matches!(request, Request::ReadIndex) && process.node.can_skip_read_index() {
-            // The server would read now. The read also goes on, as if it had come a moment earlier.
+            // The server would read now. The read then also takes the path through ReadIndex.
             self.cx.checks.immediate_read(process, &call)?;
         }
         let position = self.cx.checks.raft.position(member);
