@@ -1,8 +1,20 @@
 //! The size thresholds that have no flag.
 
+use quorate_core::wal;
+
 /// A quarter of etcd's segment size. The values of the open segment cannot be evicted from memory,
 /// and zero-filling the first segment delays a new member.
 const SEGMENT_BYTES: u64 = 16_000_000;
+
+/// Returns the segment size from which the plan for disk space derives its reserves. They must hold
+/// the largest request, exceed the disk's own reserve for the WAL, and match `quorateutl sizing`, so
+/// they are those of etcd's segments. Only a simulation scales them down.
+pub(crate) fn planned_segment_bytes(segment_bytes: u64) -> u64 {
+    match segment_bytes {
+        SEGMENT_BYTES => wal::Options::default().segment_bytes,
+        simulated => simulated,
+    }
+}
 
 /// Size thresholds of a member. Simulations use smaller values than the defaults.
 #[derive(Clone, Copy, Debug)]

@@ -34,6 +34,7 @@ use super::start_error::StartError;
 use crate::auth::Authenticator;
 use crate::background::backup::Backup;
 use crate::background::compactor;
+use crate::config::tuning::planned_segment_bytes;
 use crate::config::{MemberConfig, texts};
 use crate::driver::consensus::{Consensus, OutputSinks};
 use crate::driver::eviction::EvictionWorker;
@@ -362,9 +363,8 @@ impl Driver {
             Arc::clone(&state),
             Arc::clone(&inbox),
         );
-        // The plan's reserves are fractions of a segment, and must hold the largest request.
         let mut planned = replica.wal_options().clone();
-        planned.segment_bytes *= (state.limits.request_bytes_max as u64 >> 20).clamp(1, 4);
+        planned.segment_bytes = planned_segment_bytes(planned.segment_bytes);
         let monitor = SpaceMonitor::new(disk.clone(), planned);
         if monitor.owns_alarm() {
             node.adopt_alarm();

@@ -87,6 +87,24 @@ async fn three_full_members_recover_after_a_restart_and_a_deletion() {
 
 #[tokio::test]
 #[ignore = "needs network namespaces"]
+async fn a_member_keeps_the_reserve_that_sizing_reports() {
+    if !in_network_namespace() {
+        return;
+    }
+    let member = on_tmpfs(Member::single(), "size=80m").started();
+    let room = || {
+        let metrics = http::get(&member.client_address(), "/metrics").text;
+        let mut lines = metrics.lines();
+        let value = lines.find_map(|it| it.strip_prefix("quorate_disk_room_bytes "));
+        value.map_or(0, |it| it.parse::<f64>().unwrap() as u64)
+    };
+    wait_until("the volume is measured", async || room() > 0).await;
+    let needed = quorate_core::internal::volume_bytes_min(room());
+    assert_eq!((needed + (1 << 19)) >> 20, 80, "{needed}");
+}
+
+#[tokio::test]
+#[ignore = "needs network namespaces"]
 async fn one_small_volume_stops_no_write_and_its_member_returns() {
     if !in_network_namespace() {
         return;
