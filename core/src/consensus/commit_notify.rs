@@ -71,8 +71,14 @@ impl Consensus {
     }
 
     fn mark_notified(&mut self) {
-        self.notifier.notified_index = self.committed().0;
-        self.notifier.is_waiting = false;
+        let (committed, notifier) = (self.committed().0, &mut self.notifier);
+        // A follower whose window of appends is full got no message, so it may still be waiting.
+        if notifier.notified_index < notifier.wanted_index.min(committed)
+            && self.raw.raft.prs().iter().any(|(_, it)| it.ins.full())
+        {
+            notifier.wanted_index = notifier.wanted_index.max(committed + 1);
+        }
+        (notifier.notified_index, notifier.is_waiting) = (committed, false);
     }
 
     /// Passes a peer's message to raft-rs, and returns whether raft-rs accepted it.
