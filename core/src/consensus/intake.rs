@@ -106,8 +106,17 @@ impl Consensus {
 
     /// Shortens an append to the entries that may enter the log. Returns `false` if none may.
     pub(super) fn admit_append(&self, message: &mut Message) -> bool {
-        message.get_msg_type() != MessageType::MsgAppend
-            || self.split_excess(message).is_none()
-            || !message.entries.is_empty()
+        if message.get_msg_type() != MessageType::MsgAppend || message.entries.is_empty() {
+            return true;
+        }
+        // Entries that the log already has take no space. If their acknowledgment was lost, this
+        // member learns of their commit only after it has repeated it.
+        let log = &self.raw.raft.raft_log;
+        let is_known = |it: &&Entry| it.index <= log.committed || log.match_term(it.index, it.term);
+        let known = message.entries.iter().take_while(is_known).count();
+        let new = message.entries.iter().skip(known).map(|it| it.data.len());
+        let count = known + self.admissible(new);
+        message.entries.truncate(count);
+        count > 0
     }
 }

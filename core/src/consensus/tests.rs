@@ -357,6 +357,47 @@ fn commit_index_is_piggybacked_only_by_a_busy_leader_for_which_no_follower_waits
 }
 
 #[test]
+fn waiting_follower_with_a_full_window_gets_the_next_commit_index_at_once() {
+    let mut leader = leader(1);
+    leader.written(2);
+    for from in [2, 3] {
+        leader.deliver(acknowledgment(from, 2));
+    }
+    leader.notify_commit();
+    leader.raw.raft.adjust_max_inflight_msgs(2, 2);
+    leader.deliver(Message {
+        entries: vec![Entry::normal(0, 0, Bytes::from_static(b"forwarded"))],
+        ..message(MessageType::MsgProp, 2, 0)
+    });
+    assert!(leader.propose(vec![Proposal::Request(Bytes::from_static(b"own"))]));
+    leader.drain();
+    leader.written(4);
+    leader.deliver(acknowledgment(3, 3));
+    leader.notify_commit();
+    assert_eq!(sent(&leader.drain(), 2), [], "the window is full");
+    leader.deliver(acknowledgment(2, 4));
+    leader.notify_commit();
+    assert!(messages(&leader.drain()).any(|it| (it.to, it.commit) == (2, 4)));
+}
+
+#[test]
+fn follower_without_space_acknowledges_the_entries_that_it_already_has() {
+    let mut follower = member(3);
+    follower.set_intake(0, 0);
+    let mut append = |index: u64| {
+        let out = follower.deliver(Message {
+            index,
+            log_term: 1,
+            entries: vec![entry(index + 1, 1), entry(index + 2, 1)],
+            ..message(MessageType::MsgApp, 2, 1)
+        });
+        sent(&out, 2)
+    };
+    assert_eq!(append(2), [(MessageType::MsgAppResp, 3)]);
+    assert_eq!(append(3), []);
+}
+
+#[test]
 fn follower_responds_to_a_probe_but_not_to_a_commit_notification() {
     let mut follower = member(3);
     let mut responses = |commit: u64| {

@@ -313,7 +313,7 @@ impl Space {
         match self.plan.is_none() || self.planner.fits(data) {
             true => Advice::Fits { is_needed },
             false if may_fit => Advice::Wait,
-            false if self.planner.space.free >= data => Advice::OnRequest,
+            false if self.planner.barely_fits(data) => Advice::OnRequest,
             false => Advice::Refuse,
         }
     }

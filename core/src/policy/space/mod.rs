@@ -164,6 +164,11 @@ impl Planner {
         signed(self.space.free) >= signed(data_bytes) + reserve(self.space.segment_max) / 2
     }
 
+    /// Like [`Self::fits`], with only a margin for the error of `data_bytes`.
+    pub(crate) fn barely_fits(&self, data_bytes: u64) -> bool {
+        signed(self.space.free) >= signed(data_bytes) + reserve(self.space.segment_max) / 4
+    }
+
     /// Returns the allowance of a follower without a checkpoint in sight. It leaves the space for
     /// the leader's snapshot. If that does not fit anyway, only entries can keep the member current.
     pub(crate) fn overdraft(&self, demand: Demand) -> u64 {
@@ -248,7 +253,10 @@ impl DiskSpace {
     fn wal_limit(&self, promised: i64) -> u64 {
         let floor = self.floor();
         let free = signed(self.wal_free.unwrap_or(self.free)) - promised - floor;
-        (signed(self.tail + self.spare_segment) + free.max(0) - floor / 2).max(0) as u64
+        let (tail, rest) = (signed(self.tail), signed(self.spare_segment) + free.max(0));
+        // A write that does not fit in the active segment wastes its end, which is shorter than
+        // that write. The WAL would wait forever for a write that was admitted on that space.
+        (tail.max((tail + rest) / 2) - floor / 2).max(0) as u64
     }
 }
 

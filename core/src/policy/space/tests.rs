@@ -99,6 +99,19 @@ fn a_separate_wal_volume_limits_entries_but_not_the_data() {
 }
 
 #[test]
+fn one_write_of_all_admitted_entries_fits_in_the_active_segment_or_a_new_one() {
+    for (tail, free) in [(30, 0), (30, 20), (30, 40), (5, 100)] {
+        let space = DiskSpace {
+            tail: tail * MB,
+            free: free * MB,
+            ..volume(9000 * MB, 1000 * MB, 500 * MB)
+        };
+        let (limit, largest) = (plan(space, demand(MB)).wal_limit, tail.max(free) * MB);
+        assert!((largest / 2..largest).contains(&limit), "{limit}");
+    }
+}
+
+#[test]
 fn a_replaced_file_that_is_still_mapped_does_not_count_as_lost_space() {
     let (mut planner, before) = (Planner::default(), volume(2500 * MB, 1000 * MB, 0));
     let during = DiskSpace {
