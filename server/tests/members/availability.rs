@@ -100,6 +100,8 @@ async fn isolated_member_diverts_clients_until_it_recovers() {
     let mut stale_read = requests::get("k");
     stale_read.serializable = true;
     kv.range(from_go(stale_read.clone())).await.unwrap();
+    let requiring_leader = with_metadata("hasleader", "true", stale_read.clone());
+    assert_rejected(kv.range(as_go_client(requiring_leader)).await, DIVERTED);
     kv.range_stream(stale_read).await.unwrap();
     assert_rejected(kv.range_stream(requests::get("k")).await, NO_LEADER);
     member

@@ -17,6 +17,7 @@ use tonic::body::Body;
 
 use self::retries::{Fingerprint, Retries};
 use super::Services;
+use super::pipeline::admission::requires_leader;
 use super::pipeline::caller::Caller;
 use super::pipeline::divert::{GO_CLIENT_RETRY, Library, library};
 use super::unary::{self, Reply, RequestBody};
@@ -54,14 +55,13 @@ impl Diverter {
             request.headers(),
             request.extensions(),
         );
-        let awaits_login = caller.awaits_login();
+        let is_blocked = caller.awaits_login() || requires_leader(request.headers());
         let reject = |message: Bytes| {
             let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((rpc.name(), &message));
             let mut retries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             let call = Fingerprint { hash, deadline };
-            (needs_quorum(rpc, message, awaits_login)
-                && retries.rejects(stopwatch(), library, call))
-            .then_some(())
+            (needs_quorum(rpc, message, is_blocked) && retries.rejects(stopwatch(), library, call))
+                .then_some(())
         };
         let bytes_max = state.limits.receive_bytes_max();
         if let Err(consumed) = unary::read_with(request.body_mut(), bytes_max, reject).await {
@@ -80,11 +80,11 @@ impl Diverter {
     }
 }
 
-/// Returns whether a unary call needs a quorum, and can be served by any member.
-fn needs_quorum(rpc: Rpc, message: Bytes, awaits_login: bool) -> bool {
+/// Returns whether a unary call needs a quorum, and can be served by any member. Even a local read
+/// `is_blocked` if it requires a leader, or if the member has not applied the caller's login.
+fn needs_quorum(rpc: Rpc, message: Bytes, is_blocked: bool) -> bool {
     match rpc {
-        // Even a local read waits until the member has applied the caller's login.
-        Rpc::Range | Rpc::Txn | Rpc::MemberList | Rpc::LeaseLeases if awaits_login => true,
+        Rpc::Range | Rpc::Txn | Rpc::MemberList | Rpc::LeaseLeases if is_blocked => true,
         Rpc::Range => decode(message).is_ok_and(|it: pb::RangeRequest| !it.serializable),
         Rpc::Txn => decode(message)
             .is_ok_and(|it: pb::TxnRequest| !(is_read_only(&it) && is_serializable(&it))),
