@@ -118,6 +118,8 @@ impl Client {
     /// Streams the current leader of an election and every later change. The stream does not fail
     /// over if its member goes down.
     pub async fn observe(&self, name: Bytes) -> Result<Streaming<LeaderResponse>, ClientError> {
+        // As in etcd, a rejected token ends the stream without an error, so no login would follow.
+        self.log_in().await?;
         let send = |channel| {
             let mut stub = stub!(self, ElectionClient, channel);
             let request = self.raw.request(LeaderRequest { name: name.clone() });

@@ -93,6 +93,25 @@ async fn restart_preserves_auth_but_invalidates_tokens() {
 }
 
 #[tokio::test]
+async fn client_logs_in_before_it_observes_an_election() {
+    let member = Member::single().started();
+    member.put("election/1", "leader").await;
+    enable_auth(member.channel()).await;
+    let client = Client::new(Config {
+        endpoints: vec![member.client_address().parse().unwrap()],
+        user: Some(User {
+            name: "root".into(),
+            password: requests::password("root"),
+        }),
+        ..Config::default()
+    });
+    let client = client.unwrap();
+    let mut leaders = client.observe("election".into()).await.unwrap();
+    let leader = leaders.message().await.unwrap().unwrap();
+    assert_eq!(leader.kv.unwrap().value, "leader");
+}
+
+#[tokio::test]
 async fn client_logs_in_again_when_its_token_is_invalidated() {
     let member = Member::single().started();
     enable_auth(member.channel()).await;
