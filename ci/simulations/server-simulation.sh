@@ -20,6 +20,15 @@ regressions=(
     10000143 # A lone member is ready before its tasks have started.
     10000159 # An isolated member's peers send no health reports.
     11000101 # Changes to users keep restarting a login.
+    41000341 # A snapshot invalidates the token of an open watch stream.
+    41000433 # A slow link delays a cancellation after its fault has ended.
+    41000577 # A lone member is ready only once, before its tasks have started.
+    41000746 # Tokens expire between two polls of the final state.
+    41001313 # The proposal that ends a NOSPACE alarm is lost.
+    51000163 # A client's first call observes an election.
+    51000205 # An isolated member gets a serializable read that requires a leader.
+    51000217 # A Rust client's only member rejoins as a learner.
+    52000052 # A keep-alive stream opens on a member on which its token has expired.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use quorate_sim::check::Violation;
@@ -47,6 +48,13 @@ impl ConvergenceTimeouts {
     }
 }
 
+/// Returns a member's commit index, its applied index and its number of leases.
+async fn progress_of(client: &Client) -> Option<(u64, u64, usize)> {
+    let status = client.status().await.ok()?;
+    let leases = client.lease_leases().await.ok()?.leases.len();
+    Some((status.raft_index, status.raft_applied_index, leases))
+}
+
 /// Waits until every member accepts a write, all members have the same applied index, and no lease
 /// remains. Returns the applied index.
 pub async fn wait_for_convergence(
@@ -75,13 +83,9 @@ pub async fn wait_for_convergence(
     }
     let mut previous = Vec::new();
     loop {
-        let mut progress = Vec::new();
-        for MemberClient { client, .. } in members {
-            if let (Ok(status), Ok(leases)) = (client.status().await, client.lease_leases().await) {
-                let leases = leases.leases.len();
-                progress.push((status.raft_index, status.raft_applied_index, leases));
-            }
-        }
+        // One after another, slow calls would outlast a token, and each login is a Raft entry.
+        let polls = join_all(members.iter().map(|it| progress_of(&it.client))).await;
+        let progress: Vec<_> = polls.into_iter().flatten().collect();
         let first = progress.first().copied();
         let is_converged = |member: &(u64, u64, usize)| {
             Some(*member) == first && member.0 == member.1 && member.2 == 0

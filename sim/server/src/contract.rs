@@ -9,7 +9,7 @@ use quorate_sim::check::client::{Condition, Failure, Scope};
 use quorate_sim_clients::history::{Call, Outcome, Request};
 use tokio::time::sleep;
 
-use crate::features::Route;
+use crate::features::{Route, SHORT_TOKEN_TTL};
 use crate::member::Role;
 use crate::world::{self, FAILOVER, World};
 
@@ -108,9 +108,8 @@ impl Caller {
     ) -> Option<Condition> {
         let (clients, since) = match (failure, self.route) {
             // A member that lags or cannot clear its alarm still acts on an earlier condition.
-            (Failure::NoSpace | Failure::RejectedToken, _) => {
-                ([self.client; 2], since.min(world.calm_at))
-            }
+            (Failure::NoSpace, _) => ([self.client; 2], since.min(world.settled_at)),
+            (Failure::RejectedToken, _) => ([self.client; 2], since.min(world.calm_at)),
             (Failure::Throttled, _) => ([self.client, self.queue()], since),
             (_, Route::Proxy) => ([self.client, PROXY], since),
             _ => ([self.client; 2], since),
@@ -148,8 +147,13 @@ impl Caller {
             let is_on_learner = world.features.standby_learner
                 && !self.fails_over
                 && error.ends_with(errors::NOT_SUPPORTED_FOR_LEARNER);
+            // A token expires on the members that it is not used on, and a stream cannot log in.
+            let has_expired = !self.fails_over
+                && error.ends_with(errors::INVALID_AUTH_TOKEN)
+                && world.features.flags.iter().any(|it| it == SHORT_TOKEN_TTL);
             self.cause(world, failure, since)
                 .or(is_on_learner.then_some(Condition::Reconfiguration))
+                .or(has_expired.then_some(Condition::OutdatedToken))
         });
         require(property(failure), cause, || {
             format!("a request of {self} at {since:.2?} failed with \"{error}\": {name}")

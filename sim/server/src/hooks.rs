@@ -14,6 +14,7 @@ use quorate_server::simulated::{Director, ThreadBody, UsageProbe};
 use quorate_sim::check::client::{Condition, Scope};
 
 use crate::machines::{current_machine, member_at};
+use crate::member::Role;
 use crate::monitor::CATCH_UP;
 use crate::requests::Submission;
 use crate::world::{self, Hooks, World};
@@ -121,12 +122,15 @@ impl Director for Hooks {
                 let member = &mut world.members[machine];
                 // Requests and their cancellations have been waiting in the listener's backlog.
                 member.responsive_since = member.responsive_since.max(caught_up);
-                // A lone member can be ready before its other threads have spawned their tasks.
-                for (site, count) in leaks::count_tasks(machine) {
-                    let known = member.initial_tasks.entry(site).or_default();
-                    *known = count.max(*known);
-                }
             });
+            leaks::record_initial_tasks(machine);
+            // A lone member can be ready before its other threads have spawned their tasks.
+            if world::with(|it| it.machines_with(Role::Voter).len()) == 1 {
+                tokio::spawn(async move {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                    leaks::record_initial_tasks(machine);
+                });
+            }
             let has_quorum = world::with(|it| has_seen_quorum(it, machine));
             world::expect("member.ready", has_quorum, || {
                 format!("m{machine} became ready, but has committed no new entry since it started")

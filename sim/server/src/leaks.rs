@@ -62,8 +62,21 @@ fn held(world: &World) -> Vec<String> {
     held
 }
 
+/// Records the tasks of a member that has just become ready, which are not leaks.
+pub(crate) fn record_initial_tasks(machine: usize) {
+    world::with(|world| {
+        for (site, count) in count_tasks(machine) {
+            let known = world.members[machine]
+                .initial_tasks
+                .entry(site)
+                .or_default();
+            *known = count.max(*known);
+        }
+    });
+}
+
 /// Counts the tasks of a member by the source location that spawned them.
-pub(crate) fn count_tasks(machine: usize) -> BTreeMap<String, usize> {
+fn count_tasks(machine: usize) -> BTreeMap<String, usize> {
     // madsim offers these counts only as a pretty-printed map of maps.
     let text = Handle::current().metrics().num_tasks_by_node_by_spawn();
     let (_, rest) = text

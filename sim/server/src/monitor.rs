@@ -18,6 +18,8 @@ use crate::{operator, shortages};
 
 /// The time that a process needs for the work that has piled up during a fault.
 pub(crate) const CATCH_UP: Duration = Duration::from_millis(500);
+/// The time in which a member that has recovered ends its alarm, including one lost proposal.
+const ALARM_END: Duration = Duration::from_secs(3);
 
 /// Reports the conditions that hold now, and checks that no outage outlasts its cause.
 pub(crate) fn observe(cluster: &Cluster, active: &ActiveFaults) {
@@ -43,7 +45,11 @@ pub(crate) fn observe(cluster: &Cluster, active: &ActiveFaults) {
 fn report_fault(world: &mut World, repair: Repair) {
     match repair {
         Repair::Stop(_) | Repair::Restart(_) | Repair::Resume(_) | Repair::Partition(_) => return,
-        Repair::Delay => world.hold(Condition::SlowLink, Scope::Cluster, RECOVERY),
+        Repair::Delay => {
+            world.hold(Condition::SlowLink, Scope::Cluster, RECOVERY);
+            // Data that is on its way keeps its delay, and holds up the data behind it.
+            world.slow_down(RECOVERY + CATCH_UP);
+        }
         Repair::Links(it) | Repair::Resets(it) => world.disturb(Condition::MessageLoss, it),
         Repair::DiskLatency(it) | Repair::DiskStall(it) => world.disturb_disk(it),
         Repair::DiskSpace(it) => world.disturb(Condition::FullVolume, it),
@@ -166,14 +172,14 @@ fn observe_outages(world: &mut World) -> (&'static str, Result<(), String>) {
         caught_up: &caught_up,
     };
     let result = world.contract.observe(world.now_ns(), &topology);
-    let recently = world.now().saturating_sub(RECOVERY);
     let anyone = Caller::new(0, Route::All).pinned();
-    if anyone
-        .cause(world, Failure::Unavailable, recently)
-        .is_none()
-    {
-        world.calm_at = recently;
-    }
+    let [calm_at, settled_at] = [RECOVERY, ALARM_END].map(|length| {
+        let since = world.now().saturating_sub(length);
+        let cause = anyone.cause(world, Failure::Unavailable, since);
+        cause.is_none().then_some(since)
+    });
+    world.calm_at = calm_at.unwrap_or(world.calm_at);
+    world.settled_at = settled_at.unwrap_or(world.settled_at);
     let (property, problem) = match result {
         Err(overdue) if overdue.has_leader => ("majority.progress", "has not caught up"),
         _ => ("majority.election", "has no leader"),

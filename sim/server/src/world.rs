@@ -72,6 +72,8 @@ pub struct World {
     pub(crate) contract: Contract,
     /// The latest time at which no member had an outage.
     pub(crate) calm_at: Duration,
+    /// The latest such time that has left a member long enough to end its NOSPACE alarm.
+    pub(crate) settled_at: Duration,
     pub(crate) storage: Storage,
     /// When each client that only records its calls last finished one.
     pub(crate) last_calls: BTreeMap<u64, Duration>,
@@ -152,6 +154,7 @@ impl World {
                 FAILOVER.as_nanos() as u64,
             ),
             calm_at: Duration::ZERO,
+            settled_at: Duration::ZERO,
             storage: Storage::new(),
             last_calls: BTreeMap::new(),
             checked_calls: 0,

@@ -38,6 +38,8 @@ pub struct Client {
     balancer: Arc<Balancer>,
     user: Option<User>,
     token: Arc<Mutex<Option<String>>>,
+    /// When the latest watch stream got its token, indexed like `Background::watches`.
+    watch_logins: Arc<Mutex<[Option<Instant>; 2]>>,
     background: Mutex<Background>,
 }
 
@@ -86,6 +88,7 @@ impl Client {
             balancer: Arc::new(Balancer::new(urls, window_bytes)),
             user,
             token: Arc::default(),
+            watch_logins: Arc::default(),
             background: Mutex::default(),
         }
     }
@@ -97,6 +100,7 @@ impl Client {
             balancer: Arc::clone(&self.balancer),
             user: self.user.clone(),
             token: Arc::clone(&self.token),
+            watch_logins: Arc::clone(&self.watch_logins),
             background: Mutex::default(),
         }
     }

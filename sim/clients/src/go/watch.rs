@@ -7,7 +7,7 @@ use quorate_core::error::RequestError;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::{Call, Client, Context, retry};
@@ -85,6 +85,12 @@ impl Client {
     pub fn replace_watcher(&self) {
         self.background().watches = [None, None];
     }
+
+    /// Returns the age of the token that the watches with this value of `hasleader` share.
+    pub fn watch_token_age(&self, requires_leader: bool) -> Duration {
+        let login = self.watch_logins.lock().expect("no task panics")[usize::from(requires_leader)];
+        login.map_or(Duration::ZERO, |it| it.elapsed())
+    }
 }
 
 impl Watch<'_> {
@@ -116,6 +122,8 @@ async fn run(client: Client, context: Context, mut commands: UnboundedReceiver<C
         };
         let (mut watches, mut backoff) = (vec![first], Duration::from_millis(1));
         while !watches.is_empty() {
+            let slot = usize::from(context.requires_leader);
+            client.watch_logins.lock().expect("no task panics")[slot] = Some(Instant::now());
             let result = match client.open_stream(context, WATCH_PATH).await {
                 Ok(stream) => serve(stream, &mut watches, &mut commands).await,
                 Err(status) => Err(status),

@@ -269,7 +269,10 @@ impl Application {
 
     /// Checks that a Go watch from `since` had a reason to be rejected for its token. The client
     /// logs in only when it opens a stream, and the stream's later watches reuse that token.
-    pub(super) async fn check_expired_token(&self, since: Duration) {
+    pub(super) async fn check_expired_token(&self, mut since: Duration, requires_leader: bool) {
+        if let Connection::Go(client) = &self.connection {
+            since = since.min(now().saturating_sub(client.watch_token_age(requires_leader)));
+        }
         sleep(MONITOR_DELAY).await;
         let cause = world::with(|world| {
             let can_expire = world.features.flags.iter().any(|it| it == SHORT_TOKEN_TTL);

@@ -116,7 +116,7 @@ async fn check_failed_lock(
             || format!("a lock request of {application} at {invoked:.2?} failed with \"{error}\"");
         world::expect("refusal.true", is_true, refused);
     } else if error.ends_with(errors::INVALID_AUTH_TOKEN) {
-        application.check_expired_token(invoked).await;
+        application.check_expired_token(invoked, false).await;
     } else {
         sleep(MONITOR_DELAY).await;
         application
