@@ -26,7 +26,7 @@ pub(crate) const EMPTY_HASH: &str = "exempt: one hash of a store without keys";
 /// The wider bound of the client contract still applies.
 pub(crate) const SLOW_FAILOVER: &str =
     "exempt: the failover bound, after a split vote or a snapshot";
-/// The disk delays a deletion, or the entries are not committed.
+/// The disk delays a deletion, the entries are not committed, or the operator must add space first.
 pub(crate) const UNPURGEABLE_WAL: &str = "exempt: a full volume, while its WAL cannot be purged";
 /// The recovery tool can probe only the members that its data directory lists.
 pub(crate) const OUTDATED_MEMBERS: &str =

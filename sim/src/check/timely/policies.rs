@@ -51,6 +51,8 @@ pub(crate) struct PolicyTimers {
     change_index: u64,
     change: Pending,
     suspended_until: Time,
+    /// The cluster's automatic leadership moves. Each after the first may double the cooldown.
+    pub(crate) moves: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -107,6 +109,7 @@ impl PolicyTimers {
             change_index: 0,
             change: Pending::default(),
             suspended_until: Time(0),
+            moves: 0,
         }
     }
 
@@ -347,7 +350,7 @@ impl PolicyTimers {
                 && peer.lag_max + rounding < election
                 && 2 * peer.lag_max + rounding <= lag
         };
-        let cooldown = election * TRANSFER_COOLDOWN_TIMEOUTS;
+        let cooldown = election * (TRANSFER_COOLDOWN_TIMEOUTS << (self.moves.clamp(1, 7) - 1));
         let is_due = step.now >= self.suspended_until
             && lag >= threshold + rounding
             && step.now.since(tenure.steady_since) >= cooldown + rounding

@@ -2,7 +2,7 @@
 //! forwarded proposals, and counts the members' adaptive actions.
 
 use quorate_core::internal::interface::Input;
-use quorate_core::policy::Decision;
+use quorate_core::policy::{Decision, Step};
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 
@@ -57,6 +57,11 @@ impl World {
         let now = process.node.availability();
         let before = std::mem::replace(&mut process.availability, now);
         self.majority.check_move_rate(cx, member, before, now)?;
+        let transfers = decisions
+            .iter()
+            .any(|it| matches!(it.step, Step::HandOver(_)));
+        cx.checks.timeliness.moves +=
+            u32::from(transfers || now.early_elections > before.early_elections);
         if now == before {
             return Ok(());
         }

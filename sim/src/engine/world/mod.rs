@@ -298,7 +298,8 @@ impl World {
         if cx.setup.options.can_raise_no_space() {
             cx.schedule(election_ns, Event::OperatorStep);
         }
-        if cx.setup.strict_reconfig_check {
+        // A full member counts on a peer without health reports only while that peer is connected.
+        if cx.setup.strict_reconfig_check || cx.setup.options.can_fill_up() {
             cx.schedule(0, Event::PollLinks);
         }
         cx.schedule(election_ns, Event::CheckMajority);

@@ -82,7 +82,10 @@ impl World {
     pub(crate) fn forward_to_leader(&self, member: MemberId) -> Option<MemberId> {
         let process = self.cx.machines[&member].process.as_ref()?;
         let leader = process.node.status().leader?;
-        self.cx.network.is_linked(member, leader).then_some(leader)
+        // A paused member cannot learn that its leader has stepped down.
+        let is_outdated =
+            self.cx.machines[&member].is_paused && !self.cx.checks.raft.position(leader).leads;
+        (self.cx.network.is_linked(member, leader) && !is_outdated).then_some(leader)
     }
 
     pub(super) fn on_client_timeout(&mut self, number: usize, operation: u64) -> Checked {

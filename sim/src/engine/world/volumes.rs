@@ -61,6 +61,8 @@ impl World {
         if let Some(bytes) = volume_bytes(&cx.setup, machine, &cx.checks) {
             machine.disk.grow_volume(bytes);
         }
+        enlarge_trapped_volume(cx, member);
+        let machine = &cx.machines[&member];
         let pressure = pressure(machine, cx.checks.data_bytes_max);
         let (limit, memory) = (
             small_volume(&cx.setup, machine),
@@ -172,6 +174,27 @@ fn check_quorum_comes_first(cx: &mut Context, member: MemberId, is_aside: bool) 
         let (member, time) = (show::member(member), show::time(since_ns));
         format!("{member} has stored no entries since {time}, although the quorum needs it")
     })
+}
+
+/// Follows the runbook for a member that stays full after the faults, because the WAL that it stored
+/// for the quorum leaves no space for a snapshot. With health reports, `--auto-rejoin` must do that.
+fn enlarge_trapped_volume(cx: &mut Context, member: MemberId) {
+    let (setup, machine) = (&cx.setup, &cx.machines[&member]);
+    let is_due = cx.now_ns > setup.options.safety_ns + 2 * DETECTION_TIMEOUTS * setup.election_ns();
+    if !is_due || !machine.process().space_status.is_stalled {
+        return;
+    }
+    let may_rejoin = setup.auto_rejoin && cx.machines.values().all(|it| setup.is_adaptive(it));
+    let leader = cx.leader().and_then(|it| cx.machines.node(it));
+    let needed =
+        leader.map_or(0, |it| it.size_bytes()) + machine.disk.bytes_used() + RESERVE_BYTES / 2;
+    let is_trapped =
+        small_volume(setup, machine).is_some() && machine.disk.capacity() < Some(needed);
+    if is_trapped && !may_rejoin && is_trapped_by_wal(cx, member) {
+        let bytes = needed + cx.machines.process(member).node.size_bytes();
+        cx.count(exemptions::UNPURGEABLE_WAL);
+        cx.machines[&member].disk.grow_volume(bytes);
+    }
 }
 
 /// Returns whether something other than the member keeps it from freeing its WAL.

@@ -302,7 +302,9 @@ impl Content {
         }
         let survival = Survival::sample(stream, self.dirty.len());
         for (position, sector) in (0..).zip(self.dirty.clone().iter()) {
-            if survival.keeps(stream, position) {
+            // A sector is written whole. Its first part alone would be torn once the file has grown.
+            let is_cut = self.durable.len() < self.current.len().min((sector + 1) * SECTOR_BYTES);
+            if survival.keeps(stream, position) && !is_cut {
                 self.write_back(sector, SECTOR_BYTES);
             }
         }

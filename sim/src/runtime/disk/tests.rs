@@ -179,6 +179,24 @@ fn crash_point_fails_its_operation_and_all_later_ones() {
 }
 
 #[test]
+fn power_loss_during_a_sync_does_not_tear_the_sector_at_the_old_end_of_a_file() {
+    for seed in 0..200 {
+        let mut disk = disk(seed);
+        let mut file = disk.create("f", 700).unwrap();
+        file.sync().unwrap();
+        disk.sync_directory("").unwrap();
+        file.write_at(0, &[1; 2048]).unwrap();
+        disk.set_crash_point(0);
+        assert!(file.sync().is_err());
+        let found = content(&mut disk.lose_power(), "f").unwrap();
+        assert!(
+            found.chunks(512).all(|it| it.first() == it.last()),
+            "{seed}"
+        );
+    }
+}
+
+#[test]
 fn full_disk_rejects_growth_but_allows_overwrites() {
     let mut disk = disk_with_file(1, 1);
     disk.set_capacity(Some(2048));

@@ -46,7 +46,7 @@ pub(super) fn check(backups: &mut Backups) -> Checked {
 /// Restores a revision and a time from the range that the listing shows for a timeline.
 fn check_listing(backups: &mut Backups, listing: &Listing, summary: &Summary) -> Checked {
     let (name, timeline) = (summary.name(), &summary.timeline);
-    let newest = listing.restore(backups, RestorePoint::Newest, Some(name))?;
+    drop(listing.restore(backups, RestorePoint::Newest, Some(name))?);
     let (Some(earliest), Some(latest), None) =
         (summary.earliest(), summary.latest(), summary.missing())
     else {
@@ -63,10 +63,8 @@ fn check_listing(backups: &mut Backups, listing: &Listing, summary: &Summary) ->
             Ok(_) | Err(RestoreError::Damaged(_) | RestoreError::Diverged { .. }) => {
                 backups.journal.pass("backup.offered")
             }
-            Err(RestoreError::NoRecipe(NoRecipe::TooNew { revision: end, .. }))
-                if newest
-                    .as_ref()
-                    .is_ok_and(|it| it.revision() == end && ends_at_purge(backups, it)) =>
+            Err(RestoreError::NoRecipe(NoRecipe::TooNew { .. }))
+                if revision <= log_end && ends_at_purge(backups, summary) =>
             {
                 backups.journal.count(exemptions::TRUNCATED_TIMELINE);
             }
@@ -91,10 +89,11 @@ fn check_listing(backups: &mut Backups, listing: &Listing, summary: &Summary) ->
     Ok(())
 }
 
-/// Returns whether the entry after `restored` was purged before a leader could copy it. Leaders only
-/// sample their revision, so the name of the last segment then has an upper bound.
-fn ends_at_purge(backups: &Backups, restored: &Verified) -> bool {
-    let purged = format!("entry {} was purged", restored.state.replay.index().0 + 1);
+/// Returns whether the entry after the timeline's log was purged before a leader could copy it.
+/// Leaders only sample their revision, so the name of the last segment then has an upper bound.
+fn ends_at_purge(backups: &Backups, summary: &Summary) -> bool {
+    let end = summary.timeline.segments.iter().map(|it| it.last()).max();
+    let purged = format!("entry {} was purged", end.unwrap_or(0) + 1);
     let mut notices = backups.sites.iter().flat_map(|it| &it.notices);
     notices.any(|it| matches!(it, Notice::Lost(why) if why.starts_with(&purged)))
 }

@@ -47,6 +47,8 @@ pub(crate) struct Timeliness {
     /// The commit time of the entry with the index `i + 1` is at position `i`.
     committed_ns: Vec<u64>,
     exits: u64,
+    /// The number of automatic leadership transfers and early elections so far.
+    pub(crate) moves: u32,
     /// The last committed index at which CORRUPT was raised.
     corrupt_index: Option<u64>,
     /// The number of mishandled messages, membership changes and exits at the last step.
@@ -88,6 +90,7 @@ impl Timeliness {
             processes: MemberMap::default(),
             committed_ns: Vec::new(),
             exits: 0,
+            moves: 0,
             corrupt_index: None,
             incidents: 0,
             watch_reads_ns: BTreeMap::new(),
@@ -384,6 +387,7 @@ impl Checkers {
                 .on_action(facts, step, members, decision.step)?;
         }
         if timers.policies.is_enabled() {
+            timers.policies.moves = self.timeliness.moves;
             let term = ledger.get(step.after.committed).map(|it| it.entry.term);
             let is_active = step.after.leads && term == Some(step.after.term);
             timers

@@ -18,6 +18,7 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::heal_network_and_disks;
 use super::state::{DETECTION_STEPS, Detection, Healing, Phase};
+use crate::check::client::Condition;
 use crate::check::outcome::Checked;
 use crate::check::show;
 use crate::check::state::everything;
@@ -183,7 +184,9 @@ impl Healing {
                 return Ok(true);
             };
             let count = |of: &BTreeMap<_, _>| of.get(&member).copied().unwrap_or(0_u64);
-            if count(&probes.rejected_writes) < 4 || count(&probes.served_reads) == 0 {
+            // The alarm also rejects the deletes that would let a full member catch up.
+            let is_done = count(&probes.rejected_writes) >= 4 && count(&probes.served_reads) > 0;
+            if !is_done && !cx.holds(Condition::FullVolume, member) {
                 pending = Some(member);
                 if cx.machines.can_be_probed(member) {
                     self.send_rejection_probes(cx, member);

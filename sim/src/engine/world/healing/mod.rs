@@ -367,7 +367,7 @@ impl Healing {
         // All members must have written their checkpoints at the same Raft index. They can differ
         // if an entry was committed after one member wrote its checkpoint and before another did,
         // for example because a lease expired. Request new checkpoints in that case.
-        let checkpoint_index = |member| cx.machines[member].checkpoint_index;
+        let checkpoint_index = |member: &MemberId| cx.checks.checkpoints.index_of(*member);
         let indexes: BTreeSet<_> = members.iter().map(checkpoint_index).collect();
         if indexes.len() > 1 {
             let indexes = show::list(indexes);
@@ -384,7 +384,7 @@ impl Healing {
         cx.count("images compared");
         convergence::compare_checkpoints(&mut cx.checks.facts, &checkpoints)?;
         if let Some((member, bytes)) = checkpoints.into_iter().next() {
-            let index = cx.machines[&member].checkpoint_index;
+            let index = cx.checks.checkpoints.index_of(member);
             cx.checks.check_snapshot_contents(member, index, bytes)?;
         }
         self.reset_deadline(cx);

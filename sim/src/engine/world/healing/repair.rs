@@ -147,13 +147,24 @@ fn permanent_obstacle(cx: &Context, rejoins: &Rejoins) -> Option<Obstacle> {
     // Raft uses a configuration once it is applied, and a member learns that from the leader.
     let is_blocked = |it: &MemberId| !cx.applied_membership(*it).have_quorum(has_data);
     let model = cx.checks.ledger.model();
+    // For the revision of a compaction, the peers return the hash that they cached for it.
+    let cached_range = |it: &MemberId| {
+        let hashes = cx.machines.process(*it).node.view().compaction_hashes();
+        hashes
+            .last()
+            .map(|it| (it.compact_revision, it.hash_revision))
+    };
     let is_incomparable = |it: &MemberId| {
         let view = cx.machines.process(*it).node.view();
         let revision = view.revision().0;
+        let has_other_range = |peer: &MemberId| cached_range(peer) != cached_range(it);
         corruption.is_altered(*it)
             && (revision > model.revision()
                 || cx.machines.process(*it).has_damaged_value()
                 || revision < model.compacted()
+                || revision == model.compacted()
+                    && revision < model.revision()
+                    && running.iter().any(has_other_range)
                 || view.compact_revision() != Revision(model.compacted())
                 || !view.is_hash_comparable_at(view.revision()))
     };
