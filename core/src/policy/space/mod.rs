@@ -166,7 +166,8 @@ impl Planner {
 
     /// Like [`Self::fits`], with only a margin for the error of `data_bytes`.
     pub(crate) fn barely_fits(&self, data_bytes: u64) -> bool {
-        signed(self.space.free) >= signed(data_bytes) + reserve(self.space.segment_max) / 4
+        let (data, margin) = (signed(data_bytes), reserve(self.space.segment_max) / 4);
+        signed(self.space.free) >= data + margin.min(data)
     }
 
     /// Returns the allowance of a follower without a checkpoint in sight. It leaves the space for
@@ -253,10 +254,13 @@ impl DiskSpace {
     fn wal_limit(&self, promised: i64) -> u64 {
         let floor = self.floor();
         let free = signed(self.wal_free.unwrap_or(self.free)) - promised - floor;
-        let (tail, rest) = (signed(self.tail), signed(self.spare_segment) + free.max(0));
+        let (tail, rest) = (
+            signed(self.tail) - floor / 2,
+            signed(self.spare_segment) + free.max(0),
+        );
         // A write that does not fit in the active segment wastes its end, which is shorter than
         // that write. The WAL would wait forever for a write that was admitted on that space.
-        (tail.max((tail + rest) / 2) - floor / 2).max(0) as u64
+        tail.max((tail + rest) / 2).max(0) as u64
     }
 }
 

@@ -112,6 +112,19 @@ fn one_write_of_all_admitted_entries_fits_in_the_active_segment_or_a_new_one() {
 }
 
 #[test]
+fn the_last_megabytes_still_admit_a_delete_and_a_small_checkpoint() {
+    let mut planner = Planner::default();
+    let space = DiskSpace {
+        tail: 800_000,
+        free: 2_500_000,
+        ..volume(64 * MB, MB, 0)
+    };
+    planner.on_measured(Time(0), space);
+    assert!(planner.plan(demand(35_000)).wal_limit > 0);
+    assert!(planner.barely_fits(35_000) && !planner.barely_fits(2_499_000));
+}
+
+#[test]
 fn a_replaced_file_that_is_still_mapped_does_not_count_as_lost_space() {
     let (mut planner, before) = (Planner::default(), volume(2500 * MB, 1000 * MB, 0));
     let during = DiskSpace {

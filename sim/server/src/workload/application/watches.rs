@@ -9,7 +9,7 @@ use quorate_client::{EventType, Update};
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::internal::errors;
-use quorate_sim::check::client::{Condition, Failure, Scope};
+use quorate_sim::check::client::{Condition, Failure};
 use quorate_sim::internal::generator::numbered_key;
 use quorate_sim_clients::go::{self, Context, WatchEvent};
 use quorate_sim_clients::history::{CallResponse, Request};
@@ -20,7 +20,6 @@ use tonic::Status;
 
 use super::{Application, Connection, KEYS};
 use crate::contract::{MONITOR_DELAY, require};
-use crate::features::Route;
 use crate::machines::member_with_url;
 use crate::workload::actor::{Actor, get, now};
 use crate::world;
@@ -46,42 +45,18 @@ pub(super) fn start(actor: Actor, application: &Rc<Application>) {
             sleep(interval * number).await;
             match (&application.connection, number) {
                 (Connection::Go(client), _) => run_go(actor, &application, client).await,
-                (Connection::Rust(client), 0) => {
-                    run_rust(actor, &application, client, interval).await
-                }
-                (Connection::Rust(client), 1) => mirror(actor, &application, client).await,
+                (Connection::Rust(client), 0) => run_rust(actor, client, interval).await,
+                (Connection::Rust(client), 1) => mirror(actor, client).await,
                 (Connection::Rust(_), _) => {}
             }
         });
     }
 }
 
-/// Checks why a Rust client's watches ended, and waits before the next attempt. They outlast any
-/// outage, unless the client's only member has rejoined as a learner.
-async fn check_rust_end(application: &Application, name: &str, error: &str) {
-    let is_on_learner = error.ends_with(errors::NOT_SUPPORTED_FOR_LEARNER)
-        && matches!(application.caller.route, Route::Member(_))
-        && world::with(|it| {
-            let now = it.now_ns()..=it.now_ns();
-            it.contract
-                .held(Condition::Reconfiguration, Scope::Cluster, now)
-        });
-    let cause = is_on_learner.then_some(Condition::Reconfiguration);
-    require("watch.survives", cause, || {
-        format!("{name} of {application} ended with \"{error}\"")
-    });
-    sleep(MONITOR_DELAY).await;
-}
-
 /// Multiplexes all watches on one stream.
-async fn run_rust(
-    mut actor: Actor,
-    application: &Application,
-    client: &Client,
-    interval: Duration,
-) {
-    let open = || client.watches().waiting_for_leader().merging_fragments();
-    let (mut stream, mut watches, mut due) = (open(), BTreeMap::new(), Instant::now());
+async fn run_rust(mut actor: Actor, client: &Client, interval: Duration) {
+    let mut stream = client.watches().waiting_for_leader().merging_fragments();
+    let (mut watches, mut due) = (BTreeMap::new(), Instant::now());
     loop {
         let received = tokio::select! {
             biased;
@@ -96,12 +71,8 @@ async fn run_rust(
         let (indexes, response) = match received {
             Ok(received) => received,
             Err(error) => {
-                check_rust_end(application, "the watches", &error.to_string()).await;
-                stream = open();
-                for watch in std::mem::take(&mut watches).into_values() {
-                    watches.insert(stream.add(watch.request.clone()).await, watch);
-                }
-                continue;
+                let detail = format!("a Rust client's watches did not outlast an outage: {error}");
+                return world::check("watch.survives", Err(detail));
             }
         };
         for mut index in indexes {
@@ -116,7 +87,7 @@ async fn run_rust(
 }
 
 /// Keeps a copy of the applications' keys. Each state enters the history as a serializable read.
-async fn mirror(actor: Actor, application: &Application, client: &Client) {
+async fn mirror(actor: Actor, client: &Client) {
     let (mut updates, mut copy) = (client.inner().list_and_watch("app/"), BTreeMap::new());
     let read = Request::Range(pb::RangeRequest {
         range_end: "app0".into(),
@@ -142,8 +113,8 @@ async fn mirror(actor: Actor, application: &Application, client: &Client) {
                 revision
             }
             Err(error) => {
-                check_rust_end(application, "`list_and_watch`", &error.to_string()).await;
-                continue;
+                let detail = format!("`list_and_watch` did not outlast an outage: {error}");
+                return world::check("watch.survives", Err(detail));
             }
         };
         let state = CallResponse::Range(pb::RangeResponse {
@@ -180,9 +151,7 @@ async fn run_go(mut actor: Actor, application: &Application, client: &go::Client
                     if it.created && it.cancel_reason.ends_with(errors::INVALID_AUTH_TOKEN) =>
                 {
                     client.replace_watcher();
-                    application
-                        .check_expired_token(requested, context.requires_leader)
-                        .await;
+                    application.check_expired_token(requested).await;
                     break;
                 }
                 WatchEvent::Response(response) => {
