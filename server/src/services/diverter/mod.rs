@@ -55,7 +55,8 @@ impl Diverter {
             request.headers(),
             request.extensions(),
         );
-        let is_blocked = caller.awaits_login() || requires_leader(request.headers());
+        let lacks_leader = requires_leader(request.headers()) && state.leader().is_none();
+        let is_blocked = lacks_leader || caller.awaits_login();
         let reject = |message: Bytes| {
             let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((rpc.name(), &message));
             let mut retries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -81,7 +82,7 @@ impl Diverter {
 }
 
 /// Returns whether a unary call needs a quorum, and can be served by any member. Even a local read
-/// `is_blocked` if it requires a leader, or if the member has not applied the caller's login.
+/// `is_blocked` if the member lacks a leader that the call requires, or the caller's login.
 fn needs_quorum(rpc: Rpc, message: Bytes, is_blocked: bool) -> bool {
     match rpc {
         Rpc::Range | Rpc::Txn | Rpc::MemberList | Rpc::LeaseLeases if is_blocked => true,
