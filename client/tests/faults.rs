@@ -219,6 +219,28 @@ async fn watch_keeps_its_id_and_resumes_inside_a_fragmented_revision() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn established_watch_waits_while_its_only_member_is_a_learner() {
+    let (client, mut member) = connect(None);
+    let learner = || Status::failed_precondition("etcdserver: rpc not supported for learner");
+    let reject = async { member.accept("Watch").await.fail(learner()) };
+    assert!(join!(client.watch("k", None), reject).0.is_err());
+
+    let (stream, call) = join!(client.watch("k", None), member.accept_watch(0, 7));
+    let mut first = events(7, &[5]);
+    first.header.as_mut().unwrap().cluster_id = 1;
+    call.reply(first);
+    call.fail(Status::unavailable("reset"));
+    let rejoin = async {
+        member.accept("Watch").await.fail(learner());
+        let call = member.accept_watch(6, 3).await;
+        call.reply(events(3, &[6]));
+        call
+    };
+    let responses = stream.unwrap().take(3).map(|it| it.unwrap().events().len());
+    assert_eq!(join!(responses.collect::<Vec<_>>(), rejoin).0, [0, 1, 1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn list_reads_one_revision_and_starts_over_after_a_compaction() {
     let (client, mut member) = connect(None);
     let serve = async {

@@ -25,6 +25,10 @@ impl History {
         }
     }
 
+    pub(super) fn has_begun(&self) -> bool {
+        self.cluster_id != 0
+    }
+
     /// Returns a read for [`Self::is_restored`] if the header of a resumed watch on `key` suggests
     /// a restore. Only a linearizable read tells a restored member from a lagging one.
     pub fn suspect(&self, header: &pb::ResponseHeader, key: &Bytes) -> Option<pb::RangeRequest> {

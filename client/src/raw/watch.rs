@@ -293,7 +293,12 @@ impl Watches {
     }
 
     fn retries_open_after(&self, error: &Error) -> bool {
-        error.is_recoverable() && (self.waits_for_leader || error.to_string() != errors::NO_LEADER)
+        match error.to_string().as_str() {
+            errors::NO_LEADER => self.waits_for_leader,
+            // A member that has served this watch is a learner only until its rejoin ends.
+            errors::NOT_SUPPORTED_FOR_LEARNER => self.history.has_begun(),
+            _ => error.is_recoverable(),
+        }
     }
 
     fn reset_stream(&mut self) {

@@ -151,7 +151,9 @@ async fn run_go(mut actor: Actor, application: &Application, client: &go::Client
                     if it.created && it.cancel_reason.ends_with(errors::INVALID_AUTH_TOKEN) =>
                 {
                     client.replace_watcher();
-                    application.check_expired_token(requested).await;
+                    application
+                        .check_expired_token(requested, context.requires_leader)
+                        .await;
                     break;
                 }
                 WatchEvent::Response(response) => {
