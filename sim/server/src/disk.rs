@@ -99,8 +99,10 @@ fn latency(machine: usize, kind: Operation) -> Duration {
             sync / 8
         };
         let mut latency = Duration::from_nanos(world.work.with_tail(mean.as_nanos() as u64 + 1));
-        if kind == Operation::Sync && world.work.chance(world.features.sync_stall_ppm) {
-            latency *= 100;
+        let stalls = kind == Operation::Sync && world.work.chance(world.features.sync_stall_ppm);
+        latency *= if stalls { 100 } else { 1 };
+        // An operation keeps its latency after its fault has ended.
+        if stalls || world.disk_factor[machine] > 1 {
             world.hold(Condition::SlowDisk, Scope::Member(machine as u64), latency);
         }
         let member = &mut world.members[machine];
