@@ -119,7 +119,13 @@ impl Client {
     /// over if its member goes down.
     pub async fn observe(&self, name: Bytes) -> Result<Streaming<LeaderResponse>, ClientError> {
         // As in etcd, a rejected token ends the stream without an error, so no login would follow.
-        self.log_in().await?;
+        // A read logs in if necessary, within the timeout of a call.
+        let read = RangeRequest {
+            key: [&name[..], b"/"].concat().into(),
+            serializable: true,
+            ..RangeRequest::default()
+        };
+        self.raw.call(read).await?;
         let send = |channel| {
             let mut stub = stub!(self, ElectionClient, channel);
             let request = self.raw.request(LeaderRequest { name: name.clone() });
