@@ -4,26 +4,27 @@ use quorate_proto::raftpb::{Message, MessageType};
 
 use super::context::Context;
 use crate::interface::StopReason;
+use crate::lifecycle::is_restored;
 use crate::repair::Cause;
-use crate::types::{MemberId, Term};
+use crate::types::MemberId;
 
 /// Stops the node if `message` is such a proof.
 pub(super) fn stop_if_proven(cx: &mut Context, message: &Message) {
-    let has_data = cx.state.store.revision().0 > 1;
     if is_from_second_leader(cx, message) {
         let problem = format!(
             "split brain: this member leads a cluster of its own, but member {:x} leads another \
              with the same cluster ID",
             message.from
         );
-        let cause = match has_data {
+        let cause = match cx.state.store.revision().0 > 1 {
             true => Cause::Conflict(problem),
             false => Cause::Damaged(problem),
         };
         cx.lifecycle.stop(StopReason::LostState(cause), &mut cx.out);
     } else if let Some(commit) = cx.consensus.lost_commit_index(message) {
-        // Only a restore creates data without an election. A rejoin would undo it.
-        if has_data && cx.consensus.last_term() == Term(1) {
+        // A rejoin would undo a restore.
+        let last = (cx.consensus.last_index(), cx.consensus.last_term());
+        if is_restored(last, cx.state.index, cx.state.store.revision()) {
             return cx.lifecycle.stop(StopReason::PartialRestore, &mut cx.out);
         }
         let cause = Cause::Damaged(format!(
