@@ -30,6 +30,7 @@ regressions=(
     51000217 # A Rust client's only member rejoins as a learner.
     52000052 # A keep-alive stream opens on a member on which its token has expired.
     53000358 # One fsync outlasts the fault that slowed it.
+    61000024 # Writes with an expired token queue for the rest of a prefix quota.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

@@ -20,6 +20,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use tonic::{Code, Status};
 use tracing::{info, warn};
 
 use super::ServerState;
@@ -29,7 +30,7 @@ use crate::host::lock;
 
 /// The shortest time between two measurements.
 const INTERVAL: Duration = Duration::from_millis(10);
-/// How long a canceled or failed write keeps its space, because it may still be applied.
+/// How long a write with an unknown outcome keeps its space, because it may still be applied.
 const UNCERTAIN_FOR: Duration = Duration::from_secs(1);
 
 /// The quotas, and how much of them is used or reserved.
@@ -179,8 +180,21 @@ impl<'a> Growth<'a> {
 }
 
 impl Reserved<'_> {
-    pub(crate) fn on_applied(mut self) {
-        lock(&self.0.outdated).append(&mut self.1);
+    /// Leaves the write to the next measurement, unless it may still be applied after that.
+    pub(crate) fn on_ended(mut self, error: Option<&Status>) {
+        use Code::*;
+        let is_final = matches!(
+            error.map_or(Ok, Status::code),
+            Ok | InvalidArgument
+                | NotFound
+                | OutOfRange
+                | PermissionDenied
+                | ResourceExhausted
+                | Unauthenticated
+        );
+        if is_final {
+            lock(&self.0.outdated).append(&mut self.1);
+        }
     }
 }
 
@@ -238,9 +252,9 @@ mod tests {
                 let mut txn = store.begin();
                 txn.put(&put.key, &put.value, LeaseId(0));
                 txn.end();
-                reserved.on_applied();
+                reserved.on_ended(None);
             } else {
-                drop(reserved);
+                reserved.on_ended(Some(&Status::unavailable("timed out")));
                 quotas.measure(&mut sizes, &view);
                 tokio::time::advance(UNCERTAIN_FOR).await;
             }
@@ -251,5 +265,22 @@ mod tests {
             next.now_or_never().unwrap().unwrap_err(),
             RequestError::NoSpace
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rejected_write_frees_its_space_at_the_next_measurement() {
+        let (store, quotas) = (Store::new(), PrefixQuotas::new(&[("a".into(), 15_000)]));
+        let (view, mut sizes) = (store.view(), PrefixSizes::new(quotas.prefixes.clone()));
+        let put = quorate_testkit::requests::put("a", vec![7; 10_000]);
+        let growth = || quotas.growth(&view, |it| it.add_put(&put)).unwrap();
+        for code in [
+            Code::Unauthenticated,
+            Code::PermissionDenied,
+            Code::NotFound,
+        ] {
+            let reserved = growth().reserve(3).now_or_never().unwrap().unwrap();
+            reserved.on_ended(Some(&Status::new(code, "rejected")));
+            quotas.measure(&mut sizes, &view);
+        }
     }
 }

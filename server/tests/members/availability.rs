@@ -249,6 +249,10 @@ async fn stalled_member_ends_a_watch_that_requires_a_leader_but_renews_leases() 
     // A member does not apply a membership change before its own disk has it.
     leader.add_member(&Member::temporary(3), true).await;
     assert_rejected(watch.message().await, NO_LEADER);
+    let mut read = requests::get("k");
+    read.serializable = true;
+    let read = as_go_client(with_metadata("hasleader", "true", read));
+    member.kv().range(read).await.unwrap();
     retry::wait_for("a renewal succeeds", async || {
         go_keep_alive(member.channel()).await.message().await.ok()
     })

@@ -33,7 +33,6 @@ use crate::services::pipeline::propose::{propose, propose_unless, read_index};
 use crate::services::pipeline::request_stats::{NO_KEY, note_request, note_response, note_txn};
 use crate::services::pipeline::{OrStatus as _, divert, large, quota, status, value_check};
 use crate::state::ServerState;
-use crate::state::prefix_quotas::Reserved;
 use crate::telemetry::prefixes::ReadSize;
 use crate::telemetry::spans::{StreamedRange, TraceContext};
 
@@ -186,8 +185,8 @@ pub(crate) async fn put(
     request::check_put(&put).or_status()?;
     let reserved = quota::reserve(caller.state(), |it| it.add_put(&put)).await?;
     value_check::check(&caller, ValueReads::of_put(&put)).await?;
-    let response: pb::PutResponse = propose(&caller, |internal| internal.put = Some(put)).await?;
-    reserved.into_iter().for_each(Reserved::on_applied);
+    let result = propose(&caller, |internal| internal.put = Some(put)).await;
+    let response: pb::PutResponse = quota::release(reserved, result)?;
     Ok(match response.prev_kv {
         Some(_) => respond_to_write(caller.state(), response, 1, 0),
         None => Response::new(response),
@@ -350,8 +349,8 @@ async fn check_txn(caller: &Caller, txn: &pb::TxnRequest) -> Result<(), Status> 
 async fn write_txn(caller: &Caller, txn: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
     let reserved = quota::reserve(caller.state(), |it| it.add_txn(&txn)).await?;
     value_check::check(caller, ValueReads::of_txn(&txn)).await?;
-    let response = propose(caller, |internal| internal.txn = Some(txn)).await?;
-    reserved.into_iter().for_each(Reserved::on_applied);
+    let result = propose(caller, |internal| internal.txn = Some(txn)).await;
+    let response = quota::release(reserved, result)?;
     caller.state().prefix_load.txn_reads(&response);
     Ok(response)
 }

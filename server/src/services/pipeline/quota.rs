@@ -79,6 +79,17 @@ pub(crate) async fn reserve(
     reserved.map(Some).map_err(|error| status(&error))
 }
 
+/// Ends the reservation of a write, and returns its `result`.
+pub(crate) fn release<T>(
+    reserved: Option<Reserved<'_>>,
+    result: Result<T, Status>,
+) -> Result<T, Status> {
+    if let Some(reserved) = reserved {
+        reserved.on_ended(result.as_ref().err());
+    }
+    result
+}
+
 /// Raises this member's NOSPACE alarm, and waits until that is applied.
 async fn raise_alarm(event_loop: &EventLoop) -> Result<(), Status> {
     let alarm = pb::AlarmRequest {
