@@ -69,6 +69,7 @@ pub(crate) struct Caller {
     pub(crate) route: Route,
     /// Whether the client avoids a member that is down, paused or cut off. An open stream does not.
     pub(crate) fails_over: bool,
+    is_stream: bool,
 }
 
 impl Caller {
@@ -77,12 +78,18 @@ impl Caller {
             client,
             route,
             fails_over: true,
+            is_stream: false,
         }
     }
 
     pub(crate) fn pinned(mut self) -> Self {
         self.fails_over = false;
         self
+    }
+
+    fn streaming(mut self) -> Self {
+        self.is_stream = true;
+        self.pinned()
     }
 
     pub(crate) fn through(self, machine: usize) -> Self {
@@ -148,7 +155,7 @@ impl Caller {
                 && !self.fails_over
                 && error.ends_with(errors::NOT_SUPPORTED_FOR_LEARNER);
             // A token expires on the members that it is not used on, and a stream cannot log in.
-            let has_expired = !self.fails_over
+            let has_expired = self.is_stream
                 && error.ends_with(errors::INVALID_AUTH_TOKEN)
                 && world.features.flags.iter().any(|it| it == SHORT_TOKEN_TTL);
             self.cause(world, failure, since)
@@ -229,7 +236,7 @@ pub(crate) fn check_recorded_calls() {
         );
         if !is_abandoned(&it.error, now - since) {
             caller
-                .pinned()
+                .streaming()
                 .check_error("a watch or a membership change", since, &it.error);
         }
     }
@@ -254,7 +261,7 @@ pub(crate) fn check_recorded_calls() {
         );
         let (caller, since, waited) = match call.request {
             // The stream can have broken while it was idle.
-            Request::KeepAlive(_) => (caller.pinned(), previous, returned - invoked),
+            Request::KeepAlive(_) => (caller.streaming(), previous, returned - invoked),
             // A waiter depends on the lock's owner, and does not renew its lease.
             Request::Lock(_) => {
                 error.take_if(|it| {

@@ -19,7 +19,7 @@ pub(crate) const NO_INTACT_QUORUM: &str =
 /// A joiner learns of its removal only if it keeps reaching the leader.
 pub(crate) const REMOVED_JOINER: &str =
     "exempt: rejoin, for a member that the operator has removed";
-/// A leader clears an absent member's alarm only if it has that member's last health report.
+/// Neither a marker file nor a health report has kept the alarm's cause, so the operator disarms it.
 pub(crate) const ORPHANED_ALARM: &str = "exempt: automatic end of an absent member's alarm";
 /// As in etcd, this hash depends on whether the member has compacted yet.
 pub(crate) const EMPTY_HASH: &str = "exempt: one hash of a store without keys";

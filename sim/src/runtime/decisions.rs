@@ -48,7 +48,7 @@ pub const SOURCES: &[(&str, &[Purpose])] = &[
     ("network", &[Purpose::Network]),
     ("disks", &[Purpose::Disk]),
     ("timing", &[Purpose::DiskTiming]),
-    ("clocks", &[Purpose::Clock, Purpose::RequestIds]),
+    ("clocks", &[Purpose::Clock]),
     (
         "faults",
         &[Purpose::Faults, Purpose::Heal, Purpose::Operator],

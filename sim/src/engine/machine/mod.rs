@@ -75,6 +75,8 @@ pub(crate) struct Machine<S, E> {
     pub(crate) offloads: bool,
     /// Whether the next process starts with other flags than its peers.
     pub(crate) has_other_flags: bool,
+    /// The incarnation that has asked for the marker of a NOSPACE alarm, until that is durable.
+    pub(crate) awaits_marker: Option<u64>,
     pub(crate) is_paused: bool,
     /// Events that became due while the process was paused.
     deferred: Vec<E>,
@@ -173,6 +175,7 @@ impl<S, E> Machine<S, E> {
             has_lost_files: false,
             offloads: false,
             has_other_flags: false,
+            awaits_marker: None,
             is_paused: false,
             deferred: Vec::new(),
             scheduled: Vec::new(),

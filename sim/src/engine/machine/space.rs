@@ -50,6 +50,9 @@ impl SpaceThread {
 
 impl<S, E> Machine<S, E> {
     pub(super) fn queue_space_command(&mut self, command: SpaceCommand) {
+        if command == SpaceCommand::RecordAlarm(true) {
+            self.awaits_marker = Some(self.incarnation);
+        }
         let thread = &mut self.process_mut().space;
         match command {
             SpaceCommand::Preallocate(is_on) => thread.drops_spare = !is_on,
@@ -134,6 +137,7 @@ impl<S, E> Machine<S, E> {
                 continue;
             };
             if monitor.record_alarm(is_owned).is_ok() {
+                self.awaits_marker = None;
                 self.push_input(now_ns, Input::AlarmRecorded(is_owned));
             }
         }

@@ -20,9 +20,9 @@ use super::heal_network_and_disks;
 use super::state::{DETECTION_STEPS, Detection, Healing, Phase};
 use crate::check::client::Condition;
 use crate::check::outcome::Checked;
-use crate::check::show;
 use crate::check::state::everything;
 use crate::check::symptoms::Symptom;
+use crate::check::{exemptions, show};
 use crate::engine::world::workload::call::{
     Call, alarm_call, compact, delete_key, grant_lease, probe_key, probe_put,
 };
@@ -163,7 +163,7 @@ impl Healing {
         let alarms = cx.checks.ledger.model().alarms();
         let last = cx.checks.ledger.last();
         let in_time = cx.now_ns <= self.deadline_ns + cx.setup.convergence_timeout_ns();
-        let mut pending = None;
+        let (mut pending, mut is_complete) = (None, true);
         for member in cx.machines.members() {
             let Some(process) = &cx.machines[&member].process else {
                 continue;
@@ -186,6 +186,7 @@ impl Healing {
             let count = |of: &BTreeMap<_, _>| of.get(&member).copied().unwrap_or(0_u64);
             // The alarm also rejects the deletes that would let a full member catch up.
             let is_done = count(&probes.rejected_writes) >= 4 && count(&probes.served_reads) > 0;
+            is_complete &= is_done;
             if !is_done && !cx.holds(Condition::FullVolume, member) {
                 pending = Some(member);
                 if cx.machines.can_be_probed(member) {
@@ -194,7 +195,10 @@ impl Healing {
             }
         }
         let Some(member) = pending else {
-            cx.count("corrupt cluster refused everything");
+            cx.count(match is_complete {
+                true => "corrupt cluster refused everything",
+                false => exemptions::BLOCKED_BY_DAMAGE,
+            });
             return Ok(false);
         };
         if !in_time && cx.checks.lost_quorum_to_initial_checks(&cx.machines) {

@@ -160,9 +160,12 @@ impl Majority {
 
     /// Records an attempt to depose a running leader, after which automatic moves may pause.
     pub(super) fn on_automatic_move(&mut self, cx: &Context) {
-        let (count, until_ns) = &mut self.moves;
-        *until_ns = cx.now_ns + cx.setup.election_ns() * (MOVE_PAUSE_ELECTIONS << (*count).min(6));
-        *count += 1;
+        let pause_ns = |count: u32| cx.setup.election_ns() * (MOVE_PAUSE_ELECTIONS << count.min(6));
+        let (count, until_ns) = self.moves;
+        // A second pause without a move resets the backoff.
+        let is_quiet = cx.now_ns > until_ns + pause_ns(count.saturating_sub(1));
+        let count = if is_quiet { 0 } else { count };
+        self.moves = (count + 1, cx.now_ns + pause_ns(count));
     }
 
     pub(super) fn observe_election(&mut self, cx: &mut Context, from: MemberId, message: &Message) {
@@ -196,6 +199,8 @@ impl Majority {
             self.includes(cx, *id)
                 && cx.setup.is_adaptive(machine)
                 && cx.setup.has_pre_vote(machine)
+                // A member is still starting until then. A `timely` check bounds that time.
+                && machine.process().node.status().is_published
         };
         // Reordered messages wait for a heartbeat, and small batches limit the throughput.
         let is_prompt = (options.network.repeat_ppm, options.network.overtake_ppm) == (0, 0)

@@ -103,13 +103,22 @@ impl Operator {
         Some((self.alarm_stream.pick(&running).0, is_full))
     }
 
-    /// Returns whether the alarm of an absent member has lasted too long. A leader clears such an
-    /// alarm only if it has that member's last health report.
+    /// Returns whether no member may know that an alarm is due to a shortage: its member has
+    /// exited before it could record that, or has been absent for too long.
     fn has_orphaned_alarm(
         &mut self,
         cx: &mut Context,
         healed: Option<&BTreeSet<MemberId>>,
     ) -> bool {
+        let is_unrecorded = |it: &pb::AlarmMember| {
+            let machine = cx.machines.get(&MemberId(it.member_id));
+            it.alarm() == pb::AlarmType::Nospace
+                && machine.is_some_and(|it| it.awaits_marker.is_some_and(|by| by < it.incarnation))
+        };
+        if cx.checks.ledger.model().alarms().iter().any(is_unrecorded) {
+            cx.count(exemptions::ORPHANED_ALARM);
+            return true;
+        }
         let is_absent = |it: &pb::AlarmMember| {
             healed.is_some_and(|healed| !healed.contains(&MemberId(it.member_id)))
         };
