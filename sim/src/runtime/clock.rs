@@ -6,6 +6,8 @@
 //!
 //! "True time" is the simulator's global virtual time, passed in as `now_ns`.
 
+use std::ops::RangeInclusive;
+
 use quorate_core::types::Time;
 
 use crate::runtime::random::{Purpose, Stream};
@@ -95,6 +97,11 @@ impl Clock {
     /// Returns the monotonic clock's rate. A rate of 1,000,000 means no drift.
     pub fn rate(&self) -> u64 {
         self.rate
+    }
+
+    /// Returns whether the clock runs at one of the `rates`. It stays frozen across a restart.
+    pub(crate) fn runs_within(&self, rates: RangeInclusive<u64>) -> bool {
+        !self.is_frozen && rates.contains(&self.rate)
     }
 
     /// Stops the monotonic clock, as when the machine is suspended.

@@ -79,7 +79,7 @@ pub(super) fn sample_conditions(cx: &mut Context) {
                 Overload,
                 own,
             ),
-            (!CLOCK_RATES.contains(&machine.clock.rate()), BadClock, own),
+            (!machine.clock.runs_within(CLOCK_RATES), BadClock, own),
             (
                 has_damage || process.is_some_and(|it| it.awaits_values()),
                 Damage,

@@ -558,11 +558,9 @@ impl Checkers {
 /// applied the log up to `last`.
 fn follows(machine: &Machine, step: &NodeStep<'_>, last: u64) -> bool {
     let (node, clock) = (&machine.process().node, &machine.clock);
-    let is_ticking = clock.when(clock.read(step.now_ns)).is_some();
     node.applied().0 == last
         && node.term().0 == step.after.term
         && !machine.is_paused
-        && is_ticking
-        && CLOCK_RATES.contains(&clock.rate())
+        && clock.runs_within(CLOCK_RATES)
         && node.status().leader == Some(step.member)
 }
