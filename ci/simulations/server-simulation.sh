@@ -31,6 +31,7 @@ regressions=(
     52000052 # A keep-alive stream opens on a member on which its token has expired.
     53000358 # One fsync outlasts the fault that slowed it.
     61000024 # Writes with an expired token queue for the rest of a prefix quota.
+    62000937 # A segment from a slow link's fault blocks its connection for 16 s.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

@@ -189,7 +189,7 @@ impl Faults {
                 }
                 Repair::Resume(machine) => cluster.resume(machine),
                 Repair::Partition(number) => self.active.partitions.end(number),
-                Repair::Delay => set_delay(self.options.delay.0, self.options.delay.1),
+                Repair::Delay(_) => set_delay(self.options.delay.0, self.options.delay.1),
                 Repair::Links(machine) => {
                     world::with(|world| world.members[machine].link = LinkQuality::default());
                     network::give_up_silent();

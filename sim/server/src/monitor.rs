@@ -45,10 +45,10 @@ pub(crate) fn observe(cluster: &Cluster, active: &ActiveFaults) {
 fn report_fault(world: &mut World, repair: Repair) {
     match repair {
         Repair::Stop(_) | Repair::Restart(_) | Repair::Resume(_) | Repair::Partition(_) => return,
-        Repair::Delay => {
-            world.hold(Condition::SlowLink, Scope::Cluster, RECOVERY);
+        Repair::Delay(delay) => {
             // Data that is on its way keeps its delay, and holds up the data behind it.
-            world.slow_down(RECOVERY + CATCH_UP);
+            world.hold(Condition::SlowLink, Scope::Cluster, RECOVERY.max(delay));
+            world.slow_down(RECOVERY.max(delay) + CATCH_UP);
         }
         Repair::Links(it) | Repair::Resets(it) => world.disturb(Condition::MessageLoss, it),
         Repair::DiskLatency(it) | Repair::DiskStall(it) => world.disturb_disk(it),

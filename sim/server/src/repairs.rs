@@ -18,8 +18,8 @@ pub(crate) enum Repair {
     Resume(usize),
     /// Ends the partition of the fault with this number.
     Partition(usize),
-    /// Restores the network's latency.
-    Delay,
+    /// Restores the network's latency, which is at most this long until then.
+    Delay(Duration),
     /// Restores the quality of a member's links, and times out the black-holed connections.
     Links(usize),
     DiskLatency(usize),

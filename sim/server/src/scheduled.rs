@@ -71,7 +71,7 @@ pub(crate) fn inject(
         Action::SlowLinks(factor) => {
             let (min, max) = world::with(|world| world.options.delay);
             set_delay(min, max * factor as u32);
-            Repair::Delay
+            Repair::Delay(max * factor as u32)
         }
         Action::LossyLinks(ppm) => {
             for other in (0..cluster.machines()).filter(|_| active.rng.chance(ppm)) {
