@@ -32,6 +32,8 @@ regressions=(
     53000358 # One fsync outlasts the fault that slowed it.
     61000024 # Writes with an expired token queue for the rest of a prefix quota.
     62000937 # A segment from a slow link's fault blocks its connection for 16 s.
+    65000127 # A client reuses the port of a black-holed connection.
+    65000272 # A stalled client's renewals queue on a follower's link to the leader.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

@@ -122,7 +122,11 @@ pub fn silence(selected: impl Fn(SocketAddr, SocketAddr) -> bool) -> usize {
 /// Resets all connections that [`silence`] has turned into black holes, as a kernel does after its
 /// retransmission timeout. Returns their number.
 pub fn give_up_silent() -> usize {
-    let silent = open_links(|_, _| true)
+    reset_silent(|_, _| true)
+}
+
+fn reset_silent(selected: impl Fn(SocketAddr, SocketAddr) -> bool) -> usize {
+    let silent = open_links(selected)
         .into_iter()
         .filter(|(_, link)| link.lock().condition == Condition::Abandoned)
         .map(|(ends, _)| ends);
@@ -261,6 +265,8 @@ impl TcpStream {
     pub async fn connect(address: impl ToSocketAddrs) -> io::Result<Self> {
         let stream = tokio::net::TcpStream::connect(address).await?;
         let (local, peer) = (stream.local_addr()?, stream.peer_addr()?);
+        // As in TCP, a client that reuses its port ends the server's half-open connection.
+        reset_silent(|from, to| (from, to) == (local, peer));
         let link = Arc::new(Link::default());
         let weak_link = Arc::downgrade(&link);
         WORLD.with_borrow_mut(|world| world.links.insert((local, peer), weak_link));

@@ -158,7 +158,9 @@ fn pipelined<T, A, F: Future<Output = Result<A, Status>>>(
         let handler = requests.map(&handler);
         async move { handler?.await }
     });
-    responses.buffered(tunable("pipelined renewals", PIPELINED_RENEWALS_MAX, 1))
+    // A simulation lowers this along with a peer link's limit, so that one stream never queues more
+    // than a round trip's worth of renewals there.
+    responses.buffered(tunable("renewals", PIPELINED_RENEWALS_MAX, 1))
 }
 
 /// Renews a lease with the permissions of `caller`.
