@@ -30,10 +30,10 @@ pub(super) struct Move {
 
 /// A transfer or an early election that this member has started.
 #[derive(Clone, Copy, Debug)]
-struct Attempt {
-    leader: MemberId,
-    term: Term,
-    at: Time,
+pub(super) struct Attempt {
+    pub(super) leader: MemberId,
+    pub(super) term: Term,
+    pub(super) at: Time,
 }
 
 #[derive(Debug)]
@@ -83,19 +83,19 @@ impl MoveLimit {
     }
 
     /// Counts the attempt as a move once the term has changed, if `has_survived` shows that the old
-    /// leader's process still runs. `is_settled` means that a leader is known and is not leaving.
+    /// leader's process has outlived it. `is_settled` means that a leader is known and is not leaving.
     pub(super) fn settle(
         &mut self,
         now: Time,
         term: Term,
         is_settled: bool,
-        has_survived: impl Fn(MemberId, Term) -> bool,
+        has_survived: impl Fn(Attempt) -> bool,
     ) {
         let Some(attempt) = self.attempt else { return };
         let has_failed = term == attempt.term && is_settled;
         if has_failed || now.since(attempt.at) > self.election * ATTEMPT_TIMEOUTS {
             self.attempt = None;
-        } else if term > attempt.term && has_survived(attempt.leader, attempt.term) {
+        } else if term > attempt.term && has_survived(attempt) {
             self.attempt = None;
             let recent = self.latest(now).filter(|it| self.pauses_since(*it) < 2);
             let latest = Move {

@@ -241,19 +241,15 @@ fn a_restored_member_keeps_its_data_if_the_old_leader_reaches_it() {
 
 #[test]
 fn a_member_whose_data_is_ahead_of_its_bootstrap_entries_has_lost_state() {
-    let mut cluster = Cluster::new(3);
-    cluster.step();
-    let mut bootstrapped = cluster.disk(3).clone();
-    assert!(bootstrapped.entries.values().all(|it| it.term == 1));
-    cluster.partitioned = vec![3];
-    let leader = cluster.wait_for_leader();
-    cluster.partitioned.clear();
-    cluster.put(leader, "key", "value").unwrap();
-    cluster.wait_until_caught_up(3);
+    let mut cluster = Cluster::led_by_first(3);
+    let mut old_wal = cluster.disk(3).clone();
+    old_wal.entries.retain(|_, it| it.term == 1);
+    old_wal.hard_state.commit = old_wal.entries.len() as u64;
+    cluster.put(3, "key", "value").unwrap();
     cluster.checkpoint(3);
     cluster.run_steps(10);
-    bootstrapped.files = cluster.disk(3).files.copy();
-    cluster.disks.insert(3, bootstrapped);
+    old_wal.files = cluster.disk(3).files.copy();
+    cluster.disks.insert(3, old_wal);
     cluster.restart(3);
     let reason = cluster.wait_for_exit(3);
     assert!(reason.damage().is_some(), "{reason:?}");
