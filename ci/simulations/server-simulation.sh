@@ -34,6 +34,7 @@ regressions=(
     62000937 # A segment from a slow link's fault blocks its connection for 16 s.
     65000127 # A client reuses the port of a black-holed connection.
     65000272 # A stalled client's renewals queue on a follower's link to the leader.
+    65000406 # Changes to other users keep every login in a small proposal window.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

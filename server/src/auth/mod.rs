@@ -18,7 +18,7 @@ use quorate_core::auth::{AuthView, Identity, TokenChange};
 use quorate_core::types::Index;
 
 pub use self::options::{AuthOptionsError, TokenKind};
-pub(crate) use self::password::PasswordHasher;
+pub(crate) use self::password::{PasswordHasher, stored_hash};
 use self::tokens::SimpleTokens;
 pub use crate::compat::auth::*;
 use crate::config::MemberConfig;

@@ -164,7 +164,7 @@ async fn run<T: Send + 'static>(
 }
 
 /// Returns the password hash of a user who may log in with a password.
-fn stored_hash(rules: &Rules, name: &str) -> Result<Bytes, RequestError> {
+pub(crate) fn stored_hash(rules: &Rules, name: &str) -> Result<Bytes, RequestError> {
     if !rules.is_enabled() {
         return Err(RequestError::AuthNotEnabled);
     }

@@ -1,10 +1,13 @@
 //! Authentication and authorization tests on a single member: logins, permissions and persistence.
 
+use std::time::Duration;
+
 use quorate_net::client::{Client, Config, User};
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::requests::{enable_auth, with_token};
 use quorate_testkit::{Member, requests};
+use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use crate::assert_rejected;
@@ -59,6 +62,40 @@ async fn users_are_limited_to_their_role_permissions() {
     assert_rejected(rejected, DENIED);
     auth.user_delete(with_token(&root, delete)).await.unwrap();
     assert_rejected(get(&member, &alice, "k").await, INVALID_TOKEN);
+}
+
+#[tokio::test]
+async fn login_outlasts_changes_to_roles_but_not_to_its_password() {
+    let member = Member::single().with_flag("--bcrypt-cost", "11").started();
+    enable_auth(member.channel()).await;
+    let (root, mut auth) = (login(&member, "root").await, member.auth());
+    let add_roles = async {
+        for number in 0_u64.. {
+            let add = with_token(&root, requests::role_add(&format!("role{number}")));
+            auth.role_add(add).await.unwrap();
+        }
+    };
+    tokio::select! {
+        alice = login(&member, "alice") => get(&member, &alice, "k").await.unwrap(),
+        _ = timeout(Duration::from_secs(60), add_roles) => panic!("the changes starve the login"),
+    }
+
+    let change = pb::AuthUserChangePasswordRequest {
+        password: "another".into(),
+        ..requests::password_reset("alice")
+    };
+    let mut other = member.auth();
+    let (changed, old) = tokio::join!(
+        auth.user_change_password(with_token(&root, change)),
+        other.authenticate(requests::authenticate(
+            "alice",
+            &requests::password("alice")
+        )),
+    );
+    changed.unwrap();
+    if let Ok(old) = old {
+        assert_rejected(get(&member, &old.get_ref().token, "k").await, INVALID_TOKEN);
+    }
 }
 
 #[tokio::test]

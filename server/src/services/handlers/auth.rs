@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status, async_trait};
 use tracing::{info, warn};
 
 use super::Api;
-use crate::auth::IssueError;
+use crate::auth::{IssueError, stored_hash};
 use crate::rpc::Rpc;
 use crate::services::pipeline::caller::Caller;
 use crate::services::pipeline::propose::{FromApplied, propose, read_index};
@@ -67,7 +67,8 @@ impl Api {
 impl auth_server::Auth for Api {
     /// Verifies the password locally, and then proposes the login through Raft. The password never
     /// leaves this member: the Raft entry holds only the user name and the token's random prefix.
-    /// If the auth revision changes before the entry is applied, both steps are repeated.
+    /// If the password changes before the entry is applied, both steps are repeated. etcd repeats
+    /// them after any auth change, so that a series of changes starves every login.
     async fn authenticate(
         &self,
         request: Request<pb::AuthenticateRequest>,
@@ -77,8 +78,11 @@ impl auth_server::Auth for Api {
         let authenticator = &self.state().guard;
         loop {
             let (passwords, view) = (&authenticator.passwords, &authenticator.rules);
-            let checking = passwords.check(&view.rules(), &login.name, &login.password);
-            let identity = checking.await.map_err(|error| {
+            let rules = view.rules();
+            let checking = passwords.check(&rules, &login.name, &login.password);
+            let checked_hash = stored_hash(&rules, &login.name);
+            drop(rules);
+            let mut identity = checking.await.map_err(|error| {
                 use RequestError::{AuthNotEnabled, RequestTooManyRequests, Stopped};
                 if !matches!(error, AuthNotEnabled | RequestTooManyRequests | Stopped) {
                     warn!(user = %login.name, error = %error, "invalid authentication was requested");
@@ -94,7 +98,9 @@ impl auth_server::Auth for Api {
                 |internal: &mut pb::InternalRaftRequest| internal.authenticate = Some(authenticate);
             let mut response: pb::AuthenticateResponse =
                 propose(&Caller::internal(&self.event_loop), fill).await?;
-            if authenticator.rules.rules().revision() != identity.revision {
+            let rules = view.rules();
+            identity.revision = rules.revision();
+            if stored_hash(&rules, &login.name) != checked_hash {
                 info!("revision when password checked became stale; retrying");
                 continue;
             }
