@@ -35,6 +35,7 @@ regressions=(
     65000127 # A client reuses the port of a black-holed connection.
     65000272 # A stalled client's renewals queue on a follower's link to the leader.
     65000406 # Changes to other users keep every login in a small proposal window.
+    67000036 # An older member's lost write keeps the response memory of its user's other clients.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

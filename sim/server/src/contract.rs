@@ -106,6 +106,11 @@ impl Caller {
         !self.client
     }
 
+    /// Returns the client that a member takes this one for. With auth, nearly all are root.
+    pub(crate) fn identity(self, world: &World) -> u64 {
+        if world.features.auth { 0 } else { self.client }
+    }
+
     /// Returns a condition that explains a `failure` between `since` and now.
     pub(crate) fn cause(
         self,
@@ -113,6 +118,13 @@ impl Caller {
         failure: Failure,
         since: Duration,
     ) -> Option<Condition> {
+        let lost_at = world.lost_writes.get(&self.identity(world));
+        let is_behind_write = failure == Failure::Unavailable && lost_at >= Some(&since);
+        let fault = self.fault(world, failure, since);
+        fault.or(is_behind_write.then_some(Condition::Overload))
+    }
+
+    fn fault(self, world: &World, failure: Failure, since: Duration) -> Option<Condition> {
         let (clients, since) = match (failure, self.route) {
             // A member that lags or cannot clear its alarm still acts on an earlier condition.
             (Failure::NoSpace, _) => ([self.client; 2], since.min(world.settled_at)),

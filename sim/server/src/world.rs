@@ -80,6 +80,8 @@ pub struct World {
     pub(crate) checked_calls: usize,
     /// When each change to users or roles was committed.
     pub(crate) auth_changes: Vec<Duration>,
+    /// When each identity's write with a reservation was last seen waiting behind an explained delay.
+    pub(crate) lost_writes: BTreeMap<u64, Duration>,
     /// The client that downloads snapshots.
     pub(crate) downloader: u64,
     pub(crate) requests: RequestTracker,
@@ -159,6 +161,7 @@ impl World {
             last_calls: BTreeMap::new(),
             checked_calls: 0,
             auth_changes: Vec::new(),
+            lost_writes: BTreeMap::new(),
             downloader: 0,
             requests: RequestTracker::default(),
             usage: BTreeMap::new(),

@@ -117,9 +117,7 @@ impl Application {
                     .caller
                     .check_error(format_args!("{request:?}"), invoked, error);
             }
-            let is_behind_write = self.lost_write_at.get().is_some_and(|it| it >= invoked);
             let cause = initial.or_else(unavailable);
-            let cause = cause.or(is_behind_write.then_some(Condition::Overload));
             contract::require("majority.progress", cause, || {
                 format!("a call of {self} at {invoked:.2?} failed with \"{error}\": {request:?}")
             });
@@ -157,8 +155,8 @@ impl Application {
         );
         let may_be_lost = reserves && world::with(|it| it.features.legacy_ppm > 0);
         loop {
-            if may_be_lost && cause().is_some() {
-                self.lost_write_at.set(Some(now()));
+            if may_be_lost && cause().is_some_and(|it| it != Condition::Overload) {
+                world::with(|it| it.lost_writes.insert(self.caller.identity(it), it.now()));
             }
             if let Ok(outcome) = timeout(MONITOR_DELAY, &mut outcome).await {
                 return outcome;

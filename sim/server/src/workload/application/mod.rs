@@ -8,7 +8,6 @@ mod watches;
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
-use std::time::Duration;
 
 use quorate_net::client::Client;
 use quorate_sim::internal::generator::Generator;
@@ -32,8 +31,6 @@ struct Application {
     kv: RefCell<Generator>,
     /// The number of calls that wait for their response.
     in_flight: Cell<u32>,
-    /// When a write with a reservation was last seen waiting behind an explained delay.
-    lost_write_at: Cell<Option<Duration>>,
 }
 
 enum Connection {
@@ -59,7 +56,6 @@ pub(super) async fn run(mut actor: Actor, library: Library, route: Route) {
         lease: Cell::new(None),
         kv: RefCell::new(kv),
         in_flight: Cell::new(0),
-        lost_write_at: Cell::new(None),
     });
     // The watches outlive the workload, because they must deliver its last events.
     watches::start(actor.fork(1), &application);
