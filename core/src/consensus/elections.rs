@@ -68,6 +68,14 @@ impl Consensus {
         true
     }
 
+    /// Returns whether `message` grants a pre-vote for a term that this member has reached since.
+    /// raft-rs would count it for the next term, and depose that term's leader.
+    pub(super) fn is_stale_pre_vote(&self, message: &Message) -> bool {
+        message.get_msg_type() == MessageType::MsgRequestPreVoteResponse
+            && !message.reject
+            && message.term <= self.raw.raft.term
+    }
+
     /// Makes the election timeout deterministic. raft-rs samples the timeout from OS entropy, and
     /// this method replaces it with a value derived from the node's seed. The method acts only if
     /// the term or role has changed, or if the election timer was reset.
