@@ -36,6 +36,9 @@ regressions=(
     65000272 # A stalled client's renewals queue on a follower's link to the leader.
     65000406 # Changes to other users keep every login in a small proposal window.
     67000036 # An older member's lost write keeps the response memory of its user's other clients.
+    69000015 # The usual latency alone makes a Rust client leave a healthy member.
+    69000162 # A slow link delays a watch event beyond the time for convergence.
+    69000294 # Deletes add tombstones to a full prefix.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

@@ -23,6 +23,11 @@ pub(crate) const MONITOR_DELAY: Duration = Duration::from_millis(100);
 pub(crate) const COMPACTION_DELAY: Duration = Duration::from_secs(3);
 /// The end of the error for a lock request whose key was deleted while it waited.
 pub(crate) const SESSION_EXPIRED: &str = "session is expired";
+/// The end of the Rust client's error for a stream on a member whose probe is too slow.
+const ABANDONED_MEMBER: &str = "has stopped serving requests";
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// A probe is a linearizable read, which can wait for an earlier read's round trips too.
+const PROBE_HOPS: u32 = 10;
 /// The proxy runs on the first client machine.
 const PROXY: u64 = 1;
 /// The round trips of a call that connects, probes, fails over and logs in before it is served.
@@ -170,7 +175,10 @@ impl Caller {
             let has_expired = self.is_stream
                 && error.ends_with(errors::INVALID_AUTH_TOKEN)
                 && world.features.flags.iter().any(|it| it == SHORT_TOKEN_TTL);
+            let is_distant = error.ends_with(ABANDONED_MEMBER)
+                && PROBE_HOPS * world.options.delay.1 > PROBE_TIMEOUT;
             self.cause(world, failure, since)
+                .or(is_distant.then_some(Condition::SlowLink))
                 .or(is_on_learner.then_some(Condition::Reconfiguration))
                 .or(has_expired.then_some(Condition::OutdatedToken))
         });

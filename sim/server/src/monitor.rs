@@ -47,6 +47,7 @@ fn report_fault(world: &mut World, repair: Repair) {
         Repair::Stop(_) | Repair::Restart(_) | Repair::Resume(_) | Repair::Partition(_) => return,
         Repair::Delay(delay) => {
             // Data that is on its way keeps its delay, and holds up the data behind it.
+            world.delayed_until = world.delayed_until.max(world.now() + delay);
             world.hold(Condition::SlowLink, Scope::Cluster, RECOVERY.max(delay));
             world.slow_down(RECOVERY.max(delay) + CATCH_UP);
         }

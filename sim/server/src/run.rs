@@ -106,8 +106,10 @@ async fn run_phases(seed: u64, options: &Options, checks: &mut RunChecks) -> Che
     faults.inject(&mut cluster).await;
     world::note(|| "healing".to_owned());
     world::with(|world| world.witness.stop());
+    // Data that a slow link has delayed still blocks its connection.
+    let delay = world::with(|it| it.delayed_until.saturating_sub(it.now()));
     let timeouts = ConvergenceTimeouts {
-        deadline: Instant::now() + CONVERGENCE_TIMEOUT,
+        deadline: Instant::now() + delay + CONVERGENCE_TIMEOUT,
         look: POLL_INTERVAL,
         rest: Duration::from_millis(500),
     };

@@ -28,6 +28,9 @@ use crate::partitions::{Links, Partition};
 use crate::repairs::{ActiveFaults, Due, Repair};
 use crate::world::{self, World};
 
+/// Delayed data must arrive within the limit on a run's simulated time.
+const DELAY_MAX: Duration = Duration::from_secs(200);
+
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Injects the planned fault `number` on `machine`. Returns the action that ends it, if any.
@@ -70,8 +73,9 @@ pub(crate) fn inject(
         }
         Action::SlowLinks(factor) => {
             let (min, max) = world::with(|world| world.options.delay);
-            set_delay(min, max * factor as u32);
-            Repair::Delay(max * factor as u32)
+            let max = DELAY_MAX.min(max * factor as u32);
+            set_delay(min, max);
+            Repair::Delay(max)
         }
         Action::LossyLinks(ppm) => {
             for other in (0..cluster.machines()).filter(|_| active.rng.chance(ppm)) {

@@ -12,6 +12,8 @@ use crate::world::{self, FAILOVER, World};
 const REQUEST_BYTES_MAX: u64 = 16 << 10;
 /// The size of one of the noisy client's writes.
 const NOISY_BYTES_MAX: u64 = 700;
+/// A full prefix still accepts the deletion of the noisy client's eight keys.
+const TOMBSTONE_BYTES: u64 = 8 * 50;
 
 /// Returns whether the volumes are smaller than the manual asks for: three times the data, plus the
 /// WAL and the reserve.
@@ -79,7 +81,8 @@ pub(crate) fn check() {
         )
     });
     // The last write through each member can exceed the quota, as can those through one that lags.
-    if let Some(quota) = quota.filter(|it| used > it + members as u64 * NOISY_BYTES_MAX) {
+    let margin = members as u64 * NOISY_BYTES_MAX + TOMBSTONE_BYTES;
+    if let Some(quota) = quota.filter(|it| used > it + margin) {
         require(
             "quota.refused",
             cause(client, Failure::Unavailable, FAILOVER),

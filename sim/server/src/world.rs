@@ -74,6 +74,8 @@ pub struct World {
     pub(crate) calm_at: Duration,
     /// The latest such time that has left a member long enough to end its NOSPACE alarm.
     pub(crate) settled_at: Duration,
+    /// When the last data that a slow link has delayed must have arrived.
+    pub(crate) delayed_until: Duration,
     pub(crate) storage: Storage,
     /// When each client that only records its calls last finished one.
     pub(crate) last_calls: BTreeMap<u64, Duration>,
@@ -162,6 +164,7 @@ impl World {
             checked_calls: 0,
             auth_changes: Vec::new(),
             lost_writes: BTreeMap::new(),
+            delayed_until: Duration::ZERO,
             downloader: 0,
             requests: RequestTracker::default(),
             usage: BTreeMap::new(),

@@ -252,6 +252,10 @@ impl World {
             }
             Output::SendSnapshot { to, message } => {
                 self.majority.on_snapshot_needed(cx, *to);
+                // A follower rejects an overtaking append, and the WAL may be purged by its retry.
+                if cx.setup.options.network.overtake_ppm > 0 {
+                    cx.hold(Condition::MessageLoss, Scope::Member(to.0));
+                }
                 let checks = &mut cx.checks;
                 checks.raft.on_send(&mut checks.facts, member, message)?;
                 checks.check_snapshot_membership(member, message)?;

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::Checkers;
-use crate::check::client::{Condition, Failure, Scope};
+use crate::check::client::{Condition, Contract, Failure, Scope};
 use crate::check::outcome::{Checked, Diagnose};
 use crate::check::quota::{self, QuotaUsage};
 use crate::check::symptoms::Symptom;
@@ -115,11 +115,7 @@ impl Checkers {
         let members = self.raft.history.last();
         for (member, (_, end_ns)) in self.shortages.iter_mut().filter(|it| it.1.1 >= now_ns) {
             // The leader ends the alarm of a removed member.
-            let is_out = |it: &MemberId| {
-                self.contract
-                    .explain(Failure::Unavailable, None, it.0, now_ns..=now_ns)
-                    .is_some()
-            };
+            let is_out = |it: &MemberId| is_out(&self.contract, *it, now_ns);
             if is_out(member) && members.contains(*member) || members.voters.iter().all(is_out) {
                 *end_ns = until_ns;
             }
@@ -156,6 +152,16 @@ impl Checkers {
             MemberId(alarm.member_id),
             show::member(MemberId(alarm.member_id)),
         );
+        // A peer with an outage can hold the proposal until long after the shortage.
+        let is_out = |it: &MemberId| is_out(&self.contract, *it, now_ns);
+        if let Some(&(condition, end_ns)) = self.shortages.get(&member)
+            && alarm.action() == AlarmAction::Activate
+            && end_ns < now_ns
+            && request.id != 0
+            && self.raft.history.last().voters.iter().any(is_out)
+        {
+            self.on_shortage(now_ns, member, condition);
+        }
         let is_short = self.shortages.get(&member).is_some_and(|it| it.1 >= now_ns);
         if alarm.action() == AlarmAction::Activate {
             // Only the alarm for a shortage repeats its ID outside of the header.
@@ -200,4 +206,9 @@ impl Checkers {
     pub(crate) fn has_no_space(&self) -> bool {
         self.ledger.model().has_alarm(pb::AlarmType::Nospace)
     }
+}
+
+fn is_out(contract: &Contract, member: MemberId, now_ns: u64) -> bool {
+    let cause = contract.explain(Failure::Unavailable, None, member.0, now_ns..=now_ns);
+    cause.is_some()
 }
