@@ -232,11 +232,16 @@ impl Checkpoints {
     /// Serves a follower that has space for a snapshot of the current data, but not for entries.
     pub(super) fn on_snapshot_wanted(&mut self, cx: &mut Context, follower: MemberId) {
         self.purges.release_all(cx);
-        // After a deletion, the next regular checkpoint can be far off, and the last one too large.
+        self.replace_if_shrunk(cx);
+        cx.consensus.prefer_snapshot(follower, self.recorded_index);
+    }
+
+    /// After a deletion, the next regular checkpoint can be far off, and the last one too large for
+    /// a follower's volume.
+    pub(super) fn replace_if_shrunk(&mut self, cx: &Context) {
         if cx.consensus.is_leader() && cx.state.store.size_bytes() < self.data_bytes / 8 * 7 {
             self.entries_left = 0;
         }
-        cx.consensus.prefer_snapshot(follower, self.recorded_index);
     }
 
     pub(super) fn in_progress(&self) -> Option<Index> {
