@@ -109,6 +109,25 @@ async fn exceeded_quota_rejects_writes_on_every_member_until_disarmed() {
 }
 
 #[tokio::test]
+async fn write_whose_login_is_not_applied_holds_no_space_under_a_prefix() {
+    let member = Member::single()
+        .with_flag("--prefix-quota-bytes", "k=20000")
+        .started();
+    requests::enable_auth(member.channel()).await;
+    let root = crate::auth::login(&member, "root").await;
+    let put = async |token, bytes| {
+        let request = requests::with_token(token, requests::put("k", vec![0; bytes]));
+        member.kv().put(request).await
+    };
+    // A simple token ends with the Raft index of its login.
+    tokio::select! {
+        biased;
+        result = put("abcdefghijklmnop.1000000", 30_000) => panic!("the puts waited for {result:?}"),
+        () = async { for _ in 0..10 { put(&root, 1).await.unwrap(); } } => {}
+    }
+}
+
+#[tokio::test]
 async fn full_prefix_rejects_only_its_own_puts_until_it_is_compacted() {
     let mut member = Member::single()
         .with_flag("--prefix-quota-bytes", "key=20000")

@@ -183,7 +183,7 @@ pub(crate) async fn put(
         .write(&put.key, &[], put.value.len());
     quota::check(&caller, request::put_cost_bytes(&put)).await?;
     request::check_put(&put).or_status()?;
-    let reserved = quota::reserve(caller.state(), |it| it.add_put(&put)).await?;
+    let reserved = quota::reserve(&caller, |it| it.add_put(&put)).await?;
     value_check::check(&caller, ValueReads::of_put(&put)).await?;
     let result = propose(&caller, |internal| internal.put = Some(put)).await;
     let response: pb::PutResponse = quota::release(reserved, result)?;
@@ -347,7 +347,7 @@ async fn check_txn(caller: &Caller, txn: &pb::TxnRequest) -> Result<(), Status> 
 }
 
 async fn write_txn(caller: &Caller, txn: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
-    let reserved = quota::reserve(caller.state(), |it| it.add_txn(&txn)).await?;
+    let reserved = quota::reserve(caller, |it| it.add_txn(&txn)).await?;
     value_check::check(caller, ValueReads::of_txn(&txn)).await?;
     let result = propose(caller, |internal| internal.txn = Some(txn)).await;
     let response = quota::release(reserved, result)?;

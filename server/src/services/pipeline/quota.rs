@@ -20,7 +20,7 @@ use tracing::warn;
 
 use super::caller::Caller;
 use super::propose::propose;
-use super::status;
+use super::{OrStatus as _, status};
 use crate::event_loop::EventLoop;
 use crate::state::ServerState;
 use crate::state::prefix_quotas::{Growth, Reserved};
@@ -66,12 +66,15 @@ async fn fits_after_compaction(state: &ServerState, cost_bytes: u64) -> Result<b
 
 /// Reserves space under the prefix quotas for the puts that `list` adds. This raises no alarm.
 pub(crate) async fn reserve(
-    state: &ServerState,
+    caller: &Caller,
     list: impl FnOnce(&mut Growth<'_>),
 ) -> Result<Option<Reserved<'_>>, Status> {
+    let state = caller.state();
     let Some(growth) = state.prefix_quotas.growth(&state.view, list) else {
         return Ok(None);
     };
+    // A token can wait for its login until the request times out, and must not hold space meanwhile.
+    caller.identity().await.or_status()?;
     let reserving = growth.reserve(state.status().members.len());
     // Boxed so that the timer does not enlarge the future of every write.
     let reserved = Box::pin(timeout(state.limits.request_timeout, reserving)).await;
