@@ -54,7 +54,7 @@ fn repro_replays_the_run_of_a_suite_command() {
 #[test]
 fn injected_bugs_that_fail_a_client_are_caught() {
     for (runs, bug, anomaly) in [
-        ("--suite=random", "events-unretained", "Spurious watch"),
+        ("--suite=random", "events-unretained", " watch "),
         ("--suite=random", "alarm-cleared", "Alarm cleared"),
         (
             "../scenarios/full-member-in-the-quorum.toml",

@@ -197,6 +197,16 @@ fn enlarge_trapped_volume(cx: &mut Context, member: MemberId) {
     }
 }
 
+/// Returns whether the member still lags after the faults, because the leader's data exceeds its
+/// volume. Its own data may fit, and then only its log and its lag show the shortage.
+pub(super) fn rejects_snapshot(cx: &Context, member: MemberId) -> bool {
+    let (setup, machine) = (&cx.setup, &cx.machines[&member]);
+    let is_due = cx.now_ns > setup.options.safety_ns + 2 * DETECTION_TIMEOUTS * setup.election_ns();
+    is_due
+        && cx.checks.raft.position(member).applied < cx.checks.ledger.last()
+        && small_volume(setup, machine).is_some_and(|it| it < data_bytes(&cx.machines))
+}
+
 /// Returns whether something other than the member keeps it from freeing its WAL.
 fn cannot_purge(cx: &Context, member: MemberId) -> bool {
     let delays = [Condition::SlowDisk, Condition::Paused, Condition::Damage];

@@ -16,6 +16,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::event::Event;
+use super::volumes::rejects_snapshot;
 use super::workload::call::{Call, alarm_call, compact, delete, key};
 use super::{Command, Context};
 use crate::check::exemptions;
@@ -87,9 +88,9 @@ impl Operator {
         let node_of = |member| Some((member, cx.machines.node(member)?));
         let running: Vec<_> = members.into_iter().filter_map(node_of).collect();
         // An alarm for a shortage must end by itself once the operator has freed space.
-        let has_shortage = running
-            .iter()
-            .any(|it| it.1.space().shortage == Some(Shortage::Disk));
+        let has_shortage = running.iter().any(|(member, node)| {
+            node.space().shortage == Some(Shortage::Disk) || rejects_snapshot(cx, *member)
+        });
         let has_shortage = has_shortage && cx.setup.options.can_fill_up();
         let has_quota_alarm = cx.setup.has_quota() && cx.checks.has_no_space();
         if !has_shortage && !has_quota_alarm && !is_orphaned || running.is_empty() {
