@@ -4,8 +4,8 @@
 pub use crate::compat::lifecycle::*;
 use crate::interface::Config;
 use crate::node::{Node, Recovered, Status};
-use crate::repair::Cause;
-use crate::types::{Index, Revision, Term, Time};
+use crate::repair::{Cause, is_restored};
+use crate::types::Time;
 
 /// Creates the node of a starting member. `advances_ticks` is `--initial-election-tick-advance`,
 /// which also lets a former leader campaign at once.
@@ -38,10 +38,4 @@ pub fn may_delete_old_files(cause: &Cause) -> bool {
 /// Returns whether the member holds restored data that no elected leader has extended.
 pub fn is_freshly_restored(status: &Status) -> bool {
     is_restored(status.last, status.applied, status.revision)
-}
-
-/// Only a restore creates data without an election. Data beyond the `last` entry is a leader's
-/// snapshot instead, whose WAL record was lost.
-pub(crate) fn is_restored(last: (Index, Term), applied: Index, revision: Revision) -> bool {
-    last.1 == Term(1) && revision.0 > 1 && applied <= last.0
 }

@@ -4,8 +4,7 @@ use quorate_proto::raftpb::{Message, MessageType};
 
 use super::context::Context;
 use crate::interface::StopReason;
-use crate::lifecycle::is_restored;
-use crate::repair::Cause;
+use crate::repair::{Cause, is_restored};
 use crate::types::MemberId;
 
 /// Stops the node if `message` is such a proof.

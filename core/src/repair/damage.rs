@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::types::Index;
+use crate::types::{Index, Revision, Term};
 
 /// The operator's remedy for a member that has lost state. It ends every such error message.
 pub const REMEDY: &str = "If the other members have a quorum, start this member with \
@@ -15,6 +15,12 @@ pub const PARTIAL_RESTORE: &str = "this member was restored from a snapshot, but
     already run with it, and would undo the restore. Stop and restore all members before you start \
     any, or restore with a new --initial-cluster-token. To replace only this member, empty its data \
     directory and start it with --auto-rejoin";
+
+/// Only a restore creates data without an election. Data beyond the `last` entry is a leader's
+/// snapshot instead, whose WAL record was lost.
+pub(crate) fn is_restored(last: (Index, Term), applied: Index, revision: Revision) -> bool {
+    last.1 == Term(1) && revision.0 > 1 && applied <= last.0
+}
 
 /// Damage in one of a member's files.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -17,6 +17,7 @@ mod protocol;
 mod values;
 
 pub use crate::compat::repair::*;
+pub(crate) use damage::is_restored;
 pub use damage::{DamagedData, FileDamage, PARTIAL_RESTORE, REMEDY};
 pub use protocol::{Cause, PeerState, RejoinRequest, RunningPeer, Verdict, is_rejoining_voter};
 pub(crate) use protocol::{ListedMember, rejoining_voter_id};
