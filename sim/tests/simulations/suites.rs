@@ -57,28 +57,20 @@ fn injected_bugs_that_fail_a_client_are_caught() {
         ("--suite=random", "events-unretained", " watch "),
         ("--suite=random", "alarm-cleared", "Alarm cleared"),
         (
-            "../scenarios/full-member-in-the-quorum.toml",
+            "scenarios/full-member-in-the-quorum.toml",
             "needed-aside",
             "Write outage with free",
         ),
         (
-            "../scenarios/two-faults-in-turn.toml",
+            "scenarios/two-faults-in-turn.toml",
             "pre-vote-dropped",
             "No leader",
         ),
     ] {
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate-sim"));
-        command.args([
-            "run",
-            runs,
-            "--seeds",
-            "0..300",
-            "--fail-fast",
-            "--bug",
-            bug,
-        ]);
-        command.args(["--no-shrink", "--out", env!("CARGO_TARGET_TMPDIR")]);
-        let text = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        let out = env!("CARGO_TARGET_TMPDIR");
+        let search = ["run", runs, "--seeds", "0..300", "--fail-fast"];
+        let options = ["--bug", bug, "--no-shrink", "--out", out];
+        let (_, text, _) = crate::simulator(&[search, options].concat());
         assert!(text.lines().next().unwrap().contains(anomaly), "{text}");
     }
 }
