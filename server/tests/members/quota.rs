@@ -128,6 +128,17 @@ async fn write_whose_login_is_not_applied_holds_no_space_under_a_prefix() {
 }
 
 #[tokio::test]
+async fn full_prefix_is_not_revealed_without_a_login() {
+    let member = Member::single()
+        .with_flag("--prefix-quota-bytes", "key=20000")
+        .started();
+    fill(&member).await;
+    requests::enable_auth(member.channel()).await;
+    let error = member.try_put("key", VALUE).await.unwrap_err();
+    assert_eq!(error.message(), "etcdserver: user name is empty");
+}
+
+#[tokio::test]
 async fn full_prefix_rejects_only_its_own_puts_until_it_is_compacted() {
     let mut member = Member::single()
         .with_flag("--prefix-quota-bytes", "key=20000")

@@ -20,7 +20,7 @@ use tracing::warn;
 
 use super::caller::Caller;
 use super::propose::propose;
-use super::{OrStatus as _, status};
+use super::status;
 use crate::event_loop::EventLoop;
 use crate::state::ServerState;
 use crate::state::prefix_quotas::{Growth, Reserved};
@@ -74,7 +74,7 @@ pub(crate) async fn reserve(
         return Ok(None);
     };
     // A token can wait for its login until the request times out, and must not hold space meanwhile.
-    caller.identity().await.or_status()?;
+    caller.require_user().await?;
     let reserving = growth.reserve(state.status().members.len());
     // Boxed so that the timer does not enlarge the future of every write.
     let reserved = Box::pin(timeout(state.limits.request_timeout, reserving)).await;
