@@ -337,8 +337,15 @@ pub(crate) struct DiagnosisSession {
     pub(crate) with_user: Client,
     pub(crate) anonymous: Client,
     pub(crate) printer: Printer,
-    /// The certificate files in use, each with its flag.
-    pub(crate) certificates: Vec<(&'static str, String)>,
+    pub(crate) certificates: CertificateFiles,
+}
+
+/// The certificate files in use, each with its flag.
+pub(crate) type CertificateFiles = Vec<(&'static str, String)>;
+
+fn certificate_files(flags: GlobalFlags) -> CertificateFiles {
+    let files = [("--cert", flags.cert), ("--cacert", flags.cacert)].into_iter();
+    files.filter_map(|it| Some((it.0, it.1?))).collect()
 }
 
 /// Connection settings for a second cluster, the destination of `make-mirror`.
@@ -429,7 +436,6 @@ impl Context {
     /// Like [`Context::open`], but does not log in.
     pub(crate) async fn open_for_diagnosis(&self) -> Result<DiagnosisSession, Failure> {
         let (flags, printer, config) = self.prepare(CallTimeout::FromFlag, &[]).await?;
-        let files = [("--cert", flags.cert), ("--cacert", flags.cacert)].into_iter();
         Ok(DiagnosisSession {
             with_user: Client::new(config.clone()).map_err(connection_failure)?,
             anonymous: Client::new(Config {
@@ -438,19 +444,19 @@ impl Context {
             })
             .map_err(connection_failure)?,
             printer,
-            certificates: files.filter_map(|it| Some((it.0, it.1?))).collect(),
+            certificates: certificate_files(flags),
         })
     }
 
     /// Returns a client without a call timeout. Its login may time out, as without a quorum.
-    pub(crate) async fn open_without_quorum(&self) -> Result<Client, Failure> {
-        let (.., config) = self.prepare(CallTimeout::Unlimited, &[]).await?;
+    pub(crate) async fn open_without_quorum(&self) -> Result<(Client, CertificateFiles), Failure> {
+        let (flags, _, config) = self.prepare(CallTimeout::Unlimited, &[]).await?;
         let client = Client::new(config).map_err(connection_failure)?;
         match client.log_in().await {
             Err(error) if error.code() != tonic::Code::DeadlineExceeded => {
                 Err(connection_failure(error))
             }
-            _ => Ok(client),
+            _ => Ok((client, certificate_files(flags))),
         }
     }
 

@@ -48,7 +48,7 @@ impl Ui {
         })?;
         let tls = self.tls(address.ip())?;
         let mut shutdown = ShutdownSignal::new()?;
-        let client = context.open_without_quorum().await?;
+        let (client, certificates) = context.open_without_quorum().await?;
         let about = About {
             version: env!("CARGO_PKG_VERSION"),
             endpoints: client.endpoints().iter().map(ToString::to_string).collect(),
@@ -65,7 +65,7 @@ impl Ui {
             is_loopback: address.ip().is_loopback(),
             names: self.listen_name,
         };
-        let console = Console::new(client, about, &options);
+        let console = Console::new(client, certificates, about, &options);
         let scheme = if options.tls.is_some() {
             "https"
         } else {

@@ -14,7 +14,8 @@ use super::members::{MEMBER_TIMEOUT, MemberClients};
 use super::overview::Overview;
 use super::response::{ApiError, Body, stream};
 use crate::health::{
-    ClientUsage, Examination, Finding, StatusError, Unchecked, by_cpu_usage, examine, unix_now,
+    ClientUsage, Examination, Finding, StatusError, Unchecked, by_cpu_usage,
+    check_own_certificates, examine, unix_now,
 };
 use crate::prefixes::{self, ROWS, Ranking, Rates, Space};
 
@@ -94,14 +95,20 @@ pub(crate) struct SpaceResponse {
 pub(crate) async fn status(
     client: &Arc<Client>,
     clients: &MemberClients,
+    certificates: &[(&str, String)],
 ) -> Result<Cluster, ApiError> {
     let (list, responder) = clients.list(client).await?;
-    let members = join_all(list.members.iter().map(|it| clients.connect(client, it))).await;
+    let mut members = join_all(list.members.iter().map(|it| clients.connect(client, it))).await;
     let deadline = Instant::now() + MEMBER_TIMEOUT;
-    let (results, alarms) = tokio::join!(
-        examine(&members, Some(deadline)),
+    let (mut results, alarms) = tokio::join!(
+        examine(&mut members, Some(deadline)),
         alarms(&responder, deadline)
     );
+    clients.update(&members);
+    let own_certificates = check_own_certificates(certificates, unix_now());
+    for result in &mut results {
+        result.findings.extend(own_certificates.iter().cloned());
+    }
     let states = list.members.iter().zip(results.iter().map(|it| &it.state));
     // A deposed leader may not know of its successor yet.
     let leader = states

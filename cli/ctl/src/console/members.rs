@@ -97,6 +97,14 @@ impl MemberClients {
         Member::new(member, connect.await)
     }
 
+    /// Caches the clients of `members`, which an examination can replace.
+    pub(super) fn update(&self, members: &[Member]) {
+        let connected = members
+            .iter()
+            .filter_map(|it| Some((it.id, it.client.clone().ok()?)));
+        self.clients().extend(connected);
+    }
+
     /// Queries each of the `--endpoints` for its member ID, and caches a client for that endpoint
     /// under the ID.
     async fn identify_endpoints(&self, client: &Client) {

@@ -44,6 +44,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
+use crate::globals::CertificateFiles;
 use cluster::Maintenance;
 use guard::Guard;
 use import_export::FileFormat;
@@ -74,6 +75,7 @@ pub(crate) struct About {
 #[derive(Debug)]
 pub(crate) struct Console {
     client: Arc<Client>,
+    certificates: CertificateFiles,
     members: MemberClients,
     guard: Guard,
     about: About,
@@ -116,7 +118,12 @@ struct CountsRequest {
 
 impl Console {
     /// Creates a console with a new random access token. Call [`Console::serve`] to start it.
-    pub(crate) fn new(client: Client, about: About, options: &ListenOptions) -> Self {
+    pub(crate) fn new(
+        client: Client,
+        certificates: CertificateFiles,
+        about: About,
+        options: &ListenOptions,
+    ) -> Self {
         let guard = Guard::new(
             options.tls.is_some(),
             options.is_loopback,
@@ -124,6 +131,7 @@ impl Console {
         );
         Self {
             client: Arc::new(client),
+            certificates,
             members: MemberClients::default(),
             guard,
             about,
@@ -273,7 +281,7 @@ impl Console {
                 let user = Some(self.about.user.as_str()).filter(|user| !user.is_empty());
                 json(&access::auth_overview(client, user).await?)
             }
-            "cluster" => json(&cluster::status(client, &self.members).await?),
+            "cluster" => json(&cluster::status(client, &self.members, &self.certificates).await?),
             "recordings" => {
                 json(&recording::fetch_all(client, &self.members, &parse_json(body)?).await)
             }

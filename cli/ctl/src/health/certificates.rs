@@ -63,21 +63,26 @@ pub(super) fn check(metrics: &Metrics<'_>, now: i64) -> Vec<Finding> {
     findings
 }
 
-/// Checks the file that this command received as `flag`.
-pub(crate) fn check_own_certificate(flag: &str, path: &str, now: i64) -> Option<Finding> {
+/// Checks this command's certificate files, each of which is paired with its flag.
+pub(crate) fn check_own_certificates(files: &[(&str, String)], now: i64) -> Vec<Finding> {
+    let check = |(flag, path): &(&str, String)| check_own_certificate(flag, path, now);
+    files.iter().filter_map(check).collect()
+}
+
+fn check_own_certificate(flag: &str, path: &str, now: i64) -> Option<Finding> {
     let count = std::fs::read_to_string(path)
         .ok()?
         .matches("BEGIN CERTIFICATE")
         .count();
     let validity = Validity::of_file(Path::new(path)).filter(|_| count <= PRIVATE_CAS_MAX)?;
     let name = format!("a certificate in this command's {flag} file {path}");
-    check_dates(
-        &name,
-        "renew it, here and for every client that uses it",
-        validity,
-        now,
-    )
-    .map(Finding::warning)
+    let remedy = "renew it, here and for every client that uses it";
+    let found = check_dates(&name, remedy, validity, now)?;
+    // The only CA must have signed the members' certificates, so every client depends on it.
+    Some(match flag == "--cacert" && count == 1 {
+        true => found,
+        false => found.warning(),
+    })
 }
 
 fn check_dates(name: &str, remedy: &str, validity: Validity, now: i64) -> Option<Finding> {
@@ -93,4 +98,28 @@ fn check_dates(name: &str, remedy: &str, validity: Validity, now: i64) -> Option
         left => format!("expires in {} days", left / (24 * 3600)),
     };
     Some(finding(format!("{name} {state}"), remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_testkit::CertificateAuthority;
+
+    use super::*;
+    use crate::health::unix_now;
+
+    #[test]
+    fn only_the_sole_ca_fails_the_check_when_it_expires() {
+        let ca = CertificateAuthority::new();
+        ca.issue_expired("old", "old", &[]);
+        let read = |name| std::fs::read_to_string(ca.path(name)).unwrap();
+        std::fs::write(ca.path("bundle.pem"), read("ca.pem") + &read("old.pem")).unwrap();
+        let files = [
+            ("--cacert", ca.path("old.pem")),
+            ("--cacert", ca.path("bundle.pem")),
+            ("--cert", ca.path("old.pem")),
+        ];
+        let findings = check_own_certificates(&files, unix_now());
+        let warnings: Vec<_> = findings.iter().map(|it| it.is_warning).collect();
+        assert_eq!(warnings, [false, true, true]);
+    }
 }

@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use quorate_net::client::{Client, ClientError, Endpoint};
+use quorate_proto::etcdserverpb as pb;
 
 use super::diagnosis::StatusError;
-use super::finding::{Unchecked, unchecked};
+use super::finding::{Finding, Unchecked, finding, unchecked};
 use super::observation::{Observation, is_denied, member_id, scrape, target};
 use super::{Member, fetch_members};
 use crate::failure::describe_cause;
@@ -21,6 +22,8 @@ pub(crate) struct Discovery {
     pub(crate) members: Vec<Member>,
     /// Applies to all members.
     pub(crate) unchecked: Vec<Unchecked>,
+    /// The member IDs that several processes use, each with its finding.
+    pub(crate) duplicates: Vec<(u64, Finding)>,
     pub(crate) has_login_failed: bool,
     pub(crate) has_member_list: bool,
 }
@@ -29,6 +32,8 @@ pub(crate) struct Discovery {
 struct Probe {
     endpoint: Endpoint,
     observation: Observation,
+    /// Empty if listing the members needs a login.
+    members: Vec<pb::Member>,
 }
 
 impl Probe {
@@ -40,6 +45,21 @@ impl Probe {
             status.leader != 0,
             status.raft_applied_index,
         ))
+    }
+
+    /// Two addresses of one member agree on its start time and its client URLs. The time alone is
+    /// not enough, because a script can start several processes in one clock tick.
+    fn is_duplicate_of(&self, other: &Self) -> bool {
+        let processes = self.observation.process().zip(other.observation.process());
+        let Some(((id, started), (other_id, other_started))) = processes else {
+            return false;
+        };
+        let [urls, other_urls] = [self, other].map(|probe| {
+            let member = probe.members.iter().find(|it| it.id == id);
+            member.map(|it| &it.client_urls)
+        });
+        let has_other_urls = urls.zip(other_urls).is_some_and(|(a, b)| a != b);
+        id == other_id && (started != other_started || has_other_urls)
     }
 
     fn has_leader(&self) -> Option<bool> {
@@ -55,10 +75,12 @@ pub(crate) async fn discover(
 ) -> Result<Discovery, ClientError> {
     let probes = anonymous.endpoints().iter().map(async |endpoint| {
         let client = anonymous.with_endpoint(endpoint.clone())?;
-        let (endpoint, observation) = (endpoint.clone(), Observation::fetch(&client, None).await);
+        let (observation, list) =
+            tokio::join!(Observation::fetch(&client, None), client.member_list(false));
         Ok::<_, ClientError>(Probe {
-            endpoint,
+            endpoint: endpoint.clone(),
             observation,
+            members: list.map(|it| it.members).unwrap_or_default(),
         })
     });
     let scrapes = metrics_endpoints.iter().map(async |it| {
@@ -67,7 +89,10 @@ pub(crate) async fn discover(
     });
     let (probes, scrapes) = tokio::join!(join_all(probes), join_all(scrapes));
     let probes = probes.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let mut discovery = Discovery::default();
+    let mut discovery = Discovery {
+        duplicates: find_duplicates(&probes),
+        ..Discovery::default()
+    };
     let client = discovery.log_in(anonymous, with_user, &probes).await?;
     match client {
         Some(client) => discovery.list(&client, probes).await,
@@ -80,6 +105,26 @@ pub(crate) async fn discover(
         discovery.add_metrics(endpoint, scraped);
     }
     Ok(discovery)
+}
+
+/// Members that start without the cluster flags all get the same ID, each in a cluster of its own.
+fn find_duplicates(probes: &[Probe]) -> Vec<(u64, Finding)> {
+    let check = |(at, probe): (usize, &Probe)| {
+        let first = probes[..at].iter().find(|it| it.is_duplicate_of(probe))?;
+        let found = finding(
+            format!(
+                "split brain: different processes at {} and {} have this ID",
+                first.endpoint, probe.endpoint
+            ),
+            "save a snapshot of each, and decide which is correct; then stop the others, empty \
+             their data directories, and add them with `quoratectl member add`",
+        );
+        Some((
+            probe.observation.process()?.0,
+            found.critical().needs_quorum(),
+        ))
+    };
+    probes.iter().enumerate().filter_map(check).collect()
 }
 
 impl Discovery {
@@ -158,6 +203,7 @@ impl Discovery {
         for Probe {
             endpoint,
             observation,
+            ..
         } in failed
         {
             let address = target(&endpoint.to_string());
@@ -182,6 +228,7 @@ impl Discovery {
         for Probe {
             endpoint,
             observation,
+            ..
         } in probes
         {
             let client = client.with_endpoint(endpoint).map(Arc::new);
@@ -203,8 +250,7 @@ impl Discovery {
             Ok(metrics) => Observation {
                 status: Err(StatusError::Denied),
                 metrics: Ok(metrics),
-                is_silent: false,
-                is_waiting: false,
+                ..Observation::failed(String::new())
             },
             Err(error) => Observation::failed(error),
         };
@@ -212,5 +258,38 @@ impl Discovery {
         let mut member = Member::unlisted(id.unwrap_or(0), "", client);
         (member.observation, member.metrics_endpoint) = (Some(observation), endpoint.to_string());
         self.members.push(member);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn probe(id: u64, started: u64, url: Option<&str>) -> Probe {
+        let metrics =
+            format!("etcd_server_id{{server_id=\"{id}\"}} 1\nprocess_start_time_seconds {started}");
+        let member = url.map(|url| pb::Member {
+            id,
+            client_urls: vec![url.to_owned()],
+            ..pb::Member::default()
+        });
+        Probe {
+            endpoint: "localhost:1".parse().unwrap(),
+            observation: Observation {
+                metrics: Ok(metrics),
+                ..Observation::failed(String::new())
+            },
+            members: Vec::from_iter(member),
+        }
+    }
+
+    #[test]
+    fn a_duplicate_has_the_same_id_and_another_start_time_or_url() {
+        let is_duplicate = |other| probe(1, 7, Some("a")).is_duplicate_of(&other);
+        assert!(is_duplicate(probe(1, 8, None)));
+        assert!(is_duplicate(probe(1, 7, Some("b"))));
+        assert!(!is_duplicate(probe(1, 7, Some("a"))));
+        assert!(!is_duplicate(probe(1, 7, None)));
+        assert!(!is_duplicate(probe(2, 8, Some("b"))));
     }
 }

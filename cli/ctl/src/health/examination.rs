@@ -32,8 +32,15 @@ struct Evidence {
 }
 
 /// Examines all members concurrently. `deadline` is for clients without a call timeout.
-pub(crate) async fn examine(members: &[Member], deadline: Option<Instant>) -> Vec<Examination> {
-    let evidence = join_all(members.iter().map(|it| Evidence::collect(it, deadline))).await;
+pub(crate) async fn examine(members: &mut [Member], deadline: Option<Instant>) -> Vec<Examination> {
+    let collect = async |member: &mut Member| {
+        let evidence = Evidence::collect(member, deadline).await;
+        match member.reroute(&evidence.observation) {
+            true => Evidence::collect(member, deadline).await,
+            false => evidence,
+        }
+    };
+    let evidence = join_all(members.iter_mut().map(collect)).await;
     let pairs = || members.iter().zip(&evidence);
     let all: Vec<_> = pairs().map(|(member, it)| it.peer(member)).collect();
     let states: Vec<_> = all.iter().filter_map(|it| it.state).collect();
@@ -83,9 +90,9 @@ impl Evidence {
         );
         Self {
             state: observation.best_state(),
+            load: load.filter(|_| !observation.is_misrouted),
+            report: report.filter(|_| !observation.is_misrouted),
             observation,
-            load,
-            report,
         }
     }
 
@@ -111,6 +118,9 @@ impl Evidence {
         let outage = || match &observation.status {
             _ if observation.is_waiting => None,
             _ if observation.is_silent => Some(unreachable::diagnose_silent()),
+            Err(StatusError::Unreachable(reason)) if observation.is_misrouted => {
+                Some(unreachable::diagnose_misrouted(reason))
+            }
             Err(error @ StatusError::Unreachable(_)) => Some(error.finding(member.id)),
             Ok(_) | Err(StatusError::Denied) => None,
         };

@@ -24,7 +24,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::internal::errors;
 use tokio::time::Instant;
 
-pub(crate) use self::certificates::check_own_certificate;
+pub(crate) use self::certificates::check_own_certificates;
 pub(crate) use self::clients::{ClientUsage, by_cpu_usage};
 pub(crate) use self::diagnosis::{MemberState, StatusError};
 pub(crate) use self::discovery::discover;
@@ -43,6 +43,8 @@ pub(crate) struct Member {
     is_rejoining: bool,
     pub(crate) name: String,
     pub(crate) client: Result<Arc<Client>, String>,
+    /// The URLs to try if another member responds to `client`.
+    advertised: Vec<Endpoint>,
     /// An earlier result that makes further requests pointless.
     observation: Option<Observation>,
     /// The response of a separate metrics endpoint.
@@ -55,6 +57,7 @@ impl Member {
     pub(crate) fn new(member: &pb::Member, client: Result<Arc<Client>, String>) -> Self {
         Self {
             is_rejoining: is_rejoining(member),
+            advertised: advertised_urls(member),
             ..Self::unlisted(member.id, &member.name, client)
         }
     }
@@ -65,6 +68,7 @@ impl Member {
             is_rejoining: false,
             name: name.to_owned(),
             client,
+            advertised: Vec::new(),
             observation: None,
             metrics: None,
             metrics_endpoint: String::new(),
@@ -80,13 +84,28 @@ impl Member {
     async fn observe(&self, deadline: Option<Instant>) -> Observation {
         let mut observation = match (&self.observation, &self.client) {
             (Some(known), _) => known.clone(),
-            (None, Ok(client)) => Observation::fetch(client, deadline).await,
+            (None, Ok(client)) => Observation::fetch(client, deadline).await.of(self.id),
             (None, Err(reason)) => Observation::failed(reason.clone()),
         };
         if let Some(metrics) = &self.metrics {
             observation.metrics = Ok(metrics.clone());
         }
         observation
+    }
+
+    /// Switches to the advertised URLs if `observation` came from another member, as it does behind
+    /// a load balancer. Returns whether the client has changed.
+    fn reroute(&mut self, observation: &Observation) -> bool {
+        let Ok(client) = &self.client else {
+            return false;
+        };
+        let is_new = !self.advertised.is_empty() && client.endpoints() != self.advertised;
+        if !observation.is_misrouted || !is_new {
+            return false;
+        }
+        let direct = client.with_endpoints(self.advertised.clone());
+        self.client = direct.map(Arc::new).map_err(|error| describe_cause(&error));
+        true
     }
 }
 
@@ -147,10 +166,14 @@ async fn fetch_members(
     Ok((members, unlisted.collect()))
 }
 
+fn advertised_urls(member: &pb::Member) -> Vec<Endpoint> {
+    let urls = member.client_urls.iter().filter_map(|url| url.parse().ok());
+    urls.collect()
+}
+
 /// Creates a client for the advertised URLs of `member`.
 pub(crate) fn client_for_member(client: &Client, member: &pb::Member) -> Result<Client, String> {
-    let urls = member.client_urls.iter().filter_map(|url| url.parse().ok());
-    let urls: Vec<_> = urls.collect();
+    let urls = advertised_urls(member);
     if urls.is_empty() {
         return Err("the member has not started yet".to_owned());
     }
@@ -160,10 +183,13 @@ pub(crate) fn client_for_member(client: &Client, member: &pb::Member) -> Result<
 
 /// Fetches a member's status and metrics.
 pub(crate) async fn fetch_state(
-    member: &Member,
+    member: &mut Member,
     deadline: Option<Instant>,
 ) -> Result<MemberState, StatusError> {
-    let observation = member.observe(deadline).await;
+    let mut observation = member.observe(deadline).await;
+    if member.reroute(&observation) {
+        observation = member.observe(deadline).await;
+    }
     let (status, metrics) = (observation.status?, observation.metrics.ok());
     Ok(MemberState { status, metrics })
 }

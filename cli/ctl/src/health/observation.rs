@@ -30,6 +30,8 @@ pub(crate) struct Observation {
     /// Whether only the status request timed out. A member that has fallen behind cannot verify a
     /// new login, and waits until it can.
     pub(crate) is_waiting: bool,
+    /// Whether another member responded. Its responses are discarded.
+    pub(crate) is_misrouted: bool,
 }
 
 impl Observation {
@@ -39,6 +41,7 @@ impl Observation {
             metrics: Err(reason),
             is_silent: false,
             is_waiting: false,
+            is_misrouted: false,
         }
     }
 
@@ -65,9 +68,32 @@ impl Observation {
         Self {
             is_silent: accepts && is_unreachable && matches!(metrics, Err(ClientError::Deadline)),
             is_waiting,
+            is_misrouted: false,
             status,
             metrics: metrics.map_err(|error| describe_cause(&error)),
         }
+    }
+
+    /// Verifies that the member `id` served both the status and the metrics, which use separate
+    /// connections. An ID of 0 is unknown.
+    pub(crate) fn of(self, id: u64) -> Self {
+        let mut responders = [self.id(), self.process().map(|it| it.0)]
+            .into_iter()
+            .flatten();
+        match responders.find(|it| ![id, 0].contains(it) && id != 0) {
+            Some(other) => Self {
+                is_misrouted: true,
+                ..Self::failed(format!("member {other:x} responded at its address"))
+            },
+            None => self,
+        }
+    }
+
+    /// Returns the member ID in the metrics, and the start time of the process that served them.
+    pub(crate) fn process(&self) -> Option<(u64, Option<f64>)> {
+        let text = self.metrics.as_deref().ok()?;
+        let started = Metrics(text).value("process_start_time_seconds", "");
+        Some((member_id(text)?, started))
     }
 
     pub(crate) fn serves_grpc(&self) -> bool {
@@ -76,7 +102,7 @@ impl Observation {
 
     pub(crate) fn id(&self) -> Option<u64> {
         let header = self.status.as_ref().ok().and_then(|it| it.header);
-        let scraped = || member_id(self.metrics.as_deref().ok()?);
+        let scraped = || Some(self.process()?.0);
         header.map(|it| it.member_id).or_else(scraped)
     }
 

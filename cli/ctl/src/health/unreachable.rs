@@ -70,6 +70,16 @@ pub(crate) fn diagnose_unreachable(error: &str, id: u64) -> Finding {
     )
 }
 
+pub(super) fn diagnose_misrouted(reason: &str) -> Finding {
+    finding(
+        format!("unreachable: {reason}"),
+        "if `quoratectl member list` lacks that ID, the process there belongs to another cluster; \
+         stop it. Otherwise, start this member if it is down, and give its own address instead of \
+         a load balancer's in --endpoints and in its --advertise-client-urls",
+    )
+    .critical()
+}
+
 pub(super) fn diagnose_silent() -> Finding {
     finding(
         "starting or frozen: it accepts connections but does not respond, as a member does until \

@@ -143,7 +143,8 @@ pub(super) fn check_leases(states: &[&MemberState], reports: &[&MemberReport]) -
     Some(match may_have_keys {
         true => finding(
             format!("possible {problem}"),
-            "let the client's keys share leases",
+            "look at some of them (`quoratectl lease list`, `lease timetolive --keys`); if they \
+             have no keys, stop the client that leaks them; otherwise, let its keys share leases",
         )
         .warning(),
         false => finding(problem, END_LEASES).needs_quorum(),
@@ -239,6 +240,10 @@ mod tests {
         let held = problem(12_000, 1).unwrap();
         assert!(held.problem.ends_with("user ann holds about 12000"));
         assert!(held.is_warning && !held.remedy.contains("revoke"));
+        assert!(
+            held.remedy
+                .contains("if they have no keys, stop the client")
+        );
         assert_eq!(problem(12_000, 6_000), None);
         assert!(!problem(10, 6_000).unwrap().is_warning, "they have no keys");
     }

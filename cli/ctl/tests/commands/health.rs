@@ -1,11 +1,13 @@
 //! Stages incidents on real members, and checks that `check health` names each cause.
 
+use std::process::Command;
+
 use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::retry::wait_for;
 use quorate_testkit::{
-    CertificateAuthority, Cluster, Member, assert_contains, free_address, http, requests,
-    wait_until,
+    CertificateAuthority, Cluster, Member, Process, assert_contains, free_address, http,
+    initial_cluster, quorate, requests, wait_until,
 };
 
 use super::{background, run_at};
@@ -102,6 +104,64 @@ async fn a_split_brain_is_found_with_a_password() {
     }
     let endpoints = members.each_ref().map(Member::client_address).join(",");
     diagnosis(&endpoints, &[ROOT], "split brain").await;
+    diagnosis(&endpoints, &[], "possible split brain").await;
+}
+
+#[tokio::test]
+async fn two_processes_with_one_id_are_a_split_brain_but_two_addresses_are_not() {
+    let first = Member::temporary(0).started();
+    let mut second =
+        Member::temporary(0).with_flag("--initial-advertise-peer-urls", &first.peer_url);
+    second.initial_cluster = Some(initial_cluster([&first]));
+    second.start();
+    assert_eq!(first.id().await, second.id().await);
+    let with = |other: &str| format!("{},{other}", first.client_address());
+    let cause = "split brain: different processes";
+    diagnosis(&with(&second.client_address()), &[], cause).await;
+    let text = health(&with(&first.client_url), &[]);
+    assert!(
+        text.contains(", leader, ") && !text.contains(cause),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+async fn members_behind_a_load_balancer_are_not_mixed_up() {
+    let cluster = Cluster::temporary(3).serving().await.unwrap();
+    let (address, urls) = (free_address(), cluster.client_urls());
+    let flags = ["--listen-addr", &address, "--endpoints", &urls.join(",")];
+    let gateway = Process::spawn(
+        Command::new(quorate())
+            .args(["gateway", "start"])
+            .args(flags),
+    );
+    gateway.wait_for_log("ready to proxy client requests");
+    // The gateway sends each connection to the next member.
+    let has_own_addresses = async || {
+        let text = health(&address, &[]);
+        urls.iter().all(|url| text.contains(url)) && !text.contains("unreachable")
+    };
+    wait_until(
+        "each member is checked at its own address",
+        has_own_addresses,
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn a_stopped_member_is_not_healthy_because_a_peer_responds_at_its_second_url() {
+    let mut cluster = Cluster::temporary(3);
+    let urls = format!("{},{}", cluster[2].client_url, cluster[0].client_url);
+    cluster[2]
+        .args
+        .push(format!("--advertise-client-urls={urls}"));
+    let mut cluster = cluster.serving().await.unwrap();
+    cluster[2].kill();
+    let cause = format!(
+        "member {:x} responded at its address",
+        cluster[0].id().await
+    );
+    diagnosis(&cluster[0].client_address(), &[], &cause).await;
 }
 
 #[tokio::test]

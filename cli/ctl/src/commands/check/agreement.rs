@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
 
 use crate::failure::describe_cause;
-use crate::health::{Examination, Finding, finding, outvoted_by, unchecked};
+use crate::health::{Examination, Finding, Member, finding, outvoted_by, unchecked};
 
 /// Members disagree briefly during an election or a change, so a disagreement must last this many
 /// rounds.
@@ -64,6 +64,25 @@ pub(super) async fn check(members: &[(usize, &Client)], results: &mut [Examinati
             .gap(*member)
             .map(|it| unchecked("data divergence", it));
         results[*member].unchecked.extend(gap);
+    }
+}
+
+/// Reports two leaders if either serves only metrics, as without a login. [`check`] compares the
+/// others.
+pub(super) fn check_leaders(members: &[Member], results: &mut [Examination]) {
+    let leaders: Vec<_> = (0..members.len())
+        .filter(|at| results[*at].role == "leader")
+        .map(|at| (at, members[at].id, results[at].state.is_ok()))
+        .collect();
+    for (at, id, has_status) in &leaders {
+        let mut others = leaders.iter().filter(|it| it.1 != *id);
+        if let Some((_, other, _)) = others.find(|it| !(it.2 && *has_status)) {
+            results[*at].findings.push(finding(
+                format!("possible split brain: member {other:x} is also a leader"),
+                "run this check again, because a deposed leader steps down within seconds; if \
+                 both remain, compare `quoratectl member list` at each endpoint",
+            ));
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use crate::commands::HiddenArgs;
 use crate::failure::{Exit, Failure, describe_cause};
 use crate::globals::Context;
 use crate::health::{
-    Examination, Finding, Member, Unchecked, check_own_certificate, discover, examine, finding,
+    Examination, Finding, Member, Unchecked, check_own_certificates, discover, examine, finding,
     unchecked, unix_now,
 };
 use crate::prefixes;
@@ -66,26 +66,27 @@ impl Health {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let session = context.open_for_diagnosis().await?;
         let (anonymous, with_user) = (&session.anonymous, &session.with_user);
-        let discovery = discover(anonymous, with_user, &self.metrics_endpoints).await?;
+        let mut discovery = discover(anonymous, with_user, &self.metrics_endpoints).await?;
+        let mut results = examine(&mut discovery.members, None).await;
         let members = &discovery.members;
-        let mut results = examine(members, None).await;
         let clients: Vec<_> = (0..members.len())
             .filter(|at| results[*at].state.is_ok())
             .filter_map(|at| Some((at, members[at].client.as_deref().ok()?)))
             .collect();
         if members.len() > 1 {
             agreement::check(&clients, &mut results).await;
+            agreement::check_leaders(members, &mut results);
         }
-        check_commits(&clients, &mut results).await;
-        for result in &mut results {
-            let files = session.certificates.iter();
-            let own =
-                files.filter_map(|(flag, path)| check_own_certificate(flag, path, unix_now()));
-            result.findings.extend(own);
+        let own_certificates = check_own_certificates(&session.certificates, unix_now());
+        for (member, result) in members.iter().zip(&mut results) {
+            let duplicates = discovery.duplicates.iter().filter(|it| it.0 == member.id);
+            result.findings.extend(duplicates.map(|it| it.1.clone()));
+            result.findings.extend(own_certificates.iter().cloned());
             result
                 .unchecked
                 .splice(..0, discovery.unchecked.iter().cloned());
         }
+        check_commits(&clients, &mut results).await;
         let keys = largest_prefix(&clients, &results).await;
         let has_all_statuses = discovery.has_member_list && clients.len() == members.len();
         let report: Vec<_> = members

@@ -85,12 +85,12 @@ struct MemberSummary {
 
 pub(super) async fn run(context: &Context, volume_bytes: Option<u64>) -> Result<(), Failure> {
     let session = context.open(CallTimeout::FromFlag).await?;
-    let members = health::members(&session.client).await?;
+    let mut members = health::members(&session.client).await?;
     let now = health::unix_now();
     let (inspected, auth) = tokio::join!(
         join_all(
             members
-                .iter()
+                .iter_mut()
                 .map(|member| inspect(member, now, volume_bytes))
         ),
         session.client.auth_status(Default::default()),
@@ -101,7 +101,7 @@ pub(super) async fn run(context: &Context, volume_bytes: Option<u64>) -> Result<
     Failure::silent_if(!report.ready)
 }
 
-async fn inspect(member: &Member, now: i64, volume_bytes: Option<u64>) -> InspectedMember {
+async fn inspect(member: &mut Member, now: i64, volume_bytes: Option<u64>) -> InspectedMember {
     let fetched = health::fetch_state(member, None).await;
     let (facts, findings) = match (&fetched, &member.client) {
         (Ok(state), Ok(client)) => {

@@ -1,3 +1,5 @@
+/** Exceeds quoratectl's own limit of 15 s for a call. */
+const POLL_TIMEOUT_MS = 20_000;
 /** What was refused, in the server's words. */
 export class Refused extends Error {
     status;
@@ -27,6 +29,16 @@ async function post(name, body, signal) {
 }
 export async function ask(name, body) {
     return (await post(name, body)).json();
+}
+/** Like `ask`, but fails if quoratectl or the connection to it stalls, so that no outdated state stays on the page. */
+export async function poll(name, body) {
+    const signal = AbortSignal.timeout(POLL_TIMEOUT_MS);
+    try {
+        return (await (await post(name, body, signal)).json());
+    }
+    catch (error) {
+        throw signal.aborted ? new Refused(0, "The page gets no response from quoratectl ui") : error;
+    }
 }
 /** Gives every line to `take` until there are no more, or until the signal. */
 export async function follow(name, body, signal, take) {

@@ -1,5 +1,5 @@
 // The cluster page: polls the cluster and lays out the panels.
-import { ask } from "./api.js";
+import { poll } from "./api.js";
 import { button, h, quoted } from "./dom.js";
 import { eventsOf, eventsPanel } from "./events.js";
 import { capitalized, clock, compact, milliseconds } from "./format.js";
@@ -28,30 +28,30 @@ export function clusterView() {
     const space = new SpacePanel(redraw);
     const pollCluster = async (at) => {
         try {
-            const cluster = await ask("cluster", {});
+            const cluster = await poll("cluster", {});
             timeline.addPoll(cluster.members, at);
             render = () => draw(cluster, at, space, redraw);
             space.observe(cluster.members);
         }
         catch (error) {
-            const reason = quoted(capitalized(error.message));
+            const reason = quoted(capitalized(error.message.replace(/\.$/, "")));
             render = () => [
                 title("", at),
-                tile("Health", ["bad", "Cannot query the cluster", [reason, leaderHint()]]),
+                tile("Health", ["bad", "Cannot query the cluster", [reason, ". ", leaderHint(), nextStep()]]),
                 history(redraw),
             ];
         }
     };
     const pollSamples = async (at) => {
         // If quoratectl is gone, the other poll reports that.
-        timeline.addRecordings(await ask("recordings", { after: timeline.cursors() }).catch(() => []), at);
+        timeline.addRecordings(await poll("recordings", { after: timeline.cursors() }).catch(() => []), at);
     };
-    const repeat = async (poll, intervalMs) => {
+    const repeat = async (step, intervalMs) => {
         for (;;) {
             await new Promise((resolve) => setTimeout(resolve, intervalMs));
             if (!view.isConnected)
                 return;
-            await poll(Date.now());
+            await step(Date.now());
             redraw();
         }
     };
@@ -114,7 +114,11 @@ function latencyBound(ms) {
 function leaderHint() {
     const samples = timeline.members().flatMap((id) => timeline.latest(id)?.[1] ?? []);
     const isLeaderless = samples.length > 0 && samples.every((sample) => !sample.hasLeader);
-    return isLeaderless ? ". No member that responds has a leader, and a login needs one." : "";
+    return isLeaderless ? "No member that responds has a leader, and a login needs one. " : "";
+}
+function nextStep() {
+    const login = !state.about.user && [" If authentication is enabled, pass ", h("code", {}, "--user"), "."];
+    return ["For a diagnosis, run ", h("code", {}, "quoratectl check health"), ".", login];
 }
 function title(id, at) {
     return h("div", { class: "bar" }, h("h2", {}, "Cluster"), h("span", { class: "muted mono" }, id), h("span", { class: "gap" }), note(`Quorate console ${state.about.version} · updated ${clock(at)}`));

@@ -47,7 +47,8 @@ function row(member, committed, timeline) {
 function conditionOf(member) {
     const { findings } = member;
     const tone = findings.some((finding) => finding.isCritical) ? "bad" : "warn";
-    return faultOf(member) ?? (findings.length ? [plural(findings.length, "problem"), tone] : ["healthy", "good"]);
+    const verdict = member.unchecked.length ? ["not fully checked", ""] : ["healthy", "good"];
+    return faultOf(member) ?? (findings.length ? [plural(findings.length, "problem"), tone] : verdict);
 }
 function fullness(ratio) {
     return meter(ratio, ratio >= 0.95 ? "bad" : ratio >= 0.8 ? "warn" : "");

@@ -249,6 +249,9 @@ interface Streams {
   search: [{ from: Bytes; to?: Bytes; text: Bytes; revision: number; limit: number }, Found];
 }
 
+/** Exceeds quoratectl's own limit of 15 s for a call. */
+const POLL_TIMEOUT_MS = 20_000;
+
 /** What was refused, in the server's words. */
 export class Refused extends Error {
   constructor(
@@ -279,6 +282,16 @@ async function post(name: string, body: unknown, signal?: AbortSignal): Promise<
 
 export async function ask<K extends keyof Calls>(name: K, body: Calls[K][0]): Promise<Calls[K][1]> {
   return (await post(name, body)).json() as Promise<Calls[K][1]>;
+}
+
+/** Like `ask`, but fails if quoratectl or the connection to it stalls, so that no outdated state stays on the page. */
+export async function poll<K extends keyof Calls>(name: K, body: Calls[K][0]): Promise<Calls[K][1]> {
+  const signal = AbortSignal.timeout(POLL_TIMEOUT_MS);
+  try {
+    return (await (await post(name, body, signal)).json()) as Calls[K][1];
+  } catch (error) {
+    throw signal.aborted ? new Refused(0, "The page gets no response from quoratectl ui") : error;
+  }
 }
 
 /** Gives every line to `take` until there are no more, or until the signal. */

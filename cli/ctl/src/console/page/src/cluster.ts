@@ -1,6 +1,6 @@
 // The cluster page: polls the cluster and lays out the panels.
-import { ask, type Cluster } from "./api.js";
-import { button, h, quoted } from "./dom.js";
+import { type Cluster, poll } from "./api.js";
+import { button, type Child, h, quoted } from "./dom.js";
 import { eventsOf, eventsPanel } from "./events.js";
 import { capitalized, clock, compact, milliseconds } from "./format.js";
 import { linksPanel, withLinkFindings } from "./links.js";
@@ -40,28 +40,28 @@ export function clusterView(): HTMLElement {
   const space = new SpacePanel(redraw);
   const pollCluster = async (at: number) => {
     try {
-      const cluster = await ask("cluster", {});
+      const cluster = await poll("cluster", {});
       timeline.addPoll(cluster.members, at);
       render = () => draw(cluster, at, space, redraw);
       space.observe(cluster.members);
     } catch (error) {
-      const reason = quoted(capitalized((error as Error).message));
+      const reason = quoted(capitalized((error as Error).message.replace(/\.$/, "")));
       render = () => [
         title("", at),
-        tile("Health", ["bad", "Cannot query the cluster", [reason, leaderHint()]]),
+        tile("Health", ["bad", "Cannot query the cluster", [reason, ". ", leaderHint(), nextStep()]]),
         history(redraw),
       ];
     }
   };
   const pollSamples = async (at: number) => {
     // If quoratectl is gone, the other poll reports that.
-    timeline.addRecordings(await ask("recordings", { after: timeline.cursors() }).catch(() => []), at);
+    timeline.addRecordings(await poll("recordings", { after: timeline.cursors() }).catch(() => []), at);
   };
-  const repeat = async (poll: (at: number) => Promise<void>, intervalMs: number) => {
+  const repeat = async (step: (at: number) => Promise<void>, intervalMs: number) => {
     for (;;) {
       await new Promise((resolve) => setTimeout(resolve, intervalMs));
       if (!view.isConnected) return;
-      await poll(Date.now());
+      await step(Date.now());
       redraw();
     }
   };
@@ -143,7 +143,12 @@ function latencyBound(ms: number): string {
 function leaderHint(): string {
   const samples = timeline.members().flatMap((id) => timeline.latest(id)?.[1] ?? []);
   const isLeaderless = samples.length > 0 && samples.every((sample) => !sample.hasLeader);
-  return isLeaderless ? ". No member that responds has a leader, and a login needs one." : "";
+  return isLeaderless ? "No member that responds has a leader, and a login needs one. " : "";
+}
+
+function nextStep(): Child {
+  const login = !state.about.user && [" If authentication is enabled, pass ", h("code", {}, "--user"), "."];
+  return ["For a diagnosis, run ", h("code", {}, "quoratectl check health"), ".", login];
 }
 
 function title(id: string, at: number): HTMLElement {

@@ -67,7 +67,8 @@ function row(member: Member, committed: number, timeline: Timeline): HTMLElement
 function conditionOf(member: Member): [string, Tone] {
   const { findings } = member;
   const tone = findings.some((finding) => finding.isCritical) ? "bad" : "warn";
-  return faultOf(member) ?? (findings.length ? [plural(findings.length, "problem"), tone] : ["healthy", "good"]);
+  const verdict: [string, Tone] = member.unchecked.length ? ["not fully checked", ""] : ["healthy", "good"];
+  return faultOf(member) ?? (findings.length ? [plural(findings.length, "problem"), tone] : verdict);
 }
 
 function fullness(ratio: number): Child {

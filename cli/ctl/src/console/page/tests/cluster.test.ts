@@ -54,6 +54,7 @@ for (const setting of settings().filter(({ isTls }) => !isTls)) {
     assert.equal(await page.getByText("only while this page is open").count(), setting.name === "etcd" ? 1 : 0);
     if (setting.name === "etcd") await shows("Busiest prefixes", "does not report prefixes");
     if (setting.name === "etcd") await shows("What to do", /not checked.*etcd does not report them/);
+    if (setting.name === "etcd") await shows("Members", /(not fully checked.*){3}/);
     const term = Number(/Term (\d+)/.exec(await region("Members").innerText())![1]);
     cluster.members[0]!.kill("SIGKILL");
     // The list also has the elections from before the page was opened.
@@ -131,8 +132,16 @@ test("a page opened without a quorum shows the time before", { skip, timeout: 12
 test("the history is shown without a login", { skip }, async () => {
   const cluster = await startCluster({ ...quorate, hasUsers: true });
   const { shows, close } = await open({ ...cluster, flags: cluster.flags.filter((it) => !it.startsWith("--user")) });
-  await shows("Health", "Cannot query the cluster");
+  await shows("Health", /Cannot query the cluster.*check health.*pass --user/);
   await shows("Recent events", /127\.0\.0\.1:\d+Started/);
+  await close();
+});
+
+test("a stalled poll does not leave the last verdict on the page", { skip }, async () => {
+  const { page, shows, close } = await open(await startCluster(quorate));
+  await shows("Fault tolerance", "1 of 1 voter working");
+  await page.route("**/api/cluster", () => {});
+  await shows("Health", "no response from quoratectl ui");
   await close();
 });
 
