@@ -43,7 +43,7 @@ regressions=(
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"
 done
-cargo sim-shell run scenarios/ --seeds 0..1 --jobs "$jobs"
+cargo sim-shell run scenarios/ --seeds 0..2 --jobs "$jobs"
 cargo sim-shell check-determinism --seeds "0..$((seeds / 4))" --jobs "$jobs"
 if [ -n "${FRESH:-}" ]; then
     cargo sim-shell run --seeds "$FRESH..$((FRESH + seeds))" --jobs "$jobs"

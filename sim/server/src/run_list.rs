@@ -121,6 +121,12 @@ mod tests {
     }
 
     #[test]
+    fn an_election_timeout_that_the_server_rejects_is_skipped() {
+        let list = find("watcher-pauses-past-the-faults.toml");
+        assert!(list.is_err_and(|it| it.contains("at least 5 ticks")));
+    }
+
+    #[test]
     fn running_no_scenario_is_an_error() {
         assert!(find("clocks-that-forget.toml").is_err_and(|it| it.contains("share one clock")));
     }

@@ -158,6 +158,8 @@ fn check_options(requested: &CoreOptions) -> Result<(), String> {
         "all members share one clock in the shell tier"
     } else if requested.core_first {
         "the shell tier cannot heal only a quorum (`core_first`)"
+    } else if requested.election_ticks < 5 || requested.election() > Duration::from_secs(50) {
+        "the server requires an election timeout of at least 5 ticks and at most 50 s"
     } else if Duration::from_nanos(requested.safety_ns) > SAFETY_MAX {
         "the shell tier limits a run to ten minutes"
     } else {
