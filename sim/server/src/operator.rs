@@ -85,6 +85,9 @@ fn configure_new_members(world: &mut World, listed: &[pb::Member]) {
 
 fn next_step(world: &World, listed: &[pb::Member]) -> Option<Step> {
     let policies = world.features.policies;
+    // Three voters reject a new learner while one is down, so the policy needs a spare learner.
+    let can_replace = listed.len() > 3 || listed.iter().any(|it| it.is_learner);
+    let is_automatic = can_replace && !policies.replace_members_after.is_zero();
     let steps = world
         .members
         .iter()
@@ -103,11 +106,7 @@ fn next_step(world: &World, listed: &[pb::Member]) -> Option<Step> {
                 return (member.role != Role::Spare).then_some(step);
             };
             Some(match member.role {
-                Role::Spare
-                    if !member.is_installed && !policies.replace_members_after.is_zero() =>
-                {
-                    Step::Wait
-                }
+                Role::Spare if !member.is_installed && is_automatic => Step::Wait,
                 Role::Spare => Step::Remove(found.id),
                 _ if found.peer_urls[0] != url => Step::Update(found.id, url),
                 Role::Voter if found.is_learner => {
