@@ -3,7 +3,7 @@ import { poll } from "./api.js";
 import { button, h, quoted } from "./dom.js";
 import { eventsOf, eventsPanel } from "./events.js";
 import { capitalized, clock, compact, milliseconds } from "./format.js";
-import { linksPanel, withLinkFindings } from "./links.js";
+import { linksPanel } from "./links.js";
 import { maintenance } from "./maintenance.js";
 import { membersPanel } from "./members.js";
 import { actions, summary, tile } from "./overview.js";
@@ -66,9 +66,8 @@ export function clusterView() {
     })();
     return view;
 }
-function draw(polled, at, space, redraw) {
-    const members = withLinkFindings(polled.members, timeline);
-    const cluster = { ...polled, members };
+function draw(cluster, at, space, redraw) {
+    const { members } = cluster;
     return [
         title(cluster.id, at),
         summary(cluster),

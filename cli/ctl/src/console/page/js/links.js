@@ -1,3 +1,4 @@
+// The state of the link between each pair of members, in each direction.
 import { h, quoted } from "./dom.js";
 import { milliseconds } from "./format.js";
 import { isConsecutive } from "./timeline.js";
@@ -40,22 +41,6 @@ function currentState(timeline, from, to) {
         return latest ? linkView(...latest, peer) : {};
     };
     return linkState(view(from, to), view(to, from));
-}
-/** Adds a finding for each broken link between working members. Raft may hide such a fault. */
-export function withLinkFindings(members, timeline) {
-    const sound = members.filter(({ status, condition }) => status && ["healthy", "partial_partition"].includes(condition ?? "healthy"));
-    return members.map((member) => {
-        const peers = sound.includes(member) ? sound.filter((peer) => peer !== member) : [];
-        const findings = peers.flatMap(({ id }) => {
-            const [label, tone] = currentState(timeline, member.id, id);
-            if (tone !== "bad" && tone !== "warn")
-                return [];
-            const problem = `broken link to ${timeline.nameOf(id)}: ${label}`;
-            const remedy = "check the routes, firewalls and certificates between the peer URLs";
-            return [{ problem, remedy, isCritical: false, isAboutSpace: false }];
-        });
-        return { ...member, findings: [...member.findings, ...findings] };
-    });
 }
 export function linksPanel(timeline) {
     const ids = timeline.members();

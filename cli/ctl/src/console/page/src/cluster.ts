@@ -3,7 +3,7 @@ import { type Cluster, poll } from "./api.js";
 import { button, type Child, h, quoted } from "./dom.js";
 import { eventsOf, eventsPanel } from "./events.js";
 import { capitalized, clock, compact, milliseconds } from "./format.js";
-import { linksPanel, withLinkFindings } from "./links.js";
+import { linksPanel } from "./links.js";
 import { maintenance } from "./maintenance.js";
 import { membersPanel } from "./members.js";
 import { actions, summary, tile } from "./overview.js";
@@ -77,9 +77,8 @@ export function clusterView(): HTMLElement {
   return view;
 }
 
-function draw(polled: Cluster, at: number, space: SpacePanel, redraw: () => void): HTMLElement[] {
-  const members = withLinkFindings(polled.members, timeline);
-  const cluster = { ...polled, members };
+function draw(cluster: Cluster, at: number, space: SpacePanel, redraw: () => void): HTMLElement[] {
+  const { members } = cluster;
   return [
     title(cluster.id, at),
     summary(cluster),

@@ -1,5 +1,4 @@
 // The state of the link between each pair of members, in each direction.
-import type { Finding, Member } from "./api.js";
 import { type Child, h, quoted } from "./dom.js";
 import { milliseconds } from "./format.js";
 import { isConsecutive, type Reading, type Timeline } from "./timeline.js";
@@ -53,24 +52,6 @@ function currentState(timeline: Timeline, from: string, to: string): LinkState {
     return latest ? linkView(...latest, peer) : {};
   };
   return linkState(view(from, to), view(to, from));
-}
-
-/** Adds a finding for each broken link between working members. Raft may hide such a fault. */
-export function withLinkFindings(members: Member[], timeline: Timeline): Member[] {
-  const sound = members.filter(
-    ({ status, condition }) => status && ["healthy", "partial_partition"].includes(condition ?? "healthy"),
-  );
-  return members.map((member) => {
-    const peers = sound.includes(member) ? sound.filter((peer) => peer !== member) : [];
-    const findings = peers.flatMap(({ id }): Finding[] => {
-      const [label, tone] = currentState(timeline, member.id, id);
-      if (tone !== "bad" && tone !== "warn") return [];
-      const problem = `broken link to ${timeline.nameOf(id)}: ${label}`;
-      const remedy = "check the routes, firewalls and certificates between the peer URLs";
-      return [{ problem, remedy, isCritical: false, isAboutSpace: false }];
-    });
-    return { ...member, findings: [...member.findings, ...findings] };
-  });
 }
 
 export function linksPanel(timeline: Timeline): HTMLElement {

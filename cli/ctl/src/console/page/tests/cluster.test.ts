@@ -105,7 +105,7 @@ test("a page opened after a one-way partition shows its direction and start", {
   for (const column of [0, 2]) await link("three", column, /^up/);
   await link("one", 2, /^up/);
   await shows("Recent events", /\doneCannot connect to three.*Started/);
-  await shows("What to do", "one, two · Broken link to three: cannot connect");
+  await shows("What to do", "one, two · Broken peer link: it cannot reach member three");
   await shot("one-way");
   cluster.relays[2]!.setBlocked(false);
   await shows("Recent events", "oneReconnected to three");
