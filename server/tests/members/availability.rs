@@ -140,23 +140,23 @@ async fn go_keep_alive_stream_moves_before_it_is_told_that_there_is_no_leader() 
     assert_rejected(Err::<(), _>(error), DIVERTED);
 }
 
-#[tokio::test]
-async fn renewals_of_a_lock_waiter_stay_with_its_watch() {
+/// Cuts off a member on which each client watches a key and renews a lease, and checks the errors
+/// that end the renewals. A client is a key, a start revision and the expected error.
+async fn assert_renewals_end(is_leader: bool, ttl: i64, cases: &[(&str, i64, (Code, &str))]) {
     let mut members = Cluster::temporary(2).started();
-    members[0].grant_lease(1).await;
-    let revision = members[0].put("lock/1", "").await;
+    let at = members.leader().await ^ usize::from(!is_leader);
+    let grant = pb::LeaseGrantRequest { id: 1, ttl };
+    members[at].lease().lease_grant(grant).await.unwrap();
     let mut clients = Vec::new();
-    for (key, start_revision, expected) in [
-        ("lock/1", revision, NO_LEADER),
-        ("lock/1", 0, DIVERTED),
-        ("app/config", revision, DIVERTED),
-    ] {
-        let channel = requests::channel(&members[0].client_address());
+    for &(key, start_revision, expected) in cases {
+        let channel = requests::channel(&members[at].client_address());
         let mut watch = requests::open_watch(channel.clone(), key, start_revision).await;
         assert!(watch.message().await.unwrap().unwrap().created);
-        clients.push((watch, go_keep_alive(channel).await, expected));
+        let mut renewals = go_keep_alive(channel).await;
+        renewals.message().await.unwrap();
+        clients.push((watch, renewals, expected));
     }
-    members[1].pause(true);
+    members[at ^ 1].pause(true);
     for (_watch, mut renewals, expected) in clients {
         let mut result = Ok(None);
         while result.is_ok() {
@@ -164,6 +164,22 @@ async fn renewals_of_a_lock_waiter_stay_with_its_watch() {
         }
         assert_rejected(result, expected);
     }
+}
+
+#[tokio::test]
+async fn renewals_of_a_lock_waiter_stay_with_its_watch() {
+    let cases = [
+        ("lock/1", 1, NO_LEADER),
+        ("lock/1", 0, DIVERTED),
+        ("app/config", 1, DIVERTED),
+    ];
+    assert_renewals_end(false, 60, &cases).await;
+}
+
+#[tokio::test]
+async fn renewals_of_a_lock_waiter_leave_a_former_leader_if_etcd_would_keep_the_lease() {
+    assert_renewals_end(true, 5, &[("lock/1", 1, DIVERTED)]).await;
+    assert_renewals_end(true, 2, &[("lock/1", 1, NO_LEADER)]).await;
 }
 
 #[tokio::test]

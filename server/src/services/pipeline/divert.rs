@@ -15,6 +15,8 @@
 //! revision at which it would resume, and the Go client closes its watches for good if the login
 //! for a new stream fails.
 
+use std::time::Duration;
+
 use http::HeaderMap;
 use quorate_core::error::RequestError;
 use quorate_net::grpc::metadata;
@@ -74,6 +76,15 @@ pub(crate) async fn renewal_stuck(caller: &Caller, connection: Option<u64>) {
         tokio::time::sleep(caller.state().limits.election_timeout()).await;
         stuck(caller.state()).await;
     }
+}
+
+/// Returns whether etcd would keep a lease that this member has just renewed, if the member were
+/// now cut off. etcd's leader renews leases until it steps down, so they can outlast the `no leader`
+/// error that moves their stream. A renewal here needs a quorum, so it must move sooner, even for
+/// a lock waiter.
+pub(crate) fn outlasts_isolation(state: &ServerState, ttl_seconds: i64) -> bool {
+    let ttl = Duration::from_secs(ttl_seconds.max(0).unsigned_abs());
+    state.leader() == Some(state.member) && ttl > state.limits.leader_loss
 }
 
 /// Completes once the member has been unable to serve for a moment.
