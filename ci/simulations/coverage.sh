@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Measures the line coverage of core/ under simulation alone: SEEDS random seeds and one seed of each scenario. Lists the
-# lines that did not run, and fails if the coverage is below FLOOR percent.
+# Measures the line coverage of core/ under simulation alone: SEEDS random seeds, one seed of each scenario, and the first
+# seeds of the other suites. Lists the lines that did not run, and fails if the coverage is below FLOOR percent.
 set -euo pipefail
 
 # Cargo calls this script as its compiler wrapper. Instrumenting other crates would only slow the run down. The simulator
@@ -29,11 +29,12 @@ rm -rf "$out/profiles"
 export LLVM_PROFILE_FILE=$out/profiles/%p.profraw
 # Threads would race on the counters, from which llvm-cov derives others by subtraction. Each process therefore runs one.
 {
-    echo scenarios/ --seeds 0..1
+    echo run scenarios/ --seeds 0..1
     for ((job = 0; job < jobs; job++)); do
-        echo "--seeds $((seeds * job / jobs))..$((seeds * (job + 1) / jobs))"
+        echo "run --seeds $((seeds * job / jobs))..$((seeds * (job + 1) / jobs))"
     done
-} | xargs --max-lines=1 --max-procs="$jobs" "$simulator" run --no-shrink --jobs 1
+    printf '%s\n' 'repair --seeds 0..50' 'backup --seeds 0..20' 'recover --seeds 0..20'
+} | sed 's/$/ --no-shrink --jobs 1/' | xargs --max-lines=1 --max-procs="$jobs" "$simulator"
 
 "$llvm/llvm-profdata" merge --sparse --output "$out/merged.profdata" "$out"/profiles/*.profraw
 # Test support, injected bugs and the aliases for old names are not part of the server.
