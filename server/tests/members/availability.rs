@@ -183,6 +183,39 @@ async fn renewals_of_a_lock_waiter_leave_a_former_leader_if_etcd_would_keep_the_
 }
 
 #[tokio::test]
+async fn renewals_of_a_lock_waiter_stay_on_a_member_that_has_transferred_leadership() {
+    let mut members = Cluster::temporary(2).started();
+    let at = members.leader().await;
+    members[at].grant_lease(1).await;
+    let channel = requests::channel(&members[at].client_address());
+    let mut watch = requests::open_watch(channel.clone(), "lock/1", 1).await;
+    assert!(watch.message().await.unwrap().unwrap().created);
+    let (sender, receiver) = tokio::sync::mpsc::unbounded_channel();
+    let renew = || sender.send(pb::LeaseKeepAliveRequest { id: 1 }).unwrap();
+    let renewals = tokio_stream::wrappers::UnboundedReceiverStream::new(receiver);
+    let request = as_go_client(with_metadata("hasleader", "true", renewals));
+    renew();
+    let responses = LeaseClient::new(channel).lease_keep_alive(request).await;
+    let mut responses = responses.unwrap().into_inner();
+    responses.message().await.unwrap();
+
+    let target_id = members[at ^ 1].id().await;
+    let transfer = pb::MoveLeaderRequest { target_id };
+    members[at]
+        .maintenance()
+        .move_leader(transfer)
+        .await
+        .unwrap();
+    members[at ^ 1].pause(true);
+    let mut result = Ok(None);
+    while result.is_ok() {
+        renew();
+        result = responses.message().await;
+    }
+    assert_rejected(result, NO_LEADER);
+}
+
+#[tokio::test]
 async fn go_keep_alive_stream_leaves_a_member_that_has_not_applied_its_login() {
     let member = Member::single().started();
     requests::enable_auth(member.channel()).await;

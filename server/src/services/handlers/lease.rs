@@ -2,8 +2,6 @@
 //! and TTL queries.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
@@ -85,22 +83,21 @@ impl lease_server::Lease for Api {
             // was received.
             Ok(request.map(|request| ((request, state.header(0)), (state, requests))))
         });
+        let term = Arc::new(divert::LeadingTerm::default());
         // A stream that has just moved can return before this member steps down.
-        let must_survive = Arc::new(AtomicBool::new(leader == Some(self.state().member)));
+        term.update(self.state(), Duration::MAX);
         let renewals = pipelined(incoming, move |(request, header)| {
-            let (caller, trace) = (caller.clone(), trace.clone());
-            let must_survive = Arc::clone(&must_survive);
+            let (caller, trace, term) = (caller.clone(), trace.clone(), Arc::clone(&term));
             async move {
                 let _span = trace.begin(&request);
-                let connection = connection.filter(|_| !must_survive.load(Relaxed));
                 tokio::select! {
                     biased;
                     renewed = renew_as(&caller, request.id, header) => renewed.map(|it| {
-                        let outlasts = divert::outlasts_isolation(caller.state(), it.ttl);
-                        must_survive.store(outlasts, Relaxed);
+                        let ttl = Duration::from_secs(it.ttl.max(0).unsigned_abs());
+                        term.update(caller.state(), ttl);
                         Some(it)
                     }),
-                    () = divert::renewal_stuck(&caller, connection), if can_move => Ok(None),
+                    () = divert::renewal_stuck(&caller, connection, &term), if can_move => Ok(None),
                     () = divert::login_missing(&caller), if can_move => Ok(None),
                 }
             }

@@ -15,6 +15,7 @@
 //! revision at which it would resume, and the Go client closes its watches for good if the login
 //! for a new stream fails.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use http::HeaderMap;
@@ -65,26 +66,41 @@ pub(crate) async fn unless_stuck<T>(
 ///
 /// The renewal stays while `connection` may be waiting for a lock. Its watch does not move, so a
 /// client that kept its lease would get the lock without knowing, and block the whole queue.
-pub(crate) async fn renewal_stuck(caller: &Caller, connection: Option<u64>) {
+pub(crate) async fn renewal_stuck(caller: &Caller, connection: Option<u64>, term: &LeadingTerm) {
     let awaits_lock = |it| {
         caller
             .event_loop()
             .watches(|watches| watches.may_await_lock(it))
     };
     stuck(caller.state()).await;
-    while connection.is_some_and(awaits_lock) {
+    while connection.is_some_and(awaits_lock) && !term.is_current(caller.state()) {
         tokio::time::sleep(caller.state().limits.election_timeout()).await;
         stuck(caller.state()).await;
     }
 }
 
-/// Returns whether etcd would keep a lease that this member has just renewed, if the member were
-/// now cut off. etcd's leader renews leases until it steps down, so they can outlast the `no leader`
-/// error that moves their stream. A renewal here needs a quorum, so it must move sooner, even for
-/// a lock waiter.
-pub(crate) fn outlasts_isolation(state: &ServerState, ttl_seconds: i64) -> bool {
-    let ttl = Duration::from_secs(ttl_seconds.max(0).unsigned_abs());
-    state.leader() == Some(state.member) && ttl > state.limits.leader_loss
+/// The term in which a keep-alive stream may move although its client waits for a lock, or 0.
+///
+/// etcd's leader renews leases until it steps down, so they can outlast the `no leader` error that
+/// moves their stream. A renewal here needs a quorum, so it must move sooner to keep those leases.
+#[derive(Debug, Default)]
+pub(crate) struct LeadingTerm(AtomicU64);
+
+impl LeadingTerm {
+    /// Records that the stream has renewed a lease with this `ttl`.
+    pub(crate) fn update(&self, state: &ServerState, ttl: Duration) {
+        let outlasts = state.leader() == Some(state.member) && ttl > state.limits.leader_loss;
+        let term = if outlasts {
+            state.header(0).raft_term
+        } else {
+            0
+        };
+        self.0.store(term, Ordering::Relaxed);
+    }
+
+    fn is_current(&self, state: &ServerState) -> bool {
+        self.0.load(Ordering::Relaxed) == state.header(0).raft_term
+    }
 }
 
 /// Completes once the member has been unable to serve for a moment.
