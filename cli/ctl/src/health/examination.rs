@@ -153,6 +153,10 @@ impl Evidence {
         if self.state.is_none() && !observation.serves_grpc() {
             return vec![unchecked("its state", "it does not respond")];
         }
+        if observation.other_responder(member.id).is_some() {
+            let reason = "several members respond at this address; pass their own addresses";
+            gaps.push(unchecked("each member", reason));
+        }
         let metered = "certificates, disk, memory, peer links and backup";
         match (&observation.metrics, &self.state) {
             (Err(error), _) => gaps.push(unchecked(

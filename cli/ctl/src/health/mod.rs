@@ -43,7 +43,7 @@ pub(crate) struct Member {
     is_rejoining: bool,
     pub(crate) name: String,
     pub(crate) client: Result<Arc<Client>, String>,
-    /// The URLs to try if another member responds to `client`.
+    /// The URLs to try if another member responds to `client`. Empty for an unlisted endpoint.
     advertised: Vec<Endpoint>,
     /// An earlier result that makes further requests pointless.
     observation: Option<Observation>,
@@ -84,6 +84,10 @@ impl Member {
     async fn observe(&self, deadline: Option<Instant>) -> Observation {
         let mut observation = match (&self.observation, &self.client) {
             (Some(known), _) => known.clone(),
+            // An unlisted endpoint can be a proxy, which stands for no single member.
+            (None, Ok(client)) if self.advertised.is_empty() => {
+                Observation::fetch(client, deadline).await
+            }
             (None, Ok(client)) => Observation::fetch(client, deadline).await.of(self.id),
             (None, Err(reason)) => Observation::failed(reason.clone()),
         };

@@ -74,19 +74,23 @@ impl Observation {
         }
     }
 
-    /// Verifies that the member `id` served both the status and the metrics, which use separate
-    /// connections. An ID of 0 is unknown.
+    /// Discards the responses unless the member `id` served them.
     pub(crate) fn of(self, id: u64) -> Self {
-        let mut responders = [self.id(), self.process().map(|it| it.0)]
-            .into_iter()
-            .flatten();
-        match responders.find(|it| ![id, 0].contains(it) && id != 0) {
+        match self.other_responder(id) {
             Some(other) => Self {
                 is_misrouted: true,
                 ..Self::failed(format!("member {other:x} responded at its address"))
             },
             None => self,
         }
+    }
+
+    /// Returns a member other than `id` that served the status or the metrics, which use separate
+    /// connections. An ID of 0 is unknown.
+    pub(crate) fn other_responder(&self, id: u64) -> Option<u64> {
+        let responders = [self.id(), self.process().map(|it| it.0)];
+        let mut known = responders.into_iter().flatten().filter(|it| *it != 0);
+        known.find(|it| id != 0 && *it != id)
     }
 
     /// Returns the member ID in the metrics, and the start time of the process that served them.

@@ -149,6 +149,28 @@ async fn members_behind_a_load_balancer_are_not_mixed_up() {
 }
 
 #[tokio::test]
+async fn members_behind_a_grpc_proxy_are_unchecked_but_not_unreachable() {
+    let cluster = Cluster::temporary(3).serving().await.unwrap();
+    let (address, urls) = (free_address(), cluster.client_urls().join(","));
+    let flags = [
+        "--listen-addr",
+        &address,
+        "--advertise-client-url",
+        &address,
+        "--endpoints",
+        &urls,
+    ];
+    let proxy = Process::spawn(
+        Command::new(quorate())
+            .args(["grpc-proxy", "start"])
+            .args(flags),
+    );
+    proxy.wait_for_log("started gRPC proxy");
+    let text = diagnosis(&address, &["--strict"], "several members respond").await;
+    assert!(!text.contains("unreachable"), "{text}");
+}
+
+#[tokio::test]
 async fn a_stopped_member_is_not_healthy_because_a_peer_responds_at_its_second_url() {
     let mut cluster = Cluster::temporary(3);
     let urls = format!("{},{}", cluster[2].client_url, cluster[0].client_url);
