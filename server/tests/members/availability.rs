@@ -182,37 +182,48 @@ async fn renewals_of_a_lock_waiter_leave_a_former_leader_if_etcd_would_keep_the_
     assert_renewals_end(true, 2, &[("lock/1", 1, NO_LEADER)]).await;
 }
 
-#[tokio::test]
-async fn renewals_of_a_lock_waiter_stay_on_a_member_that_has_transferred_leadership() {
+/// Lets a lock waiter on the leader renew leases with these TTLs, or transfers leadership for
+/// `None`. Then ends the quorum, and checks the error that ends the renewals.
+async fn assert_waiter_ends_after(steps: &[Option<i64>], expected: (Code, &str)) {
     let mut members = Cluster::temporary(2).started();
     let at = members.leader().await;
-    members[at].grant_lease(1).await;
     let channel = requests::channel(&members[at].client_address());
     let mut watch = requests::open_watch(channel.clone(), "lock/1", 1).await;
     assert!(watch.message().await.unwrap().unwrap().created);
     let (sender, receiver) = tokio::sync::mpsc::unbounded_channel();
-    let renew = || sender.send(pb::LeaseKeepAliveRequest { id: 1 }).unwrap();
+    let renew = |id| sender.send(pb::LeaseKeepAliveRequest { id }).unwrap();
     let renewals = tokio_stream::wrappers::UnboundedReceiverStream::new(receiver);
     let request = as_go_client(with_metadata("hasleader", "true", renewals));
-    renew();
     let responses = LeaseClient::new(channel).lease_keep_alive(request).await;
     let mut responses = responses.unwrap().into_inner();
-    responses.message().await.unwrap();
-
-    let target_id = members[at ^ 1].id().await;
-    let transfer = pb::MoveLeaderRequest { target_id };
-    members[at]
-        .maintenance()
-        .move_leader(transfer)
-        .await
-        .unwrap();
-    members[at ^ 1].pause(true);
-    let mut result = Ok(None);
-    while result.is_ok() {
-        renew();
-        result = responses.message().await;
+    for step in steps {
+        if let Some(ttl) = *step {
+            let grant = pb::LeaseGrantRequest { id: 0, ttl };
+            let lease = members[at].lease().lease_grant(grant).await.unwrap();
+            renew(lease.into_inner().id);
+            responses.message().await.unwrap();
+        } else {
+            let target_id = members[at ^ 1].id().await;
+            let transfer = pb::MoveLeaderRequest { target_id };
+            let mut maintenance = members[at].maintenance();
+            maintenance.move_leader(transfer).await.unwrap();
+        }
     }
-    assert_rejected(result, NO_LEADER);
+    members[at ^ 1].kill();
+    renew(1);
+    assert_rejected(responses.message().await, expected);
+}
+
+#[tokio::test]
+async fn renewals_of_a_lock_waiter_leave_a_former_leader_for_the_longest_lease() {
+    assert_waiter_ends_after(&[Some(60), Some(2)], DIVERTED).await;
+}
+
+/// A leader that is cut off in one direction also learns of its successor.
+#[tokio::test]
+async fn renewals_of_a_lock_waiter_leave_a_former_leader_until_it_has_renewed_as_a_follower() {
+    assert_waiter_ends_after(&[Some(60), None], DIVERTED).await;
+    assert_waiter_ends_after(&[Some(60), None, Some(60)], NO_LEADER).await;
 }
 
 #[tokio::test]

@@ -83,21 +83,18 @@ impl lease_server::Lease for Api {
             // was received.
             Ok(request.map(|request| ((request, state.header(0)), (state, requests))))
         });
-        let term = Arc::new(divert::LeadingTerm::default());
-        // A stream that has just moved can return before this member steps down.
-        term.update(self.state(), Duration::MAX);
+        let history = Arc::new(divert::RenewalHistory::new(self.state()));
         let renewals = pipelined(incoming, move |(request, header)| {
-            let (caller, trace, term) = (caller.clone(), trace.clone(), Arc::clone(&term));
+            let (caller, trace, history) = (caller.clone(), trace.clone(), Arc::clone(&history));
             async move {
                 let _span = trace.begin(&request);
                 tokio::select! {
                     biased;
                     renewed = renew_as(&caller, request.id, header) => renewed.map(|it| {
-                        let ttl = Duration::from_secs(it.ttl.max(0).unsigned_abs());
-                        term.update(caller.state(), ttl);
+                        history.record(caller.state(), it.ttl);
                         Some(it)
                     }),
-                    () = divert::renewal_stuck(&caller, connection, &term), if can_move => Ok(None),
+                    () = divert::renewal_stuck(&caller, connection, &history), if can_move => Ok(None),
                     () = divert::login_missing(&caller), if can_move => Ok(None),
                 }
             }

@@ -15,7 +15,7 @@
 //! revision at which it would resume, and the Go client closes its watches for good if the login
 //! for a new stream fails.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use http::HeaderMap;
@@ -66,40 +66,53 @@ pub(crate) async fn unless_stuck<T>(
 ///
 /// The renewal stays while `connection` may be waiting for a lock. Its watch does not move, so a
 /// client that kept its lease would get the lock without knowing, and block the whole queue.
-pub(crate) async fn renewal_stuck(caller: &Caller, connection: Option<u64>, term: &LeadingTerm) {
+pub(crate) async fn renewal_stuck(
+    caller: &Caller,
+    connection: Option<u64>,
+    history: &RenewalHistory,
+) {
     let awaits_lock = |it| {
         caller
             .event_loop()
             .watches(|watches| watches.may_await_lock(it))
     };
     stuck(caller.state()).await;
-    while connection.is_some_and(awaits_lock) && !term.is_current(caller.state()) {
+    while connection.is_some_and(awaits_lock) && !history.may_survive_on_etcd(caller.state()) {
         tokio::time::sleep(caller.state().limits.election_timeout()).await;
         stuck(caller.state()).await;
     }
 }
 
-/// The term in which a keep-alive stream may move although its client waits for a lock, or 0.
-///
-/// etcd's leader renews leases until it steps down, so they can outlast the `no leader` error that
-/// moves their stream. A renewal here needs a quorum, so it must move sooner to keep those leases.
-#[derive(Debug, Default)]
-pub(crate) struct LeadingTerm(AtomicU64);
+/// The renewals that a keep-alive stream has completed.
+#[derive(Debug)]
+pub(crate) struct RenewalHistory {
+    /// Whether this member was the leader at the last renewal, or else when the stream opened.
+    was_leader: AtomicBool,
+    /// The longest TTL in seconds, or 0 before the first renewal.
+    ttl_max: AtomicU64,
+}
 
-impl LeadingTerm {
-    /// Records that the stream has renewed a lease with this `ttl`.
-    pub(crate) fn update(&self, state: &ServerState, ttl: Duration) {
-        let outlasts = state.leader() == Some(state.member) && ttl > state.limits.leader_loss;
-        let term = if outlasts {
-            state.header(0).raft_term
-        } else {
-            0
-        };
-        self.0.store(term, Ordering::Relaxed);
+impl RenewalHistory {
+    pub(crate) fn new(state: &ServerState) -> Self {
+        Self {
+            was_leader: AtomicBool::new(state.leader() == Some(state.member)),
+            ttl_max: AtomicU64::new(0),
+        }
     }
 
-    fn is_current(&self, state: &ServerState) -> bool {
-        self.0.load(Ordering::Relaxed) == state.header(0).raft_term
+    pub(crate) fn record(&self, state: &ServerState, ttl: i64) {
+        let is_leader = state.leader() == Some(state.member);
+        self.was_leader.store(is_leader, Relaxed);
+        self.ttl_max.fetch_max(ttl.max(0).unsigned_abs(), Relaxed);
+    }
+
+    /// Returns whether etcd could keep a lease of this stream. Its leader renews leases until it
+    /// steps down, so they can outlast the `no leader` error that moves their stream. A renewal
+    /// here needs a quorum, so it must move sooner to keep those leases.
+    fn may_survive_on_etcd(&self, state: &ServerState) -> bool {
+        let ttl = Duration::from_secs(self.ttl_max.load(Relaxed));
+        // A stream that has just moved can return before this member steps down.
+        self.was_leader.load(Relaxed) && (ttl.is_zero() || ttl > state.limits.leader_loss)
     }
 }
 

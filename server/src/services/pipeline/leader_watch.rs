@@ -6,14 +6,12 @@ use std::sync::Arc;
 use futures_util::stream::{self, Stream, StreamExt as _};
 use http::HeaderMap;
 use quorate_core::error::RequestError;
-use tokio::time::Instant;
 use tonic::Status;
 
 use super::{admission, status};
 use crate::state::ServerState;
 
-/// The number of times that a stream checks for a leader during one `leader_loss` timeout. If the
-/// member has no leader for that whole timeout, the stream ends.
+/// The number of times that a stream checks for a leader during one `leader_loss` timeout.
 const CHECKS_PER_TIMEOUT: u32 = 6;
 
 /// The response stream of a streaming RPC.
@@ -23,7 +21,7 @@ pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>>
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnOutage {
     Wait,
-    /// Fails with "no leader" after `limits.leader_loss` (three election timeouts), as in etcd.
+    /// Fails with "no leader" within `limits.leader_loss` (three election timeouts), as in etcd.
     RequireLeader,
     /// Also fails if the member has a leader, but has been unable to follow it for that long.
     RequireProgress,
@@ -78,19 +76,32 @@ fn until<T: Send + 'static>(
     )
 }
 
-/// Completes once this member has had no leader for `limits.leader_loss` (three election timeouts).
-/// If the stream `needs_entries`, a leader counts only while the member can apply them.
+/// Completes once this member has had no leader for most of `limits.leader_loss`. If the stream
+/// `needs_entries`, a leader counts only while the member can apply them.
 async fn leader_lost(state: &ServerState, needs_entries: bool) {
-    let timeout = state.limits.leader_loss;
-    let mut last_seen = Instant::now();
-    let mut ticker = tokio::time::interval(timeout / CHECKS_PER_TIMEOUT);
-    loop {
-        ticker.tick().await;
+    // etcd takes two to three election timeouts. A watch gains from the later half of that range,
+    // and a lease whose renewal waits for this error gains from the earlier half.
+    let misses_max = CHECKS_PER_TIMEOUT - u32::from(!needs_entries);
+    let mut misses = 0;
+    while misses < misses_max {
+        tokio::time::sleep(state.limits.leader_loss / CHECKS_PER_TIMEOUT).await;
         let is_stalled = needs_entries && state.availability().get().is_left_behind;
-        if state.leader().is_some() && !is_stalled {
-            last_seen = Instant::now();
-        } else if last_seen.elapsed() >= timeout {
-            return;
+        let has_leader = state.leader().is_some() && !is_stalled;
+        misses = if has_leader { 0 } else { misses + 1 };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn renewals_end_before_watches_and_both_within_the_range_of_etcd() {
+        let state = crate::event_loop::tests::state(Default::default());
+        for (needs_entries, expected_ms) in [(false, 2500), (true, 3000)] {
+            let start = tokio::time::Instant::now();
+            leader_lost(&state, needs_entries).await;
+            assert_eq!(start.elapsed().as_millis(), expected_ms);
         }
     }
 }
