@@ -35,18 +35,21 @@ struct Evidence {
 pub(crate) async fn examine(members: &mut [Member], deadline: Option<Instant>) -> Vec<Examination> {
     let collect = async |member: &mut Member| {
         let evidence = Evidence::collect(member, deadline).await;
+        let witness = evidence.observation.quorum_witness;
         match member.reroute(&evidence.observation) {
-            true => Evidence::collect(member, deadline).await,
-            false => evidence,
+            true => (Evidence::collect(member, deadline).await, witness),
+            false => (evidence, witness),
         }
     };
-    let evidence = join_all(members.iter_mut().map(collect)).await;
+    let collected = join_all(members.iter_mut().map(collect)).await;
+    let (evidence, witnesses): (Vec<_>, Vec<_>) = collected.into_iter().unzip();
     let pairs = || members.iter().zip(&evidence);
     let all: Vec<_> = pairs().map(|(member, it)| it.peer(member)).collect();
     let states: Vec<_> = all.iter().filter_map(|it| it.state).collect();
     let reports: Vec<_> = all.iter().filter_map(|it| it.report).collect();
     let leases = usage::check_leases(&states, &reports);
-    let has_quorum = states.iter().any(|it| it.sees_quorum());
+    let has_quorum = states.iter().any(|it| it.sees_quorum())
+        || members.iter().any(|it| witnesses.contains(&Some(it.id)));
     let examine = |(member, evidence): (&Member, &Evidence)| {
         let (own, now) = (evidence.peer(member), unix_now());
         let (links, unprobed) = peers::check_links(own, &all, now);
@@ -153,7 +156,7 @@ impl Evidence {
         if self.state.is_none() && !observation.serves_grpc() {
             return vec![unchecked("its state", "it does not respond")];
         }
-        if observation.other_responder(member.id).is_some() {
+        if member.is_proxy() || observation.other_responder(member.id).is_some() {
             let reason = "several members respond at this address; pass their own addresses";
             gaps.push(unchecked("each member", reason));
         }

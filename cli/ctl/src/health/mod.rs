@@ -81,6 +81,11 @@ impl Member {
         client.map_or_else(|_| self.metrics_endpoint.clone(), endpoint_name)
     }
 
+    /// Returns whether this is an entry of a gRPC proxy's member list.
+    fn is_proxy(&self) -> bool {
+        self.id == 0 && !self.advertised.is_empty()
+    }
+
     async fn observe(&self, deadline: Option<Instant>) -> Observation {
         let mut observation = match (&self.observation, &self.client) {
             (Some(known), _) => known.clone(),
@@ -144,8 +149,21 @@ async fn fetch_members(
     known: &[(u64, &Endpoint)],
 ) -> Result<(Vec<Member>, Vec<Member>), ClientError> {
     // Use a serializable read, so that a cluster without a leader can be diagnosed.
-    let list = client.member_list(false).await?;
-    let configured = client.endpoints().iter().map(async |endpoint| {
+    let mut list = client.member_list(false).await?;
+    let mut endpoints: Vec<_> = client.endpoints().iter().collect();
+    if is_proxy_list(&list) {
+        // The other endpoints can be members, which know the real list.
+        let lists = join_all(endpoints.iter().map(async |&endpoint| {
+            let client = client.with_endpoint(endpoint.clone()).ok()?;
+            let list = client.member_list(false).await.ok()?;
+            (!is_proxy_list(&list)).then_some((endpoint, list))
+        }));
+        let (members, lists): (Vec<_>, Vec<_>) = lists.await.into_iter().flatten().unzip();
+        if let Some(real) = lists.into_iter().next() {
+            (endpoints, list) = (members, real);
+        }
+    }
+    let configured = endpoints.into_iter().map(async |endpoint| {
         let client = client.with_endpoint(endpoint.clone()).ok()?;
         if let Some((id, _)) = known.iter().find(|it| it.1 == endpoint) {
             return Some((*id, client));
@@ -168,6 +186,11 @@ async fn fetch_members(
     let unlisted = configured.into_iter();
     let unlisted = unlisted.map(|(id, it)| Member::unlisted(id, "unlisted", Ok(Arc::new(it))));
     Ok((members, unlisted.collect()))
+}
+
+/// Returns whether a gRPC proxy has listed the proxies, which have no IDs, instead of the members.
+pub(crate) fn is_proxy_list(list: &pb::MemberListResponse) -> bool {
+    list.members.iter().all(|it| it.id == 0)
 }
 
 fn advertised_urls(member: &pb::Member) -> Vec<Endpoint> {

@@ -32,6 +32,8 @@ pub(crate) struct Observation {
     pub(crate) is_waiting: bool,
     /// Whether another member responded. Its responses are discarded.
     pub(crate) is_misrouted: bool,
+    /// The member whose discarded status showed a quorum.
+    pub(crate) quorum_witness: Option<u64>,
 }
 
 impl Observation {
@@ -42,6 +44,7 @@ impl Observation {
             is_silent: false,
             is_waiting: false,
             is_misrouted: false,
+            quorum_witness: None,
         }
     }
 
@@ -69,6 +72,7 @@ impl Observation {
             is_silent: accepts && is_unreachable && matches!(metrics, Err(ClientError::Deadline)),
             is_waiting,
             is_misrouted: false,
+            quorum_witness: None,
             status,
             metrics: metrics.map_err(|error| describe_cause(&error)),
         }
@@ -79,6 +83,9 @@ impl Observation {
         match self.other_responder(id) {
             Some(other) => Self {
                 is_misrouted: true,
+                quorum_witness: self
+                    .best_state()
+                    .and_then(|it| self.id().filter(|_| it.sees_quorum())),
                 ..Self::failed(format!("member {other:x} responded at its address"))
             },
             None => self,

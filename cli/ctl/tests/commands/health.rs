@@ -125,9 +125,8 @@ async fn two_processes_with_one_id_are_a_split_brain_but_two_addresses_are_not()
     );
 }
 
-#[tokio::test]
-async fn members_behind_a_load_balancer_are_not_mixed_up() {
-    let cluster = Cluster::temporary(3).serving().await.unwrap();
+/// Starts a load balancer that sends each connection to the next member, and returns its address.
+fn gateway(cluster: &Cluster) -> (String, Process) {
     let (address, urls) = (free_address(), cluster.client_urls());
     let flags = ["--listen-addr", &address, "--endpoints", &urls.join(",")];
     let gateway = Process::spawn(
@@ -136,7 +135,13 @@ async fn members_behind_a_load_balancer_are_not_mixed_up() {
             .args(flags),
     );
     gateway.wait_for_log("ready to proxy client requests");
-    // The gateway sends each connection to the next member.
+    (address, gateway)
+}
+
+#[tokio::test]
+async fn members_behind_a_load_balancer_are_not_mixed_up() {
+    let cluster = Cluster::temporary(3).serving().await.unwrap();
+    let ((address, _gateway), urls) = (gateway(&cluster), cluster.client_urls());
     let has_own_addresses = async || {
         let text = health(&address, &[]);
         urls.iter().all(|url| text.contains(url)) && !text.contains("unreachable")
@@ -168,6 +173,26 @@ async fn members_behind_a_grpc_proxy_are_unchecked_but_not_unreachable() {
     proxy.wait_for_log("started gRPC proxy");
     let text = diagnosis(&address, &["--strict"], "several members respond").await;
     assert!(!text.contains("unreachable"), "{text}");
+    // The members' own addresses replace the proxy.
+    let text = health(&format!("{address},{urls}"), &[]);
+    assert!(urls.split(',').all(|url| text.contains(url)), "{text}");
+    assert!(
+        !text.contains("membership") && !text.contains("unlisted"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+async fn a_quorum_behind_a_load_balancer_rules_out_disaster_recovery() {
+    let mut cluster = Cluster::temporary(3);
+    for member in cluster.iter_mut() {
+        let closed = format!("--advertise-client-urls=http://{}", free_address());
+        member.args.push(closed);
+    }
+    let cluster = cluster.serving().await.unwrap();
+    let (address, _gateway) = gateway(&cluster);
+    let text = diagnosis(&address, &[], "unreachable").await;
+    assert!(!text.contains("quorateutl recover"), "{text}");
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
 
 use crate::failure::describe_cause;
-use crate::health::{Examination, Finding, Member, finding, outvoted_by, unchecked};
+use crate::health::{Examination, Finding, Member, finding, is_proxy_list, outvoted_by, unchecked};
 
 /// Members disagree briefly during an election or a change, so a disagreement must last this many
 /// rounds.
@@ -152,7 +152,9 @@ async fn claims_of(
     if status.is_learner {
         return (claims, Some("a learner serves no hash".to_owned()));
     }
-    if let Ok(list) = client.member_list(false).await {
+    if let Ok(list) = client.member_list(false).await
+        && !is_proxy_list(&list)
+    {
         let describe = |it: &pb::Member| {
             format!(
                 "{:x}{}",
