@@ -53,7 +53,11 @@ benchmarks() {
     grep 'compacted to revision [1-9]' <<<"$output"
     "$bin/quorate-bench" availability --ours "$bin/quorate" --overload --rounds 1 --seconds 2
     "$bin/quorate-bench" kubernetes --ours "$bin/quorate" --etcd "$ETCD" --short
-    "$bin/quorate-bench" scaling --ours "$bin/quorate" --etcd "$ETCD" --scale 0.01
+    output=$("$bin/quorate-bench" scaling --ours "$bin/quorate" --etcd "$ETCD" --scale 0.01 2>&1) ||
+        { echo "$output" && return 1; }
+    echo "$output"
+    # At this scale, a case that times out is waiting for something that never happens.
+    ! grep '^quorate, .*timed out' <<<"$output"
 }
 
 run_parts "differential encodings benchmarks" "$@"

@@ -39,12 +39,13 @@ const BASE_SIZE_MIN: usize = 10;
 const FILL_TIMEOUT_FACTOR: u32 = 5;
 /// Flags that allow large transactions, keep password hashing from dominating the auth cases, and
 /// shorten the Raft log so that a new learner needs a snapshot.
-const SERVER_FLAGS: [&str; 5] = [
+const SERVER_FLAGS: [&str; 6] = [
     "--max-txn-ops=1000000",
     "--max-request-bytes=67108864",
     "--bcrypt-cost=4",
     "--auth-token-ttl=3600",
     "--snapshot-catchup-entries=100",
+    "--max-wals=1",
 ];
 
 /// Options of the `scaling` subcommand.

@@ -13,7 +13,7 @@ use crate::benchmarks::scaling::fixture::Fixture;
 use crate::error::Context as _;
 use crate::http2::Connection;
 
-const WAL_SEGMENT_MEGABYTES: usize = 64;
+const WAL_SEGMENT_MEGABYTES: usize = 16;
 const METRICS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of Raft entries after which etcd drops the start of its Raft log, given the value of
 /// `--snapshot-catchup-entries`.
