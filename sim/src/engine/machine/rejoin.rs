@@ -89,21 +89,28 @@ impl<S, E> Machine<S, E> {
             Step::Stop(reason) => JoinStep::Stop(reason),
             Step::Bootstrap => JoinStep::Bootstrap,
             Step::Join(replica) => {
-                let cause = joiner.request().cause;
                 self.joiner = None;
                 config.member = replica.metadata().member;
-                if may_delete_old_files(&cause) {
-                    self.free_space_if_short()?;
-                }
                 JoinStep::Join(Box::new(StartupState::joining(config, *replica)))
             }
             _ => unreachable!("the simulator handles every step"),
         })
     }
 
-    fn free_space_if_short(&mut self) -> Result<(), DiskError> {
+    /// Deletes the files that were just set aside if the new data needs their space, as the server
+    /// does. Any volume can also be short at random.
+    pub(crate) fn keep_old_files_if_they_fit(&mut self) -> Result<(), DiskError> {
+        let joiner = self.joiner.as_ref().expect("the member is waiting");
+        if !may_delete_old_files(&joiner.request().cause) {
+            return Ok(());
+        }
         let wal = self.wal_options();
-        if self.choices.chance(SHORT_DISK_PPM) && !rejoin::old_files(&self.disk, &wal)?.is_empty() {
+        let paths = rejoin::old_files(&self.disk, &wal)?;
+        let bytes: u64 = paths.iter().filter_map(|it| self.disk.file_bytes(it)).sum();
+        let needed = self.disk.bytes_used() + 2 * (bytes + wal.segment_bytes);
+        let is_short = self.choices.chance(SHORT_DISK_PPM)
+            || self.disk.capacity().is_some_and(|it| it < needed);
+        if is_short && !paths.is_empty() {
             rejoin::remove_old_files(&mut self.disk, &wal)?;
         }
         Ok(())

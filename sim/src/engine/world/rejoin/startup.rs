@@ -116,6 +116,9 @@ impl Rejoins {
             Ok(JoinStep::SetAside(reason)) => {
                 cx.note(member, Note::SetsFilesAside, &reason);
                 self.check_set_aside(cx, member)?;
+                if let Err(error) = cx.machines[&member].keep_old_files_if_they_fit() {
+                    return on_rejoin_error(cx, member, &error.into());
+                }
             }
             Ok(JoinStep::Wait(reason)) if reason == self.site(cx, member).obstacle => {}
             Ok(JoinStep::Wait(reason)) => {
