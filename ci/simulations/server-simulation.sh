@@ -39,6 +39,7 @@ regressions=(
     69000015 # The usual latency alone makes a Rust client leave a healthy member.
     69000162 # A slow link delays a watch event beyond the time for convergence.
     69000294 # Deletes add tombstones to a full prefix.
+    75000253 # Each slow login of the final checks lets the tokens for other members expire.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

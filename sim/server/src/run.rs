@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use madsim::runtime::Handle;
 use quorate_core::lease;
 use quorate_net::rt::simulated as network;
@@ -190,17 +191,39 @@ async fn converge(
             .map(member)
             .collect()
     });
+    // A token that is not used expires, and each login is a Raft entry that delays convergence.
+    let use_tokens = join_all(members.iter().map(async |it| {
+        while world::with(|world| world.features.auth) {
+            let _ = it.client.status().await;
+            sleep(timeouts.rest).await;
+        }
+        std::future::pending::<()>().await;
+    }));
+    tokio::select! {
+        biased;
+        result = check_members(options, &members, timeouts, checks) => result.map(|()| true),
+        _ = use_tokens => unreachable!("it never completes"),
+    }
+}
+
+/// Waits for `members` to converge, and checks their final state.
+async fn check_members(
+    options: &Options,
+    members: &[MemberClient],
+    timeouts: &ConvergenceTimeouts,
+    checks: &mut RunChecks,
+) -> Checked {
     if world::with(|world| world.features.probes) {
-        convergence::wait_for_convergence(&members, timeouts).await?;
-        workload::acceptance::check(&members, timeouts).await?;
+        convergence::wait_for_convergence(members, timeouts).await?;
+        workload::acceptance::check(members, timeouts).await?;
     }
     loop {
-        let applied = convergence::wait_for_convergence(&members, timeouts).await?;
-        let result = check_history(options, &members, applied, timeouts, checks).await;
+        let applied = convergence::wait_for_convergence(members, timeouts).await?;
+        let result = check_history(options, members, applied, timeouts, checks).await;
         // A request that a partition has delayed can commit during the checks.
-        let is_final = convergence::max_commit_index(&members).await == applied;
+        let is_final = convergence::max_commit_index(members).await == applied;
         if result.is_ok() || is_final || Instant::now() >= timeouts.deadline {
-            return result.map(|()| true);
+            return result;
         }
     }
 }
