@@ -40,6 +40,7 @@ regressions=(
     69000162 # A slow link delays a watch event beyond the time for convergence.
     69000294 # Deletes add tombstones to a full prefix.
     75000253 # Each slow login of the final checks lets the tokens for other members expire.
+    76000051 # A compaction finishes in the middle of a replayed request.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

@@ -49,6 +49,8 @@ pub(super) struct PausedRequest {
     pub(super) decoded: Option<Arc<pb::InternalRaftRequest>>,
     /// The stopwatch reading when the request began, for metrics.
     pub(super) started_at: Option<Duration>,
+    /// Whether a compaction was running when the request began, and was checked against the quota.
+    pub(super) was_compacting: bool,
 }
 
 impl Default for Backlog {

@@ -1,11 +1,14 @@
 //! Tests how a member rejects writes and raises the NOSPACE alarm when it exceeds its quota.
 
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use quorate_core::RequestError;
 use quorate_core::internal::interface::{Input, Response};
+use quorate_proto::etcdserverpb::{self as pb, request_op::Request as Operation};
 use quorate_proto::raftpb;
 
+use crate::client::{put_request, txn};
 use crate::cluster::Cluster;
 
 impl Cluster {
@@ -95,6 +98,34 @@ fn replaying_compacted_history_raises_no_alarm() {
         cluster.compact(leader, revision, true).unwrap();
     }
     cluster.restart(leader % 3 + 1);
+    cluster.run_for(Duration::from_secs(5));
+    assert!(cluster.status(leader).alarms.is_empty());
+}
+
+#[test]
+fn replayed_request_that_outlasts_a_compaction_raises_no_alarm() {
+    let mut cluster = Cluster::new(3);
+    cluster.quota_bytes = (cluster.nodes[&1].view().size_bytes() + 20_000).cast_signed();
+    let leader = cluster.restart_all();
+    for _ in 0..15 {
+        cluster.put(leader, "key", &"v".repeat(1_000)).unwrap();
+    }
+    let revision = cluster.status(leader).revision.0;
+    cluster.compact(leader, revision, true).unwrap();
+    // The compares make the transaction take several flushes.
+    let compare = pb::Compare {
+        key: "k".into(),
+        range_end: "l".into(),
+        result: pb::compare::CompareResult::Greater.into(),
+        ..Default::default()
+    };
+    let put = Operation::RequestPut(put_request("other", &"v".repeat(8_000)));
+    cluster.apply(leader, |it| it.txn = Some(txn(vec![compare; 500], [put])));
+    // The next write makes the transaction's commit durable, so the replay includes it.
+    cluster.put(leader, "last", "").unwrap();
+    let follower = leader % 3 + 1;
+    cluster.restart(follower);
+    cluster.node(follower).set_rows_per_flush(NonZeroUsize::MIN);
     cluster.run_for(Duration::from_secs(5));
     assert!(cluster.status(leader).alarms.is_empty());
 }
