@@ -41,6 +41,7 @@ regressions=(
     69000294 # Deletes add tombstones to a full prefix.
     75000253 # Each slow login of the final checks lets the tokens for other members expire.
     76000051 # A compaction finishes in the middle of a replayed request.
+    78000049 # Four calls exceed their share of a small queue that the noisy client has filled.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

@@ -175,8 +175,10 @@ impl Application {
         let sent = timeout(limit, Box::pin(self.send(context, request.clone())));
         let sent = async { sent.await.unwrap_or(Err(ClientError::Deadline)) };
         let recorded = actor.recorder.record(actor.number, request.clone(), sent);
-        // Calls that pile up behind a slow member fill its queue as a burst does.
-        if self.in_flight.get() >= BURST {
+        // Calls that pile up behind a slow member fill its queue as a burst does. If the noisy
+        // client fills it, the average share can be less than two calls.
+        let has_noise = world::with(|it| it.features.noise);
+        if self.in_flight.get() >= if has_noise { 2 } else { BURST } {
             self.caller.on_burst();
         }
         self.in_flight.update(|it| it + 1);
