@@ -98,6 +98,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn renewals_end_before_watches_and_both_within_the_range_of_etcd() {
         let state = crate::event_loop::tests::state(Default::default());
+        let mut status = (*state.status()).clone();
+        status.leader = None;
+        state.publish(status);
         for (needs_entries, expected_ms) in [(false, 2500), (true, 3000)] {
             let start = tokio::time::Instant::now();
             leader_lost(&state, needs_entries).await;
