@@ -42,6 +42,7 @@ regressions=(
     75000253 # Each slow login of the final checks lets the tokens for other members expire.
     76000051 # A compaction finishes in the middle of a replayed request.
     78000049 # Four calls exceed their share of a small queue that the noisy client has filled.
+    80000790 # Each attempt after a change to roles waits again in a small proposal window.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

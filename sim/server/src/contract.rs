@@ -46,18 +46,19 @@ pub(crate) fn latency_beside(has_stalled_neighbor: bool) -> Duration {
     LATENCY_MAX + round_trips + STALL_TIMEOUT * u32::from(has_stalled_neighbor)
 }
 
-/// Returns the further time for a request from `since`. As in etcd, each change to users or roles
-/// makes a request in flight log in and start again.
-fn retry_time(since: Duration) -> Duration {
-    world::with(|world| {
-        let changes = world.auth_changes.iter().filter(|it| **it >= since).count();
-        3 * changes as u32 * world.write_latency()
-    })
+/// Returns when a request from `since` that may take `limit` is late. As in etcd, a change to users
+/// or roles makes a request in flight log in and start again, at the end of every queue.
+fn due_at(since: Duration, limit: Duration) -> Duration {
+    let restart = |start: Duration, change: &Duration| match *change <= start + limit {
+        true => start.max(*change),
+        false => start,
+    };
+    world::with(|world| world.auth_changes.iter().fold(since, restart)) + limit
 }
 
 /// Completes when a request from `since` that may take `limit` is late.
 pub(crate) async fn until_late(since: Duration, limit: Duration) {
-    let left = || (since + limit + retry_time(since)).saturating_sub(world::with(|it| it.now()));
+    let left = || due_at(since, limit).saturating_sub(world::with(|it| it.now()));
     sleep(limit).await;
     if !left().is_zero() {
         world::with(|it| it.count(Condition::OutdatedToken.counter()));
@@ -296,7 +297,8 @@ pub(crate) fn check_recorded_calls() {
             ),
             _ => (caller, invoked, returned - invoked),
         };
-        let late = (waited > latency_max() + retry_time(invoked)).then_some("no response in time");
+        let late =
+            (invoked + waited > due_at(invoked, latency_max())).then_some("no response in time");
         if let Some(error) = error.filter(|it| !is_abandoned(it, waited)).or(late) {
             caller.check_error(format_args!("{:?}", call.request), since, error);
         }
