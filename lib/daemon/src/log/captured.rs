@@ -1,10 +1,18 @@
 //! Captures log output for assertions in tests.
 
+use std::sync::OnceLock;
+
+use tracing::Dispatch;
+
 use super::{LogConfig, Logger};
 pub use crate::compat::log_captured::*;
 
 /// Runs `work` and returns the lines that it logs on the current thread.
 pub fn logged(config: &LogConfig, work: impl FnOnce()) -> Vec<String> {
+    // While only one subscriber exists, `tracing` disables a log statement for all threads if a
+    // thread without a subscriber reaches it first.
+    static SECOND: OnceLock<Dispatch> = OnceLock::new();
+    SECOND.get_or_init(|| Dispatch::new(tracing::subscriber::NoSubscriber::default()));
     let (sender, receiver) = std::sync::mpsc::channel();
     let mut logger = Logger::new(config);
     logger.captured = Some(sender);

@@ -242,6 +242,23 @@ mod tests {
     use super::captured::{logged, normalize};
     use super::*;
 
+    /// Dropping `logger` is not enough: `tracing` can hold it on another test's thread.
+    fn wait_until_written(logger: &tracing::Dispatch) {
+        for queue in &logger.downcast_ref::<Logger>().unwrap().queues {
+            queue.wait_until_written(Instant::now() + Duration::from_secs(600));
+        }
+    }
+
+    #[test]
+    fn a_line_is_captured_if_a_thread_without_a_logger_reached_it_first() {
+        let log = || tracing::info!("shared");
+        let lines = logged(&LogConfig::default(), || {
+            std::thread::spawn(log).join().unwrap();
+            log();
+        });
+        assert_eq!(lines.len(), 1);
+    }
+
     #[test]
     fn a_line_has_level_time_caller_message_and_typed_fields_in_order() {
         let urls = vec!["http://a:1".to_owned(), "http://b:1".to_owned()];
@@ -339,14 +356,7 @@ mod tests {
                 scope.spawn(move || tracing::dispatcher::with_default(logger, log));
             }
         });
-        logger
-            .downcast_ref::<Logger>()
-            .unwrap()
-            .queues
-            .iter()
-            .for_each(|queue| {
-                queue.wait_until_written(Instant::now() + Duration::from_secs(600));
-            });
+        wait_until_written(&logger);
         let [one, two] = paths.map(|path| std::fs::read_to_string(path).unwrap());
         assert_eq!(one.lines().count(), 8000);
         assert!(one == two);
@@ -364,7 +374,9 @@ mod tests {
         })
         .map_err(|_| "opens")
         .unwrap();
-        tracing::subscriber::with_default(logger, || tracing::info!("here"));
+        let logger = tracing::Dispatch::new(logger);
+        tracing::dispatcher::with_default(&logger, || tracing::info!("here"));
+        wait_until_written(&logger);
         let one = std::fs::read_to_string(one).unwrap();
         assert_eq!(
             one,
