@@ -196,6 +196,22 @@ fn crash_between_snapshot_install_and_wal_record_is_recovered() {
 }
 
 #[test]
+fn leader_replaces_a_checkpoint_that_is_older_than_a_half_installed_snapshot() {
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
+    let (leader, mut disk) = (cluster.leader(), cluster.disks[&follower].clone());
+    cluster.put(leader, "key", "newer").unwrap();
+    cluster.checkpoint(leader);
+    // The follower crashes with that checkpoint as its `db` file, but without its WAL record.
+    disk.files = cluster.disks[&leader].files.clone();
+    cluster.disks.insert(follower, disk);
+    cluster.assert_transfers(leader, 6 - leader - follower);
+    cluster.put(leader, "key", "newest").unwrap();
+    cluster.restart(follower);
+    cluster.catch_up(follower);
+    assert_eq!(cluster.discarded_snapshots, 2, "{:?}", cluster.snapshots);
+}
+
+#[test]
 fn lost_snapshot_is_sent_again() {
     let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
     // Lose the first two snapshot transfers. Raft messages are still delivered, so the leader
