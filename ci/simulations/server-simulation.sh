@@ -44,6 +44,7 @@ regressions=(
     78000049 # Four calls exceed their share of a small queue that the noisy client has filled.
     80000790 # Each attempt after a change to roles waits again in a small proposal window.
     82000763 # A new leader's checkpoint is older than a follower's half-installed snapshot.
+    83000275 # A stalled watcher delays an application's physical compaction.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

@@ -28,6 +28,8 @@ const ABANDONED_MEMBER: &str = "has stopped serving requests";
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// A probe is a linearizable read, which can wait for an earlier read's round trips too.
 const PROBE_HOPS: u32 = 10;
+/// The number of calls in an application's burst.
+pub(crate) const BURST: u32 = 8;
 /// The proxy runs on the first client machine.
 const PROXY: u64 = 1;
 /// The round trips of a call that connects, probes, fails over and logs in before it is served.
@@ -38,6 +40,12 @@ pub(crate) fn latency_max() -> Duration {
     latency_beside(world::with(|it| {
         it.features.auth && it.features.stalled_client
     }))
+}
+
+/// Returns the longest wait for `request`. A physical compaction also waits for slow watchers.
+pub(crate) fn latency_of(request: &Request) -> Duration {
+    let is_physical = matches!(request, Request::Compact(it) if it.physical);
+    latency_max() + COMPACTION_DELAY * u32::from(is_physical)
 }
 
 /// Returns the longest wait of a program that may share its user or address with a stalled one.
@@ -105,6 +113,15 @@ impl Caller {
     /// Records a burst of requests. It explains their rejection, but not a delay.
     pub(crate) fn on_burst(self) {
         world::with(|it| it.hold(Condition::Overload, Scope::Client(self.queue()), FAILOVER));
+    }
+
+    /// Records a call beside others. Calls that pile up behind a slow member fill its queue as a
+    /// burst does. If the noisy client fills it, the average share can be less than two calls.
+    pub(crate) fn on_call(self, others: u32) {
+        let has_noise = world::with(|it| it.features.noise);
+        if others >= if has_noise { 2 } else { BURST } {
+            self.on_burst();
+        }
     }
 
     /// Returns the ID under which the contract knows this client's share of the members' queues.
@@ -243,8 +260,8 @@ pub(crate) fn error_of(outcome: &Outcome) -> Option<&str> {
 }
 
 /// Returns whether a client's own timeout, shorter than the contract's, has ended its call.
-pub(crate) fn is_abandoned(error: &str, waited: Duration) -> bool {
-    waited < latency_max() && error.ends_with(&ClientError::Deadline.to_string())
+pub(crate) fn is_abandoned(error: &str, waited: Duration, limit: Duration) -> bool {
+    waited < limit && error.ends_with(&ClientError::Deadline.to_string())
 }
 
 /// Checks the new calls of the clients from `quorate-sim-clients`, which only record them.
@@ -255,7 +272,7 @@ pub(crate) fn check_recorded_calls() {
             Caller::new(it.client, Route::All),
             Duration::from_nanos(it.since_ns),
         );
-        if !is_abandoned(&it.error, now - since) {
+        if !is_abandoned(&it.error, now - since, latency_max()) {
             caller
                 .streaming()
                 .check_error("a watch or a membership change", since, &it.error);
@@ -290,17 +307,63 @@ pub(crate) fn check_recorded_calls() {
                 });
                 (caller.pinned(), invoked, Duration::ZERO)
             }
-            Request::Compact(it) if it.physical => (
-                caller,
-                invoked,
-                (returned - invoked).saturating_sub(COMPACTION_DELAY),
-            ),
             _ => (caller, invoked, returned - invoked),
         };
-        let late =
-            (invoked + waited > due_at(invoked, latency_max())).then_some("no response in time");
-        if let Some(error) = error.filter(|it| !is_abandoned(it, waited)).or(late) {
+        let limit = latency_of(&call.request);
+        let late = (invoked + waited > due_at(invoked, limit)).then_some("no response in time");
+        if let Some(error) = error.filter(|it| !is_abandoned(it, waited, limit)).or(late) {
             caller.check_error(format_args!("{:?}", call.request), since, error);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::etcdserverpb::CompactionRequest;
+
+    use super::*;
+    use crate::features::Features;
+    use crate::options::Options;
+
+    fn in_world(noise: bool, test: impl FnOnce()) {
+        madsim::runtime::Runtime::new().block_on(async {
+            let features = Features {
+                noise,
+                ..Features::default()
+            };
+            World::begin_with(1, Options::sample(1), features, false);
+            test();
+        });
+    }
+
+    #[test]
+    fn concurrent_calls_explain_only_their_own_clients_rejection() {
+        for (noise, others) in [(false, BURST), (true, 2)] {
+            in_world(noise, || {
+                let [own, other] = [1, 2].map(|it| Caller::new(it, Route::Member(0)));
+                let cause =
+                    |of: Caller, failure| world::with(|it| of.cause(it, failure, Duration::ZERO));
+                own.on_call(others - 1);
+                assert_eq!(cause(own, Failure::Throttled), None);
+                own.on_call(others);
+                assert_eq!(cause(own, Failure::Throttled), Some(Condition::Overload));
+                assert_eq!(cause(own, Failure::Unavailable), None);
+                assert_eq!(cause(other, Failure::Throttled), None);
+            });
+        }
+    }
+
+    #[test]
+    fn only_a_timely_change_to_users_or_a_physical_compaction_extends_a_limit() {
+        in_world(false, || {
+            let seconds = Duration::from_secs;
+            world::with(|it| it.auth_changes = [1, 11, 12, 15].map(seconds).into());
+            let due = [5, 10].map(|it| due_at(seconds(it), seconds(2)));
+            assert_eq!(due, [7, 14].map(seconds));
+            let (revision, limit) = (1, latency_max());
+            let compact = |physical| Request::Compact(CompactionRequest { revision, physical });
+            let limits = [false, true].map(|it| latency_of(&compact(it)));
+            assert_eq!(limits, [limit, limit + seconds(3)]);
+        });
     }
 }

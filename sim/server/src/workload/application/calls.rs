@@ -16,7 +16,7 @@ use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use super::{Application, Connection};
-use crate::contract::{self, MONITOR_DELAY};
+use crate::contract::{self, BURST, MONITOR_DELAY};
 use crate::features::SHORT_TOKEN_TTL;
 use crate::machines::member_with_url;
 use crate::member::Role;
@@ -24,7 +24,6 @@ use crate::workload::actor::{Actor, now};
 use crate::world::{self, World};
 
 const INTERVAL: Duration = Duration::from_millis(400);
-const BURST: u32 = 8;
 /// Longer than the server's request timeout, so that the client has time to react to that error.
 const LONG_TIMEOUT: Duration = Duration::from_secs(12);
 
@@ -126,7 +125,7 @@ impl Application {
         let outcome = tokio::select! {
             biased;
             outcome = &mut outcome => outcome,
-            () = contract::until_late(invoked, contract::latency_max()) => {
+            () = contract::until_late(invoked, contract::latency_of(&request)) => {
                 let cause = || initial.or_else(unavailable);
                 let outcome = self.track_lost_write(&request, cause, outcome);
                 tokio::join!(check("no response in time"), outcome).1
@@ -175,12 +174,7 @@ impl Application {
         let sent = timeout(limit, Box::pin(self.send(context, request.clone())));
         let sent = async { sent.await.unwrap_or(Err(ClientError::Deadline)) };
         let recorded = actor.recorder.record(actor.number, request.clone(), sent);
-        // Calls that pile up behind a slow member fill its queue as a burst does. If the noisy
-        // client fills it, the average share can be less than two calls.
-        let has_noise = world::with(|it| it.features.noise);
-        if self.in_flight.get() >= if has_noise { 2 } else { BURST } {
-            self.caller.on_burst();
-        }
+        self.caller.on_call(self.in_flight.get());
         self.in_flight.update(|it| it + 1);
         let _done = InFlight(&self.in_flight);
         let outcome = recorded.await;
