@@ -45,6 +45,7 @@ regressions=(
     80000790 # Each attempt after a change to roles waits again in a small proposal window.
     82000763 # A new leader's checkpoint is older than a follower's half-installed snapshot.
     83000275 # A stalled watcher delays an application's physical compaction.
+    84000097 # Short timeouts keep moving a Rust client from a healthy member to a paused one.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

@@ -107,13 +107,17 @@ impl Client {
             let (index, mut stage) = (self.pool.current(), Stage::Connecting);
             let attempt = Box::pin(self.attempt(index, policy, &mut stage, &mut send));
             let is_late = || deadline.is_some_and(|deadline| deadline <= Instant::now());
+            let allowed = deadline.map(|it| it.saturating_duration_since(Instant::now()));
             let result = with_deadline(deadline, attempt).await;
             let error = match result {
                 Some(Ok(response)) => return Ok(response),
                 // A member that enforces the same deadline may report it in its own words.
                 Some(Err(error)) if stage != Stage::Sent || !is_late() => error,
                 _ => {
-                    self.pool.avoid(index);
+                    let since_healthy = self.pool.slots[index].since_healthy();
+                    if policy.timeout_blames_endpoint(allowed.unwrap_or_default(), since_healthy) {
+                        self.pool.avoid(index);
+                    }
                     if stage == Stage::Sent && policy.is_write() {
                         return Err((Error::Timeout.after_write(), Step::Fail));
                     }

@@ -127,6 +127,17 @@ impl CallPolicy {
         is_write && has_alternative && !is_recent(since_healthy)
     }
 
+    /// Returns whether later calls should avoid an endpoint that has not responded in `waited`. A
+    /// short wait says little about a healthy member, and the next one may be frozen. The health
+    /// check decides then, which a lone endpoint does not have.
+    pub(super) fn timeout_blames_endpoint(
+        &self,
+        waited: Duration,
+        since_healthy: Option<Duration>,
+    ) -> bool {
+        waited >= SUSPECT_AFTER || since_healthy.is_none() || self.unusable.len() == 1
+    }
+
     pub(super) fn is_write(&self) -> bool {
         self.kind != CallKind::Idempotent
     }
