@@ -309,7 +309,13 @@ async fn watches_and_requests_leave_a_frozen_member() {
     let endpoints = cluster.client_urls().join(",");
     let proxy = Proxy::start("grpc-proxy", &["--endpoints", &endpoints]);
     let mut watcher = Watcher::new(proxy.channel(), "k", 0).await;
+    // A member that has just been probed gets the next call without another probe.
+    write(proxy.channel(), "other", "v").await;
     cluster[0].signal(Signal::STOP);
+    let mut auth = AuthClient::new(proxy.channel());
+    let login = auth.authenticate(requests::authenticate("root", "x")).await;
+    let response = "etcdserver: authentication is not enabled";
+    assert_rejected(login, (Code::FailedPrecondition, response));
     cluster[2].put("k", "v").await;
     assert_eq!(watcher.next().await.events.len(), 1);
     write(proxy.channel(), "k", "w").await;

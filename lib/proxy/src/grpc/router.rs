@@ -11,14 +11,15 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto;
-use quorate_net::grpc::compression;
 use quorate_net::grpc::deadline::{self, Deadline};
+use quorate_net::grpc::etcdserverpb::auth_client::AuthClient;
 use quorate_net::grpc::etcdserverpb::kv_server::KvServer;
 use quorate_net::grpc::etcdserverpb::lease_server::LeaseServer;
 use quorate_net::grpc::etcdserverpb::watch_server::WatchServer;
 use quorate_net::grpc::messages::FRAME_HEADER_BYTES;
 use quorate_net::grpc::v3electionpb::election_server::ElectionServer;
 use quorate_net::grpc::v3lockpb::lock_server::LockServer;
+use quorate_net::grpc::{MessageCodec, compression};
 use quorate_net::half_close::HalfClose;
 use quorate_net::http2::{self, HeaderBudget};
 use quorate_net::rt::{ConnectionLimit, Executor, Listener, Stream, Timer};
@@ -27,6 +28,8 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::Status;
 use tonic::body::Body;
+use tonic::codec::CompressionEncoding::Gzip;
+use tonic::server::Grpc;
 use tower::Service as _;
 use tracing::debug;
 
@@ -41,15 +44,8 @@ use super::preface;
 use super::upstream::Upstream;
 use super::watch::WatchProxy;
 
-/// The methods of the Auth service that cannot change who may read a cached response.
-const AUTH_READS: [&str; 6] = [
-    "Authenticate",
-    "AuthStatus",
-    "UserGet",
-    "UserList",
-    "RoleGet",
-    "RoleList",
-];
+/// The forwarded methods of the Auth service that cannot change who may read a cached response.
+const AUTH_READS: [&str; 5] = ["AuthStatus", "UserGet", "UserList", "RoleGet", "RoleList"];
 
 /// The proxy's gRPC services, HTTP endpoints and HTTP/2 settings, shared by all connections.
 #[derive(Debug)]
@@ -200,6 +196,7 @@ impl ProxyServices {
                 Some(Err(status)) => return status.into_http(),
                 None => return self.upstream.forward(request).await,
             },
+            Some(("etcdserverpb.Auth", "Authenticate")) => return self.log_in(request).await,
             Some(("etcdserverpb.Auth", method)) if !AUTH_READS.contains(&method) => {
                 let _invalidation = self.http.cache.clear_on_drop();
                 return self.upstream.forward(request).await;
@@ -215,6 +212,17 @@ impl ProxyServices {
         };
         let Ok(response) = result;
         response
+    }
+
+    /// Relays a login with failover, because all of its client's calls can be waiting for it.
+    async fn log_in(&self, request: Request<Body>) -> Response<Body> {
+        let send = |channel, login| async { AuthClient::new(channel).authenticate(login).await };
+        let relay = tower::service_fn(|login: tonic::Request<pb::AuthenticateRequest>| {
+            self.upstream.relay(true, login, send)
+        });
+        let grpc = Grpc::new(MessageCodec::default());
+        let mut grpc = grpc.accept_compressed(Gzip).send_compressed(Gzip);
+        grpc.unary(relay, request).await
     }
 }
 
