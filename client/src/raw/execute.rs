@@ -114,8 +114,8 @@ impl Client {
                 // A member that enforces the same deadline may report it in its own words.
                 Some(Err(error)) if stage != Stage::Sent || !is_late() => error,
                 _ => {
-                    let since_healthy = self.pool.slots[index].since_healthy();
-                    if policy.timeout_blames_endpoint(allowed.unwrap_or_default(), since_healthy) {
+                    let latency = self.pool.slots[index].healthy_latency();
+                    if policy.timeout_blames_endpoint(allowed.unwrap_or_default(), latency) {
                         self.pool.avoid(index);
                     }
                     if stage == Stage::Sent && policy.is_write() {

@@ -128,14 +128,15 @@ impl CallPolicy {
     }
 
     /// Returns whether later calls should avoid an endpoint that has not responded in `waited`. A
-    /// short wait says little about a healthy member, and the next one may be frozen. The health
+    /// wait near its `healthy_latency` says little, and the next member may be frozen. The health
     /// check decides then, which a lone endpoint does not have.
     pub(super) fn timeout_blames_endpoint(
         &self,
         waited: Duration,
-        since_healthy: Option<Duration>,
+        healthy_latency: Option<Duration>,
     ) -> bool {
-        waited >= SUSPECT_AFTER || since_healthy.is_none() || self.unusable.len() == 1
+        self.unusable.len() == 1
+            || healthy_latency.is_none_or(|it| waited >= SUSPECT_AFTER + 2 * it)
     }
 
     pub(super) fn is_write(&self) -> bool {

@@ -42,6 +42,8 @@ pub(super) struct Slot {
     /// Discarding replaces the cell, so it never waits for a dial in progress.
     connection: Mutex<Arc<ConnectionCell>>,
     healthy_at: Mutex<Option<Instant>>,
+    /// The latency of the last successful probe.
+    probe_latency: Mutex<Duration>,
     /// Every open call and stream holds a reference.
     abandoned: Arc<Notify>,
     was_used: AtomicBool,
@@ -143,12 +145,14 @@ impl Pool {
             index,
             is_probe: true,
         };
+        let sent_at = Instant::now();
         if let Err(status) = channel.unary(pb::MemberListRequest::PATH, request).await {
             let error = self.call_error(index, &*connection, status);
             if error.fault().blames_endpoint() {
                 return Err(error);
             }
         }
+        *lock(&self.slots[index].probe_latency) = sent_at.elapsed();
         self.slots[index].mark_healthy();
         Ok(())
     }
@@ -233,6 +237,11 @@ impl Slot {
 
     pub(super) fn since_healthy(&self) -> Option<Duration> {
         lock(&self.healthy_at).map(|at| at.elapsed())
+    }
+
+    /// Returns the latency of the last probe, unless the endpoint has failed since.
+    pub(super) fn healthy_latency(&self) -> Option<Duration> {
+        self.since_healthy().map(|_| *lock(&self.probe_latency))
     }
 
     pub(super) fn discard_connection(&self) {

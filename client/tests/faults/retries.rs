@@ -139,19 +139,25 @@ async fn list_pauses_after_a_permanent_error() {
 #[tokio::test(start_paused = true)]
 async fn only_a_long_timeout_moves_the_client_from_a_healthy_member() {
     let (sender, mut receivers) = unbounded_channel();
-    // Both members serve probes, and respond to nothing else.
+    // Both members serve probes in 100 ms, and respond to nothing else.
     let endpoints = ["first", "second"].map(|name| {
         let sender = sender.clone();
         Endpoint::from_handler(name, move |call| {
             if call.path.ends_with("MemberList") {
-                return futures_util::stream::iter([Ok(Bytes::new())]).boxed();
+                let response = sleep(Duration::from_millis(100)).map(|()| Ok(Bytes::new()));
+                return response.into_stream().boxed();
             }
             sender.send(name).unwrap();
             futures_util::stream::pending().boxed()
         })
     });
     let client = Client::from_endpoints(endpoints.into(), None).unwrap();
-    for (millis, receiver) in [(5, "first"), (5, "first"), (500, "first"), (5, "second")] {
+    for (millis, receiver) in [
+        (150, "first"),
+        (400, "first"),
+        (600, "first"),
+        (150, "second"),
+    ] {
         let client = client.with_timeout(Duration::from_millis(millis));
         client.put("k", "v", None).await.unwrap_err();
         assert_eq!(receivers.try_recv(), Ok(receiver));
