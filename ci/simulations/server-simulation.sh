@@ -48,6 +48,7 @@ regressions=(
     84000097 # Short timeouts keep moving a Rust client from a healthy member to a paused one.
     85000930 # A client's calls wait for a login that the proxy has sent to a paused member.
     86000449 # Timeouts within the usual latency move a Rust client to a learner and a paused member.
+    86000477 # A keep-alive stream opens on a member that has restarted since the client's login.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

@@ -67,22 +67,25 @@ impl Client {
         Ok(self.raw.lease_renew(id).await?)
     }
 
-    /// Opens a lease keep-alive stream, which yields one response per request, in order.
+    /// Opens a lease keep-alive stream, which yields one response per request, in order. Like the
+    /// Go client, it logs in first, because a stream cannot replace a rejected token.
     pub async fn lease_keep_alive(
         &self,
         requests: Receiver<LeaseKeepAliveRequest>,
     ) -> Result<Streaming<LeaseKeepAliveResponse>, ClientError> {
+        self.inner().refresh_token().await?;
         let requests = require_leader(self.raw.request(ReceiverStream::new(requests)));
         let send =
             |channel| async move { LeaseClient::new(channel).lease_keep_alive(requests).await };
         Ok(self.forward_once(send).await?.into_inner())
     }
 
-    /// Opens a watch stream. The stream fails if the serving member loses its leader.
+    /// Logs in, and opens a watch stream. The stream fails if the serving member loses its leader.
     pub async fn watch(
         &self,
         requests: Receiver<WatchRequest>,
     ) -> Result<Streaming<WatchResponse>, ClientError> {
+        self.inner().refresh_token().await?;
         let requests = require_leader(self.raw.request(ReceiverStream::new(requests)));
         let send = |channel| async { stub!(self, WatchClient, channel).watch(requests).await };
         Ok(self.forward_once(send).await?.into_inner())

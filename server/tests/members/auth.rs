@@ -130,22 +130,37 @@ async fn restart_preserves_auth_but_invalidates_tokens() {
 }
 
 #[tokio::test]
-async fn client_logs_in_before_it_observes_an_election() {
+async fn client_logs_in_before_it_opens_a_stream() {
     let member = Member::single().started();
     member.put("election/1", "leader").await;
     enable_auth(member.channel()).await;
-    let client = Client::new(Config {
+    let config = Config {
         endpoints: vec![member.client_address().parse().unwrap()],
         user: Some(User {
             name: "root".into(),
             password: requests::password("root"),
         }),
         ..Config::default()
-    });
-    let client = client.unwrap();
-    let mut leaders = client.observe("election".into()).await.unwrap();
+    };
+    let client = || Client::new(config.clone()).unwrap();
+    let mut leaders = client().observe("election".into()).await.unwrap();
     let leader = leaders.message().await.unwrap().unwrap();
     assert_eq!(leader.kv.unwrap().value, "leader");
+
+    let (sender, renewals) = tokio::sync::mpsc::channel(1);
+    sender.try_send(Default::default()).unwrap();
+    let mut responses = client().lease_keep_alive(renewals).await.unwrap();
+    assert_eq!(responses.message().await.unwrap().unwrap().ttl, 0);
+
+    let (sender, watches) = tokio::sync::mpsc::channel(1);
+    let create = pb::watch_request::RequestUnion::CreateRequest(Default::default());
+    let request_union = Some(create);
+    sender.try_send(pb::WatchRequest { request_union }).unwrap();
+    let mut responses = client().watch(watches).await.unwrap();
+    assert_eq!(
+        responses.message().await.unwrap().unwrap().cancel_reason,
+        ""
+    );
 }
 
 #[tokio::test]
