@@ -49,6 +49,7 @@ regressions=(
     85000930 # A client's calls wait for a login that the proxy has sent to a paused member.
     86000449 # Timeouts within the usual latency move a Rust client to a learner and a paused member.
     86000477 # A keep-alive stream opens on a member that has restarted since the client's login.
+    88000512 # A sole voter loses power before its new term is durable, and uses that term again.
 )
 for seed in "${regressions[@]}"; do
     cargo sim-shell run --seeds "$seed..$((seed + 1))"

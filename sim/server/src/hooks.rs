@@ -150,6 +150,11 @@ impl Director for Hooks {
                 .entry(member)
                 .or_default()
                 .record_recovery(&log.entries);
+            // A sole voter can lose a term that no peer has seen, and reuses it for other entries.
+            let peers = world.members.iter().filter_map(|it| it.status.as_ref());
+            let terms = peers.filter(|it| it.0 != member).map(|it| it.1.term.0);
+            let known = terms.fold(log.hard_state.term, u64::max);
+            world.first_written.retain(|(term, _), _| *term <= known);
             world.members[machine].promises.check(log)
         });
         world::check(
