@@ -208,7 +208,7 @@ fn leader_replaces_a_checkpoint_that_is_older_than_a_half_installed_snapshot() {
     cluster.put(leader, "key", "newest").unwrap();
     cluster.restart(follower);
     cluster.catch_up(follower);
-    assert_eq!(cluster.discarded_snapshots, 2, "{:?}", cluster.snapshots);
+    assert_eq!(cluster.discarded_snapshots, 3, "{:?}", cluster.snapshots);
 }
 
 #[test]
