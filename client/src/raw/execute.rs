@@ -114,8 +114,10 @@ impl Client {
                 // A member that enforces the same deadline may report it in its own words.
                 Some(Err(error)) if stage != Stage::Sent || !is_late() => error,
                 _ => {
-                    let latency = self.pool.slots[index].healthy_latency();
-                    if policy.timeout_blames_endpoint(allowed.unwrap_or_default(), latency) {
+                    let (slot, waited) = (&self.pool.slots[index], allowed.unwrap_or_default());
+                    if slot.has_timed_out.swap(true, Relaxed)
+                        || policy.timeout_blames_endpoint(waited, slot.healthy_latency())
+                    {
                         self.pool.avoid(index);
                     }
                     if stage == Stage::Sent && policy.is_write() {
@@ -208,8 +210,11 @@ impl Client {
             response = response => response,
             () = give_up => Err(abandoned_status(endpoint)),
         };
-        if response.is_ok() && policy.success_proves_health() {
-            slot.mark_healthy();
+        if response.is_ok() {
+            slot.has_timed_out.store(false, Relaxed);
+            if policy.success_proves_health() {
+                slot.mark_healthy();
+            }
         }
         response.map_err(|status| pool.call_error(index, &*connection, status))
     }

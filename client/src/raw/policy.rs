@@ -127,7 +127,7 @@ impl CallPolicy {
         is_write && has_alternative && !is_recent(since_healthy)
     }
 
-    /// Returns whether later calls should avoid an endpoint that has not responded in `waited`. A
+    /// Returns whether a single timeout after `waited` makes later calls avoid an endpoint. A
     /// wait near its `healthy_latency` says little, and the next member may be frozen. The health
     /// check decides then, which a lone endpoint does not have.
     pub(super) fn timeout_blames_endpoint(

@@ -47,6 +47,8 @@ pub(super) struct Slot {
     /// Every open call and stream holds a reference.
     abandoned: Arc<Notify>,
     was_used: AtomicBool,
+    /// Whether a call has timed out since the last one that succeeded.
+    pub(super) has_timed_out: AtomicBool,
     /// The size of all response bodies so far, except those of probes.
     pub(super) received_bytes: AtomicU64,
 }

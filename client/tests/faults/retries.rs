@@ -137,13 +137,13 @@ async fn list_pauses_after_a_permanent_error() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_long_timeout_moves_the_client_from_a_healthy_member() {
+async fn only_a_long_or_repeated_timeout_moves_the_client_from_a_healthy_member() {
     let (sender, mut receivers) = unbounded_channel();
-    // Both members serve probes in 100 ms, and respond to nothing else.
+    // Both members serve probes and reads in 100 ms, and no writes.
     let endpoints = ["first", "second"].map(|name| {
         let sender = sender.clone();
         Endpoint::from_handler(name, move |call| {
-            if call.path.ends_with("MemberList") {
+            if !call.path.ends_with("Put") {
                 let response = sleep(Duration::from_millis(100)).map(|()| Ok(Bytes::new()));
                 return response.into_stream().boxed();
             }
@@ -152,14 +152,16 @@ async fn only_a_long_timeout_moves_the_client_from_a_healthy_member() {
         })
     });
     let client = Client::from_endpoints(endpoints.into(), None).unwrap();
-    for (millis, receiver) in [
-        (150, "first"),
-        (400, "first"),
-        (600, "first"),
-        (150, "second"),
-    ] {
+    let mut time_out = async |millis| {
         let client = client.with_timeout(Duration::from_millis(millis));
         client.put("k", "v", None).await.unwrap_err();
-        assert_eq!(receivers.try_recv(), Ok(receiver));
+        receivers.try_recv().unwrap()
+    };
+    for millis in [150, 400, 600] {
+        assert_eq!(time_out(millis).await, "first");
+        client.get("k", None).await.unwrap();
+    }
+    for receiver in ["second", "second", "first"] {
+        assert_eq!(time_out(150).await, receiver);
     }
 }
