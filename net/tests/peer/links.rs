@@ -116,7 +116,11 @@ async fn a_peer_that_is_down_is_reported() {
     let mut one = Member::start(1).await;
     // The listener is dropped, so connections to its address are refused.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
+    let address = listener.local_addr().unwrap();
+    let url = format!("http://{address}");
+    // An open connection keeps other tests from getting the port.
+    let connection = tokio::net::TcpStream::connect(address).await.unwrap();
+    let _reserved = (connection, listener.accept().await.unwrap());
     drop(listener);
     let down = MemberId(2);
     one.set_peer(down, url);

@@ -122,10 +122,12 @@ impl Kv for MockKv {
     }
 }
 
-/// Returns an endpoint that refuses connections, by binding an ephemeral port and releasing it.
+/// Returns an endpoint that refuses connections. An old connection reserves its port.
 async fn dead_endpoint() -> Endpoint {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
+    let connection = tokio::net::TcpStream::connect(address).await.unwrap();
+    Box::leak(Box::new((connection, listener.accept().await.unwrap())));
     address.to_string().parse().unwrap()
 }
 
