@@ -23,7 +23,7 @@ const TOKEN_BYTES_MAX: usize = 128 << 10;
 /// Signs and verifies tokens.
 #[derive(Debug)]
 pub struct Jwt {
-    keys: Keys,
+    pub(super) keys: Keys,
     ttl: Duration,
 }
 

@@ -17,6 +17,7 @@ mod tokens;
 use quorate_core::auth::{AuthView, Identity, TokenChange};
 use quorate_core::types::Index;
 
+pub(crate) use self::keys::KeyId;
 pub use self::options::{AuthOptionsError, TokenKind};
 pub(crate) use self::password::{PasswordHasher, stored_hash};
 use self::tokens::SimpleTokens;
@@ -69,6 +70,13 @@ impl Authenticator {
             tokens: SimpleTokens::new(config.auth_token_ttl),
             clock,
         })
+    }
+
+    pub(crate) fn jwt_key(&self) -> Option<KeyId> {
+        match &self.kind {
+            TokenKind::Jwt(jwt) => Some(jwt.keys.id()),
+            TokenKind::Simple | TokenKind::None => None,
+        }
     }
 
     /// Updates the simple tokens after an auth entry was applied. Does nothing for other token

@@ -469,7 +469,7 @@ fn server_state(
         config.data_dir.join(checkpoint::DATABASE),
     );
     state.prefix_quotas = PrefixQuotas::new(&config.prefix_quotas);
-    state.settings = SharedSettings::new(config);
+    state.settings = SharedSettings::new(config).with_jwt_key(state.guard.jwt_key());
     if let Some(options) = &config.tracing {
         let spans = CallTracer::open(options).map_err(StartError::Tracing)?;
         tracing::info!("distributed tracing setup enabled");

@@ -6,11 +6,14 @@ use std::time::Duration;
 use quorate_net::internal::Setting;
 use sha2::{Digest as _, Sha256};
 
+use crate::auth::KeyId;
 use crate::config::retention::Retention;
 use crate::config::{MemberConfig, duration_text};
 
 /// Only administrators see these values, because they name keys or storage locations.
 const PRIVATE: [&str; 2] = ["backup-dir", "prefix-quota-bytes"];
+/// Others get nothing that depends on this value, because even a hash helps to guess the secret.
+const JWT_SECRET: &str = "auth-token secret hash";
 
 /// Flag names and their effective values, normalized so that equal settings have equal text.
 #[derive(Debug, Default)]
@@ -72,10 +75,21 @@ impl SharedSettings {
         Self(settings)
     }
 
-    /// Returns a hash of all settings, for the metrics.
+    /// Adds the JWT key. A member with another key rejects the tokens of its peers.
+    pub(crate) fn with_jwt_key(mut self, key: Option<KeyId>) -> Self {
+        let (name, id) = match key {
+            Some(KeyId::Public(id)) => ("auth-token key hash", id),
+            Some(KeyId::Secret(id)) => (JWT_SECRET, id),
+            None => return self,
+        };
+        self.0.push((name, format!("{:04x}", short_hash(id))));
+        self
+    }
+
+    /// Returns a hash of the settings, for the metrics.
     pub(crate) fn hash(&self) -> u16 {
         let line = |(flag, value): &(_, String)| format!("{flag}={value}\n");
-        short_hash(&self.0.iter().map(line).collect::<String>())
+        short_hash(self.visible(false).map(line).collect::<String>())
     }
 
     pub(crate) fn report(&self, is_admin: bool) -> Vec<Setting> {
@@ -86,12 +100,35 @@ impl SharedSettings {
                 false => format!("(hidden, hash {:04x})", short_hash(value)),
             },
         };
-        self.0.iter().map(setting).collect()
+        self.visible(is_admin).map(setting).collect()
+    }
+
+    fn visible(&self, is_admin: bool) -> impl Iterator<Item = &(&'static str, String)> {
+        self.0
+            .iter()
+            .filter(move |it| is_admin || it.0 != JWT_SECRET)
     }
 }
 
 /// Sixteen bits reveal a difference, but are too few to recover a value from.
-fn short_hash(text: &str) -> u16 {
-    let digest = Sha256::digest(text.as_bytes());
+fn short_hash(value: impl AsRef<[u8]>) -> u16 {
+    let digest = Sha256::digest(value);
     u16::from_be_bytes([digest[0], digest[1]])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_administrator_can_tell_two_jwt_secrets_apart() {
+        let differences = |kind: fn(Vec<u8>) -> KeyId| {
+            let [a, b] =
+                [1, 2].map(|it| SharedSettings::default().with_jwt_key(Some(kind(vec![it]))));
+            let differ_for = |is_admin| a.report(is_admin) != b.report(is_admin);
+            [a.hash() != b.hash(), differ_for(false), differ_for(true)]
+        };
+        assert_eq!(differences(KeyId::Public), [true; 3]);
+        assert_eq!(differences(KeyId::Secret), [false, false, true]);
+    }
 }

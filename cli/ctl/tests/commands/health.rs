@@ -317,6 +317,29 @@ async fn settings_that_must_match_are_compared() {
 }
 
 #[tokio::test]
+async fn jwt_keys_are_compared_by_content() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::temporary(3).with_args(&["--bcrypt-cost=4"]);
+    for (at, secret) in ["old", "old", "new"].into_iter().enumerate() {
+        let path = directory.path().join(at.to_string());
+        std::fs::write(&path, secret).unwrap();
+        let flag = format!(
+            "--auth-token=jwt,sign-method=HS256,priv-key={}",
+            path.display()
+        );
+        cluster[at].args.push(flag);
+    }
+    let cluster = cluster.serving().await.unwrap();
+    requests::enable_auth(cluster[0].channel()).await;
+    let endpoints = cluster.client_urls().join(",");
+    wait_until("only one member is blamed", async || {
+        let text = diagnosis(&endpoints, &[ROOT], "--auth-token secret hash is").await;
+        text.matches("mismatched").count() == 1
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_lease_leak_is_blamed_on_its_client_and_not_on_keys() {
     let flags = ["--quota-backend-bytes=80000", "--unsafe-no-fsync"];
     let member = Member::temporary(0).with_args(&flags).started();

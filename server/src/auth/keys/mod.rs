@@ -55,6 +55,14 @@ pub(super) struct Keys {
     public: Vec<u8>,
 }
 
+/// Identifies a verification key, whatever the format of its file.
+#[derive(PartialEq, Eq)]
+pub(crate) enum KeyId {
+    Public(Vec<u8>),
+    /// Derived from an HMAC secret, so it can confirm a guess.
+    Secret(Vec<u8>),
+}
+
 enum PrivateKey {
     Hmac(hmac::Key),
     Rsa(RsaKeyPair),
@@ -125,6 +133,14 @@ impl Keys {
     /// Returns the name used in a token's `alg` header.
     pub(super) fn algorithm(&self) -> &str {
         &self.method.name
+    }
+
+    pub(super) fn id(&self) -> KeyId {
+        match &self.private {
+            // This text has no dot, so its signature is not that of any token.
+            Some(PrivateKey::Hmac(key)) => KeyId::Secret(hmac::sign(key, b"id").as_ref().to_vec()),
+            _ => KeyId::Public(self.public.clone()),
+        }
     }
 
     pub(super) fn sign(&self, text: &[u8]) -> Result<Vec<u8>, IssueError> {

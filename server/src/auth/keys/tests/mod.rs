@@ -30,6 +30,7 @@ fn public_key_verifies_signatures_of_its_private_key() {
         let both = load(method, Some(public), Some(private));
         assert!(both.is_ok(), "{method}: {both:?}");
         let verifying = load(method, Some(public), None).expect(method);
+        assert!(signing.id() == verifying.id(), "{method}");
         let signature = signing.sign(b"text").unwrap();
         for keys in [&signing, &verifying] {
             assert!(keys.verify(b"text", &signature), "{method}");
