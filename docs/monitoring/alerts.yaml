@@ -226,6 +226,24 @@ groups:
           summary: "A thread of {{ $labels.instance }} spends {{ $value | humanizePercentage }} of its runnable time waiting for a CPU."
           description: "Raise the container's CPU limit, add CPUs, or move competing processes to another machine."
 
+      - alert: QuorateMemberPauses
+        expr: |
+          quorate_recent_pauses{job=~".*(quorate|etcd).*"} >= 3
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} pauses {{ $value }} times a minute for 250 ms or more."
+          description: "Check for CPU throttling, swapping and steal time."
+
+      - alert: QuorateCompactsOften
+        expr: |
+          quorate_recent_compactions{job=~".*(quorate|etcd).*"} >= 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The history is compacted {{ $value }} times a minute."
+          description: "Watches and paginated lists fail if their revision is compacted. Keep more history if they do."
+
       - alert: QuorateCertificateExpires
         expr: |
           quorate_certificate_end_timestamp_seconds{job=~".*(quorate|etcd).*"} - time() < 7 * 24 * 3600

@@ -157,6 +157,9 @@ impl Consensus {
     fn step(&mut self, now: Time, is_timer_due: bool, inputs: &mut Vec<Input>) {
         // Handle the timer first, so that a continuous stream of inputs cannot starve it.
         if is_timer_due {
+            if self.heartbeats.has_paused(now, self.node.deadline()) {
+                self.state.metrics.checks.pauses.record(stopwatch());
+            }
             self.node.handle_input(now, Input::Wake);
         }
         #[cfg(madsim)]
@@ -194,6 +197,10 @@ impl Consensus {
         self.heartbeats.after_step(now, counts.heartbeats_late);
         if let Some(took) = self.state.metrics.work.publish(counts) {
             lines::finished_compaction(self.state.view.compact_revision(), took);
+            // A follower that catches up repeats old compactions in quick succession.
+            if self.node.is_leader() {
+                self.state.metrics.checks.compactions.record(stopwatch());
+            }
         }
         for output in outputs.drain(..) {
             self.route(output);

@@ -1,11 +1,16 @@
 //! Logs elections, alarms and late heartbeats with the phrases that etcd's operators search for.
 
+use std::time::Duration;
+
 use quorate_core::node::Status;
 use quorate_core::types::{MemberId, Time};
 use quorate_proto::etcdserverpb as pb;
 use tracing::{info, warn};
 
 use crate::config::duration_text;
+
+/// The shortest delay that counts as a pause. A WAL fsync that takes as long counts as slow.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
 
 /// Turns the node's count of late heartbeats into log lines.
 #[derive(Debug, Default)]
@@ -15,6 +20,12 @@ pub(super) struct HeartbeatReporter {
 }
 
 impl HeartbeatReporter {
+    /// Returns whether a step at `now` follows a pause. A backlog of expired leases can keep the
+    /// `deadline` in the past while the thread runs.
+    pub(super) fn has_paused(&self, now: Time, deadline: Time) -> bool {
+        now.since(deadline.max(self.previous_step)) >= PAUSE_MIN
+    }
+
     pub(super) fn after_step(&mut self, now: Time, late: u64) {
         if late > self.late {
             let stall = now.since(self.previous_step);

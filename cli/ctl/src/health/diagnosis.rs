@@ -23,6 +23,9 @@ const FSYNC_COUNT_MIN: f64 = 100.0;
 /// healthy member, these threads rarely wait.
 const CPU_WAIT_RATIO_MAX: f64 = 0.75;
 
+/// Pauses are reported at this many per minute. A start or a snapshot can cause a single one.
+const PAUSES_MAX: f64 = 3.0;
+
 /// The minimum CPU usage, in cores, at which a client can be reported as noisy. The usage is the
 /// CPU time that the member spends serving that client. A client that saturates one of the member's
 /// I/O threads delays the other connections on that thread.
@@ -156,6 +159,7 @@ pub(crate) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
         findings.extend(check_disk(&metrics));
     }
     findings.extend(check_cpu(&metrics));
+    findings.extend(check_pauses(&metrics));
     findings.extend(check_noisy_client(&metrics));
     findings.extend(certificates::check(&metrics, now));
     let lag = committed.saturating_sub(status.raft_applied_index);
@@ -262,6 +266,20 @@ fn check_cpu(metrics: &Metrics<'_>) -> Option<Finding> {
             ),
             "raise the container's CPU limit, add CPUs, or move competing processes to another \
              machine",
+        )
+    })
+}
+
+fn check_pauses(metrics: &Metrics<'_>) -> Option<Finding> {
+    let count = metrics.value("quorate_recent_pauses", "")?;
+    (count >= PAUSES_MAX).then(|| {
+        finding(
+            format!(
+                "repeated pauses: the Raft thread stalled {count} times for 250 ms or more in the \
+                 last minute"
+            ),
+            "check for CPU throttling (`cpu.stat` of its cgroup), swapping and steal time \
+             (`vmstat 1`), and search its log for \"took too long\"",
         )
     })
 }
@@ -385,7 +403,8 @@ mod tests {
 
     #[test]
     fn healthy_member_has_no_findings() {
-        let metrics = "quorate_wal_sync_in_flight_seconds 0.001\nquorate_wal_sync_longest_seconds 0.02\n\
+        let metrics = "quorate_recent_pauses 2\n\
+                    quorate_wal_sync_in_flight_seconds 0.001\nquorate_wal_sync_longest_seconds 0.02\n\
                     quorate_processor_waiting_ratio{thread=\"log\"} 0.2\nprocess_open_fds 20\nprocess_max_fds 1024\n";
         assert_eq!(problems_in(metrics), "");
         assert_eq!(problems_in(""), "");

@@ -1,4 +1,4 @@
-//! Diagnoses harmful load: list storms, writes that will soon fill the store, and load shedding.
+//! Diagnoses harmful load: list storms, rapid growth, frequent compactions and load shedding.
 
 use quorate_etcd_cli::table::size;
 
@@ -17,6 +17,9 @@ const STORM_READS: f64 = 1.0;
 /// the compaction interval of Kubernetes.
 const FULL_WITHIN_SECONDS: f64 = 600.0;
 
+/// Compactions are reported at this many per minute. Kubernetes compacts once in five minutes.
+const COMPACTIONS_MAX: f64 = 5.0;
+
 /// Checks the requests that one member receives. `report` is `None` if the member has none.
 pub(super) fn check(state: &MemberState, report: Option<&PrefixReport>) -> Vec<Finding> {
     let clients = clients::by_cpu_usage(&state.metrics());
@@ -25,6 +28,7 @@ pub(super) fn check(state: &MemberState, report: Option<&PrefixReport>) -> Vec<F
         check_lists(&load, &clients),
         check_growth(state, &load, &clients),
         check_rejections(&clients),
+        check_compactions(state),
     ];
     findings.into_iter().flatten().collect()
 }
@@ -90,6 +94,20 @@ fn check_rejections(clients: &[ClientUsage]) -> Option<Finding> {
             "reduce the client's concurrency, or spread clients over all members; \
              `quoratectl top` shows all busy clients and prefixes",
         )
+    })
+}
+
+fn check_compactions(state: &MemberState) -> Option<Finding> {
+    let count = state.metrics().value("quorate_recent_compactions", "")?;
+    (count >= COMPACTIONS_MAX).then(|| {
+        finding(
+            format!(
+                "frequent compaction: the history was compacted {count} times in the last minute"
+            ),
+            "if watches or paginated lists fail with \"required revision has been compacted\", \
+             raise --auto-compaction-retention, or make the job that compacts keep more history",
+        )
+        .warning()
     })
 }
 

@@ -340,6 +340,33 @@ async fn jwt_keys_are_compared_by_content() {
 }
 
 #[tokio::test]
+async fn a_member_that_keeps_pausing_is_not_healthy() {
+    let mut member = Member::temporary(0).started();
+    let endpoint = member.client_address();
+    for _ in 0..3 {
+        member.pause(true);
+        let flags = ["--dial-timeout=500ms", "--command-timeout=500ms"];
+        diagnosis(&endpoint, &flags, "starting or frozen").await;
+        member.pause(false);
+        member.put("key", "value").await;
+    }
+    diagnosis(&endpoint, &[], "repeated pauses").await;
+}
+
+#[tokio::test]
+async fn frequent_compaction_gets_a_warning() {
+    let member = Member::temporary(0).started();
+    let (endpoint, warning) = (member.client_address(), "warning: frequent compaction");
+    for revision in 2..7 {
+        assert!(!health(&endpoint, &[]).contains(warning));
+        member.put("key", "value").await;
+        let request = requests::physical_compaction(revision);
+        member.kv().compact(request).await.unwrap();
+    }
+    diagnosis(&endpoint, &["--strict"], warning).await;
+}
+
+#[tokio::test]
 async fn a_lease_leak_is_blamed_on_its_client_and_not_on_keys() {
     let flags = ["--quota-backend-bytes=80000", "--unsafe-no-fsync"];
     let member = Member::temporary(0).with_args(&flags).started();

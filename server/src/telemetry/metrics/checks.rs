@@ -1,16 +1,40 @@
 //! Metrics of conditions that stop a cluster or reject writes, and that etcd's metrics do not show.
 
+use std::collections::VecDeque;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use quorate_core::types::MemberId;
 
 use super::exposition::Exposition;
 use super::{Gauge, lock};
+use crate::host::clock::stopwatch;
+
+/// Bounds the memory of [`RecentEvents`]. Every threshold is far lower.
+const RECENT_EVENTS_MAX: usize = 240;
 
 #[derive(Debug, Default)]
 pub(crate) struct CheckMetrics {
     pub(crate) leases: Gauge,
+    pub(crate) pauses: RecentEvents,
+    pub(crate) compactions: RecentEvents,
     sample: Mutex<CheckSample>,
+}
+
+/// Counts events in the last minute. `check health` scrapes once, so it cannot use a counter.
+#[derive(Debug, Default)]
+pub(crate) struct RecentEvents(Mutex<VecDeque<Duration>>);
+
+impl RecentEvents {
+    pub(crate) fn record(&self, now: Duration) {
+        let mut times = lock(&self.0);
+        times.truncate(RECENT_EVENTS_MAX - 1);
+        times.push_front(now);
+    }
+
+    fn count(&self, now: Duration) -> u64 {
+        lock(&self.0).partition_point(|at| now < *at + Duration::from_secs(60)) as u64
+    }
 }
 
 /// The values that each scrape reads from the member. They would be in `Gauges`, which is released
@@ -34,6 +58,12 @@ impl CheckMetrics {
         out.metric("quorate_leases")
             .help("Number of leases.")
             .gauge(&self.leases);
+        out.metric("quorate_recent_pauses")
+            .help("Times that the Raft thread ran 250 ms or more late in the last minute.")
+            .gauge(self.pauses.count(stopwatch()));
+        out.metric("quorate_recent_compactions")
+            .help("Compactions that this member finished as leader in the last minute, up to 240.")
+            .gauge(self.compactions.count(stopwatch()));
         out.metric("quorate_settings_hash")
             .help("A 16-bit hash of the settings that must be equal on all members.")
             .gauge(u64::from(sample.settings_hash));
@@ -49,5 +79,20 @@ impl CheckMetrics {
                 .labels(&[("To", &format!("{:x}", peer.0))])
                 .gauge(*is_reachable);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_count_for_a_minute_and_up_to_a_limit() {
+        let (events, seconds) = (RecentEvents::default(), Duration::from_secs);
+        events.record(seconds(0));
+        events.record(seconds(30));
+        assert_eq!([59, 60, 90].map(|it| events.count(seconds(it))), [2, 1, 0]);
+        (0..1000).for_each(|_| events.record(seconds(100)));
+        assert_eq!(events.count(seconds(100)), 240);
     }
 }

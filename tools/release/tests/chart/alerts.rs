@@ -24,7 +24,7 @@ type Case = (
 );
 
 #[rustfmt::skip]
-const CASES: [Case; 14] = [
+const CASES: [Case; 16] = [
     ("QuorumLost", "up{", ["0", "0", "0"], ["1", "1", "0"]),
     ("MemberStarting", r#"quorate_starting{phase="cluster","#, ["1", "0", "0"], ["0"; 3]),
     ("PeerLinkBroken", r#"quorate_peer_reachable{To="a","#, ["0", "1", ""], ["0", "0", ""]),
@@ -36,6 +36,8 @@ const CASES: [Case; 14] = [
     ("SettingsDiffer", "quorate_settings_hash{", ["7", "7", "8"], ["7"; 3]),
     ("BackupNotOnAllMembers", "quorate_backup_conflict{", ["0", "0", ""], ["0"; 3]),
     ("AuthNotEnabled", "quorate_auth_setup_pending{", ["1"; 3], ["0"; 3]),
+    ("MemberPauses", "quorate_recent_pauses{", ["3", "0", "0"], ["2"; 3]),
+    ("CompactsOften", "quorate_recent_compactions{", ["5", "0", "0"], ["4"; 3]),
     ("LeaseLeak", "quorate_leases{", ["5000"; 3], ["900"; 3]),
     ("FileDescriptorsLow", "process_open_fds{", ["900"; 3], ["100"; 3]),
     ("RequestsRejected", "quorate_client_rejected_per_second{", ["5"; 3], ["0"; 3]),
