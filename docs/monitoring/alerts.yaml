@@ -441,6 +441,15 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors."
           description: "At the limit, the member accepts no clients. Raise the limit, or find the client that opens too many connections."
 
+      - alert: QuorateTooManyConnections
+        expr: |
+          quorate_connection_usage_ratio{job=~".*(quorate|etcd).*"} >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit on client connections."
+          description: "New clients wait at 100%. Find the client that opens them, or raise the limit on open files."
+
       - alert: QuorateRequestsRejected
         expr: |
           sum without (address, agent, user) (quorate_client_rejected_per_second{job=~".*(quorate|etcd).*"}) >= 1

@@ -74,6 +74,12 @@ impl ConnectionLimit {
         }
     }
 
+    /// Returns the used fraction of the limit.
+    #[doc(hidden, alias = "unstable")]
+    pub fn usage(&self) -> f64 {
+        1.0 - self.permits.available_permits() as f64 / self.connections_max as f64
+    }
+
     fn is_warning_due(&self) -> bool {
         let last = self.last_warning.lock();
         let mut last = last.unwrap_or_else(PoisonError::into_inner);

@@ -63,7 +63,9 @@ impl Frontend {
         let initialized = initialize_auth(&member.event_loop, config).await;
         initialized.map_err(StartError::Stopped)?;
         lines::ready_to_serve_client_requests();
-        acceptors.start_accepting(clients, &self.listeners.client_limit, &mut tasks)?;
+        let limit = &self.listeners.client_limit;
+        state.metrics.checks.set_client_limit(limit.clone());
+        acceptors.start_accepting(clients, limit, &mut tasks)?;
         lines::now_serving_urls(state.member, config);
         launch.vitals.start.end();
         lines::started(&launch.vitals.start.phase_durations());

@@ -46,7 +46,7 @@ const BACKUP_SECONDS_MAX: f64 = 60.0;
 const FAILING_BACKUP_SECONDS_MAX: f64 = 10.0;
 
 /// A problem is reported when a member uses this fraction of its storage quota, of the data that
-/// its volume can hold, or of its file descriptor limit.
+/// its volume can hold, or of its file descriptor or connection limit.
 pub(crate) const NEARLY_FULL_RATIO: f64 = 0.8;
 
 const REPAIR_DISK: &str = "check for disk errors (`dmesg`), and repair the disk; keep its data";
@@ -169,7 +169,7 @@ pub(crate) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
             "wait for the member to catch up; if the lag grows, check its disk, CPU and network",
         ));
     }
-    findings.extend(check_open_files(&metrics));
+    findings.extend(check_connections(&metrics).or_else(|| check_open_files(&metrics)));
     findings.extend(check_backup(&metrics));
     findings
 }
@@ -301,6 +301,19 @@ fn check_noisy_client(metrics: &Metrics<'_>) -> Option<Finding> {
             ),
             "reduce the rate or size of that client's requests; `quoratectl top` compares it with \
              the other clients",
+        )
+    })
+}
+
+/// A member reserves descriptors for its peers and files, so clients run out of them first.
+fn check_connections(metrics: &Metrics<'_>) -> Option<Finding> {
+    let share = metrics.value("quorate_connection_usage_ratio", "")?;
+    (share >= NEARLY_FULL_RATIO).then(|| {
+        let percent = (share * 100.0) as u64;
+        finding(
+            format!("too many connections: {percent}% of the limit; new clients wait at 100%"),
+            "find the client that opens them (`quoratectl top`, `ss -tn`), or raise the limit on \
+             open files (`ulimit -n`, or LimitNOFILE= in systemd) and restart the member",
         )
     })
 }

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::retry::wait_for;
@@ -364,6 +365,22 @@ async fn frequent_compaction_gets_a_warning() {
         member.kv().compact(request).await.unwrap();
     }
     diagnosis(&endpoint, &["--strict"], warning).await;
+}
+
+#[tokio::test]
+async fn connections_are_reported_before_they_reach_their_limit() {
+    let member = Member::temporary(0)
+        .with_shell_setup("ulimit -n 1024")
+        .started();
+    let (endpoint, cause) = (member.client_address(), "cause:  too many connections");
+    assert!(!health(&endpoint, &[]).contains(cause));
+    let mut clients = Vec::new();
+    for _ in 0..450 {
+        let mut client = KvClient::new(requests::channel(&endpoint));
+        client.range(requests::get("key")).await.unwrap();
+        clients.push(client);
+    }
+    diagnosis(&endpoint, &[], cause).await;
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use quorate_core::types::MemberId;
+use quorate_net::rt::ConnectionLimit;
 
 use super::exposition::Exposition;
 use super::{Gauge, lock};
@@ -18,6 +19,7 @@ pub(crate) struct CheckMetrics {
     pub(crate) leases: Gauge,
     pub(crate) pauses: RecentEvents,
     pub(crate) compactions: RecentEvents,
+    client_limit: Mutex<Option<ConnectionLimit>>,
     sample: Mutex<CheckSample>,
 }
 
@@ -53,11 +55,19 @@ impl CheckMetrics {
         *lock(&self.sample) = sample;
     }
 
+    pub(crate) fn set_client_limit(&self, limit: ConnectionLimit) {
+        *lock(&self.client_limit) = Some(limit);
+    }
+
     pub(super) fn write(&self, out: &mut Exposition) {
         let sample = lock(&self.sample);
         out.metric("quorate_leases")
             .help("Number of leases.")
             .gauge(&self.leases);
+        let connections = lock(&self.client_limit).as_ref().map(|it| it.usage());
+        out.metric("quorate_connection_usage_ratio")
+            .help("Used fraction of the limit on client connections. New clients wait at 1.")
+            .gauge(connections.unwrap_or_default());
         out.metric("quorate_recent_pauses")
             .help("Times that the Raft thread ran 250 ms or more late in the last minute.")
             .gauge(self.pauses.count(stopwatch()));

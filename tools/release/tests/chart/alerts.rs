@@ -24,7 +24,7 @@ type Case = (
 );
 
 #[rustfmt::skip]
-const CASES: [Case; 16] = [
+const CASES: [Case; 17] = [
     ("QuorumLost", "up{", ["0", "0", "0"], ["1", "1", "0"]),
     ("MemberStarting", r#"quorate_starting{phase="cluster","#, ["1", "0", "0"], ["0"; 3]),
     ("PeerLinkBroken", r#"quorate_peer_reachable{To="a","#, ["0", "1", ""], ["0", "0", ""]),
@@ -40,6 +40,7 @@ const CASES: [Case; 16] = [
     ("CompactsOften", "quorate_recent_compactions{", ["5", "0", "0"], ["4"; 3]),
     ("LeaseLeak", "quorate_leases{", ["5000"; 3], ["900"; 3]),
     ("FileDescriptorsLow", "process_open_fds{", ["900"; 3], ["100"; 3]),
+    ("TooManyConnections", "quorate_connection_usage_ratio{", ["0.9"; 3], ["0.5"; 3]),
     ("RequestsRejected", "quorate_client_rejected_per_second{", ["5"; 3], ["0"; 3]),
 ];
 
