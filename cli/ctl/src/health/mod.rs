@@ -150,20 +150,20 @@ async fn fetch_members(
 ) -> Result<(Vec<Member>, Vec<Member>), ClientError> {
     // Use a serializable read, so that a cluster without a leader can be diagnosed.
     let mut list = client.member_list(false).await?;
-    let mut endpoints: Vec<_> = client.endpoints().iter().collect();
+    let mut direct: Vec<_> = client.endpoints().iter().collect();
     if is_proxy_list(&list) {
         // The other endpoints can be members, which know the real list.
-        let lists = join_all(endpoints.iter().map(async |&endpoint| {
+        let lists = join_all(direct.iter().map(async |&endpoint| {
             let client = client.with_endpoint(endpoint.clone()).ok()?;
             let list = client.member_list(false).await.ok()?;
             (!is_proxy_list(&list)).then_some((endpoint, list))
         }));
         let (members, lists): (Vec<_>, Vec<_>) = lists.await.into_iter().flatten().unzip();
         if let Some(real) = lists.into_iter().next() {
-            (endpoints, list) = (members, real);
+            (direct, list) = (members, real);
         }
     }
-    let configured = endpoints.into_iter().map(async |endpoint| {
+    let configured = client.endpoints().iter().map(async |endpoint| {
         let client = client.with_endpoint(endpoint.clone()).ok()?;
         if let Some((id, _)) = known.iter().find(|it| it.1 == endpoint) {
             return Some((*id, client));
@@ -173,7 +173,10 @@ async fn fetch_members(
     });
     let mut configured: Vec<_> = join_all(configured).await.into_iter().flatten().collect();
     let member = |member: pb::Member| {
-        let at = configured.iter().position(|(id, _)| *id == member.id);
+        let is_direct = |it: &Client| direct.contains(&&it.endpoints()[0]);
+        let at = configured
+            .iter()
+            .position(|(id, it)| *id == member.id && is_direct(it));
         let found = match at {
             Some(at) => Ok(configured.swap_remove(at).1),
             None => client_for_member(client, &member),

@@ -181,6 +181,13 @@ async fn members_behind_a_grpc_proxy_are_unchecked_but_not_unreachable() {
         !text.contains("membership") && !text.contains("unlisted"),
         "{text}"
     );
+    // A member of another cluster does not. The side with more entries serves the first list.
+    let other = Member::temporary(3).started();
+    for _ in 0..20 {
+        cluster[0].put("key", "value").await;
+    }
+    let endpoints = format!("{address},{}", other.client_address());
+    diagnosis(&endpoints, &[], "split brain").await;
 }
 
 #[tokio::test]
