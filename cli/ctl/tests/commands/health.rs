@@ -404,7 +404,7 @@ async fn a_lease_leak_is_blamed_on_its_client_and_not_on_keys() {
     let text = diagnosis(&endpoint, &[], &format!(") holds about {}", ids.len())).await;
     assert_contains(&text, "writes are rejected; leases take most of the space");
     assert!(
-        !text.contains("/config/") && !text.contains("unneeded keys"),
+        !text.contains("/config/") && !text.contains("delete keys"),
         "{text}"
     );
     assert_contains(

@@ -126,7 +126,8 @@ async fn check_commits(clients: &[(usize, &Client)], results: &mut [Examination]
             has_stalled = true;
             let stalled = finding(
                 format!("writes do not commit through this member: {cause}"),
-                "fix the other findings; if there are none, check the leader's disk and network",
+                "fix the other findings; if there are none, check the latency and bandwidth of \
+                 this member's peer links, or the leader's disk and network if no member commits",
             );
             results[at].findings.push(stalled.critical());
         } else {
