@@ -65,3 +65,19 @@ pub(super) fn log_alarms(before: &[pb::AlarmMember], after: &[pb::AlarmMember]) 
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_counts_from_the_later_of_the_deadline_and_the_last_step() {
+        let at = |ms| Time::default().after(Duration::from_millis(ms));
+        let mut reporter = HeartbeatReporter::default();
+        reporter.after_step(at(1000), 0);
+        for (deadline, first) in [(2000, 2250), (0, 1250)] {
+            assert!(!reporter.has_paused(at(first - 1), at(deadline)));
+            assert!(reporter.has_paused(at(first), at(deadline)));
+        }
+    }
+}

@@ -13,7 +13,7 @@ use crate::config::{MemberConfig, duration_text};
 /// Only administrators see these values, because they name keys or storage locations.
 const PRIVATE: [&str; 2] = ["backup-dir", "prefix-quota-bytes"];
 /// Others get nothing that depends on this value, because even a hash helps to guess the secret.
-const JWT_SECRET: &str = "auth-token secret hash";
+const JWT_SECRET: &str = "auth-token (hash of the JWT secret)";
 
 /// Flag names and their effective values, normalized so that equal settings have equal text.
 #[derive(Debug, Default)]
@@ -78,7 +78,7 @@ impl SharedSettings {
     /// Adds the JWT key. A member with another key rejects the tokens of its peers.
     pub(crate) fn with_jwt_key(mut self, key: Option<KeyId>) -> Self {
         let (name, id) = match key {
-            Some(KeyId::Public(id)) => ("auth-token key hash", id),
+            Some(KeyId::Public(id)) => ("auth-token (hash of the JWT key)", id),
             Some(KeyId::Secret(id)) => (JWT_SECRET, id),
             None => return self,
         };

@@ -275,11 +275,11 @@ fn check_pauses(metrics: &Metrics<'_>) -> Option<Finding> {
     (count >= PAUSES_MAX).then(|| {
         finding(
             format!(
-                "repeated pauses: the Raft thread stalled {count} times for 250 ms or more in the \
-                 last minute"
+                "repeated pauses: the Raft thread stalled for 250 ms or more at least {count} \
+                 times in the last minute"
             ),
             "check for CPU throttling (`cpu.stat` of its cgroup), swapping and steal time \
-             (`vmstat 1`), and search its log for \"took too long\"",
+             (`vmstat 1`)",
         )
     })
 }
@@ -306,13 +306,16 @@ fn check_noisy_client(metrics: &Metrics<'_>) -> Option<Finding> {
 }
 
 /// A member reserves descriptors for its peers and files, so clients run out of them first.
-fn check_connections(metrics: &Metrics<'_>) -> Option<Finding> {
+pub(super) fn check_connections(metrics: &Metrics<'_>) -> Option<Finding> {
     let share = metrics.value("quorate_connection_usage_ratio", "")?;
     (share >= NEARLY_FULL_RATIO).then(|| {
         let percent = (share * 100.0) as u64;
         finding(
-            format!("too many connections: {percent}% of the limit; new clients wait at 100%"),
-            "find the client that opens them (`quoratectl top`, `ss -tn`), or raise the limit on \
+            format!(
+                "too many connections: clients use {percent}% of their share of the file \
+                 descriptors; new clients wait at 100%"
+            ),
+            "find the client that opens them (`ss -tn` on its host), or raise the limit on \
              open files (`ulimit -n`, or LimitNOFILE= in systemd) and restart the member",
         )
     })
@@ -416,8 +419,8 @@ mod tests {
 
     #[test]
     fn healthy_member_has_no_findings() {
-        let metrics = "quorate_recent_pauses 2\n\
-                    quorate_wal_sync_in_flight_seconds 0.001\nquorate_wal_sync_longest_seconds 0.02\n\
+        let metrics = "quorate_recent_pauses 2\nquorate_wal_sync_in_flight_seconds 0.001\n\
+                    quorate_wal_sync_longest_seconds 0.02\n\
                     quorate_processor_waiting_ratio{thread=\"log\"} 0.2\nprocess_open_fds 20\nprocess_max_fds 1024\n";
         assert_eq!(problems_in(metrics), "");
         assert_eq!(problems_in(""), "");

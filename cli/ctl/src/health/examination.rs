@@ -118,8 +118,10 @@ impl Evidence {
             all,
         );
         let starting = state.and_then(|it| unreachable::check_starting(&it.metrics()));
+        let is_at_limit =
+            state.is_some_and(|it| diagnosis::check_connections(&it.metrics()).is_some());
         let outage = || match &observation.status {
-            _ if observation.is_waiting => None,
+            _ if observation.is_waiting || (observation.is_silent && is_at_limit) => None,
             _ if observation.is_silent => Some(unreachable::diagnose_silent()),
             Err(StatusError::Unreachable(reason)) if observation.is_misrouted => {
                 Some(unreachable::diagnose_misrouted(reason))

@@ -39,8 +39,8 @@ impl Data {
             true => ("; leases take most of the space", END_LEASES),
             false => (
                 "",
-                "run `quoratectl compaction REVISION` and `quoratectl defrag` (if most data is \
-                 history, also set --auto-compaction-retention; if not, delete keys first)",
+                "delete keys (or set --auto-compaction-retention if most data is history) and run \
+                 `quoratectl compaction REVISION` and `quoratectl defrag`",
             ),
         };
         finding(

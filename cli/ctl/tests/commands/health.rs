@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
+use quorate_net::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::retry::wait_for;
@@ -181,7 +181,7 @@ async fn members_behind_a_grpc_proxy_are_unchecked_but_not_unreachable() {
         !text.contains("membership") && !text.contains("unlisted"),
         "{text}"
     );
-    // A member of another cluster does not. The side with more entries serves the first list.
+    // A proxy to another cluster is examined, also if it has more entries and is listed first.
     let other = Member::temporary(3).started();
     for _ in 0..20 {
         cluster[0].put("key", "value").await;
@@ -341,7 +341,7 @@ async fn jwt_keys_are_compared_by_content() {
     requests::enable_auth(cluster[0].channel()).await;
     let endpoints = cluster.client_urls().join(",");
     wait_until("only one member is blamed", async || {
-        let text = diagnosis(&endpoints, &[ROOT], "--auth-token secret hash is").await;
+        let text = diagnosis(&endpoints, &[ROOT], "hash of the JWT secret").await;
         text.matches("mismatched").count() == 1
     })
     .await;
@@ -375,19 +375,33 @@ async fn frequent_compaction_gets_a_warning() {
 }
 
 #[tokio::test]
-async fn connections_are_reported_before_they_reach_their_limit() {
-    let member = Member::temporary(0)
-        .with_shell_setup("ulimit -n 1024")
-        .started();
-    let (endpoint, cause) = (member.client_address(), "cause:  too many connections");
+async fn connections_are_reported_near_their_limit_and_at_it() {
+    let mut cluster = Cluster::temporary(2).map(|it| it.with_shell_setup("ulimit -n 1024"));
+    let metrics = format!("http://{}", free_address());
+    cluster[0]
+        .args
+        .push(format!("--listen-metrics-urls={metrics}"));
+    let cluster = cluster.serving().await.unwrap();
+    let (endpoint, cause) = (cluster[0].client_address(), "cause:  too many connections");
     assert!(!health(&endpoint, &[]).contains(cause));
     let mut clients = Vec::new();
     for _ in 0..450 {
-        let mut client = KvClient::new(requests::channel(&endpoint));
-        client.range(requests::get("key")).await.unwrap();
+        let mut client = MaintenanceClient::new(requests::channel(&endpoint));
+        client.status(pb::StatusRequest {}).await.unwrap();
         clients.push(client);
     }
     diagnosis(&endpoint, &[], cause).await;
+    for endpoints in [&endpoint, &cluster.client_urls().join(",")] {
+        let connect = |_| std::net::TcpStream::connect(&endpoint).unwrap();
+        let _waiting: Vec<_> = (0..100).map(connect).collect();
+        let flags = ["--command-timeout=2s", "--metrics-endpoints", &metrics];
+        // Only the member list can tie the silent endpoint to its metrics.
+        wait_until("the member is not called frozen", async || {
+            let text = diagnosis(endpoints, &flags, cause).await;
+            endpoints == &endpoint || !text.contains("frozen")
+        })
+        .await;
+    }
 }
 
 #[tokio::test]

@@ -31,6 +31,8 @@ fn public_key_verifies_signatures_of_its_private_key() {
         assert!(both.is_ok(), "{method}: {both:?}");
         let verifying = load(method, Some(public), None).expect(method);
         assert!(signing.id() == verifying.id(), "{method}");
+        let p384 = load("ES384", Some(P384_PUBLIC), None).unwrap();
+        assert_eq!(signing.id() == p384.id(), method == "ES384");
         let signature = signing.sign(b"text").unwrap();
         for keys in [&signing, &verifying] {
             assert!(keys.verify(b"text", &signature), "{method}");
