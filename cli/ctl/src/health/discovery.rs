@@ -182,7 +182,7 @@ impl Discovery {
             .iter()
             .filter_map(|it| Some((it.observation.id()?, &it.endpoint)));
         let known: Vec<_> = known.collect();
-        let (members, unlisted) = match fetch_members(client, &known).await {
+        let (mut members, mut unlisted) = match fetch_members(client, &known).await {
             Ok(lists) => lists,
             Err(error) => {
                 let reason = match is_denied(&error) {
@@ -195,6 +195,13 @@ impl Discovery {
                 return self.use_endpoints(client, probes);
             }
         };
+        // Proxies list themselves, by default with a loopback address. Use the given endpoints.
+        if !unlisted.is_empty() && members.iter().all(|it| it.is_proxy) {
+            members.clear();
+            for proxy in &mut unlisted {
+                (proxy.name, proxy.is_proxy) = ("proxy".to_owned(), true);
+            }
+        }
         self.has_member_list = true;
         self.members = members.into_iter().chain(unlisted).collect();
         let failed = probes

@@ -158,7 +158,7 @@ impl Evidence {
         if self.state.is_none() && !observation.serves_grpc() {
             return vec![unchecked("its state", "it does not respond")];
         }
-        if member.is_proxy() || observation.other_responder(member.id).is_some() {
+        if member.is_proxy || observation.other_responder(member.id).is_some() {
             let reason = "several members respond at this address; pass their own addresses";
             gaps.push(unchecked("each member", reason));
         }

@@ -41,6 +41,8 @@ pub(crate) struct Member {
     /// 0 if unknown.
     pub(crate) id: u64,
     is_rejoining: bool,
+    /// Whether this is a gRPC proxy, which stands for several members.
+    is_proxy: bool,
     pub(crate) name: String,
     pub(crate) client: Result<Arc<Client>, String>,
     /// The URLs to try if another member responds to `client`. Empty for an unlisted endpoint.
@@ -57,6 +59,7 @@ impl Member {
     pub(crate) fn new(member: &pb::Member, client: Result<Arc<Client>, String>) -> Self {
         Self {
             is_rejoining: is_rejoining(member),
+            is_proxy: member.id == 0,
             advertised: advertised_urls(member),
             ..Self::unlisted(member.id, &member.name, client)
         }
@@ -66,6 +69,7 @@ impl Member {
         Self {
             id,
             is_rejoining: false,
+            is_proxy: false,
             name: name.to_owned(),
             client,
             advertised: Vec::new(),
@@ -79,11 +83,6 @@ impl Member {
     pub(crate) fn endpoint(&self) -> String {
         let client = self.client.as_deref();
         client.map_or_else(|_| self.metrics_endpoint.clone(), endpoint_name)
-    }
-
-    /// Returns whether this is an entry of a gRPC proxy's member list.
-    fn is_proxy(&self) -> bool {
-        self.id == 0 && !self.advertised.is_empty()
     }
 
     async fn observe(&self, deadline: Option<Instant>) -> Observation {

@@ -162,7 +162,7 @@ async fn members_behind_a_grpc_proxy_are_unchecked_but_not_unreachable() {
         "--listen-addr",
         &address,
         "--advertise-client-url",
-        &address,
+        &free_address(),
         "--endpoints",
         &urls,
     ];
@@ -174,6 +174,7 @@ async fn members_behind_a_grpc_proxy_are_unchecked_but_not_unreachable() {
     proxy.wait_for_log("started gRPC proxy");
     let text = diagnosis(&address, &["--strict"], "several members respond").await;
     assert!(!text.contains("unreachable"), "{text}");
+    assert_eq!(text.matches(&address).count(), 1, "{text}");
     // The members' own addresses replace the proxy.
     let text = health(&format!("{address},{urls}"), &[]);
     assert!(urls.split(',').all(|url| text.contains(url)), "{text}");
