@@ -17,13 +17,15 @@ use crate::failure::describe_cause;
 /// Each attempt has the dial timeout, which a password hash on a busy member can exceed.
 const LOGIN_ATTEMPTS: usize = 3;
 
+const REPAIR_LOGIN: &str = "check the member's log; with JWT, its --auth-token needs a priv-key";
+
 #[derive(Default)]
 pub(crate) struct Discovery {
     pub(crate) members: Vec<Member>,
     /// Applies to all members.
     pub(crate) unchecked: Vec<Unchecked>,
-    /// The member IDs that several processes use, each with its finding.
-    pub(crate) duplicates: Vec<(u64, Finding)>,
+    /// Each finding comes with its member's ID.
+    pub(crate) findings: Vec<(u64, Finding)>,
     pub(crate) has_login_failed: bool,
     pub(crate) has_member_list: bool,
 }
@@ -90,7 +92,7 @@ pub(crate) async fn discover(
     let (probes, scrapes) = tokio::join!(join_all(probes), join_all(scrapes));
     let probes = probes.into_iter().collect::<Result<Vec<_>, _>>()?;
     let mut discovery = Discovery {
-        duplicates: find_duplicates(&probes),
+        findings: find_duplicates(&probes),
         ..Discovery::default()
     };
     let client = discovery.log_in(anonymous, with_user, &probes).await?;
@@ -127,6 +129,11 @@ fn find_duplicates(probes: &[Probe]) -> Vec<(u64, Finding)> {
     probes.iter().enumerate().filter_map(check).collect()
 }
 
+/// A wrong password, a learner and a missing quorum each have a status code of their own.
+fn is_member_fault(login_error: &ClientError) -> bool {
+    login_error.code() == tonic::Code::Unknown
+}
+
 impl Discovery {
     /// Returns a client for the endpoints that respond, if there are any. It is anonymous if the
     /// login fails, because a client certificate may still identify a user.
@@ -161,6 +168,9 @@ impl Discovery {
         let reason = match error.is_transient() || error.code() == tonic::Code::DeadlineExceeded {
             _ if is_learner => "a learner serves no login; add a voter to --endpoints".to_owned(),
             true => format!("the login failed, and it needs a quorum: {cause}"),
+            false if is_member_fault(&error) => {
+                format!("a member rejected the login; {REPAIR_LOGIN}: {cause}")
+            }
             false => format!("the login failed; correct --user and its password: {cause}"),
         };
         self.has_login_failed = true;
@@ -170,11 +180,17 @@ impl Discovery {
     }
 
     /// The other side of a split brain would wait forever to apply the first login.
-    async fn log_in_at_each_member(&self) {
+    async fn log_in_at_each_member(&mut self) {
         let serving = self.members.iter().filter(|it| it.observation.is_none());
-        let clients = serving.filter_map(|it| it.client.as_deref().ok());
         // A member that cannot serve a login keeps the first token.
-        join_all(clients.map(Client::log_in)).await;
+        let logins = serving.map(async |member| {
+            let result = member.client.as_deref().ok()?.log_in().await;
+            let error = result.err().filter(is_member_fault)?;
+            let problem = format!("rejected login: {}", describe_cause(&error));
+            Some((member.id, finding(problem, REPAIR_LOGIN)))
+        });
+        let rejections = join_all(logins).await;
+        self.findings.extend(rejections.into_iter().flatten());
     }
 
     async fn list(&mut self, client: &Client, probes: Vec<Probe>) {

@@ -406,6 +406,29 @@ async fn connections_are_reported_near_their_limit_and_at_it() {
 }
 
 #[tokio::test]
+async fn a_member_that_cannot_sign_tokens_is_not_healthy() {
+    const PUBLIC_KEY: &str = "-----BEGIN PUBLIC KEY-----
+MCowBQYDK2VwAyEAD1/SDOyYHOTvGzS4xhA1njlmUyjxmunsTnfBRD+WkaI=
+-----END PUBLIC KEY-----
+";
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("key");
+    std::fs::write(&path, PUBLIC_KEY).unwrap();
+    let mut cluster = Cluster::temporary(3).with_args(&["--bcrypt-cost=4"]);
+    cluster[2].args.push(format!(
+        "--auth-token=jwt,sign-method=EdDSA,pub-key={}",
+        path.display()
+    ));
+    let cluster = cluster.serving().await.unwrap();
+    requests::enable_auth(cluster[0].channel()).await;
+    let urls = cluster.client_urls();
+    let text = diagnosis(&urls[0], &[ROOT], "cause:  rejected login").await;
+    assert_eq!(text.matches("rejected login").count(), 1, "{text}");
+    let text = diagnosis(&urls[2], &[ROOT], "needs a priv-key").await;
+    assert!(!text.contains("password"), "{text}");
+}
+
+#[tokio::test]
 async fn a_lease_leak_is_blamed_on_its_client_and_not_on_keys() {
     let flags = ["--quota-backend-bytes=80000", "--unsafe-no-fsync"];
     let member = Member::temporary(0).with_args(&flags).started();

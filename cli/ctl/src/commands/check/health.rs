@@ -79,8 +79,8 @@ impl Health {
         }
         let own_certificates = check_own_certificates(&session.certificates, unix_now());
         for (member, result) in members.iter().zip(&mut results) {
-            let duplicates = discovery.duplicates.iter().filter(|it| it.0 == member.id);
-            result.findings.extend(duplicates.map(|it| it.1.clone()));
+            let discovered = discovery.findings.iter().filter(|it| it.0 == member.id);
+            result.findings.extend(discovered.map(|it| it.1.clone()));
             result.findings.extend(own_certificates.iter().cloned());
             result
                 .unchecked
