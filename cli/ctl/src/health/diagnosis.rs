@@ -13,8 +13,7 @@ use super::{certificates, clients, space};
 const FSYNC_SECONDS_MAX: f64 = 0.25;
 
 /// A disk is reported as slow if its mean WAL fsync latency since startup reaches this many
-/// seconds. The mean is used only for servers that, like etcd, do not report their slowest recent
-/// fsync.
+/// seconds, unless every recent fsync was faster. etcd does not report its slowest recent fsync.
 const MEAN_FSYNC_SECONDS_MAX: f64 = 0.025;
 const FSYNC_COUNT_MIN: f64 = 100.0;
 
@@ -235,12 +234,15 @@ fn check_disk(metrics: &Metrics<'_>) -> Option<Finding> {
         );
         return Some(finding(problem, remedy));
     }
-    if let Some(longest) = longest {
-        let problem = || {
-            let milliseconds = (longest * 1e3) as u64;
-            format!("slow disk: the slowest WAL fsync in the last minute took {milliseconds} ms")
-        };
-        return (longest >= FSYNC_SECONDS_MAX).then(|| finding(problem(), remedy));
+    if let Some(longest) = longest.filter(|seconds| *seconds >= FSYNC_SECONDS_MAX) {
+        let milliseconds = (longest * 1e3) as u64;
+        let problem =
+            format!("slow disk: the slowest WAL fsync in the last minute took {milliseconds} ms");
+        return Some(finding(problem, remedy));
+    }
+    // The mean stays high long after the disk has recovered.
+    if longest.is_some_and(|seconds| seconds < MEAN_FSYNC_SECONDS_MAX) {
+        return None;
     }
     let count = metrics.value("etcd_disk_wal_fsync_duration_seconds_count", "")?;
     let mean = metrics.value("etcd_disk_wal_fsync_duration_seconds_sum", "")? / count;
@@ -451,6 +453,22 @@ mod tests {
         ] {
             assert_eq!(problems_in(metrics), expected);
         }
+    }
+
+    #[test]
+    fn a_steadily_slow_disk_is_reported_until_it_recovers() {
+        let problems = |longest: f64| {
+            problems_in(&format!(
+                "quorate_wal_sync_longest_seconds {longest}\n\
+                 etcd_disk_wal_fsync_duration_seconds_sum 40\n\
+                 etcd_disk_wal_fsync_duration_seconds_count 200"
+            ))
+        };
+        assert_eq!(
+            problems(0.2),
+            "slow disk: WAL fsync takes 200 ms on average"
+        );
+        assert_eq!(problems(0.01), "");
     }
 
     #[test]
