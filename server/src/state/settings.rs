@@ -61,10 +61,12 @@ impl SharedSettings {
             ("leave-slow-disk-after", policies.leave_slow_disk_after),
         ];
         if let Some(backups) = &config.backups {
-            let has_key = !config.backup_key_file.is_empty();
+            // A leader that lacks a key of its predecessor cannot continue the backup.
+            let keys = backups.place.key_ids().into_iter();
+            let keys: Vec<_> = keys.map(|id| format!("key {id}")).collect();
             settings.extend([
                 ("backup-dir", text(&backups.address.trim_end_matches('/'))),
-                ("backup-key-file", text(if has_key { &"set" } else { &"" })),
+                ("backup-key-file", keys.join(" + ")),
             ]);
             durations.extend([
                 ("backup-image-interval", backups.image_interval),

@@ -376,6 +376,29 @@ async fn frequent_compaction_gets_a_warning() {
 }
 
 #[tokio::test]
+async fn backup_keys_are_compared_in_any_order() {
+    const OLD: &str = "AGE-SECRET-KEY-1J4FY42NWYPHV495RNJSJ42KV2679E76MSFYYADQNKZ76HRCUTG9Q5UAXH7";
+    const NEW: &str = "AGE-SECRET-KEY-1CYHCLFT09SEHFY9A9YAU3VF7PZ60AT4NW9ZN0N60SWWD2K766UVQKTLH30";
+    let directory = tempfile::tempdir().unwrap();
+    let target = format!("--backup-dir={}/backups", directory.path().display());
+    let mut cluster = Cluster::temporary(3).with_args(&[&target]);
+    for (at, keys) in [&[OLD, NEW][..], &[NEW, OLD], &[OLD]].iter().enumerate() {
+        let path = directory.path().join(at.to_string());
+        std::fs::write(&path, keys.join("\n")).unwrap();
+        let flag = format!("--backup-key-file={}", path.display());
+        cluster[at].args.push(flag);
+    }
+    let cluster = cluster.serving().await.unwrap();
+    let endpoints = cluster.client_urls().join(",");
+    let cause = "--backup-key-file is key tsu4nlje here, but key cs8skm6n + key tsu4nlje on";
+    wait_until("only one member is blamed", async || {
+        let text = diagnosis(&endpoints, &[], cause).await;
+        text.matches("mismatched").count() == 1
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn connections_are_reported_near_their_limit_and_at_it() {
     let mut cluster = Cluster::temporary(2).map(|it| it.with_shell_setup("ulimit -n 1024"));
     let metrics = format!("http://{}", free_address());

@@ -89,6 +89,12 @@ impl BackupTarget {
         Ok(self)
     }
 
+    /// Returns the sorted IDs of the keys, as they appear in object names.
+    #[doc(hidden, alias = "unstable")]
+    pub fn key_ids(&self) -> Vec<&str> {
+        Vec::from_iter(self.encryption.key_ids())
+    }
+
     /// Lets a leader continue and expire the backup from before encryption was turned on.
     #[doc(hidden, alias = "unstable")]
     #[must_use]

@@ -34,6 +34,10 @@ impl BackupTarget {
         Err("is not supported in a simulation".to_owned())
     }
 
+    pub(crate) fn key_ids(&self) -> Vec<&str> {
+        Vec::new()
+    }
+
     pub(crate) fn for_writer(self) -> Self {
         self
     }

@@ -10,7 +10,7 @@ mod listing;
 mod stream;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -73,6 +73,10 @@ impl Encryption {
 
     pub(super) fn has_keys(&self) -> bool {
         !self.keys.is_empty()
+    }
+
+    pub(super) fn key_ids(&self) -> BTreeSet<&str> {
+        self.keys.iter().map(|key| key.id.as_str()).collect()
     }
 
     /// Returns the encryptor for an upload, or `None` if there is no key.
