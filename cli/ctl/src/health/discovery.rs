@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb as pb;
 use super::diagnosis::StatusError;
 use super::finding::{Finding, Unchecked, finding, unchecked};
 use super::observation::{Observation, is_denied, member_id, scrape, target};
-use super::{Member, fetch_members};
+use super::{Member, fetch_members, is_proxy_list};
 use crate::failure::describe_cause;
 
 /// Each attempt has the dial timeout, which a password hash on a busy member can exceed.
@@ -36,6 +36,7 @@ struct Probe {
     observation: Observation,
     /// Empty if listing the members needs a login.
     members: Vec<pb::Member>,
+    is_proxy: bool,
 }
 
 impl Probe {
@@ -82,6 +83,7 @@ pub(crate) async fn discover(
         Ok::<_, ClientError>(Probe {
             endpoint: endpoint.clone(),
             observation,
+            is_proxy: list.as_ref().is_ok_and(is_proxy_list),
             members: list.map(|it| it.members).unwrap_or_default(),
         })
     });
@@ -198,7 +200,7 @@ impl Discovery {
             .iter()
             .filter_map(|it| Some((it.observation.id()?, &it.endpoint)));
         let known: Vec<_> = known.collect();
-        let (mut members, mut unlisted) = match fetch_members(client, &known).await {
+        let (members, unlisted) = match fetch_members(client, &known).await {
             Ok(lists) => lists,
             Err(error) => {
                 let reason = match is_denied(&error) {
@@ -211,14 +213,11 @@ impl Discovery {
                 return self.use_endpoints(client, probes);
             }
         };
-        // Proxies list themselves, by default with a loopback address. Use the given endpoints.
-        if !unlisted.is_empty() && members.iter().all(|it| it.is_proxy) {
-            members.clear();
-            for proxy in &mut unlisted {
-                (proxy.name, proxy.is_proxy) = ("proxy".to_owned(), true);
-            }
-        }
         self.has_member_list = true;
+        // Proxies list themselves, by default with a loopback address.
+        if members.iter().all(|it| it.is_proxy) {
+            return self.use_endpoints(client, probes);
+        }
         self.members = members.into_iter().chain(unlisted).collect();
         let failed = probes
             .into_iter()
@@ -251,12 +250,15 @@ impl Discovery {
         for Probe {
             endpoint,
             observation,
+            is_proxy,
             ..
         } in probes
         {
             let client = client.with_endpoint(endpoint).map(Arc::new);
             let client = client.map_err(|error| describe_cause(&error));
-            let mut member = Member::unlisted(observation.id().unwrap_or(0), "", client);
+            let name = if is_proxy { "proxy" } else { "" };
+            let mut member = Member::unlisted(observation.id().unwrap_or(0), name, client);
+            member.is_proxy = is_proxy;
             member.observation = Some(observation).filter(|it| !it.serves_grpc());
             self.members.push(member);
         }
@@ -303,6 +305,7 @@ mod tests {
                 ..Observation::failed(String::new())
             },
             members: Vec::from_iter(member),
+            is_proxy: false,
         }
     }
 

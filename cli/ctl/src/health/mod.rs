@@ -42,7 +42,7 @@ pub(crate) struct Member {
     pub(crate) id: u64,
     is_rejoining: bool,
     /// Whether this is a gRPC proxy, which stands for several members.
-    is_proxy: bool,
+    pub(crate) is_proxy: bool,
     pub(crate) name: String,
     pub(crate) client: Result<Arc<Client>, String>,
     /// The URLs to try if another member responds to `client`. Empty for an unlisted endpoint.

@@ -154,24 +154,40 @@ async fn members_behind_a_load_balancer_are_not_mixed_up() {
     .await;
 }
 
+/// Starts a gRPC proxy that advertises a closed port.
+fn grpc_proxy(urls: &str) -> (String, Process) {
+    let address = free_address();
+    let proxy = Process::spawn(
+        Command::new(quorate())
+            .args(["grpc-proxy", "start", "--listen-addr", &address])
+            .args(["--advertise-client-url", &free_address()])
+            .args(["--endpoints", urls]),
+    );
+    proxy.wait_for_log("started gRPC proxy");
+    (address, proxy)
+}
+
+#[tokio::test]
+async fn only_the_given_proxies_are_examined() {
+    let flags = ["--bcrypt-cost=4"];
+    let mut member = Member::temporary(0).with_args(&flags).started();
+    requests::enable_auth(member.channel()).await;
+    let (address, _proxy) = grpc_proxy(&member.client_address());
+    let heading = format!("proxy (ID unknown, unknown, {address})");
+    let stopped = free_address();
+    let text = diagnosis(&format!("{address},{stopped}"), &[ROOT], &heading).await;
+    assert_contains(&text, &format!("{stopped}): NOT HEALTHY"));
+    // Now the proxy yields no member ID.
+    member.kill();
+    let text = diagnosis(&address, &["--command-timeout=1s"], &address).await;
+    assert_eq!(text.matches("(ID unknown").count(), 1, "{text}");
+}
+
 #[tokio::test]
 async fn members_behind_a_grpc_proxy_are_unchecked_but_not_unreachable() {
     let cluster = Cluster::temporary(3).serving().await.unwrap();
-    let (address, urls) = (free_address(), cluster.client_urls().join(","));
-    let flags = [
-        "--listen-addr",
-        &address,
-        "--advertise-client-url",
-        &free_address(),
-        "--endpoints",
-        &urls,
-    ];
-    let proxy = Process::spawn(
-        Command::new(quorate())
-            .args(["grpc-proxy", "start"])
-            .args(flags),
-    );
-    proxy.wait_for_log("started gRPC proxy");
+    let urls = cluster.client_urls().join(",");
+    let (address, _proxy) = grpc_proxy(&urls);
     let text = diagnosis(&address, &["--strict"], "several members respond").await;
     assert!(!text.contains("unreachable"), "{text}");
     assert_eq!(text.matches(&address).count(), 1, "{text}");

@@ -169,11 +169,16 @@ fn summarize(member: &Member, result: Examination, keys: Option<&str>) -> Member
     };
     let (warnings, problems): (Vec<_>, Vec<_>) =
         result.findings.into_iter().partition(|it| it.is_warning);
+    // Through a proxy, a finding can come from another member than the ID did.
+    let (id, role) = match member.is_proxy {
+        true => (0, "unknown"),
+        false => (member.id, result.role),
+    };
     MemberHealth {
-        id: format!("{:x}", member.id),
+        id: format!("{id:x}"),
         name: member.name.clone(),
         endpoint: member.endpoint(),
-        role: result.role,
+        role,
         verdict: match () {
             () if !problems.is_empty() => Verdict::Unhealthy,
             () if !warnings.is_empty() => Verdict::Warning,
