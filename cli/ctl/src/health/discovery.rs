@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use quorate_net::client::{Client, ClientError, Endpoint};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::internal::errors;
 
 use super::diagnosis::StatusError;
 use super::finding::{Finding, Unchecked, finding, unchecked};
@@ -17,7 +18,8 @@ use crate::failure::describe_cause;
 /// Each attempt has the dial timeout, which a password hash on a busy member can exceed.
 const LOGIN_ATTEMPTS: usize = 3;
 
-const REPAIR_LOGIN: &str = "check the member's log; with JWT, its --auth-token needs a priv-key";
+/// The end of etcd's error for a missing JWT signing key. Its status code is only `Unknown`.
+const VERIFY_ONLY: &str = "verify-only key";
 
 #[derive(Default)]
 pub(crate) struct Discovery {
@@ -131,9 +133,14 @@ fn find_duplicates(probes: &[Probe]) -> Vec<(u64, Finding)> {
     probes.iter().enumerate().filter_map(check).collect()
 }
 
-/// A wrong password, a learner and a missing quorum each have a status code of their own.
-fn is_member_fault(login_error: &ClientError) -> bool {
-    login_error.code() == tonic::Code::Unknown
+fn lacks_signing_key(login_error: &ClientError) -> bool {
+    login_error.to_string().ends_with(VERIFY_ONLY)
+}
+
+/// Returns whether the member's `--auth-token` can be the cause. If that flag is empty, the error
+/// is that of a wrong password.
+fn is_rejection(login_error: &ClientError) -> bool {
+    lacks_signing_key(login_error) || login_error.to_string() == errors::AUTH_FAILED
 }
 
 impl Discovery {
@@ -155,12 +162,22 @@ impl Discovery {
         };
         let is_learner = first.login_rank().is_some_and(|(is_voter, ..)| !is_voter);
         let is_leaderless = first.has_leader() == Some(false);
-        let endpoints: Vec<_> = serving.iter().map(|it| it.endpoint.clone()).collect();
-        let client = with_user.with_endpoints(endpoints.clone())?;
+        let mut endpoints: Vec<_> = serving.iter().map(|it| it.endpoint.clone()).collect();
+        let mut client = with_user.with_endpoints(endpoints.clone())?;
         let mut result = client.log_in().await;
         for _ in 1..LOGIN_ATTEMPTS {
             if !is_leaderless && result.as_ref().is_err_and(ClientError::is_transient) {
                 result = client.log_in().await;
+            }
+        }
+        for _ in 1..endpoints.len() {
+            if result.as_ref().is_err_and(is_rejection) {
+                endpoints.rotate_left(1);
+                client = with_user.with_endpoints(endpoints.clone())?;
+                // A member that is only slow must not hide a wrong password.
+                if client.log_in().await.is_ok() {
+                    result = Ok(());
+                }
             }
         }
         let Err(error) = result else {
@@ -170,8 +187,8 @@ impl Discovery {
         let reason = match error.is_transient() || error.code() == tonic::Code::DeadlineExceeded {
             _ if is_learner => "a learner serves no login; add a voter to --endpoints".to_owned(),
             true => format!("the login failed, and it needs a quorum: {cause}"),
-            false if is_member_fault(&error) => {
-                format!("a member rejected the login; {REPAIR_LOGIN}: {cause}")
+            false if lacks_signing_key(&error) => {
+                format!("the login failed; the member's --auth-token needs a priv-key: {cause}")
             }
             false => format!("the login failed; correct --user and its password: {cause}"),
         };
@@ -187,9 +204,11 @@ impl Discovery {
         // A member that cannot serve a login keeps the first token.
         let logins = serving.map(async |member| {
             let result = member.client.as_deref().ok()?.log_in().await;
-            let error = result.err().filter(is_member_fault)?;
+            let error = result.err().filter(is_rejection)?;
             let problem = format!("rejected login: {}", describe_cause(&error));
-            Some((member.id, finding(problem, REPAIR_LOGIN)))
+            let remedy = "give this member the --auth-token of one that accepts the login; \
+                          with JWT, it needs a priv-key";
+            Some((member.id, finding(problem, remedy)))
         });
         let rejections = join_all(logins).await;
         self.findings.extend(rejections.into_iter().flatten());

@@ -148,7 +148,7 @@ pub(super) fn target(endpoint: &str) -> Option<Target> {
 
 pub(super) fn is_denied(error: &ClientError) -> bool {
     matches!(error.code(), Code::PermissionDenied | Code::Unauthenticated)
-        || error.to_string() == errors::USER_EMPTY
+        || [errors::USER_EMPTY, errors::AUTH_FAILED].contains(&error.to_string().as_str())
 }
 
 async fn accepts_connections(client: &Client) -> bool {

@@ -468,6 +468,29 @@ MCowBQYDK2VwAyEAD1/SDOyYHOTvGzS4xhA1njlmUyjxmunsTnfBRD+WkaI=
 }
 
 #[tokio::test]
+async fn a_member_that_rejects_logins_is_named_in_any_order() {
+    let mut cluster = Cluster::temporary(3).with_args(&["--bcrypt-cost=4"]);
+    cluster[2].args.push("--auth-token=".to_owned());
+    let cluster = cluster.serving().await.unwrap();
+    requests::enable_auth(cluster[0].channel()).await;
+    let mut urls = cluster.client_urls();
+    for _ in 0..urls.len() {
+        urls.rotate_left(1);
+        let text = diagnosis(&urls.join(","), &[ROOT], "cause:  rejected login").await;
+        assert_eq!(text.matches("rejected login").count(), 1, "{text}");
+        assert!(!text.contains("unreachable"), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_user_without_a_password_is_not_blamed_on_a_member() {
+    let (_cluster, endpoints) = cluster_with_passwords().await;
+    let add = [ROOT, "user", "add", "robot", "--no-password"];
+    assert_contains(&run_at(&endpoints, &add, b"", &[]), "exit 0");
+    diagnosis(&endpoints, &["--user=robot:secret"], "correct --user").await;
+}
+
+#[tokio::test]
 async fn a_lease_leak_is_blamed_on_its_client_and_not_on_keys() {
     let flags = ["--quota-backend-bytes=80000", "--unsafe-no-fsync"];
     let member = Member::temporary(0).with_args(&flags).started();
