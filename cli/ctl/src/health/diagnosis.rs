@@ -13,7 +13,7 @@ use super::{certificates, clients, space};
 const FSYNC_SECONDS_MAX: f64 = 0.25;
 
 /// A disk is reported as slow if its mean WAL fsync latency since startup reaches this many
-/// seconds, unless every recent fsync was faster. etcd does not report its slowest recent fsync.
+/// seconds, unless `is_slowness_past`.
 const MEAN_FSYNC_SECONDS_MAX: f64 = 0.025;
 const FSYNC_COUNT_MIN: f64 = 100.0;
 
@@ -240,11 +240,11 @@ fn check_disk(metrics: &Metrics<'_>) -> Option<Finding> {
             format!("slow disk: the slowest WAL fsync in the last minute took {milliseconds} ms");
         return Some(finding(problem, remedy));
     }
-    // The mean stays high long after the disk has recovered.
-    if longest.is_some_and(|seconds| seconds < MEAN_FSYNC_SECONDS_MAX) {
+    let count = metrics.value("etcd_disk_wal_fsync_duration_seconds_count", "")?;
+    // etcd does not report its slowest recent fsync, so only the mean can reveal its stalls.
+    if longest.is_some_and(|seconds| is_slowness_past(metrics, seconds, count)) {
         return None;
     }
-    let count = metrics.value("etcd_disk_wal_fsync_duration_seconds_count", "")?;
     let mean = metrics.value("etcd_disk_wal_fsync_duration_seconds_sum", "")? / count;
     (count >= FSYNC_COUNT_MIN && mean >= MEAN_FSYNC_SECONDS_MAX).then(|| {
         let milliseconds = (mean * 1e3) as u64;
@@ -253,6 +253,16 @@ fn check_disk(metrics: &Metrics<'_>) -> Option<Finding> {
             remedy,
         )
     })
+}
+
+/// Returns whether a high mean is due to a few stalls, or to a disk that has recovered. `longest`
+/// is the slowest fsync of the last minute, or 0 if there was none.
+fn is_slowness_past(metrics: &Metrics<'_>, longest: f64, count: f64) -> bool {
+    let fast = metrics.value(
+        "etcd_disk_wal_fsync_duration_seconds_bucket",
+        r#"le="0.032""#,
+    );
+    fast.is_some_and(|it| it > count / 2.0) || (longest > 0.0 && longest < MEAN_FSYNC_SECONDS_MAX)
 }
 
 fn check_cpu(metrics: &Metrics<'_>) -> Option<Finding> {
@@ -457,18 +467,19 @@ mod tests {
 
     #[test]
     fn a_steadily_slow_disk_is_reported_until_it_recovers() {
-        let problems = |longest: f64| {
+        let problems = |longest: f64, fast: u32| {
             problems_in(&format!(
                 "quorate_wal_sync_longest_seconds {longest}\n\
+                 etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"0.032\"}} {fast}\n\
                  etcd_disk_wal_fsync_duration_seconds_sum 40\n\
                  etcd_disk_wal_fsync_duration_seconds_count 200"
             ))
         };
-        assert_eq!(
-            problems(0.2),
-            "slow disk: WAL fsync takes 200 ms on average"
-        );
-        assert_eq!(problems(0.01), "");
+        let slow = "slow disk: WAL fsync takes 200 ms on average";
+        assert_eq!(problems(0.2, 5), slow);
+        assert_eq!(problems(0.0, 5), slow, "the member is idle");
+        assert_eq!(problems(0.01, 5), "", "the disk has recovered");
+        assert_eq!(problems(0.03, 199), "", "one old stall raises the mean");
     }
 
     #[test]
