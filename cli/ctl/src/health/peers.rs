@@ -82,7 +82,6 @@ pub(super) fn check_backup(own: Peer<'_>, all: &[Peer<'_>]) -> Option<Finding> {
 
 /// Reports the settings in which `own` differs from the majority.
 pub(super) fn check_settings(own: Peer<'_>, all: &[Peer<'_>]) -> Vec<Finding> {
-    let remedy = "give all members the same value, and restart them one at a time";
     let Some(report) = own.report else {
         return Vec::from_iter(check_settings_hash(own, all));
     };
@@ -92,6 +91,14 @@ pub(super) fn check_settings(own: Peer<'_>, all: &[Peer<'_>]) -> Vec<Finding> {
         let [value, other] = [value, other].map(|it| if it.is_empty() { "unset" } else { it });
         let problem =
             format!("mismatched setting: --{flag} is {value} here, but {other} on another member");
+        let remedy = match flag.as_str() {
+            // The outvoted member can be the only one that has a needed key.
+            "backup-key-file" => {
+                "give all members the same file, and restart them one at a time; keep every key \
+                 that `quorateutl backup list` shows"
+            }
+            _ => "give all members the same value, and restart them one at a time",
+        };
         Some(finding(problem, remedy))
     });
     differing.collect()

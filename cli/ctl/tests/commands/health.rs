@@ -392,13 +392,13 @@ async fn frequent_compaction_gets_a_warning() {
 }
 
 #[tokio::test]
-async fn backup_keys_are_compared_in_any_order() {
+async fn backup_keys_and_their_order_are_compared() {
     const OLD: &str = "AGE-SECRET-KEY-1J4FY42NWYPHV495RNJSJ42KV2679E76MSFYYADQNKZ76HRCUTG9Q5UAXH7";
     const NEW: &str = "AGE-SECRET-KEY-1CYHCLFT09SEHFY9A9YAU3VF7PZ60AT4NW9ZN0N60SWWD2K766UVQKTLH30";
     let directory = tempfile::tempdir().unwrap();
     let target = format!("--backup-dir={}/backups", directory.path().display());
     let mut cluster = Cluster::temporary(3).with_args(&[&target]);
-    for (at, keys) in [&[OLD, NEW][..], &[NEW, OLD], &[OLD]].iter().enumerate() {
+    for (at, keys) in [[NEW, OLD], [NEW, OLD], [OLD, NEW]].iter().enumerate() {
         let path = directory.path().join(at.to_string());
         std::fs::write(&path, keys.join("\n")).unwrap();
         let flag = format!("--backup-key-file={}", path.display());
@@ -406,9 +406,10 @@ async fn backup_keys_are_compared_in_any_order() {
     }
     let cluster = cluster.serving().await.unwrap();
     let endpoints = cluster.client_urls().join(",");
-    let cause = "--backup-key-file is key tsu4nlje here, but key cs8skm6n + key tsu4nlje on";
+    let cause = "--backup-key-file is key tsu4nlje + key cs8skm6n here, but key cs8skm6n + key";
     wait_until("only one member is blamed", async || {
         let text = diagnosis(&endpoints, &[], cause).await;
+        assert_contains(&text, "keep every key");
         text.matches("mismatched").count() == 1
     })
     .await;

@@ -89,10 +89,10 @@ impl BackupTarget {
         Ok(self)
     }
 
-    /// Returns the sorted IDs of the keys, as they appear in object names.
+    /// Returns the IDs of the keys, as they appear in object names. The first key encrypts.
     #[doc(hidden, alias = "unstable")]
     pub fn key_ids(&self) -> Vec<&str> {
-        Vec::from_iter(self.encryption.key_ids())
+        self.encryption.key_ids()
     }
 
     /// Lets a leader continue and expire the backup from before encryption was turned on.

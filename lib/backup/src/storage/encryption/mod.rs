@@ -10,7 +10,7 @@ mod listing;
 mod stream;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -75,7 +75,7 @@ impl Encryption {
         !self.keys.is_empty()
     }
 
-    pub(super) fn key_ids(&self) -> BTreeSet<&str> {
+    pub(super) fn key_ids(&self) -> Vec<&str> {
         self.keys.iter().map(|key| key.id.as_str()).collect()
     }
 
