@@ -18,8 +18,10 @@ import io.etcd.jetcd.support.CloseableClient;
 import io.grpc.stub.StreamObserver;
 import java.io.File;
 import java.util.List;
+import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import javax.net.ssl.SSLException;
@@ -34,6 +36,7 @@ public final class Workload {
     private static final long PAUSE_MS = 200;
     private static final long ERROR_PAUSE_MS = 500;
     private static final long LEASE_TTL_SECONDS = 3;
+    private static final long CHECK_TTL_SECONDS = 60;
 
     private final Client client;
     private final KV kv;
@@ -54,8 +57,15 @@ public final class Workload {
         double seconds = 6;
         if (args.length == 2 && args[0].equals("--duration")) {
             seconds = Double.parseDouble(args[1]);
+        } else if (args.length == 2 && args[0].equals("--check")) {
+            try {
+                new Workload(connect()).check(bytes(args[1]));
+            } catch (Exception error) {
+                fail(error.toString());
+            }
+            System.exit(0);
         } else if (args.length > 0) {
-            fail("Usage: jetcd-workload [--duration SECONDS]");
+            fail("Usage: jetcd-workload [--duration SECONDS | --check KEY]");
         }
         Workload workload = new Workload(connect());
         repeat(workload::write);
@@ -160,6 +170,36 @@ public final class Workload {
         });
         lost.await();
         keepAlive.close();
+    }
+
+    /** Runs the steps that README.md lists under "Checks". */
+    private void check(ByteSequence key) throws Exception {
+        long revision = kv.put(key, bytes("created")).get().getHeader().getRevision();
+        BlockingQueue<String> received = new LinkedBlockingQueue<>();
+        Watch.Listener listener = Watch.listener(
+            response -> response.getEvents().forEach(event ->
+                received.add(event.getEventType() + " " + event.getKeyValue().getValue().toString(UTF_8))),
+            error -> received.add(error.toString()));
+        client.getWatchClient().watch(key, WatchOption.builder().withRevision(revision).build(), listener);
+        long lease = client.getLeaseClient().grant(CHECK_TTL_SECONDS).get().getID();
+        TxnResponse response = kv.txn()
+            .If(new Cmp(key, Cmp.Op.EQUAL, CmpTarget.value(bytes("created"))))
+            .Then(Op.put(key, bytes("leased"), PutOption.builder().withLeaseId(lease).build()))
+            .commit()
+            .get();
+        if (!response.isSucceeded()) {
+            fail("The transaction's comparison failed");
+        }
+        if (client.getLeaseClient().keepAliveOnce(lease).get().getTTL() != CHECK_TTL_SECONDS) {
+            fail("The keep-alive returned the wrong TTL");
+        }
+        client.getLeaseClient().revoke(lease).get();
+        for (String expected : List.of("PUT created", "PUT leased", "DELETE ")) {
+            String event = received.take();
+            if (!event.equals(expected)) {
+                fail("The watch returned " + event + " instead of " + expected);
+            }
+        }
     }
 
     private static void repeat(Step step) {

@@ -1,6 +1,7 @@
 // Exercises the etcd3 package with its default balancing, retries and watch resumption. The
 // workload sends every write once, so any duplicate comes from the library.
 
+import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { parseArgs } from "node:util";
@@ -11,17 +12,19 @@ const TIMEOUT_MS = 2000;
 const PAUSE_MS = 200;
 const ERROR_PAUSE_MS = 500;
 const LEASE_TTL_SECONDS = 3;
+const CHECK_TIMEOUT_MS = 20_000;
+const CHECK_TTL_SECONDS = 60;
 
 const counts = { rounds: 0, events: 0, leases: 0 };
 
-function connect(): Etcd3 {
+function connect(timeoutMs: number): Etcd3 {
   const { ETCD_ENDPOINTS, ETCD_USERNAME, ETCD_PASSWORD, ETCD_CACERT, ETCD_CERT, ETCD_KEY } = process.env;
   if (!ETCD_ENDPOINTS) {
     console.error("Set ETCD_ENDPOINTS to comma-separated client URLs");
     process.exit(2);
   }
   const callOptions = (call: { isStream: boolean }): { deadline?: number } =>
-    call.isStream ? {} : { deadline: Date.now() + TIMEOUT_MS };
+    call.isStream ? {} : { deadline: Date.now() + timeoutMs };
   const options: IOptions = { hosts: ETCD_ENDPOINTS.split(","), defaultCallOptions: callOptions };
   if (ETCD_USERNAME) {
     options.auth = { username: ETCD_USERNAME, password: ETCD_PASSWORD ?? "", callOptions };
@@ -73,6 +76,25 @@ async function register(client: Etcd3): Promise<void> {
   }
 }
 
+/** Runs the steps that README.md lists under "Checks". */
+async function check(client: Etcd3, key: string): Promise<void> {
+  const { header } = await client.put(key).value("created");
+  const watcher = client.watch().key(key).startRevision(header.revision).watcher();
+  const events: string[] = [];
+  watcher.on("put", (kv) => events.push(`PUT ${kv.value}`));
+  const deleted = new Promise((resolve) => watcher.on("delete", resolve));
+  const lease = client.lease(CHECK_TTL_SECONDS, { autoKeepAlive: false });
+  const { succeeded } = await client
+    .if(key, "Value", "==", "created")
+    .then(client.put(key).value("leased").lease(await lease.grant()))
+    .commit();
+  assert(succeeded, "The transaction's comparison failed");
+  assert.equal(Number((await lease.keepaliveOnce()).TTL), CHECK_TTL_SECONDS);
+  await lease.revoke();
+  await deleted;
+  assert.deepEqual(events, ["PUT created", "PUT leased"]);
+}
+
 async function repeat(step: (round: number) => Promise<void>): Promise<never> {
   for (let round = 1; ; round++) {
     try {
@@ -85,13 +107,17 @@ async function repeat(step: (round: number) => Promise<void>): Promise<never> {
   }
 }
 
-const { values } = parseArgs({ options: { duration: { type: "string", default: "6" } } });
+const { values } = parseArgs({ options: { duration: { type: "string", default: "6" }, check: { type: "string" } } });
+if (values.check !== undefined) {
+  await check(connect(CHECK_TIMEOUT_MS), values.check);
+  process.exit(0);
+}
 const seconds = Number(values.duration);
 if (Number.isNaN(seconds)) {
-  console.error("Usage: node-workload [--duration SECONDS]");
+  console.error("Usage: node-workload [--duration SECONDS | --check KEY]");
   process.exit(2);
 }
-const client = connect();
+const client = connect(TIMEOUT_MS);
 void repeat((round) => write(client, round));
 void repeat(() => watch(client));
 void repeat(() => register(client));

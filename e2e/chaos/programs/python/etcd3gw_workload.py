@@ -9,6 +9,7 @@ import queue
 import time
 from base64 import b64encode
 from collections.abc import Callable
+from urllib.parse import SplitResult
 
 from etcd3gw.client import Etcd3Client
 from etcd3gw.types import Event
@@ -25,12 +26,13 @@ class Task:
 
     def __init__(self, step: Callable[[Etcd3Client], None]) -> None:
         self.step = step
-        self.urls = itertools.cycle(runner.endpoints())
+        self.attempts = itertools.count()
         self.client: Etcd3Client | None = None
 
     def __call__(self) -> None:
         if self.client is None:
-            self.client = self.connect()
+            urls = runner.endpoints()
+            self.client = connect(urls[next(self.attempts) % len(urls)], runner.TIMEOUT_SECONDS)
         try:
             self.step(self.client)
         except Exception:
@@ -38,25 +40,25 @@ class Task:
             self.client = None
             raise
 
-    def connect(self) -> Etcd3Client:
-        url = next(self.urls)
-        assert url.hostname and url.port
-        client = Etcd3Client(
-            url.hostname,
-            url.port,
-            url.scheme,
-            ca_cert=runner.CACERT,
-            cert_key=runner.KEY,
-            cert_cert=runner.CERT,
-            timeout=runner.TIMEOUT_SECONDS,
-        )
-        # Otherwise proxy variables and REQUESTS_CA_BUNDLE would override the settings above.
-        client.session.trust_env = False
-        if runner.USERNAME:
-            user = {"name": runner.USERNAME, "password": runner.PASSWORD}
-            response = client.post(client.get_url("/auth/authenticate"), json=user)
-            client.session.headers["Authorization"] = response["token"]
-        return client
+
+def connect(url: SplitResult, timeout_seconds: int) -> Etcd3Client:
+    assert url.hostname and url.port
+    client = Etcd3Client(
+        url.hostname,
+        url.port,
+        url.scheme,
+        ca_cert=runner.CACERT,
+        cert_key=runner.KEY,
+        cert_cert=runner.CERT,
+        timeout=timeout_seconds,
+    )
+    # Otherwise proxy variables and REQUESTS_CA_BUNDLE would override the settings above.
+    client.session.trust_env = False
+    if runner.USERNAME:
+        user = {"name": runner.USERNAME, "password": runner.PASSWORD}
+        response = client.post(client.get_url("/auth/authenticate"), json=user)
+        client.session.headers["Authorization"] = response["token"]
+    return client
 
 
 def write(client: Etcd3Client) -> None:
@@ -95,9 +97,33 @@ def register(client: Etcd3Client) -> None:
         time.sleep(runner.LEASE_TTL_SECONDS / 3)
 
 
+def check(key: str) -> None:
+    """Runs the steps that README.md lists under "Checks"."""
+    url, *others = runner.endpoints()
+    if others or url.path:
+        raise ValueError("etcd3gw takes only one host and port")
+    client = connect(url, runner.CHECK_TIMEOUT_SECONDS)
+
+    client.put(key, "created")
+    revision = int(client.get(key, metadata=True)[0][1]["mod_revision"])
+    events: queue.Queue[Event] = queue.Queue()
+    Watcher(client, key, events.put, start_revision=revision)
+    lease = client.lease(runner.CHECK_TTL_SECONDS)
+    compare = {"key": encode(key), "target": "VALUE", "value": encode("created")}
+    put = {"key": encode(key), "value": encode("leased"), "lease": lease.id}
+    response = client.transaction({"compare": [compare], "success": [{"request_put": put}]})
+    runner.expect(response.get("succeeded"), True)
+    runner.expect(lease.refresh(), runner.CHECK_TTL_SECONDS)
+    lease.revoke()
+    # The gateway omits default values, such as the type PUT.
+    for expected in [(None, b"created"), (None, b"leased"), ("DELETE", None)]:
+        event = events.get(timeout=runner.CHECK_TIMEOUT_SECONDS)
+        runner.expect((event.get("type"), event["kv"].get("value")), expected)
+
+
 def encode(key: str) -> str:
     return b64encode(key.encode()).decode()
 
 
 if __name__ == "__main__":
-    runner.run(Task(write), Task(watch), Task(register))
+    runner.run(Task(write), Task(watch), Task(register), check=check)

@@ -3,6 +3,9 @@
 The library does not resume watches, schedule keep-alives or refresh tokens, so the workload does.
 """
 
+import itertools
+import queue
+import re
 import time
 from collections.abc import Callable
 
@@ -20,7 +23,6 @@ class Task:
 
     def __init__(self, step: Callable[[Client], None]) -> None:
         self.step = step
-        self.urls = runner.endpoints()
         self.client: Client | None = None
 
     def __call__(self) -> None:
@@ -37,8 +39,9 @@ class Task:
 
     def connect(self) -> Client:
         tls = runner.CACERT and Client.get_secure_creds(runner.CACERT, runner.KEY, runner.CERT)
+        urls = runner.endpoints()
         client = Client(
-            [pyetcd.Endpoint(url.hostname, url.port, bool(tls), tls) for url in self.urls],
+            [pyetcd.Endpoint(url.hostname, url.port, bool(tls), tls) for url in urls],
             timeout=runner.TIMEOUT_SECONDS,
             user=runner.USERNAME,
             password=runner.PASSWORD,
@@ -81,5 +84,39 @@ def register(client: Client) -> None:
         time.sleep(runner.LEASE_TTL_SECONDS / 3)
 
 
+def check(key: str) -> None:
+    """Runs the steps that README.md lists under "Checks", on a single gRPC channel."""
+    tls = runner.CACERT and Client.get_secure_creds(runner.CACERT, runner.KEY, runner.CERT)
+    # The library joins the host and the port with a colon, and passes the result to grpcio.
+    host, _, port = grpc_target().rpartition(":")
+    endpoint = pyetcd.Endpoint(host, port, bool(tls), tls)
+    client = Client([endpoint], timeout=runner.CHECK_TIMEOUT_SECONDS)
+
+    revision = client.put(key, "created").header.revision
+    events, _ = client.watch(key, start_revision=revision)
+    lease = client.lease(runner.CHECK_TTL_SECONDS)
+    succeeded, _ = client.transaction(
+        compare=[client.transactions.value(key) == "created"],
+        success=[client.transactions.put(key, "leased", lease=lease)],
+        failure=[],
+    )
+    runner.expect(succeeded, True)
+    # lease.refresh() half-closes its stream at once, and etcd's gRPC proxy then cancels the call.
+    requests: queue.Queue[object] = queue.Queue()
+    requests.put(pyetcd.etcdrpc.LeaseKeepAliveRequest(ID=lease.id))
+    responses = client.leasestub.LeaseKeepAlive(iter(requests.get, None))
+    runner.expect(next(responses).TTL, runner.CHECK_TTL_SECONDS)
+    lease.revoke()
+    runner.expect(
+        [(type(event).__name__, event.value) for event in itertools.islice(events, 3)],
+        [("PutEvent", b"created"), ("PutEvent", b"leased"), ("DeleteEvent", b"")],
+    )
+
+
+def grpc_target() -> str:
+    addresses = [re.sub("^https?://", "", url) for url in runner.ENDPOINTS]
+    return addresses[0] if len(addresses) == 1 else "ipv4:///" + ",".join(addresses)
+
+
 if __name__ == "__main__":
-    runner.run(Task(write), Task(watch), Task(register))
+    runner.run(Task(write), Task(watch), Task(register), check=check)

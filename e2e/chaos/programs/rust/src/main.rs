@@ -19,6 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 const ERROR_PAUSE: Duration = Duration::from_millis(500);
 const LEASE_TTL_SECONDS: i64 = 3;
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+const CHECK_TTL_SECONDS: i64 = 60;
 
 #[derive(Default)]
 struct Counts {
@@ -29,16 +31,17 @@ struct Counts {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result {
-    let duration = match env::args().skip(1).collect::<Vec<_>>().as_slice() {
-        [] => Duration::from_secs(6),
-        [flag, seconds] if flag == "--duration" => Duration::try_from_secs_f64(seconds.parse()?)?,
-        _ => return Err("usage: rust-workload [--duration SECONDS]".into()),
-    };
     let endpoints =
         variable("ETCD_ENDPOINTS").ok_or("set ETCD_ENDPOINTS to comma-separated client URLs")?;
     let endpoints: Vec<&str> = endpoints.split(',').collect();
+    let duration = match env::args().skip(1).collect::<Vec<_>>().as_slice() {
+        [] => Duration::from_secs(6),
+        [flag, seconds] if flag == "--duration" => Duration::try_from_secs_f64(seconds.parse()?)?,
+        [flag, key] if flag == "--check" => return check(&endpoints, key).await,
+        _ => return Err("usage: rust-workload [--duration SECONDS | --check KEY]".into()),
+    };
     let counts = Counts::default();
-    let _ = timeout(duration, run(&endpoints, options()?, &counts)).await;
+    let _ = timeout(duration, run(&endpoints, options(TIMEOUT)?, &counts)).await;
     println!(
         "{} rounds, {} events, {} leases",
         counts.rounds.get(),
@@ -52,10 +55,10 @@ fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn options() -> Result<ConnectOptions> {
+fn options(timeout: Duration) -> Result<ConnectOptions> {
     let mut options = ConnectOptions::new()
-        .with_timeout(TIMEOUT)
-        .with_connect_timeout(TIMEOUT)
+        .with_timeout(timeout)
+        .with_connect_timeout(timeout)
         .with_require_leader(true);
     if let (Some(user), Some(password)) = (variable("ETCD_USERNAME"), variable("ETCD_PASSWORD")) {
         options = options
@@ -149,4 +152,43 @@ async fn register(mut client: Client, counts: &Counts) -> Result {
             return Err("the lease was lost".into());
         }
     }
+}
+
+/// Runs the steps that README.md lists under "Checks".
+async fn check(endpoints: &[&str], key: &str) -> Result {
+    let mut client = Client::connect(endpoints, Some(options(CHECK_TIMEOUT)?)).await?;
+    let put = client.put(key, "created", None).await?;
+    let revision = put.header().ok_or("the put has no header")?.revision();
+    let from_put = WatchOptions::new().with_start_revision(revision);
+    let mut stream = client.watch(key, Some(from_put)).await?;
+
+    let lease = client.lease_grant(CHECK_TTL_SECONDS, None).await?.id();
+    let leased = PutOptions::new().with_lease(lease);
+    let attach = Txn::new()
+        .when([Compare::value(key, CompareOp::Equal, "created")])
+        .and_then([TxnOp::put(key, "leased", Some(leased))]);
+    if !client.txn(attach).await?.succeeded() {
+        return Err("the transaction's comparison failed".into());
+    }
+    let (mut keeper, mut responses) = client.lease_keep_alive(lease).await?;
+    keeper.keep_alive().await?;
+    let ttl = responses.message().await?.map(|response| response.ttl());
+    if ttl != Some(CHECK_TTL_SECONDS) {
+        return Err(format!("the keep-alive returned the TTL {ttl:?}").into());
+    }
+    client.lease_revoke(lease).await?;
+
+    let expected = ["Put created", "Put leased", "Delete "];
+    let mut events = Vec::new();
+    while events.len() < expected.len() {
+        let response = stream.message().await?.ok_or("the watch was closed")?;
+        for event in response.events() {
+            let value = event.kv().ok_or("an event has no key")?.value_str()?;
+            events.push(format!("{:?} {value}", event.event_type()));
+        }
+    }
+    if events != expected {
+        return Err(format!("the watch returned {events:?}").into());
+    }
+    Ok(())
 }
