@@ -8,12 +8,6 @@ cd "$(dirname "$0")/../.."
 source ci/lib/tools.sh
 
 require_go
-missing=()
-command -v mvn >/dev/null || missing+=(maven default-jdk-headless)
-command -v npm >/dev/null || missing+=(nodejs npm)
-python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
-[ ${#missing[@]} = 0 ] || { apt-get update -qq && apt-get install -y -qq "${missing[@]}" >/dev/null; }
-
 require_binaries quorate quorate-sim quorate-sim-chaos
 QUORATE_BIN=$bin
 export QUORATE_BIN

@@ -8,7 +8,7 @@ source ci/lib/tools.sh
 out=$PWD/target/chaos-programs
 
 usage() {
-    echo "Usage: $0 LANGUAGE...   (go, java, node, python or rust)" >&2
+    echo "Usage: $0 LANGUAGE...   (go, older_go, etcdctl, java, node, python or rust)" >&2
     exit 2
 }
 
@@ -28,8 +28,39 @@ build_go() {
     go_compile vet ./...
 }
 
+# Builds the same workload with each module file in go/older.
+build_older_go() {
+    local module version build
+    for module in "$here"/go/older/*; do
+        version=${module##*/}
+        build=$out/go/$version
+        rm -rf "$build"
+        mkdir -p "$build"
+        cd "$build"
+        cp -r "$module"/go.{mod,sum} "$here"/go/{settings,workload} .
+        # The packages had other paths before 3.5.
+        [[ $version != 3.4.* ]] || sed -i 's|etcd/client/v3|etcd/clientv3|; s|etcd/client/pkg/v3|etcd/pkg|' ./*/*.go
+        go_compile build -buildvcs=false -o "$out/bin/go-$version-workload" ./workload
+    done
+}
+
+# Unpacks Debian's package. Installing it would put an old etcdctl on the PATH of other tests.
+build_etcdctl() {
+    local build=$out/etcdctl
+    mkdir -p "$build"
+    cd "$build"
+    if [ ! -x usr/bin/etcdctl ]; then
+        apt-get download -qq etcd-client || { apt-get update -qq && apt-get download -qq etcd-client; }
+        dpkg-deb --extract etcd-client_*.deb .
+    fi
+    launcher etcdctl-check "$here/etcdctl/check.sh" "$build/usr/bin/etcdctl" keys
+    launcher etcdctl-maintenance-check "$here/etcdctl/check.sh" "$build/usr/bin/etcdctl" maintenance
+}
+
 build_java() {
     local version build
+    debian_tool javac default-jdk-headless
+    debian_tool mvn maven
     for version in ${JETCD_VERSIONS:-0.8.2 0.8.5 0.8.6}; do
         build=$out/java/$version
         rm -rf "$build"
@@ -43,6 +74,7 @@ build_java() {
 }
 
 build_node() {
+    debian_tool npm npm
     mkdir -p "$out/node"
     cd "$out/node"
     cp "$here"/node/{package.json,package-lock.json,tsconfig.json,workload.ts} .
@@ -53,6 +85,8 @@ build_node() {
 
 build_python() {
     local build=$out/python
+    python3 -c 'import ensurepip' 2>/dev/null ||
+        { apt-get update -qq && apt-get install -y -qq python3-venv >/dev/null; }
     [ -x "$build/venv/bin/pip" ] || python3 -m venv "$build/venv"
     cd "$build"
     cp "$here"/python/* .
@@ -65,9 +99,7 @@ build_python() {
 }
 
 build_rust() {
-    if ! command -v "${PROTOC:-protoc}" >/dev/null; then
-        apt-get update -qq && apt-get install -y -qq protobuf-compiler >/dev/null
-    fi
+    debian_tool "${PROTOC:-protoc}" protobuf-compiler
     cd "$here/rust"
     cargo fmt --check
     cargo build --quiet --locked --target-dir "$out/rust"
