@@ -72,7 +72,7 @@ impl Client {
             }
             match self.execute(&mut policy, deadline, &send).await {
                 Ok(response) => return Ok(response),
-                Err((_, Step::LogInAndRetry)) if self.pool.config.user.is_some() => {}
+                Err((error, Step::LogInAndRetry)) if self.pool.can_retry(error.fault()) => {}
                 Err((error, _)) => break error,
             }
             self.pool.reject_token(generation.load(Relaxed));

@@ -5,7 +5,7 @@ use std::error::Error as _;
 use quorate_proto::internal::errors;
 use tonic::{Code, Status};
 
-use super::login::is_token_error;
+use super::login::token_fault;
 use super::policy::Fault;
 use crate::error::Error;
 use crate::transport::Endpoint;
@@ -40,10 +40,7 @@ impl Error {
             Self::GRpcStatus(status) if status.message() == errors::NOT_SUPPORTED_FOR_LEARNER => {
                 Fault::Learner
             }
-            Self::GRpcStatus(status) if status.message() == errors::AUTH_OLD_REVISION => {
-                Fault::OutdatedToken
-            }
-            Self::GRpcStatus(status) if is_token_error(status.message()) => Fault::Token,
+            Self::GRpcStatus(status) if let Some(fault) = token_fault(status.message()) => fault,
             // An immediate retry would only add to the load.
             Self::GRpcStatus(status) if status.message() == errors::TOO_MANY_REQUESTS => {
                 Fault::Permanent

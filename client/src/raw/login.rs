@@ -12,18 +12,10 @@ use tokio::time::Instant;
 use tonic::Request;
 use tonic::metadata::AsciiMetadataValue;
 
-use super::policy::CallKind;
+use super::policy::{CallKind, Fault};
 use super::rpc::{Rpc as _, decode, encode, with_timeout_header};
 use super::{Client, MemberChannel, with_deadline};
 use crate::error::{Error, Result};
-
-/// The etcd errors that logging in again for a new token may fix. etcd returns "user name is empty"
-/// for a call without a token.
-const TOKEN_ERRORS: [&str; 3] = [
-    errors::INVALID_AUTH_TOKEN,
-    errors::AUTH_OLD_REVISION,
-    errors::USER_EMPTY,
-];
 
 /// Credentials for a cluster with authentication enabled.
 #[derive(Clone)]
@@ -97,8 +89,13 @@ impl Client {
     }
 }
 
-/// Returns whether a call that failed with this error message may succeed after logging in.
-pub(super) fn is_token_error(message: &str) -> bool {
+/// Classifies the message of an error that logging in again may fix. Returns `None` for others.
+pub(super) fn token_fault(message: &str) -> Option<Fault> {
     // When the server cancels a watch, it prefixes the message with the gRPC status code.
-    TOKEN_ERRORS.iter().any(|error| message.ends_with(error))
+    let is = |error| message.ends_with(error);
+    if is(errors::AUTH_OLD_REVISION) {
+        return Some(Fault::OutdatedToken);
+    }
+    // etcd returns "user name is empty" for a call without a token.
+    (is(errors::INVALID_AUTH_TOKEN) || is(errors::USER_EMPTY)).then_some(Fault::Token)
 }

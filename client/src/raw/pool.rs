@@ -18,6 +18,7 @@ use tonic::{Request, Status};
 use tracing::warn;
 
 use super::fault::normalize_status;
+use super::policy::Fault;
 use super::rpc::{Rpc as _, encode};
 use super::single_flight::SingleFlight;
 use super::{Config, MemberChannel, policy, require_leader};
@@ -198,6 +199,16 @@ impl Pool {
 
     pub(super) fn token_generation(&self) -> u64 {
         lock(&self.token).generation
+    }
+
+    /// Returns whether a call whose credentials were rejected can succeed if it is sent again. A
+    /// client certificate needs no login: it is rejected only while users or roles change.
+    pub(super) fn can_retry(&self, fault: Fault) -> bool {
+        match fault {
+            Fault::Token => self.config.user.is_some(),
+            Fault::OutdatedToken => self.config.user.is_some() || self.token().is_none(),
+            _ => false,
+        }
     }
 
     /// Makes calls wait for a login, unless the token has been replaced since `generation`.

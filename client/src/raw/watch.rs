@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::{Status, Streaming};
 
 use super::fault::normalize_status;
-use super::login::is_token_error;
+use super::login::token_fault;
 use super::rpc::{decode, encode};
 use super::{Client, CreateQueue, History, MemberChannel, RetryLog, require_leader};
 use crate::error::{Error, Result};
@@ -224,8 +224,10 @@ impl Watches {
             if self.merges_fragments && !stream.merge_fragments(&mut response) {
                 continue;
             }
-            let has_user = self.client.pool.config.user.is_some();
-            if response.canceled && has_user && is_token_error(&response.cancel_reason) {
+            if response.canceled
+                && let Some(fault) = token_fault(&response.cancel_reason)
+                && self.client.pool.can_retry(fault)
+            {
                 self.client.pool.reject_token(stream.token_generation);
                 self.log.record("create a watch", &response.cancel_reason);
                 self.reset_stream();

@@ -165,3 +165,27 @@ async fn only_a_long_or_repeated_timeout_moves_the_client_from_a_healthy_member(
         assert_eq!(time_out(150).await, receiver);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_call_without_a_token_is_resent_after_users_or_roles_change() {
+    const OUTDATED: &str = "etcdserver: revision of auth store is old";
+    let (client, mut member) = connect(None);
+    let (put, ()) = join!(client.put("k", "v", None), async {
+        member
+            .accept("Put")
+            .await
+            .fail(Status::invalid_argument(OUTDATED));
+        member.accept("Put").await.reply(pb::PutResponse::default());
+    });
+    put.unwrap();
+    let (watch, _call) = join!(client.watch("k", None), async {
+        let first = member.accept("Watch").await;
+        first.reply(pb::WatchResponse {
+            canceled: true,
+            cancel_reason: OUTDATED.to_owned(),
+            ..created(-1)
+        });
+        member.accept_watch(0, 1).await
+    });
+    watch.unwrap();
+}
