@@ -247,7 +247,7 @@ impl HttpEndpoints {
 
     async fn metrics(&self, request_headers: &HeaderMap, member: &impl Member) -> HttpResponse {
         let (metrics, gauges) = (Arc::clone(&self.shared.metrics), member.gauges());
-        let text = self.render(move || metrics.render(&gauges)).await;
+        let text = self.render(move || metrics.scrape(&gauges)).await;
         compression::set_body(respond(CONTENT_TYPE, ""), text, request_headers).await
     }
 

@@ -38,3 +38,15 @@ impl Metrics {
         self.labeled(name, "")
     }
 }
+
+#[test]
+fn scrapes_are_counted() {
+    let member = Member::single().started();
+    for earlier in [0.0, 1.0] {
+        let metrics = Metrics::of(&member);
+        let total = "promhttp_metric_handler_requests_total";
+        assert_eq!(metrics.labeled(total, "200"), earlier);
+        let in_flight = "promhttp_metric_handler_requests_in_flight";
+        assert_eq!(metrics.value(in_flight), 1.0);
+    }
+}

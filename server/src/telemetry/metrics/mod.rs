@@ -107,6 +107,9 @@ pub struct Metrics {
     pub health_failures: Counter,
     health_checks: Mutex<BTreeMap<(&'static str, &'static str), HealthCheck>>,
 
+    scrapes_started: Counter,
+    scrapes_finished: Counter,
+
     peers: Mutex<BTreeMap<MemberId, Arc<PeerMetrics>>>,
 }
 
@@ -312,6 +315,8 @@ impl Metrics {
             health_success: Counter::default(),
             health_failures: Counter::default(),
             health_checks: Mutex::default(),
+            scrapes_started: Counter::default(),
+            scrapes_finished: Counter::default(),
             peers: Mutex::default(),
         }
     }

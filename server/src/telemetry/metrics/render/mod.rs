@@ -31,8 +31,31 @@ impl Metrics {
         self.checks.write(&mut out);
         self.write_peers(gauges, &mut out);
         self.write_grpc(&mut out);
+        self.write_scrapes(&mut out);
         write_process(&mut out);
         out.into_text()
+    }
+
+    /// Like [`Self::render`], and counts the call as a scrape.
+    pub(crate) fn scrape(&self, gauges: &Gauges) -> String {
+        self.scrapes_started.increment();
+        let text = self.render(gauges);
+        self.scrapes_finished.increment();
+        text
+    }
+
+    fn write_scrapes(&self, out: &mut Exposition) {
+        let finished = self.scrapes_finished.value();
+        out.metric("promhttp_metric_handler_requests_in_flight")
+            .help("Number of scrapes in progress.")
+            .gauge(self.scrapes_started.value().saturating_sub(finished));
+        // A scrape cannot fail, but etcd exports these codes from the start.
+        for (code, count) in [("200", finished), ("500", 0), ("503", 0)] {
+            out.metric("promhttp_metric_handler_requests_total")
+                .help("Number of completed scrapes, by HTTP status code.")
+                .labels(&[("code", code)])
+                .counter(count);
+        }
     }
 
     fn write_server(&self, gauges: &Gauges, out: &mut Exposition) {
