@@ -28,11 +28,10 @@ fn is_variable_for(name: &str, flag: &Flag) -> bool {
 }
 
 /// Converts a variable of the process to text. A variable that is not UTF-8 is dropped, unless it
-/// sets one of Quorate's own flags. The parser then rejects its replacement characters.
+/// sets a flag. The parser then rejects its replacement characters.
 pub(crate) fn decode_variable((name, value): (OsString, OsString)) -> Option<(String, String)> {
     let name = name.into_string().ok()?;
-    let is_kept =
-        value.to_str().is_some() || extensions::flags().any(|it| is_variable_for(&name, it));
+    let is_kept = value.to_str().is_some() || FLAGS.iter().any(|it| is_variable_for(&name, it));
     is_kept.then(|| (name, value.to_string_lossy().into_owned()))
 }
 

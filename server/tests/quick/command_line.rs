@@ -136,3 +136,22 @@ fn setting_a_flag_and_its_environment_variable_is_fatal() {
         (&"fatal".into(), &"ETCD_NAME".into())
     );
 }
+
+#[test]
+fn a_data_directory_that_is_not_utf_8_is_rejected() {
+    use std::os::unix::ffi::OsStrExt as _;
+
+    let directory = tempfile::tempdir().unwrap();
+    let name = std::ffi::OsStr::from_bytes(b"donn\xe9es");
+    let [mut by_flag, mut by_variable] =
+        [(); 2].map(|()| Command::new(env!("CARGO_BIN_EXE_quorate")));
+    for command in [
+        by_flag.arg("--data-dir").arg(name),
+        by_variable.env("ETCD_DATA_DIR", name),
+    ] {
+        let member = quorate_testkit::Process::spawn(command.current_dir(&directory));
+        let (status, log) = member.wait_exit();
+        assert!(!status.success() && log.contains("expected UTF-8"), "{log}");
+    }
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+}
