@@ -1,15 +1,16 @@
 //! Reads passwords from the terminal or from stdin.
 
-use std::io::BufRead;
+use std::io::{self, BufRead, IsTerminal as _};
+use std::os::fd::AsFd as _;
 
 use crate::failure::Failure;
 
-/// Reads a new password for `user`: prompts twice on the terminal if `interactive`, and otherwise
+/// Reads a new password for `user`: prompts twice if `interactive`, and otherwise
 /// takes the first word of stdin.
 pub(crate) fn read_new(user: &str, interactive: bool) -> Result<String, Failure> {
     if !interactive {
         let mut line = String::new();
-        std::io::stdin().lock().read_line(&mut line)?;
+        io::stdin().lock().read_line(&mut line)?;
         // PowerShell starts piped text with a byte-order mark.
         return Ok(line
             .trim_start_matches('\u{feff}')
@@ -18,12 +19,11 @@ pub(crate) fn read_new(user: &str, interactive: bool) -> Result<String, Failure>
             .unwrap_or_default()
             .to_string());
     }
-    let password =
-        read_from_terminal(&format!("Password of {user}: ")).map_err(Failure::arguments)?;
+    let password = prompt(&format!("Password of {user}: ")).map_err(Failure::arguments)?;
     if password.is_empty() {
         return Err(Failure::arguments("empty password"));
     }
-    let again = read_from_terminal(&format!("Type password of {user} again for confirmation: "));
+    let again = prompt(&format!("Type password of {user} again for confirmation: "));
     if again.map_err(Failure::arguments)? != password {
         return Err(Failure::arguments("given passwords are different"));
     }
@@ -32,9 +32,28 @@ pub(crate) fn read_new(user: &str, interactive: bool) -> Result<String, Failure>
 
 /// Prompts for the password of the user given with `--user`.
 pub(crate) fn prompt_for_login() -> Result<String, Failure> {
-    read_from_terminal("Password: ").map_err(Failure::general)
+    prompt("Password: ").map_err(Failure::general)
 }
 
-fn read_from_terminal(prompt: &str) -> Result<String, String> {
-    rpassword::prompt_password(prompt).map_err(|error| format!("failed to ask password: {error}"))
+/// Reads a password without echo from a terminal, or else from the next line of stdin.
+fn prompt(text: &str) -> Result<String, String> {
+    let failed = |error| format!("failed to ask password: {error}");
+    if !io::stdin().is_terminal()
+        && let Some(line) = read_piped_line().map_err(failed)?
+    {
+        // etcdctl prints this too, so scripts expect the extra line.
+        // If stdout is closed, the command's own output reports that.
+        let _ = crate::output::write(format!("{text}\n"));
+        return Ok(line.trim_start_matches('\u{feff}').trim().to_owned());
+    }
+    rpassword::prompt_password(text).map_err(failed)
+}
+
+/// Returns the next line of stdin, or `None` at its end. Reads nothing beyond that line, because
+/// the rest may be the input of `txn`.
+fn read_piped_line() -> io::Result<Option<String>> {
+    let stdin = std::fs::File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let mut line = String::new();
+    let bytes = io::BufReader::with_capacity(1, stdin).read_line(&mut line)?;
+    Ok((bytes > 0).then_some(line))
 }

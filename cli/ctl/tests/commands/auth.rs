@@ -220,3 +220,18 @@ fn enabling_auth_gives_root_its_role() {
         AuthEnableRequest"#]]
     .assert_eq(&requests.join("\n"));
 }
+
+#[tokio::test]
+async fn a_piped_password_is_read_from_the_first_line_only() {
+    let member = quorate_testkit::Member::single().started();
+    let run = |line: &str, input: &str| {
+        let arguments = Vec::from_iter(line.split(' '));
+        super::run_at(&member.client_address(), &arguments, input.as_bytes(), &[])
+    };
+    assert!(run("user add root", "se cret\nse cret\n").ends_with("exit 0\n"));
+    assert!(run("auth enable", "").ends_with("exit 0\n"));
+    let txn = run("--user root txn", "se cret\r\n\nput k value\n\n\n");
+    assert_eq!(txn, "Password: \nSUCCESS\n\nOK\nexit 0\n");
+    let get = run("--user root get k", "se cret");
+    assert_eq!(get, "Password: \nk\nvalue\nexit 0\n");
+}
