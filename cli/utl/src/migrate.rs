@@ -59,10 +59,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     let wal_version = version_required_by_wal(&disk)?;
     let checked = check_migration(current, target, wal_version);
-    match checked {
+    match &checked {
         Ok(()) => {}
         Err(reason) if arguments.is_set("force") => {
-            let fields = [("error", log::json_string(&reason))];
+            let fields = [("error", log::json_string(reason))];
             log::line("info", "normal migrate failed, trying with force", &fields);
         }
         Err(reason) => return Err(Failure::general(reason)),
@@ -70,8 +70,16 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let text = target.to_string();
     let stored = (target >= FIRST_WITH_STORAGE_VERSION).then_some(text.as_str());
     offline::set_storage_version(&mut disk, stored).map_err(Failure::general)?;
-    let version = [("new-storage-version", log::json_string(&text))];
-    log::line("info", "updated storage version", &version);
+    if checked.is_ok() {
+        let version = [("new-storage-version", log::json_string(&text))];
+        log::line("info", "updated storage version", &version);
+    } else if stored.is_some() {
+        let version = log::json_string(format!("{}.{}", target.0, target.1));
+        let version = [("storage-version", version)];
+        log::line("warn", "forcefully set storage version", &version);
+    } else {
+        log::line("warn", "forcefully cleared storage version", &[]);
+    }
     Ok(())
 }
 

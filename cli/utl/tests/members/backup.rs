@@ -8,7 +8,7 @@ use quorate_testkit::requests::open_watch;
 use quorate_testkit::{Cluster, Member, assert_contains, requests};
 use tempfile::TempDir;
 
-use crate::{restore_member, run_failing, run_ok, runbooks};
+use crate::{quorateutl, restore_member, run_failing, run_ok, runbooks};
 
 /// Saves a snapshot of a temporary member as `backup.db`. Returns the file's directory and the
 /// member's KV hash.
@@ -262,6 +262,11 @@ async fn defrag_and_migrate_preserve_the_data() {
         "Error: cannot create migration plan: version \"3.8.0\" is not supported"
     );
     assert_eq!(status(&checkpoint), before);
+    let forced = quorateutl(".", &[&migrate("3.8")[..], &["--force"]].concat());
+    let log = String::from_utf8(forced.stderr).unwrap();
+    let line = "forcefully set storage version\t{\"storage-version\": \"3.8\"}";
+    assert!(log.contains(line), "{log}");
+    run_ok(".", &[&migrate("3.7")[..], &["--force"]].concat());
     member.start();
     assert_eq!(member.get("key").await.unwrap(), "value");
 }
