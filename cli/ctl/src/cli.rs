@@ -33,6 +33,7 @@ fn command_definition() -> clap::Command {
 
 /// Parses the arguments and runs the command.
 pub(crate) fn run(mut arguments: Vec<OsString>) -> Result<(), Failure> {
+    quorate_daemon::internal::install_signal_handlers()?;
     let mut root = as_cobra(command_definition());
     let mut words = arguments.split_off(arguments.len().min(1));
     let path = take_command_path(&root, &mut words).map_err(|unknown| {

@@ -25,8 +25,6 @@ pub(crate) fn parse(arguments: &Arguments) -> Result<KeyFilter, Failure> {
             Some((key, [])) => key,
             _ => return Err(Failure::arguments("the key is not a Go string literal")),
         }
-    } else if key.contains(char::REPLACEMENT_CHARACTER) {
-        return Err(Failure::arguments("the key is not UTF-8; use --quoted"));
     } else {
         key.clone().into_bytes()
     };

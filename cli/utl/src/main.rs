@@ -218,11 +218,29 @@ fn version(_: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns the arguments. Converting one lossily would name another directory or key.
+fn utf8_arguments() -> Result<Vec<String>, String> {
+    let decode = |word: std::ffi::OsString| {
+        word.into_string().map_err(|word| {
+            format!("{word:?} is not UTF-8; use --quoted for a key, or a symbolic link for a path")
+        })
+    };
+    std::env::args_os().skip(1).map(decode).collect()
+}
+
+fn report(failure: &Failure) -> ExitCode {
+    eprintln!("Error: {}", failure.message);
+    ExitCode::from(failure.exit as u8)
+}
+
 fn main() -> ExitCode {
-    let mut raw_arguments: Vec<String> = std::env::args_os()
-        .skip(1)
-        .map(|word| word.to_string_lossy().into_owned())
-        .collect();
+    if let Err(error) = quorate_daemon::internal::install_signal_handlers() {
+        return report(&Failure::general(error));
+    }
+    let mut raw_arguments = match utf8_arguments() {
+        Ok(arguments) => arguments,
+        Err(message) => return report(&Failure::arguments(message)),
+    };
     // Released versions accept `h` for `hashkv`, although `history` starts with it too.
     if let Some(at) = find_command_word(&raw_arguments, &[])
         && raw_arguments[at] == "h"
@@ -240,10 +258,7 @@ fn main() -> ExitCode {
         }
         Parsed::Run(run, arguments) => match run(&arguments) {
             Ok(()) => ExitCode::SUCCESS,
-            Err(failure) => {
-                eprintln!("Error: {}", failure.message);
-                ExitCode::from(failure.exit as u8)
-            }
+            Err(failure) => report(&failure),
         },
     }
 }

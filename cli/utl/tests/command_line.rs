@@ -48,3 +48,16 @@ fn sizing_takes_sizes_with_units() {
     let error = String::from_utf8(run("large").stderr).unwrap();
     assert!(error.contains("expected a size such as"), "{error}");
 }
+
+#[test]
+fn a_path_that_is_not_utf_8_is_rejected() {
+    use std::os::unix::ffi::OsStrExt as _;
+
+    let output = Command::new(env!("CARGO_BIN_EXE_quorateutl"))
+        .args(["snapshot", "restore", "missing.db", "--data-dir"])
+        .arg(std::ffi::OsStr::from_bytes(b"donn\xe9es"))
+        .output()
+        .unwrap();
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert!(error.contains(r#""donn\xE9es" is not UTF-8"#), "{error}");
+}

@@ -1,5 +1,5 @@
-//! Process infrastructure shared by members and proxies: logging in etcd's format, systemd
-//! readiness notification, the open file limit and CPU profiling.
+//! Process infrastructure shared by members, proxies and tools: logging in etcd's format, signals,
+//! systemd readiness notification, the open file limit and CPU profiling.
 //!
 //! This crate does not depend on the role of the process.
 //!
@@ -38,4 +38,11 @@ pub mod open_files;
 #[cfg(not(madsim))]
 #[cfg_attr(doc, doc(hidden))]
 pub mod profile;
+mod signals;
 pub use self::compat::root::*;
+
+/// Internal: the items that only this workspace uses. They can change in any release.
+#[doc(hidden, alias = "unstable")]
+pub mod internal {
+    pub use crate::signals::{install as install_signal_handlers, use_graceful_shutdown};
+}

@@ -6,6 +6,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
+use quorate_daemon::internal::install_signal_handlers;
 use quorate_daemon::log::{flush, print_last_message};
 
 use crate::config::{self, ConfigRejection, MemberConfig, NotRunnable};
@@ -38,6 +39,10 @@ pub fn main() -> ExitCode {
 }
 
 fn dispatch() -> ExitCode {
+    if let Err(error) = install_signal_handlers() {
+        print_last_message(format!("cannot install signal handlers: {error}\n"));
+        return ExitCode::FAILURE;
+    }
     let arguments: Vec<String> = std::env::args_os()
         .map(|argument| argument.to_string_lossy().into_owned())
         .collect();

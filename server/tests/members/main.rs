@@ -46,6 +46,7 @@ mod rejoin;
 mod required_auth;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod seccomp;
+mod signals;
 mod slow_disk;
 mod slow_readers;
 mod snapshots;

@@ -22,7 +22,9 @@ pub(super) struct ShutdownSignal([Signal; 2]);
 impl ShutdownSignal {
     pub(super) fn new() -> Result<Self, Failure> {
         let interrupt = signal(SignalKind::interrupt())?;
-        Ok(Self([interrupt, signal(SignalKind::terminate())?]))
+        let terminate = signal(SignalKind::terminate())?;
+        quorate_daemon::internal::use_graceful_shutdown();
+        Ok(Self([interrupt, terminate]))
     }
 
     /// Waits for the next SIGINT or SIGTERM.

@@ -13,7 +13,7 @@ use crate::root;
 /// - `sim -> backup -> core`
 /// - `ctl -> net` and `bench -> net`
 ///
-/// The command-line tools share `lib/etcd-cli`.
+/// The command-line tools share `lib/etcd-cli` and `lib/daemon`.
 ///
 /// `quorate-sim-clients` holds the simulator's socket-based clients, and depends on `sim`. The
 /// clients are used by `sim/server`, which simulates whole servers, and by `e2e/real`, which runs
@@ -39,8 +39,8 @@ fn dependencies_point_down() {
             "server",
             "proxy backup daemon etcd-cli net client core proto",
         ),
-        ("ctl", "etcd-cli net client proto"),
-        ("utl", "server backup etcd-cli net core proto"),
+        ("ctl", "daemon etcd-cli net client proto"),
+        ("utl", "server backup daemon etcd-cli net core proto"),
         ("release", ""),
         ("tidy", ""),
         ("scheduler", "client"),
