@@ -6,6 +6,8 @@ pub use quorate_core::RequestError;
 pub use quorate_core::internal::{migration_bytes_min, owner_of, volume_bytes_min};
 pub use quorate_core::request::is_read_only;
 
+pub use crate::forward_proxy::{ForwardProxy, is_loopback};
 pub use crate::member_report::{Holder, MemberReport, MemberReportRequest, PrefixQuota, Setting};
 pub use crate::rt::runtime::{bind_tcp, shutdown_write};
 pub use crate::tls::go_errors::is_expired;
+

@@ -18,6 +18,7 @@ use tonic::body::Body;
 use tonic::transport::Channel;
 use tower::ServiceExt as _;
 
+use super::tunnel::Tunnel;
 use super::{Config, Security};
 use crate::rt::{BoxedStream, Executor, Stream, dial, dial_unix_name};
 
@@ -187,7 +188,7 @@ impl Endpoint {
                     io::Result::Ok(TokioIo::new(stream))
                 };
                 let opened = tokio::time::timeout(timeout, opened).await;
-                opened.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+                opened.map_err(|_| timed_out(&target))?
             }
         });
         let connected = endpoint.connect_with_connector(connector).await;
@@ -222,28 +223,41 @@ impl Endpoint {
 async fn open_secured<F: Future<Output = io::Result<BoxedStream>>>(
     target: &Target,
     tls_policy: TlsPolicy,
-    secure: impl FnOnce(Stream) -> F,
+    secure: impl FnOnce(BoxedStream) -> F,
 ) -> io::Result<BoxedStream> {
     match secure(open(target).await?).await {
         Err(error)
             if tls_policy == TlsPolicy::IfSupported
                 && error.kind() == io::ErrorKind::Unsupported =>
         {
-            Ok(Box::new(open(target).await?))
+            open(target).await
         }
         secured => secured,
     }
 }
 
-/// Opens the socket.
-async fn open(target: &Target) -> io::Result<Stream> {
-    match target {
+/// Opens the socket, or a tunnel through a forward proxy.
+async fn open(target: &Target) -> io::Result<BoxedStream> {
+    if let Some(tunnel) = Tunnel::for_target(target)? {
+        return tunnel.open().await;
+    }
+    let stream: Stream = match target {
         Target::Tcp(address) => {
             let stream = dial(address).await?;
             stream.set_nodelay(true)?;
-            Ok(stream.into())
+            stream.into()
         }
-        Target::Unix(name) => dial_unix_name(name).await,
+        Target::Unix(name) => dial_unix_name(name).await?,
+    };
+    Ok(Box::new(stream))
+}
+
+/// Returns the error for a connection that was not established within the dial timeout.
+fn timed_out(target: &Target) -> io::Error {
+    let error = io::Error::from(io::ErrorKind::TimedOut);
+    match Tunnel::for_target(target) {
+        Ok(Some(tunnel)) => tunnel.failure(error),
+        _ => error,
     }
 }
 

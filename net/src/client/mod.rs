@@ -10,6 +10,7 @@ mod endpoint;
 mod error;
 mod security;
 mod streams;
+mod tunnel;
 
 use std::fmt;
 use std::sync::Arc;

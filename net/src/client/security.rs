@@ -13,7 +13,7 @@ use std::{fmt, io};
 
 use quorate_client::socket::{AlertRecorder, Intercepted, TlsPolicy, TlsRejection};
 
-use crate::rt::{BoxedStream, Stream};
+use crate::rt::BoxedStream;
 use crate::tls::{self, ClientTls, TlsError, TlsInfo};
 
 /// ALPN protocol ID for gRPC.
@@ -56,11 +56,11 @@ impl Security {
         &self,
         tls_policy: TlsPolicy,
         host: &str,
-        stream: Stream,
+        stream: BoxedStream,
         rejection: TlsRejection,
     ) -> io::Result<BoxedStream> {
         if !self.is_tls(tls_policy) {
-            return Ok(Box::new(stream));
+            return Ok(stream);
         }
         match self.client()?.connect(host, stream).await {
             Ok(stream) => {
@@ -78,10 +78,10 @@ impl Security {
         &self,
         tls_policy: TlsPolicy,
         host: &str,
-        stream: Stream,
+        stream: BoxedStream,
     ) -> io::Result<BoxedStream> {
         if !self.is_tls(tls_policy) {
-            return Ok(Box::new(stream));
+            return Ok(stream);
         }
         let client = self.client()?.with_alpn_protocols(&[ALPN_HTTP1]);
         match client.connect(host, stream).await {

@@ -10,6 +10,7 @@ mod check;
 mod completion;
 mod concurrency;
 mod failover;
+mod forward_proxy;
 mod health;
 mod members;
 mod security;

@@ -1,5 +1,6 @@
 //! Reads the S3 client's configuration from the environment. See `docs/reference/s3.md`.
 
+use quorate_net::internal::{ForwardProxy, is_loopback};
 use quorate_net::tls::{ClientTls, TlsInfo};
 use rusty_s3::{Bucket as Address, Credentials, UrlStyle};
 use url::Url;
@@ -7,7 +8,7 @@ use url::Url;
 use super::credentials::Provider;
 use super::issuer::{Issuer, Protocol, TokenFile};
 use super::retry::RetryPolicy;
-use crate::storage::http::{HttpClient, Proxy, is_loopback};
+use crate::storage::http::HttpClient;
 
 const INSTANCE_METADATA_ENDPOINT: &str = "http://169.254.169.254";
 
@@ -164,7 +165,7 @@ impl Environment<'_> {
 
     pub(super) fn http(&self, endpoint: &Url) -> Result<HttpClient, String> {
         let tls = self.tls()?;
-        let proxy = Proxy::for_endpoint(endpoint, |names| self.first(names))?;
+        let proxy = ForwardProxy::for_endpoint(endpoint, |names| self.first(names))?;
         Ok(HttpClient::new(tls, proxy))
     }
 

@@ -4,7 +4,6 @@
 //! seconds apart or large.
 
 mod failure;
-mod proxy;
 
 use std::io;
 use std::time::Duration;
@@ -15,6 +14,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use quorate_net::internal::ForwardProxy;
 use quorate_net::tls::ClientTls;
 use quorate_net::upload::Upload;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -22,7 +22,6 @@ use tokio::time::{Instant, timeout};
 use url::{Position, Url};
 
 pub(super) use self::failure::{Failure, xml_text};
-pub(super) use self::proxy::{Proxy, is_loopback};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -45,7 +44,7 @@ const ERROR_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug)]
 pub(super) struct HttpClient {
     tls: ClientTls,
-    proxy: Option<Proxy>,
+    proxy: Option<ForwardProxy>,
 }
 
 pub(super) struct Request {
@@ -61,7 +60,7 @@ trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 impl HttpClient {
-    pub(super) fn new(tls: ClientTls, proxy: Option<Proxy>) -> Self {
+    pub(super) fn new(tls: ClientTls, proxy: Option<ForwardProxy>) -> Self {
         let tls = tls.with_alpn_protocols(&["http/1.1"]);
         Self { tls, proxy }
     }
@@ -188,18 +187,17 @@ pub(super) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, Fai
 
 async fn open_tunnel(
     stream: Box<dyn Stream>,
-    proxy: &Proxy,
+    proxy: &ForwardProxy,
     url: &Url,
 ) -> Result<Box<dyn Stream>, Failure> {
     let server = host_and_port(url);
-    let head = http::Request::connect(&server).header(header::HOST, &server);
-    let empty = Upload::new([], CHUNK_BYTES);
-    let response = round_trip(stream, authorize(head, proxy), empty).await?;
+    let response = proxy.request_tunnel(stream, &server).await;
+    let response = response.map_err(Failure::transient)?;
     let tunnel = hyper::upgrade::on(check_status(response).await?).await;
     Ok(Box::new(TokioIo::new(tunnel.map_err(Failure::transient)?)))
 }
 
-fn authorize(head: http::request::Builder, proxy: &Proxy) -> http::request::Builder {
+fn authorize(head: http::request::Builder, proxy: &ForwardProxy) -> http::request::Builder {
     match &proxy.authorization {
         Some(credentials) => head.header(header::PROXY_AUTHORIZATION, credentials),
         None => head,
@@ -217,7 +215,7 @@ async fn round_trip(
         .handshake(TokioIo::new(stream))
         .await;
     let (mut sender, connection) = handshake.map_err(Failure::transient)?;
-    tokio::spawn(connection.with_upgrades());
+    tokio::spawn(connection);
     let response = sender.send_request(request).await;
     response.map_err(Failure::transient)
 }

@@ -1,22 +1,31 @@
 //! Selects the HTTP proxy for an endpoint from `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
 
-use http::HeaderValue;
+use std::error::Error;
+
+use bytes::Bytes;
+use http::{HeaderValue, Request, Response, header};
+use http_body_util::Empty;
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
 use hyper_util::client::proxy::matcher::Matcher;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
 use url::{Host, Url};
 
 /// An HTTP proxy.
 #[derive(Debug)]
-pub(in crate::storage) struct Proxy {
+pub struct ForwardProxy {
     /// The proxy's URL, with credentials removed so that it can appear in error messages.
-    pub(super) url: Url,
-    pub(super) authorization: Option<HeaderValue>,
+    pub url: Url,
+    /// The value of the `Proxy-Authorization` header.
+    pub authorization: Option<HeaderValue>,
 }
 
-impl Proxy {
+impl ForwardProxy {
     /// Returns the proxy for `endpoint`, or `None` for a direct connection. The callback `variable`
     /// takes a list of environment variable names, and returns the value of the first variable that
     /// is set.
-    pub(in crate::storage) fn for_endpoint(
+    pub fn for_endpoint(
         endpoint: &Url,
         variable: impl Fn(&[&str]) -> Option<String>,
     ) -> Result<Option<Self>, String> {
@@ -52,6 +61,23 @@ impl Proxy {
         Ok(Some(proxy))
     }
 
+    /// Sends `CONNECT address` over a connection to this proxy. A successful response can be
+    /// upgraded to the tunnel.
+    pub async fn request_tunnel(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        address: &str,
+    ) -> Result<Response<Incoming>, Box<dyn Error + Send + Sync>> {
+        let mut request = Request::connect(address).header(header::HOST, address);
+        if let Some(credentials) = &self.authorization {
+            request = request.header(header::PROXY_AUTHORIZATION, credentials);
+        }
+        let request = request.body(Empty::<Bytes>::new())?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection.with_upgrades());
+        Ok(sender.send_request(request).await?)
+    }
+
     /// Parses a proxy URL. Any credentials are removed from the URL and become the value of the
     /// `Proxy-Authorization` header.
     fn new(url: &Url) -> Option<Self> {
@@ -79,7 +105,8 @@ fn is_excluded(endpoint: &Url, no_proxy: &str) -> bool {
     entries.contains(&"*") || uri.is_ok_and(|uri| matcher.intercept(&uri).is_none())
 }
 
-pub(in crate::storage) fn is_loopback(url: &Url) -> bool {
+/// Returns whether `url` names this host's loopback interface.
+pub fn is_loopback(url: &Url) -> bool {
     match url.host() {
         Some(Host::Domain(name)) => name == "localhost" || name.ends_with(".localhost"),
         Some(Host::Ipv4(address)) => address.is_loopback(),
@@ -97,7 +124,7 @@ mod tests {
             let value = |name: &&str| variables.iter().find(|(known, _)| known == name);
             names.iter().find_map(value).map(|(_, it)| (*it).to_owned())
         };
-        let proxy = Proxy::for_endpoint(&endpoint.parse().unwrap(), variable)?;
+        let proxy = ForwardProxy::for_endpoint(&endpoint.parse().unwrap(), variable)?;
         Ok(proxy.map(|proxy| proxy.url.to_string()))
     }
 
