@@ -10,4 +10,5 @@ pub use crate::forward_proxy::{ForwardProxy, is_loopback};
 pub use crate::member_report::{Holder, MemberReport, MemberReportRequest, PrefixQuota, Setting};
 pub use crate::rt::runtime::{bind_tcp, shutdown_write};
 pub use crate::tls::go_errors::is_expired;
+pub use crate::tls::server_name::fuzz_client_hello;
 

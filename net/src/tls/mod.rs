@@ -22,6 +22,7 @@ mod names;
 mod pem;
 pub mod self_signed;
 mod server;
+pub(crate) mod server_name;
 mod suites;
 #[cfg(test)]
 mod tests;

@@ -17,7 +17,7 @@ use super::certificate::PeerCertificate;
 use super::files::{self, Reloadable};
 use super::info::{TlsError, TlsInfo};
 use super::verify::{AccessRules, ClientVerifier};
-use super::{names, suites};
+use super::{names, server_name, suites};
 
 /// Time within which a client must complete the TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -108,12 +108,19 @@ impl ServerTls {
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    async fn handshake<IO>(&self, io: IO, remote: Option<IpAddr>) -> io::Result<Accepted<IO>>
+    async fn handshake<IO>(&self, mut io: IO, remote: Option<IpAddr>) -> io::Result<Accepted<IO>>
     where
         IO: AsyncRead + AsyncWrite + Unpin,
     {
-        let acceptor = TlsAcceptor::from(self.config());
-        let stream = match acceptor.accept(io).into_fallible().await {
+        let config = self.config();
+        let established = match server_name::begin_handshake(&config, &mut io).await {
+            Ok(begun) => {
+                let rest = TlsAcceptor::from(config).accept_with(io, |new| *new = begun);
+                rest.into_fallible().await
+            }
+            Err(error) => Err((error, io)),
+        };
+        let stream = match established {
             Ok(stream) => stream,
             Err((error, io)) => {
                 lingering_close(io).await;
@@ -145,7 +152,7 @@ impl ServerTls {
 /// Builds the server configuration. The key pair, the CA bundle and the revocation list are
 /// reloaded independently, so that one invalid file cannot hold back a change to another.
 fn config(info: &TlsInfo) -> Result<Reloadable<ServerConfig>, TlsError> {
-    let provider = suites::provider(info)?;
+    let provider = Arc::new(server_name::restore_in_hashes(&*suites::provider(info)?));
     let pair = [&info.cert_file, &info.key_file].map(PathBuf::from);
     let pair_provider = Arc::clone(&provider);
     let pair = Reloadable::new(pair.to_vec(), move |pair| {

@@ -18,6 +18,7 @@ use tokio_rustls::rustls::{
 use super::certificate::PeerCertificate;
 use super::files::Reloadable;
 use super::info::{TlsError, TlsInfo};
+use super::server_name;
 use super::x509::{RevocationList, Roots, Usage, invalid, signature};
 
 /// The allowlists and the revocation list that a certificate must pass after chain validation.
@@ -136,7 +137,7 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        signature::check_tls12(message, cert, dss, &self.algorithms)
+        signature::check_tls12(&server_name::restore(message), cert, dss, &self.algorithms)
     }
 
     fn verify_tls13_signature(
