@@ -7,8 +7,14 @@ pub use quorate_core::internal::{migration_bytes_min, owner_of, volume_bytes_min
 pub use quorate_core::request::is_read_only;
 
 pub use crate::forward_proxy::{ForwardProxy, is_loopback};
+pub use crate::http2::inbound::fuzz_http2_frames;
+pub use crate::http2::stream::Http2Stream;
 pub use crate::member_report::{Holder, MemberReport, MemberReportRequest, PrefixQuota, Setting};
+pub use crate::rejections::{ConnectionLog, RejectionLog};
 pub use crate::rt::runtime::{bind_tcp, shutdown_write};
 pub use crate::tls::go_errors::is_expired;
 pub use crate::tls::server_name::fuzz_client_hello;
 
+/// The limit on the number of headers in an HTTP/1 request. Go has none, and hyper's default of 100
+/// is within reach of a chain of proxies.
+pub const HTTP1_HEADERS_MAX: usize = 1000;

@@ -61,6 +61,7 @@ pub mod internal;
 mod member_report;
 #[doc(hidden)]
 pub mod peer;
+mod rejections;
 #[doc(hidden)]
 pub mod rt;
 #[doc(hidden)]

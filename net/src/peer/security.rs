@@ -6,8 +6,9 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use tracing::{debug, warn};
+use tracing::debug;
 
+use crate::rejections::ConnectionLog;
 use crate::rt::{BoxedStream, Remote, Stream};
 use crate::tls::{self, ClientTls, ServerTls, TlsError, TlsInfo};
 
@@ -64,7 +65,12 @@ impl PeerTls {
     }
 
     /// Performs the server side of the TLS handshake. A failure is logged with etcd's message.
-    pub(super) async fn accept(&self, stream: Stream, remote: Remote) -> io::Result<BoxedStream> {
+    pub(super) async fn accept(
+        &self,
+        stream: Stream,
+        remote: Remote,
+        log: &ConnectionLog,
+    ) -> io::Result<BoxedStream> {
         let Some(server) = &self.server else {
             return Err(io::Error::other("KeyFile and CertFile are not presented"));
         };
@@ -72,7 +78,7 @@ impl PeerTls {
         match server.accept(stream, address).await {
             Ok(accepted) => Ok(Box::new(accepted.stream)),
             Err(error) => {
-                log_rejected(remote, &error);
+                log_rejected(remote, &error, log);
                 Err(error)
             }
         }
@@ -88,13 +94,12 @@ impl PeerTls {
     }
 }
 
-fn log_rejected(remote: Remote, error: &io::Error) {
+fn log_rejected(remote: Remote, error: &io::Error, log: &ConnectionLog) {
     let message = tls::reason(error);
-    const REJECTED: &str = "rejected connection on peer endpoint";
     // An immediate EOF is usually a TCP health check, so log it at debug level.
     if error.kind() == io::ErrorKind::UnexpectedEof {
-        debug!("remote-addr" = %remote, error = message, "{REJECTED}");
+        debug!("remote-addr" = %remote, error = message, "rejected connection on peer endpoint");
     } else {
-        warn!("remote-addr" = %remote, error = message, "{REJECTED}");
+        log.reject_connection(message);
     }
 }

@@ -19,6 +19,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate_net::half_close::HalfClose;
+use quorate_net::internal::{ConnectionLog, HTTP1_HEADERS_MAX};
 use quorate_net::rt::{Remote, Stream, Timer};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::watch;
@@ -83,12 +84,13 @@ pub(super) async fn serve(
         Err(_) => return,
     };
     let io = io.unread(read_ahead, is_http2);
+    let log = services.rejections.of(remote);
     // Box the protocol futures to keep the task of an idle connection small.
     let result = if is_http2 {
-        let served = Box::pin(http2::serve(io, kind, identity, services, closing));
+        let served = Box::pin(http2::serve(io, log, kind, identity, services, closing));
         served.await.map_err(|error| error.to_string())
     } else {
-        let served = Box::pin(serve_http1(io, kind, identity, services, closing));
+        let served = Box::pin(serve_http1(io, log, kind, identity, services, closing));
         match holder::run(served).await {
             Ok(served) => served.map_err(|error| error.to_string()),
             Err(reclaimed) => Err(reclaimed.to_string()),
@@ -124,6 +126,7 @@ async fn sniff(
 
 async fn serve_http1(
     io: CoalescingStream,
+    log: ConnectionLog,
     kind: Traffic,
     identity: ClientIdentity,
     services: Arc<Services>,
@@ -135,6 +138,7 @@ async fn serve_http1(
     let connection = http1::Builder::new()
         .timer(Timer::new())
         .header_read_timeout(HEADER_TIMEOUT)
+        .max_headers(HTTP1_HEADERS_MAX)
         .max_buf_size(HTTP1_HEADER_BYTES_MAX)
         .serve_connection(
             TokioIo::new(half_close.wrap(io)),
@@ -172,5 +176,5 @@ async fn serve_http1(
         let closing = pin!(closing.wait_for(|closing| *closing));
         select(pin!(websocket.run()), closing).await;
     }
-    result
+    result.inspect_err(|error| log.on_http1_error(error))
 }

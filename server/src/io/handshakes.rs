@@ -13,11 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_net::internal::RejectionLog;
 use quorate_net::rt::{self, ConnectionPermit, Detached, Remote};
 use quorate_net::tls::{HANDSHAKE_TIMEOUT, PeerCertificate, ServerTls};
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::mpsc;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::{ClientIdentity, ConnectionSetup, IoThreadSender, Traffic, dispatch};
 use crate::admission::holder::{self, Holder};
@@ -121,7 +122,9 @@ async fn run(
 ) {
     let threads: Arc<[IoThreadSender]> = threads.into();
     let gate = admission::handshake_gate();
+    let rejections = RejectionLog::for_clients();
     while let Some(pending) = pending.recv().await {
+        let rejections = rejections.clone();
         let (threads, gate, vitals) = (Arc::clone(&threads), gate.clone(), Arc::clone(&vitals));
         host::spawn(async move {
             let remote = pending.remote;
@@ -131,7 +134,7 @@ async fn run(
                 if quorate_net::internal::is_expired(&error) {
                     vitals.tls.on_expired_client(host::clock::stopwatch());
                 }
-                log_rejected(remote, &error);
+                log_rejected(&rejections, remote, &error);
             }
         });
     }
@@ -208,7 +211,7 @@ fn certificate_user(
 
 /// Logs a failed handshake, with the same message as etcd. If the client merely disconnected, the
 /// message is logged at debug level instead of as a warning.
-fn log_rejected(remote: Remote, error: &io::Error) {
+fn log_rejected(rejections: &RejectionLog, remote: Remote, error: &io::Error) {
     let is_disconnect = matches!(
         error.kind(),
         io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
@@ -216,6 +219,6 @@ fn log_rejected(remote: Remote, error: &io::Error) {
     if is_disconnect {
         debug!("remote-addr" = %remote, error = %error, "rejected connection on client endpoint");
     } else {
-        warn!("remote-addr" = %remote, error = %error, "rejected connection on client endpoint");
+        rejections.of(remote).reject_connection(error);
     }
 }

@@ -17,6 +17,7 @@ use http::Request;
 use http::header::{CONTENT_TYPE, DATE};
 use quorate_net::grpc::deadline::Deadline;
 use quorate_net::http2::{self, HeaderBudget};
+use quorate_net::internal::{ConnectionLog, Http2Stream};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tonic::body::Body;
@@ -40,6 +41,7 @@ const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
 /// `closing` is true, also returns as soon as all of the client's RPCs have finished.
 pub(super) async fn serve(
     mut io: CoalescingStream,
+    log: ConnectionLog,
     kind: Traffic,
     identity: ClientIdentity,
     services: Arc<Services>,
@@ -49,6 +51,7 @@ pub(super) async fn serve(
     let limits = &event_loop.state().limits;
     let mut streams = Streams::new(event_loop.clone(), io.enable_teardown());
     let last_read = io.last_read();
+    let io = Http2Stream::new(io, log);
     let mut connection = settings(limits).handshake(io).await?;
     let pings = connection
         .ping_pong()

@@ -25,6 +25,7 @@ use quorate_net::grpc::etcdserverpb::watch_server::WatchServer;
 use quorate_net::grpc::health::health_server::HealthServer;
 use quorate_net::grpc::v3electionpb::election_server::ElectionServer;
 use quorate_net::grpc::v3lockpb::lock_server::LockServer;
+use quorate_net::internal::RejectionLog;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
@@ -52,6 +53,8 @@ use crate::rpc::Rpc;
 #[derive(Debug)]
 pub(crate) struct Services {
     event_loop: EventLoop,
+    /// Logs the connections and requests that fail before they reach a service.
+    pub(crate) rejections: RejectionLog,
     kv: KvServer<Api>,
     watch: WatchServer<Api>,
     lease: LeaseServer<Api>,
@@ -82,6 +85,7 @@ impl Services {
         }
         Self {
             event_loop,
+            rejections: RejectionLog::for_clients(),
             kv: server!(KvServer),
             watch: server!(WatchServer),
             lease: server!(LeaseServer),

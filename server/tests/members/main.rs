@@ -57,6 +57,7 @@ mod startup;
 mod three_members;
 mod tls_ports;
 mod traces;
+mod unusual_clients;
 mod watches;
 mod websockets;
 

@@ -2,6 +2,7 @@
 //! endpoint.
 
 use std::convert::Infallible;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,7 @@ use quorate_net::grpc::v3lockpb::lock_server::LockServer;
 use quorate_net::grpc::{MessageCodec, compression};
 use quorate_net::half_close::HalfClose;
 use quorate_net::http2::{self, HeaderBudget};
+use quorate_net::internal::{ConnectionLog, HTTP1_HEADERS_MAX, RejectionLog};
 use quorate_net::rt::{ConnectionLimit, Executor, Listener, Stream, Timer};
 use quorate_net::tls::ServerTls;
 use quorate_proto::etcdserverpb as pb;
@@ -75,12 +77,14 @@ pub(super) async fn serve(
     tls: Option<ServerTls>,
     with_grpc: bool,
 ) {
+    let rejections = RejectionLog::for_clients();
     loop {
         let (stream, remote, permit) = limit.accept(&listener).await;
+        let log = rejections.of(remote);
         let remote = remote.address().expect("the proxy listens on TCP only");
         let (services, tls) = (Arc::clone(&services), tls.clone());
         tokio::spawn(async move {
-            handle_connection(services, stream, remote, tls, with_grpc).await;
+            handle_connection(services, stream, remote, &log, tls, with_grpc).await;
             drop(permit);
         });
     }
@@ -90,19 +94,31 @@ async fn handle_connection(
     services: Arc<ProxyServices>,
     stream: Stream,
     remote: SocketAddr,
+    log: &ConnectionLog,
     tls: Option<ServerTls>,
     with_grpc: bool,
 ) {
     let _ = stream.set_nodelay(true);
     let served = match tls {
-        None => serve_connection(services, stream, remote, with_grpc).await,
+        None => serve_connection(services, stream, remote, log, with_grpc).await,
         Some(tls) => match tls.accept(stream, Some(remote.ip())).await {
-            Ok(accepted) => serve_connection(services, accepted.stream, remote, with_grpc).await,
-            Err(error) => Err(error.into()),
+            Ok(accepted) => {
+                serve_connection(services, accepted.stream, remote, log, with_grpc).await
+            }
+            Err(error) => {
+                // A TCP health check disconnects without a handshake.
+                if error.kind() == io::ErrorKind::InvalidData {
+                    log.reject_connection(&error);
+                }
+                Err(error.into())
+            }
         },
     };
     if let Err(error) = served {
         debug!(%remote, error, "client connection closed with an error");
+        if let Some(error) = error.downcast_ref() {
+            log.on_http1_error(error);
+        }
     }
 }
 
@@ -110,14 +126,19 @@ async fn serve_connection<S>(
     services: Arc<ProxyServices>,
     stream: S,
     remote: SocketAddr,
+    log: &ConnectionLog,
     with_grpc: bool,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let stream = tokio::time::timeout(preface::TIMEOUT, preface::reassemble(stream)).await??;
+    let stream = preface::reassemble(stream, log.clone());
+    let stream = tokio::time::timeout(preface::TIMEOUT, stream).await??;
     let mut builder = auto::Builder::new(Executor::new());
-    builder.http1().timer(Timer::new());
+    builder
+        .http1()
+        .timer(Timer::new())
+        .max_headers(HTTP1_HEADERS_MAX);
     builder
         .http2()
         .timer(Timer::new())

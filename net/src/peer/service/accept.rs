@@ -16,6 +16,7 @@ use crate::half_close::HalfClose;
 use crate::peer::endpoint::Connection;
 use crate::peer::limits::IO_TIMEOUT;
 use crate::peer::security::PeerTls;
+use crate::rejections::{ConnectionLog, RejectionLog};
 use crate::rt::{ConnectionLimit, JoinSet, Listener, Timer};
 
 /// A peer listener and its settings.
@@ -28,11 +29,14 @@ pub(super) struct Acceptor {
 
 impl Acceptor {
     /// Passes each authenticated connection to `serve`. Dropping the future closes them all.
-    pub(super) async fn run<F>(self, serve: impl Fn(Connection) -> F + Clone + Send + 'static)
-    where
+    pub(super) async fn run<F>(
+        self,
+        serve: impl Fn(Connection, ConnectionLog) -> F + Clone + Send + 'static,
+    ) where
         F: Future<Output = ()> + Send,
     {
         let limit = ConnectionLimit::new("peer", self.connections_max);
+        let rejections = RejectionLog::for_peers();
         let mut connections = JoinSet::new();
         loop {
             let (stream, remote, permit) = tokio::select! {
@@ -44,17 +48,18 @@ impl Acceptor {
                 continue;
             }
             let (serve, tls, write_timeout) = (serve.clone(), self.tls.clone(), self.write_timeout);
+            let log = rejections.of(remote);
             connections.spawn(async move {
                 let connection = match tls {
                     None => Connection::new(stream, write_timeout),
                     Some(tls) => tls
-                        .accept(stream, remote)
+                        .accept(stream, remote, &log)
                         .await
                         .map(|secured| Connection::from_boxed(secured, write_timeout)),
                 };
                 // `PeerTls::accept` has already logged a failed handshake.
                 if let Ok(connection) = connection {
-                    serve(connection).await;
+                    serve(connection, log).await;
                 }
                 drop(permit);
             });
@@ -63,8 +68,11 @@ impl Acceptor {
 }
 
 /// Serves one connection with `handle` until it closes.
-pub(super) async fn serve_http<F>(connection: Connection, handle: impl Fn(Request<Incoming>) -> F)
-where
+pub(super) async fn serve_http<F>(
+    connection: Connection,
+    log: Option<ConnectionLog>,
+    handle: impl Fn(Request<Incoming>) -> F,
+) where
     F: Future<Output = Response<PeerBody>>,
 {
     let half_close = HalfClose::default();
@@ -82,5 +90,8 @@ where
         .await;
     if let Err(error) = served {
         debug!(%error, "peer connection closed");
+        if let Some(log) = log {
+            log.on_http1_error(&error);
+        }
     }
 }

@@ -50,6 +50,7 @@ use super::security::PeerTls;
 use super::send_queue::SendQueueBody;
 use super::snapshot::IncomingSnapshot;
 use super::transport::Transport;
+use crate::rejections::ConnectionLog;
 use crate::rt::Listener;
 
 /// The operations of the local member that the peer service depends on.
@@ -176,7 +177,7 @@ impl<N: LocalNode> Service<N> {
             connections_max: self.connections_max,
             write_timeout: self.transport.config().write_timeout,
         };
-        let serve = move |connection| Arc::clone(&self).serve_connection(connection);
+        let serve = move |connection, log| Arc::clone(&self).serve_and_log(connection, Some(log));
         tokio::select! {
             () = stop => {}
             () = acceptor.run(serve) => {}
@@ -185,11 +186,15 @@ impl<N: LocalNode> Service<N> {
 
     /// Serves one connection until it closes.
     pub async fn serve_connection(self: Arc<Self>, connection: Connection) {
+        self.serve_and_log(connection, None).await;
+    }
+
+    async fn serve_and_log(self: Arc<Self>, connection: Connection, log: Option<ConnectionLog>) {
         let handle = move |request| {
             let service = Arc::clone(&self);
             async move { service.handle(request).await }
         };
-        serve_http(connection, handle).await;
+        serve_http(connection, log, handle).await;
     }
 
     /// Routes one request to its handler and returns the response.

@@ -67,9 +67,11 @@ impl SharedJoiner {
             connections_max: WAITING_CONNECTIONS_MAX,
             write_timeout: config.write_timeout,
         };
-        let serve = move |connection| {
+        let serve = move |connection, log| {
             let joiner = self.clone();
-            serve_http(connection, move |request| joiner.clone().handle(request))
+            serve_http(connection, Some(log), move |request| {
+                joiner.clone().handle(request)
+            })
         };
         acceptor.run(serve).await;
     }

@@ -3,6 +3,12 @@
 //! Exceeding a limit closes the connection, including all its calls and watches. Each limit is
 //! therefore far above the needs of a busy etcd client, but still bounds the cost of a hostile one.
 
+mod frame;
+mod hpack;
+pub(crate) mod inbound;
+mod outbound;
+pub(crate) mod stream;
+
 use std::sync::Arc;
 
 pub use crate::compat::http2::*;
@@ -111,30 +117,4 @@ pub fn refuse_headers(is_grpc: bool) -> Response<Body> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn call(header_bytes: usize) -> Request<()> {
-        let token = "t".repeat(header_bytes);
-        Request::builder()
-            .header("authorization", token)
-            .body(())
-            .unwrap()
-    }
-
-    #[test]
-    fn large_headers_share_a_budget_that_is_released_on_drop() {
-        let budget = HeaderBudget::default();
-        let mut calls: Vec<_> = (0..17).map(|_| call(1_000_000)).collect();
-        let admitted = calls
-            .iter_mut()
-            .filter_map(|call| budget.admit(call).then_some(()));
-        assert_eq!(admitted.count(), 16);
-        assert!(
-            budget.admit(&mut call(16_000)),
-            "small headers need no budget"
-        );
-        calls.truncate(15);
-        assert!(budget.admit(&mut call(1_000_000)));
-    }
-}
+mod tests;
