@@ -10,6 +10,8 @@ pub use crate::forward_proxy::{ForwardProxy, is_loopback};
 pub use crate::http2::inbound::fuzz_http2_frames;
 pub use crate::http2::stream::Http2Stream;
 pub use crate::member_report::{Holder, MemberReport, MemberReportRequest, PrefixQuota, Setting};
+pub use crate::peer::client::PeerMembers;
+pub use crate::peer::identity::TokenDigest;
 pub use crate::rejections::{ConnectionLog, RejectionLog};
 pub use crate::rt::runtime::{bind_tcp, shutdown_write};
 pub use crate::tls::go_errors::is_expired;

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::config::TransportConfig;
 use super::endpoint::{Endpoint, HttpClient, http_client};
-use super::identity::{Refusal, X_CLUSTER_ID, hex, parse_hex};
+use super::identity::{Refusal, TokenDigest, X_CLUSTER_ID, X_TOKEN_DIGEST, hex, parse_hex};
 use super::json::{self, Versions};
 use super::limits::{IO_TIMEOUT, LEASE_RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX};
 
@@ -37,6 +37,17 @@ pub(crate) const VALUE_PATH: &str = "/members/value";
 
 /// Hashing can read gigabytes from disk. Callers that know the size of the data set a lower limit.
 const HASH_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A peer's response to a request for its member list.
+#[derive(Debug)]
+pub struct PeerMembers {
+    /// The peer's cluster.
+    pub cluster: ClusterId,
+    /// The members, as known to the peer.
+    pub members: Vec<pb::Member>,
+    /// The token in the peer's configuration. etcd, and Quorate before 0.1.4, do not report it.
+    pub token: Option<TokenDigest>,
+}
 
 /// Error from a request to a peer.
 #[derive(Debug, Error)]
@@ -135,14 +146,22 @@ impl PeerClient {
         &self,
         endpoint: &Endpoint,
     ) -> Result<(ClusterId, Vec<pb::Member>), CallError> {
+        let response = self.describe_members(endpoint).await?;
+        Ok((response.cluster, response.members))
+    }
+
+    /// Like [`Self::members`], with everything that the response contains.
+    #[doc(hidden, alias = "unstable")]
+    pub async fn describe_members(&self, endpoint: &Endpoint) -> Result<PeerMembers, CallError> {
         let response = self.get(endpoint, "/members").await?;
-        let cluster = response
-            .headers
-            .get(&X_CLUSTER_ID)
-            .and_then(|value| parse_hex(value.to_str().ok()?));
+        let number = |name| parse_hex(response.headers.get(name)?.to_str().ok()?);
+        let cluster = number(&X_CLUSTER_ID);
         let cluster = cluster.ok_or_else(|| CallError::malformed("missing cluster ID header"))?;
-        let members = json::read_members(&response.body).map_err(CallError::malformed)?;
-        Ok((ClusterId(cluster), members))
+        Ok(PeerMembers {
+            cluster: ClusterId(cluster),
+            members: json::read_members(&response.body).map_err(CallError::malformed)?,
+            token: number(&X_TOKEN_DIGEST).map(TokenDigest),
+        })
     }
 
     /// Returns the server, cluster and storage versions of the member at `endpoint`.

@@ -10,6 +10,7 @@
 //! ```
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use quorate_core::member::member_id;
 use quorate_core::{ClusterId, MemberId};
 use quorate_proto::internal::errors;
 
@@ -27,6 +28,8 @@ pub(crate) static X_SERVER_FROM: HeaderName = HeaderName::from_static("x-server-
 pub(crate) static X_SERVER_VERSION: HeaderName = HeaderName::from_static("x-server-version");
 pub(crate) static X_MIN_CLUSTER_VERSION: HeaderName =
     HeaderName::from_static("x-min-cluster-version");
+/// Carries a [`TokenDigest`] in the response to `/members`. etcd lacks it.
+pub(crate) static X_TOKEN_DIGEST: HeaderName = HeaderName::from_static("x-quorate-token-digest");
 pub(crate) static X_CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 pub(crate) static X_PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 /// Quorate-specific header with a random ID that the sender chooses at startup, to detect two
@@ -46,6 +49,18 @@ pub struct Identity {
     /// Random ID chosen at process start. Peers use it to detect two processes with the same member
     /// ID.
     pub process: u64,
+}
+
+/// A hash of `--initial-cluster-token`. Unlike the cluster ID, it follows a member's current
+/// configuration, and so does not change in a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TokenDigest(pub(crate) u64);
+
+impl TokenDigest {
+    /// Hashes `token`.
+    pub fn of(token: &str) -> Self {
+        Self(member_id(&[], token, None).0)
+    }
 }
 
 /// The reason why a peer's request was rejected when its headers were checked. The error messages

@@ -20,12 +20,12 @@
 
 pub mod limits;
 
-mod client;
+pub(crate) mod client;
 mod codec;
 mod config;
 mod duplicate;
 mod endpoint;
-mod identity;
+pub(crate) mod identity;
 mod json;
 mod link;
 mod picker;

@@ -25,6 +25,7 @@ use quorate_core::node::Node;
 use quorate_core::replica::{self, Copied, Replica};
 use quorate_core::scrub::Scrubber;
 use quorate_core::wal::Metadata;
+use quorate_net::internal::TokenDigest;
 use quorate_net::peer::{Identity, TransportConfig};
 use quorate_net::rt::{Bound, tunable};
 use tokio::sync::mpsc;
@@ -501,6 +502,7 @@ fn create_peers(
         transport: peers.transport,
         listeners: peers.listeners,
         connections_max: peers.connections_max,
+        token: TokenDigest::of(&config.initial_cluster_token),
         event_loop,
         snapshots,
         tasks,

@@ -42,6 +42,7 @@ pub use self::rejoin::SharedJoiner;
 use self::responses::{error_response, full_response, require_method};
 use super::client::{PROMOTE_PATH, REJOIN_PATH, VALUE_PATH};
 use super::endpoint::Connection;
+use super::identity::TokenDigest;
 use super::identity::X_CLUSTER_ID;
 use super::json::Versions;
 use super::limits::CONNECTIONS_MAX;
@@ -124,6 +125,7 @@ pub struct Service<N> {
     transport: Arc<Transport>,
     node: Arc<N>,
     connections_max: usize,
+    token: Option<TokenDigest>,
 }
 
 impl<N: LocalNode> Service<N> {
@@ -134,6 +136,7 @@ impl<N: LocalNode> Service<N> {
             transport,
             node,
             connections_max: CONNECTIONS_MAX,
+            token: None,
         }
     }
 
@@ -144,6 +147,14 @@ impl<N: LocalNode> Service<N> {
             connections_max,
             ..self
         }
+    }
+
+    /// Reports this member's `--initial-cluster-token` along with the member list.
+    #[doc(hidden, alias = "unstable")]
+    #[must_use]
+    pub fn with_token(self, token: TokenDigest) -> Self {
+        let token = Some(token);
+        Self { token, ..self }
     }
 
     /// Serves plaintext connections until `stop` completes, then closes them all.

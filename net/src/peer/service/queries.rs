@@ -14,13 +14,17 @@ use tracing::warn;
 use super::responses::{error_response, full_response, json_response, require_method};
 use super::{LocalNode, PeerBody, Service};
 use crate::peer::client::{JSON, PROMOTE_PATH, PROTOBUF, collect};
-use crate::peer::identity::X_CLUSTER_ID;
+use crate::peer::identity::{X_CLUSTER_ID, X_TOKEN_DIGEST, hex};
 use crate::peer::json;
 use crate::peer::limits::LEASE_REQUEST_BYTES_MAX;
 
 impl<N: LocalNode> Service<N> {
     pub(super) fn members(&self) -> Response<PeerBody> {
-        json_response(json::write_members(self.node.members()))
+        let mut response = json_response(json::write_members(self.node.members()));
+        if let Some(token) = self.token {
+            response.headers_mut().insert(&X_TOKEN_DIGEST, hex(token.0));
+        }
+        response
     }
 
     pub(super) fn version(&self) -> Response<PeerBody> {

@@ -18,6 +18,7 @@ use quorate_core::internal::CoreError;
 use quorate_core::internal::interface::{Input, Request, Response, StopReason};
 use quorate_core::repair::{PeerState, RejoinRequest, ValueCopy, ValueId};
 use quorate_core::types::{LeaseId, MemberId, Revision};
+use quorate_net::internal::TokenDigest;
 use quorate_net::peer::{
     CallError, Endpoint, Identity, IncomingSnapshot, LocalNode, PeerClient, PeerEvent, PeerStatus,
     PeerTls, Service, Transport, TransportConfig, Versions,
@@ -81,6 +82,7 @@ pub(crate) struct PeerParts {
     pub(crate) listeners: Vec<(Bound, bool)>,
     /// The connection limit of each listener.
     pub(crate) connections_max: usize,
+    pub(crate) token: TokenDigest,
     /// The resources for the event loop through which the peers' requests reach the Raft node.
     pub(crate) event_loop: LoopParts,
     /// Receives incoming snapshots.
@@ -95,6 +97,7 @@ pub(crate) struct PeerParts {
 struct PeerListeners {
     listeners: Vec<(Bound, bool)>,
     connections_max: usize,
+    token: TokenDigest,
     tls: Option<PeerTls>,
 }
 
@@ -108,6 +111,7 @@ impl Peers {
         let listeners = PeerListeners {
             listeners: parts.listeners,
             connections_max: parts.connections_max,
+            token: parts.token,
             tls: parts.transport.tls.clone(),
         };
         let events = move |events| deliver(&inbox, &state, &parts.stop_sender, events);
@@ -211,7 +215,7 @@ async fn serve(
         rejoins,
         client: transport.client().clone(),
     };
-    let service = Service::new(transport, Arc::new(local));
+    let service = Service::new(transport, Arc::new(local)).with_token(listeners.token);
     let service = Arc::new(service.with_connections_max(listeners.connections_max));
     let mut tasks = JoinSet::new();
     for (listener, is_secure) in listeners.listeners {

@@ -104,7 +104,9 @@ pub enum BootstrapError {
     /// The data directory is empty, but the cluster reports that this member has run before, so it
     /// has lost its data.
     #[error(
-        "member {:x} has already been bootstrapped, but its data directory is empty. {REMEDY}",
+        "member {:x} has already been bootstrapped, but its data directory is empty. {REMEDY}. To \
+         replace the cluster with a new, empty one, start each member with a new \
+         --initial-cluster-token",
         .0.0
     )]
     AlreadyBootstrapped(MemberId),
@@ -251,7 +253,7 @@ async fn find_mistaken_bootstrap<D: Disk>(
     if own != state.replica.metadata() || config.force_new_cluster {
         return None;
     }
-    peer_checks::find_id_in_other_cluster(transport, &members, own).await
+    peer_checks::find_id_in_other_cluster(transport, &members, own, config).await
 }
 
 /// Logs what was found in the data directory, including any WAL repair.
@@ -359,7 +361,7 @@ pub(crate) async fn create_cluster<D: Disk + Clone>(
     empty: EmptyDisk<D>,
 ) -> Result<BootstrapState<D>, BootstrapError> {
     let (members, metadata) = initial_members(config).await?;
-    peer_checks::check_not_bootstrapped(transport, &members, metadata).await?;
+    peer_checks::check_not_bootstrapped(transport, &members, metadata, config).await?;
     let replica = empty.begin(metadata)?;
     let recovered = Recovered::fresh(&members, lease_config(config));
     Ok(BootstrapState::new(recovered, replica))

@@ -7,15 +7,37 @@ use quorate_core::checkpoint::MemberRecord;
 use quorate_core::repair::{Cause, PARTIAL_RESTORE};
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::wal::Metadata;
+use quorate_net::internal::{PeerMembers, TokenDigest};
 use quorate_net::peer::{Endpoint, PeerClient, TransportConfig};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::BootstrapError;
-use crate::config::ConfigError;
+use crate::config::{ConfigError, MemberConfig};
 
 /// Timeout for fetching the member list from a peer, the same as in etcd.
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A peer's record of this member.
+struct Listing {
+    entry: pb::Member,
+    /// The peer's cluster.
+    cluster: ClusterId,
+    /// The token in the peer's configuration, if the peer reports it.
+    token: Option<TokenDigest>,
+}
+
+impl Listing {
+    /// Returns whether this member is meant to be in the peer's cluster. A restore or a recovery
+    /// changes the cluster ID but not the members' flags, so their tokens still match. Another
+    /// token requests a new cluster, unless `--auto-rejoin` requests the running one.
+    fn is_intended(&self, own: Metadata, config: &MemberConfig) -> bool {
+        self.cluster == own.cluster
+            || self.token == Some(TokenDigest::of(&config.initial_cluster_token))
+            || config.repair.auto_rejoin
+    }
+}
 
 /// Fails if a peer reports that this member has run before, or was replaced. A member publishes its
 /// client URLs when it starts, so a peer that lists client URLs for it proves an earlier run. The
@@ -24,8 +46,18 @@ pub(super) async fn check_not_bootstrapped(
     transport: &TransportConfig,
     members: &[MemberRecord],
     own: Metadata,
+    config: &MemberConfig,
 ) -> Result<(), BootstrapError> {
-    for (_, entry) in own_entries(transport, members, own).await {
+    for listing in own_listings(transport, members, own).await {
+        if !listing.is_intended(own, config) {
+            warn!(
+                "peer-cluster-id" = %format_args!("{:x}", listing.cluster.0),
+                "a peer still belongs to another cluster that lists this member; bootstrapping a \
+                 new, empty cluster next to it"
+            );
+            continue;
+        }
+        let entry = listing.entry;
         if !entry.client_urls.is_empty() {
             return Err(BootstrapError::AlreadyBootstrapped(MemberId(entry.id)));
         }
@@ -46,10 +78,11 @@ pub(super) async fn find_id_in_other_cluster(
     transport: &TransportConfig,
     members: &[MemberRecord],
     own: Metadata,
+    config: &MemberConfig,
 ) -> Option<MemberId> {
-    let mut entries = own_entries(transport, members, own).await.into_iter();
-    let (_, entry) = entries.find(|(cluster, _)| *cluster != own.cluster)?;
-    Some(MemberId(entry.id))
+    let mut listings = own_listings(transport, members, own).await.into_iter();
+    let found = listings.find(|it| it.cluster != own.cluster && it.is_intended(own, config))?;
+    Some(MemberId(found.entry.id))
 }
 
 /// Fails if a peer reports that this freshly restored member has run before. That peer was not
@@ -59,8 +92,8 @@ pub(super) async fn check_restore_is_complete(
     members: &[MemberRecord],
     own: Metadata,
 ) -> Result<(), ConfigError> {
-    let mut entries = own_entries(transport, members, own).await.into_iter();
-    match entries.any(|(cluster, it)| cluster == own.cluster && !it.client_urls.is_empty()) {
+    let mut listings = own_listings(transport, members, own).await.into_iter();
+    match listings.any(|it| it.cluster == own.cluster && !it.entry.client_urls.is_empty()) {
         true => Err(ConfigError(PARTIAL_RESTORE.to_owned())),
         false => Ok(()),
     }
@@ -73,38 +106,44 @@ pub(crate) async fn find_successor(
     members: &[MemberRecord],
     own: Metadata,
 ) -> Option<Cause> {
-    let mut entries = own_entries(transport, members, own).await.into_iter();
-    let (_, successor) = entries.find(|(cluster, it)| {
-        *cluster == own.cluster && it.id != own.member.0 && !it.name.is_empty()
-    })?;
+    let listings = own_listings(transport, members, own).await.into_iter();
+    let successor = listings
+        .filter(|it| it.cluster == own.cluster)
+        .map(|it| it.entry)
+        .find(|it| it.id != own.member.0 && !it.name.is_empty())?;
     Some(Cause::Damaged(format!(
         "this data directory is outdated: it belongs to member {:x}, which {:x} has replaced",
         own.member.0, successor.id
     )))
 }
 
-/// Returns each peer's cluster ID, and its entry with this member's ID or peer URLs. An entry in
-/// another cluster counts only if that cluster has had a leader.
-async fn own_entries(
+/// Returns each peer's entry with this member's ID or peer URLs. An entry in another cluster counts
+/// only if that cluster has had a leader.
+async fn own_listings(
     transport: &TransportConfig,
     members: &[MemberRecord],
     own: Metadata,
-) -> Vec<(ClusterId, pb::Member)> {
+) -> Vec<Listing> {
     let client = PeerClient::new(transport);
     let (local, others): (Vec<_>, Vec<_>) = members.iter().partition(|it| it.id == own.member);
     let urls = others.iter().flat_map(|member| &member.peer_urls);
     let endpoints: Vec<_> = urls.filter_map(|url| Endpoint::parse(url).ok()).collect();
     // A timeout is not an error: a peer that is still starting has bound its port, but does not
     // respond yet.
-    let request = |endpoint| timeout(MEMBER_LIST_TIMEOUT, client.members(endpoint));
+    let request = |endpoint| timeout(MEMBER_LIST_TIMEOUT, client.describe_members(endpoint));
     let responses = join_all(endpoints.iter().map(request)).await;
-    let find = |(cluster, listed): (ClusterId, Vec<pb::Member>)| {
-        let is_in_use = listed.iter().any(|it| !it.client_urls.is_empty());
+    let find = |peer: PeerMembers| {
+        let cluster = peer.cluster;
+        let is_in_use = peer.members.iter().any(|it| !it.client_urls.is_empty());
         let is_own = |entry: &pb::Member| {
             let has_own_urls = local.iter().any(|it| it.peer_urls == entry.peer_urls);
             (entry.id == own.member.0 || has_own_urls) && (cluster == own.cluster || is_in_use)
         };
-        Some((cluster, listed.into_iter().find(is_own)?))
+        Some(Listing {
+            entry: peer.members.into_iter().find(is_own)?,
+            cluster,
+            token: peer.token,
+        })
     };
     responses
         .into_iter()
