@@ -52,6 +52,8 @@ check full compatibility seeded-migration   with_test_build ci/lifecycle.sh seed
 check full compatibility in-place-migration with_test_build ci/compatibility/in-place-migration.sh
 check full compatibility data-exchange      with_test_build OPERATIONS=3000 ci/compatibility/data-exchange.sh
 check full compatibility encodings          with_test_build ci/against-etcd.sh encodings
+check full compatibility clients            with_test_build ci/compatibility/clients.sh
+check full compatibility etcd-suites        ci/compatibility/etcd-suites.sh
 check full compatibility kubernetes-storage with_test_build ci/kubernetes.sh storage
 check full compatibility kubernetes-objects with_test_build ci/kubernetes.sh objects
 check full compatibility kubernetes-undo    with_test_build ci/kubernetes.sh undo
@@ -99,11 +101,12 @@ slow_tests() {
     with_test_build cargo test --no-fail-fast --test 'slow_*' --bins -- --test-threads "$((2 * $(nproc)))" "$@"
 }
 
-# The slow suites mark a test as ignored if it needs etcd, age, network namespaces or IPv6.
+# The slow suites mark a test as ignored if it needs etcd, age, OpenSSL, namespaces or IPv6.
 ignored_tests() {
     require_network_namespaces
     require_etcd
     debian_tool strace strace
+    debian_tool openssl openssl
     # Debian's age is too old for post-quantum keys.
     conda_tool age-keygen age || skip "cannot install age; install age 1.3 or micromamba"
     slow_tests --ignored --skip ipv6
