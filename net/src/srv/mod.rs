@@ -3,23 +3,16 @@
 //! Queries go to the system's name servers (`/etc/resolv.conf`). This module neither resolves the
 //! discovered hosts to addresses nor authenticates them; `tls` verifies their certificates.
 
+mod exchange;
 mod query;
 
 use std::cmp::Reverse;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
-use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig, ResolverOpts};
 use hickory_resolver::proto::rr::{RData, RecordType};
-use hickory_resolver::system_conf::read_system_conf;
 
 use self::query::StubResolver;
 pub use crate::compat::srv::*;
-
-/// Name servers to query if there is no `/etc/resolv.conf`, as in Go.
-const FALLBACK_SERVERS: [IpAddr; 2] = [
-    IpAddr::V4(Ipv4Addr::LOCALHOST),
-    IpAddr::V6(Ipv6Addr::LOCALHOST),
-];
 
 /// A DNS resolver for SRV records.
 #[derive(Debug)]
@@ -48,25 +41,16 @@ pub struct LookupError {
 impl SrvResolver {
     /// Creates a resolver that uses the system's name servers.
     pub fn system() -> Self {
-        let (config, options) = read_system_conf().unwrap_or_else(|_| {
-            let servers = FALLBACK_SERVERS.map(NameServerConfig::udp_and_tcp).to_vec();
-            let config = ResolverConfig::from_parts(None, Vec::new(), servers);
-            (config, ResolverOpts::default())
-        });
-        Self {
-            resolver: StubResolver::new(&config, options),
-        }
+        let resolv_conf = std::fs::read("/etc/resolv.conf").unwrap_or_default();
+        let resolver = StubResolver::new(&resolv_conf);
+        Self { resolver }
     }
 
     /// Creates a resolver that queries only `server`.
     pub fn at(server: SocketAddr) -> Self {
-        let mut connection = ConnectionConfig::udp();
-        connection.port = server.port();
-        let server = NameServerConfig::new(server.ip(), true, vec![connection]);
-        let config = ResolverConfig::from_parts(None, Vec::new(), vec![server]);
-        Self {
-            resolver: StubResolver::new(&config, ResolverOpts::default()),
-        }
+        let mut resolver = StubResolver::new(b"domain .");
+        resolver.servers = vec![server];
+        Self { resolver }
     }
 
     /// Returns the SRV targets of `service` in `domain`, ordered by priority and then by weight.

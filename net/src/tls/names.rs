@@ -2,6 +2,9 @@
 //! against its certificate.
 
 use std::net::IpAddr;
+use std::pin::pin;
+
+use futures_util::future::{Either, select};
 
 use super::certificate::PeerCertificate;
 use super::info::quoted;
@@ -58,9 +61,14 @@ pub(super) async fn check_address(
             listed.join(", ")
         ));
     }
-    if matches_reverse_lookup(address, dns_names).await
-        || matches_forward_lookup(dns_names, address).await
-    {
+    // Each lookup can wait for a silent name server, and their sum can exceed the handshake timeout.
+    let reverse = pin!(matches_reverse_lookup(address, dns_names));
+    let forward = pin!(matches_forward_lookup(dns_names, address));
+    let is_match = match select(reverse, forward).await {
+        Either::Left((is_match, forward)) => is_match || forward.await,
+        Either::Right((is_match, reverse)) => is_match || reverse.await,
+    };
+    if is_match {
         return Ok(());
     }
     Err(format!(
