@@ -51,8 +51,7 @@ pub struct Identity {
     pub process: u64,
 }
 
-/// A hash of `--initial-cluster-token`. Unlike the cluster ID, it follows a member's current
-/// configuration, and so does not change in a restore.
+/// A hash of `--initial-cluster-token`. A restore changes the cluster ID, but not this flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TokenDigest(pub(crate) u64);
 

@@ -95,7 +95,7 @@ async fn a_new_token_replaces_a_running_cluster_host_by_host() {
         member.launch();
     };
     replace(&mut members[0]);
-    members[0].wait_for_log("a peer still belongs to another cluster");
+    members[0].wait_for_log("a peer belongs to another cluster");
     members[0].wait_for_log("serving peer traffic");
     // A restart before the first election does not make it a member of the old cluster either.
     members[0].terminate();
@@ -107,6 +107,17 @@ async fn a_new_token_replaces_a_running_cluster_host_by_host() {
     for member in members.iter() {
         assert!(!member.has_key("old").await);
     }
+}
+
+#[tokio::test]
+async fn an_added_member_never_bootstraps_whatever_its_token() {
+    let members = Cluster::temporary(1)
+        .with_args(&["--initial-cluster-token=own"])
+        .started();
+    let mut added = quorate_testkit::Member::temporary(1).joining(&members);
+    members[0].add_member(&added, true).await;
+    added.args.push("--initial-cluster-state=new".to_owned());
+    added.assert_start_fails("start it with --initial-cluster-state=existing");
 }
 
 #[test]

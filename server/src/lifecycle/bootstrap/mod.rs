@@ -105,8 +105,8 @@ pub enum BootstrapError {
     /// has lost its data.
     #[error(
         "member {:x} has already been bootstrapped, but its data directory is empty. {REMEDY}. To \
-         replace the cluster with a new, empty one, start each member with a new \
-         --initial-cluster-token",
+         replace the cluster with an empty one, stop all of its members first, or use an \
+         --initial-cluster-token that no running member was started with",
         .0.0
     )]
     AlreadyBootstrapped(MemberId),

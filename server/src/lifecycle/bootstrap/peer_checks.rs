@@ -8,7 +8,7 @@ use quorate_core::repair::{Cause, PARTIAL_RESTORE};
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::wal::Metadata;
 use quorate_net::internal::{PeerMembers, TokenDigest};
-use quorate_net::peer::{Endpoint, PeerClient, TransportConfig};
+use quorate_net::peer::{CallError, Endpoint, PeerClient, TransportConfig};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::timeout;
 use tracing::warn;
@@ -24,18 +24,35 @@ struct Listing {
     entry: pb::Member,
     /// The peer's cluster.
     cluster: ClusterId,
-    /// The token in the peer's configuration, if the peer reports it.
-    token: Option<TokenDigest>,
+    token: PeerToken,
+}
+
+/// What is known about the `--initial-cluster-token` in a peer's flags.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PeerToken {
+    Reported(TokenDigest),
+    /// The peer runs etcd, which accepts a new cluster next to it whatever the tokens are.
+    Etcd,
+    /// The peer runs Quorate 0.1.3 or older.
+    Unknown,
 }
 
 impl Listing {
-    /// Returns whether this member is meant to be in the peer's cluster. A restore or a recovery
-    /// changes the cluster ID but not the members' flags, so their tokens still match. Another
-    /// token requests a new cluster, unless `--auto-rejoin` requests the running one.
-    fn is_intended(&self, own: Metadata, config: &MemberConfig) -> bool {
-        self.cluster == own.cluster
-            || self.token == Some(TokenDigest::of(&config.initial_cluster_token))
-            || config.repair.auto_rejoin
+    /// Returns whether this member's flags request a new cluster in place of the peer's.
+    ///
+    /// Another cluster ID does not show that, because a restore or a recovery changes the IDs but
+    /// not the members' flags. Only another token does.
+    fn is_being_replaced(&self, own: Metadata, config: &MemberConfig) -> bool {
+        // An entry has no name between `member add` and the member's first start.
+        let is_awaited = self.entry.name.is_empty();
+        if self.cluster == own.cluster || is_awaited || config.repair.auto_rejoin {
+            return false;
+        }
+        match self.token {
+            PeerToken::Reported(token) => token != TokenDigest::of(&config.initial_cluster_token),
+            PeerToken::Etcd => true,
+            PeerToken::Unknown => false,
+        }
     }
 }
 
@@ -49,11 +66,11 @@ pub(super) async fn check_not_bootstrapped(
     config: &MemberConfig,
 ) -> Result<(), BootstrapError> {
     for listing in own_listings(transport, members, own).await {
-        if !listing.is_intended(own, config) {
+        if listing.is_being_replaced(own, config) {
             warn!(
                 "peer-cluster-id" = %format_args!("{:x}", listing.cluster.0),
-                "a peer still belongs to another cluster that lists this member; bootstrapping a \
-                 new, empty cluster next to it"
+                "a peer belongs to another cluster that lists this member; bootstrapping a new, \
+                 empty cluster. To join the peer's cluster instead, restart with --auto-rejoin"
             );
             continue;
         }
@@ -81,7 +98,8 @@ pub(super) async fn find_id_in_other_cluster(
     config: &MemberConfig,
 ) -> Option<MemberId> {
     let mut listings = own_listings(transport, members, own).await.into_iter();
-    let found = listings.find(|it| it.cluster != own.cluster && it.is_intended(own, config))?;
+    let found =
+        listings.find(|it| it.cluster != own.cluster && !it.is_being_replaced(own, config))?;
     Some(MemberId(found.entry.id))
 }
 
@@ -128,11 +146,9 @@ async fn own_listings(
     let (local, others): (Vec<_>, Vec<_>) = members.iter().partition(|it| it.id == own.member);
     let urls = others.iter().flat_map(|member| &member.peer_urls);
     let endpoints: Vec<_> = urls.filter_map(|url| Endpoint::parse(url).ok()).collect();
-    // A timeout is not an error: a peer that is still starting has bound its port, but does not
-    // respond yet.
-    let request = |endpoint| timeout(MEMBER_LIST_TIMEOUT, client.describe_members(endpoint));
+    let request = |endpoint| query_peer(&client, endpoint);
     let responses = join_all(endpoints.iter().map(request)).await;
-    let find = |peer: PeerMembers| {
+    let find = |(peer, token): (PeerMembers, PeerToken)| {
         let cluster = peer.cluster;
         let is_in_use = peer.members.iter().any(|it| !it.client_urls.is_empty());
         let is_own = |entry: &pb::Member| {
@@ -142,13 +158,24 @@ async fn own_listings(
         Some(Listing {
             entry: peer.members.into_iter().find(is_own)?,
             cluster,
-            token: peer.token,
+            token,
         })
     };
-    responses
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(find)
-        .collect()
+    responses.into_iter().flatten().filter_map(find).collect()
+}
+
+async fn query_peer(client: &PeerClient, endpoint: &Endpoint) -> Option<(PeerMembers, PeerToken)> {
+    // A timeout is not an error: a peer that is still starting has bound its port, but does not
+    // respond yet.
+    let peer = timeout(MEMBER_LIST_TIMEOUT, client.describe_members(endpoint));
+    let peer = peer.await.ok()?.ok()?;
+    if let Some(token) = peer.token {
+        return Some((peer, PeerToken::Reported(token)));
+    }
+    // Only Quorate has this route.
+    let probe = timeout(MEMBER_LIST_TIMEOUT, client.waiting_state(endpoint));
+    match probe.await {
+        Ok(Err(CallError::NotFound(_))) => Some((peer, PeerToken::Etcd)),
+        _ => Some((peer, PeerToken::Unknown)),
+    }
 }
