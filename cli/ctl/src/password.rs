@@ -9,8 +9,7 @@ use crate::failure::Failure;
 /// takes the first word of stdin.
 pub(crate) fn read_new(user: &str, interactive: bool) -> Result<String, Failure> {
     if !interactive {
-        let mut line = String::new();
-        io::stdin().lock().read_line(&mut line)?;
+        let line = read_line()?.unwrap_or_default();
         // PowerShell starts piped text with a byte-order mark.
         return Ok(line
             .trim_start_matches('\u{feff}')
@@ -39,7 +38,7 @@ pub(crate) fn prompt_for_login() -> Result<String, Failure> {
 fn prompt(text: &str) -> Result<String, String> {
     let failed = |error| format!("failed to ask password: {error}");
     if !io::stdin().is_terminal()
-        && let Some(line) = read_piped_line().map_err(failed)?
+        && let Some(line) = read_line().map_err(failed)?
     {
         // etcdctl prints this too, so scripts expect the extra line.
         // If stdout is closed, the command's own output reports that.
@@ -50,8 +49,8 @@ fn prompt(text: &str) -> Result<String, String> {
 }
 
 /// Returns the next line of stdin, or `None` at its end. Reads nothing beyond that line, because
-/// the rest may be the input of `txn`.
-fn read_piped_line() -> io::Result<Option<String>> {
+/// the rest may be another password or the input of `txn`.
+fn read_line() -> io::Result<Option<String>> {
     let stdin = std::fs::File::from(io::stdin().as_fd().try_clone_to_owned()?);
     let mut line = String::new();
     let bytes = io::BufReader::with_capacity(1, stdin).read_line(&mut line)?;

@@ -105,8 +105,9 @@ fn user_and_role(args: &[OsString], command: &str) -> Result<(String, String), F
 impl Add {
     async fn run(self, context: &Context) -> Result<(), Failure> {
         let argument = one_user(&self.args, "add")?;
-        let session = context.open(CallTimeout::Unlimited).await?;
+        // As in etcdctl, the new password is read before the one for `--user`.
         let request = self.request(argument)?;
+        let session = context.open(CallTimeout::Unlimited).await?;
         let message = format!("User {} created", request.name);
         let response = session.client.user_add(request).await?;
         session.printer.confirm(&message, &response.header)

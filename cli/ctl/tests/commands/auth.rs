@@ -232,6 +232,10 @@ async fn a_piped_password_is_read_from_the_first_line_only() {
     assert!(run("auth enable", "").ends_with("exit 0\n"));
     let txn = run("--user root txn", "se cret\r\n\nput k value\n\n\n");
     assert_eq!(txn, "Password: \nSUCCESS\n\nOK\nexit 0\n");
+    for command in ["add", "passwd"] {
+        let line = format!("--user root user {command} u --interactive=false");
+        assert!(run(&line, "new\nse cret\n").ends_with("exit 0\n"), "{line}");
+    }
     let get = run("--user root get k", "se cret");
     assert_eq!(get, "Password: \nk\nvalue\nexit 0\n");
 }
