@@ -36,6 +36,8 @@ pub struct Endpoint {
     text: String,
     target: Target,
     tls_policy: TlsPolicy,
+    /// Whether `HTTPS_PROXY` applies.
+    may_use_proxy: bool,
 }
 
 /// Error from parsing an endpoint or connecting to it.
@@ -86,6 +88,7 @@ impl FromStr for Endpoint {
             text: text.to_string(),
             target,
             tls_policy,
+            may_use_proxy: true,
         })
     }
 }
@@ -124,6 +127,16 @@ impl transport::Connection for Connection {
 }
 
 impl Endpoint {
+    /// Returns this endpoint, to be reached directly even if `HTTPS_PROXY` is set.
+    #[doc(hidden, alias = "unstable")]
+    #[must_use]
+    pub fn without_proxy(self) -> Self {
+        Self {
+            may_use_proxy: false,
+            ..self
+        }
+    }
+
     pub(super) fn transport(&self, config: &Config) -> transport::Endpoint {
         let (endpoint, security) = (self.clone(), config.security.clone());
         let (timeout, keep_alive) = (config.dial_timeout, config.keep_alive);
@@ -167,8 +180,7 @@ impl Endpoint {
             _ => endpoint,
         };
         // Use a custom connector and timeout, because tonic's do not work in the madsim simulator.
-        let (target, tls_policy, security) =
-            (self.target.clone(), self.tls_policy, security.clone());
+        let (this, security) = (self.clone(), security.clone());
         let rejection = TlsRejection::default();
         // `rejection` is set if the server rejects this client with a TLS alert. It tells the
         // caller that a failed call was not executed.
@@ -178,17 +190,18 @@ impl Endpoint {
         // connections therefore get a dummy `TlsRejection` that the caller never sees.
         let mut first = Some(rejection.clone());
         let connector = tower::service_fn(move |_| {
-            let (target, security) = (target.clone(), security.clone());
+            let (this, security) = (this.clone(), security.clone());
             let rejection_slot = first.take().unwrap_or_default();
             async move {
                 let opened = async {
-                    let secure =
-                        |stream| security.secure(tls_policy, target.host(), stream, rejection_slot);
-                    let stream = open_secured(&target, tls_policy, secure).await?;
+                    let secure = |stream| {
+                        security.secure(this.tls_policy, this.target.host(), stream, rejection_slot)
+                    };
+                    let stream = this.open_secured(secure).await?;
                     io::Result::Ok(TokioIo::new(stream))
                 };
                 let opened = tokio::time::timeout(timeout, opened).await;
-                opened.map_err(|_| timed_out(&target))?
+                opened.map_err(|_| this.timed_out())?
             }
         });
         let connected = endpoint.connect_with_connector(connector).await;
@@ -205,7 +218,7 @@ impl Endpoint {
         let read = async {
             let host = self.target.host();
             let secure = |stream| security.secure_http1(self.tls_policy, host, stream);
-            let connection = open_secured(&self.target, self.tls_policy, secure).await?;
+            let connection = self.open_secured(secure).await?;
             crate::http_get::fetch(connection, self.target.authority(), path).await
         };
         let read = read.await.map_err(|error| root_cause(&*error));
@@ -215,49 +228,55 @@ impl Endpoint {
                 reason,
             })
     }
-}
 
-/// Opens a connection and passes it to `secure`, which performs the TLS handshake if one is
-/// needed. With `TlsPolicy::IfSupported`, reconnects in plaintext if the server does not
-/// support TLS.
-async fn open_secured<F: Future<Output = io::Result<BoxedStream>>>(
-    target: &Target,
-    tls_policy: TlsPolicy,
-    secure: impl FnOnce(BoxedStream) -> F,
-) -> io::Result<BoxedStream> {
-    match secure(open(target).await?).await {
-        Err(error)
-            if tls_policy == TlsPolicy::IfSupported
-                && error.kind() == io::ErrorKind::Unsupported =>
-        {
-            open(target).await
+    /// Opens a connection and passes it to `secure`, which performs the TLS handshake if one is
+    /// needed. With `TlsPolicy::IfSupported`, reconnects in plaintext if the server does not
+    /// support TLS.
+    async fn open_secured<F: Future<Output = io::Result<BoxedStream>>>(
+        &self,
+        secure: impl FnOnce(BoxedStream) -> F,
+    ) -> io::Result<BoxedStream> {
+        match secure(self.open().await?).await {
+            Err(error)
+                if self.tls_policy == TlsPolicy::IfSupported
+                    && error.kind() == io::ErrorKind::Unsupported =>
+            {
+                self.open().await
+            }
+            secured => secured,
         }
-        secured => secured,
     }
-}
 
-/// Opens the socket, or a tunnel through a forward proxy.
-async fn open(target: &Target) -> io::Result<BoxedStream> {
-    if let Some(tunnel) = Tunnel::for_target(target)? {
-        return tunnel.open().await;
-    }
-    let stream: Stream = match target {
-        Target::Tcp(address) => {
-            let stream = dial(address).await?;
-            stream.set_nodelay(true)?;
-            stream.into()
+    /// Opens the socket, or a tunnel through a forward proxy.
+    async fn open(&self) -> io::Result<BoxedStream> {
+        if let Some(tunnel) = self.tunnel()? {
+            return tunnel.open().await;
         }
-        Target::Unix(name) => dial_unix_name(name).await?,
-    };
-    Ok(Box::new(stream))
-}
+        let stream: Stream = match &self.target {
+            Target::Tcp(address) => {
+                let stream = dial(address).await?;
+                stream.set_nodelay(true)?;
+                stream.into()
+            }
+            Target::Unix(name) => dial_unix_name(name).await?,
+        };
+        Ok(Box::new(stream))
+    }
 
-/// Returns the error for a connection that was not established within the dial timeout.
-fn timed_out(target: &Target) -> io::Error {
-    let error = io::Error::from(io::ErrorKind::TimedOut);
-    match Tunnel::for_target(target) {
-        Ok(Some(tunnel)) => tunnel.failure(error),
-        _ => error,
+    fn tunnel(&self) -> io::Result<Option<Tunnel>> {
+        match self.may_use_proxy {
+            true => Tunnel::for_target(&self.target),
+            false => Ok(None),
+        }
+    }
+
+    /// Returns the error for a connection that was not established within the dial timeout.
+    fn timed_out(&self) -> io::Error {
+        let error = io::Error::from(io::ErrorKind::TimedOut);
+        match self.tunnel() {
+            Ok(Some(tunnel)) => tunnel.failure(error),
+            _ => error,
+        }
     }
 }
 
@@ -287,7 +306,7 @@ mod tests {
         let name = unique.path().display();
         let _listener = tokio::net::UnixListener::bind(format!("\0{name}")).unwrap();
         let endpoint: Endpoint = format!("unix:@{name}").parse().unwrap();
-        open(&endpoint.target).await.unwrap();
+        endpoint.open().await.unwrap();
     }
 
     #[test]

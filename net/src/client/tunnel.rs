@@ -12,7 +12,7 @@ use crate::forward_proxy::{ForwardProxy, is_loopback};
 use crate::rt::{BoxedStream, dial};
 use crate::tls::{ClientTls, TlsInfo};
 
-/// The way to one endpoint through a proxy.
+/// A forward proxy, and the endpoint to reach through it.
 pub(super) struct Tunnel {
     proxy: ForwardProxy,
     /// The endpoint's `host:port`.

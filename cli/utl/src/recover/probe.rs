@@ -77,7 +77,8 @@ impl Prober {
     async fn status(&self, url: &str) -> Result<PeerStatus, String> {
         let endpoint = url.parse::<Endpoint>().map_err(|error| error.to_string())?;
         let client = Client::new(Config {
-            endpoints: vec![endpoint],
+            // The ports were probed directly, and the status must come from the same host.
+            endpoints: vec![endpoint.without_proxy()],
             dial_timeout: TIMEOUT,
             call_timeout: Some(TIMEOUT),
             security: self.security.clone(),
