@@ -27,12 +27,22 @@ fn is_variable_for(name: &str, flag: &Flag) -> bool {
         .any(|prefix| name.strip_prefix(prefix) == Some(variable_name(flag.name).as_str()))
 }
 
-/// Converts a variable of the process to text. A variable that is not UTF-8 is dropped, unless it
-/// sets a flag. The parser then rejects its replacement characters.
-pub(crate) fn decode_variable((name, value): (OsString, OsString)) -> Option<(String, String)> {
-    let name = name.into_string().ok()?;
-    let is_kept = value.to_str().is_some() || FLAGS.iter().any(|it| is_variable_for(&name, it));
-    is_kept.then(|| (name, value.to_string_lossy().into_owned()))
+/// Converts the variables of the process to text. A variable that is not UTF-8 is dropped, unless it
+/// sets a flag. Its name is then the error.
+pub(crate) fn decode_variables(
+    variables: impl Iterator<Item = (OsString, OsString)>,
+) -> Result<Vec<(String, String)>, String> {
+    let mut decoded = Vec::new();
+    for (name, value) in variables {
+        match (name.into_string(), value.into_string()) {
+            (Ok(name), Ok(value)) => decoded.push((name, value)),
+            (Ok(name), Err(_)) if FLAGS.iter().any(|flag| is_variable_for(&name, flag)) => {
+                return Err(name);
+            }
+            _ => {}
+        }
+    }
+    Ok(decoded)
 }
 
 /// Returns a flag's environment variable name, without the prefix.

@@ -45,7 +45,7 @@ pub use self::backups::Backups;
 pub use self::bootstrap::{default_host, resolve};
 pub use self::discovery::{Discovery, SrvDiscovery};
 #[cfg(not(madsim))]
-pub(crate) use self::environment::decode_variable;
+pub(crate) use self::environment::decode_variables;
 pub use self::error::ConfigError;
 pub(crate) use self::extensions::secrets;
 pub use self::flags::Support;

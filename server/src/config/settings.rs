@@ -38,8 +38,7 @@ impl Value {
         let list = || text.split(',').map(str::to_owned).collect::<Vec<_>>();
         let brief = |error: GoParseError| error.short_reason();
         Ok(match flag.kind {
-            // Arguments and variables are decoded lossily, and a changed path names another file.
-            _ if text.contains(char::REPLACEMENT_CHARACTER) => {
+            _ if flag.is_extension() && text.contains(char::REPLACEMENT_CHARACTER) => {
                 return Err("expected UTF-8 text".to_owned());
             }
             Kind::Text => Self::Text(text.to_owned()),

@@ -43,6 +43,12 @@ fn dispatch() -> ExitCode {
         print_last_message(format!("cannot install signal handlers: {error}\n"));
         return ExitCode::FAILURE;
     }
+    if let Some(position) = std::env::args_os()
+        .skip(1)
+        .position(|it| it.to_str().is_none())
+    {
+        return report_not_utf8(&format!("argument {}", position + 1));
+    }
     let arguments: Vec<String> = std::env::args_os()
         .map(|argument| argument.to_string_lossy().into_owned())
         .collect();
@@ -52,9 +58,10 @@ fn dispatch() -> ExitCode {
     // Raise the limit on open files first, because configuration validation fails if that limit is
     // too low.
     quorate_daemon::open_files::raise_limit();
-    let environment: Vec<_> = std::env::vars_os()
-        .filter_map(config::decode_variable)
-        .collect();
+    let environment = match config::decode_variables(std::env::vars_os()) {
+        Ok(environment) => environment,
+        Err(name) => return report_not_utf8(&name),
+    };
     let loaded = config::load(&arguments[1..], &environment);
     let arguments = config::secrets::redact_arguments(&arguments);
     match loaded {
@@ -71,6 +78,15 @@ fn dispatch() -> ExitCode {
         Err(NotRunnable::Refused(rejection)) => report_invalid_config(&rejection, &arguments),
         Ok(config) => serve(config, &arguments),
     }
+}
+
+/// Rejects a setting whose lossy conversion would name another directory or key. The value is not
+/// printed, because it may be a password.
+fn report_not_utf8(setting: &str) -> ExitCode {
+    print_last_message(format!(
+        "{setting} is not UTF-8; if it is a path, pass a symbolic link with a UTF-8 name\n"
+    ));
+    ExitCode::from(USAGE_EXIT_CODE)
 }
 
 /// Moves Quorate's own version line to the end if the binary was invoked as `etcd`. Scripts parse

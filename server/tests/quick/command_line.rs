@@ -138,20 +138,21 @@ fn setting_a_flag_and_its_environment_variable_is_fatal() {
 }
 
 #[test]
-fn a_data_directory_that_is_not_utf_8_is_rejected() {
+fn a_setting_that_is_not_utf_8_is_rejected() {
     use std::os::unix::ffi::OsStrExt as _;
 
     let directory = tempfile::tempdir().unwrap();
     let name = std::ffi::OsStr::from_bytes(b"donn\xe9es");
-    let [mut by_flag, mut by_variable] =
-        [(); 2].map(|()| Command::new(env!("CARGO_BIN_EXE_quorate")));
+    let [mut by_flag, mut by_variable, mut proxy] =
+        [(); 3].map(|()| Command::new(env!("CARGO_BIN_EXE_quorate")));
     for command in [
         by_flag.arg("--data-dir").arg(name),
         by_variable.env("ETCD_DATA_DIR", name),
+        proxy.args(["grpc-proxy", "start", "--namespace"]).arg(name),
     ] {
         let member = quorate_testkit::Process::spawn(command.current_dir(&directory));
         let (status, log) = member.wait_exit();
-        assert!(!status.success() && log.contains("expected UTF-8"), "{log}");
+        assert!(!status.success() && log.contains("is not UTF-8"), "{log}");
     }
     assert_eq!(directory.path().read_dir().unwrap().count(), 0);
 }
