@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use signal_hook::consts::signal::{
-    SIGALRM, SIGHUP, SIGINT, SIGIO, SIGPROF, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGVTALRM,
-    SIGXCPU, SIGXFSZ,
+    SIGALRM, SIGINT, SIGIO, SIGPROF, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU,
+    SIGXFSZ,
 };
 use signal_hook::flag;
 
@@ -15,14 +15,14 @@ const IGNORED: [i32; 8] = [
     SIGUSR1, SIGUSR2, SIGALRM, SIGVTALRM, SIGPROF, SIGIO, SIGXCPU, SIGXFSZ,
 ];
 
-/// A shell reports this number plus that of the signal for a process that a signal has ended.
+/// By the shell's convention, the exit status after signal N is this number plus N.
 const SIGNAL_EXIT_BASE: i32 = 128;
 
 /// Whether SIGINT and SIGTERM make process 1 exit at once.
 static EXITS_ON_STOP: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(true.into()));
 
-/// Ignores the signals that Go ignores. In process 1 of a container, where the kernel drops a
-/// signal that has no handler, also makes the signals that end other processes end this one.
+/// Ignores the signals that Go ignores. In process 1 of a container, also exits on SIGINT, SIGTERM
+/// and SIGQUIT, because the kernel drops a signal for which that process has no handler.
 ///
 /// # Errors
 /// If a handler cannot be installed.
@@ -37,7 +37,6 @@ pub fn install() -> io::Result<()> {
     }
     let always = Arc::new(AtomicBool::new(true));
     for (signal, condition) in [
-        (SIGHUP, &always),
         (SIGQUIT, &always),
         (SIGINT, &*EXITS_ON_STOP),
         (SIGTERM, &*EXITS_ON_STOP),
