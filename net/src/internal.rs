@@ -12,11 +12,7 @@ pub use crate::http2::stream::Http2Stream;
 pub use crate::member_report::{Holder, MemberReport, MemberReportRequest, PrefixQuota, Setting};
 pub use crate::peer::client::PeerMembers;
 pub use crate::peer::identity::TokenDigest;
-pub use crate::rejections::{ConnectionLog, RejectionLog};
+pub use crate::rejections::{ConnectionLog, HTTP1_HEADERS_MAX, RejectionLog};
 pub use crate::rt::runtime::{bind_tcp, shutdown_write};
 pub use crate::tls::go_errors::is_expired;
 pub use crate::tls::server_name::fuzz_client_hello;
-
-/// The limit on the number of headers in an HTTP/1 request. Go has none, and hyper's default of 100
-/// is within reach of a chain of proxies.
-pub const HTTP1_HEADERS_MAX: usize = 1000;

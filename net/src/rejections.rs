@@ -1,6 +1,7 @@
 //! Logs why a listener rejected a connection or a request, at a limited rate.
 
 use std::fmt::Display;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -9,9 +10,16 @@ use tracing::warn;
 
 use crate::rt::Remote;
 
-/// A client that retries in a loop must not flood the log, so each interval has few lines.
+/// An HTTP/1 request with more headers is rejected. Go has no such limit, and hyper's default of
+/// 100 is within reach of a chain of proxies.
+pub const HTTP1_HEADERS_MAX: usize = 1000;
+
+/// Within this time, each reason is logged once per client address. A client that retries in a loop
+/// thus neither floods the log nor hides other clients.
 const INTERVAL: Duration = Duration::from_secs(10);
-const LINES_PER_INTERVAL: u32 = 10;
+
+/// Bounds the log and the limiter's memory if there are many addresses or reasons.
+const LINES_PER_INTERVAL: usize = 30;
 
 /// A rate-limited log of rejections. Clones share the limit.
 #[derive(Clone, Debug)]
@@ -31,7 +39,8 @@ pub struct ConnectionLog {
 #[derive(Debug, Default)]
 struct Limiter {
     interval_start: Option<Instant>,
-    lines: u32,
+    /// The address and reason of each line in this interval.
+    lines: Vec<(Option<IpAddr>, String)>,
     suppressed: u64,
 }
 
@@ -67,7 +76,9 @@ impl ConnectionLog {
 
     /// Logs an error of an HTTP/1 connection if an invalid request has caused it.
     pub fn on_http1_error(&self, error: &hyper::Error) {
-        if error.is_parse() {
+        if error.is_parse_too_large() {
+            self.reject_connection(format_args!("invalid HTTP request: {error}"));
+        } else if error.is_parse() {
             self.reject_connection(format_args!(
                 "invalid HTTP request: {error}; check that the client and this listener agree on \
                  whether to use TLS"
@@ -82,8 +93,9 @@ impl ConnectionLog {
 
     fn write(&self, what: &str, reason: &dyn Display) {
         let RejectionLog { endpoint, limiter } = &self.log;
+        let line = (self.remote.address().map(|it| it.ip()), reason.to_string());
         let mut limiter = limiter.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(suppressed) = limiter.admit(Instant::now()) else {
+        let Some(suppressed) = limiter.admit(line, Instant::now()) else {
             return;
         };
         drop(limiter);
@@ -98,16 +110,16 @@ impl ConnectionLog {
 
 impl Limiter {
     /// Returns `None` to suppress a line, or else the number of lines suppressed before this one.
-    fn admit(&mut self, now: Instant) -> Option<u64> {
+    fn admit(&mut self, line: (Option<IpAddr>, String), now: Instant) -> Option<u64> {
         if self.interval_start.is_none_or(|it| now >= it + INTERVAL) {
             self.interval_start = Some(now);
-            self.lines = 0;
+            self.lines.clear();
         }
-        if self.lines == LINES_PER_INTERVAL {
+        if self.lines.len() == LINES_PER_INTERVAL || self.lines.contains(&line) {
             self.suppressed += 1;
             return None;
         }
-        self.lines += 1;
+        self.lines.push(line);
         Some(std::mem::take(&mut self.suppressed))
     }
 }
@@ -117,12 +129,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn excess_lines_are_suppressed_and_counted() {
+    fn repeated_and_excess_lines_are_suppressed_and_counted() {
         let (mut limiter, start) = (Limiter::default(), Instant::now());
-        let admitted = (0..100).filter_map(|_| limiter.admit(start));
-        assert_eq!(admitted.collect::<Vec<_>>(), [0; 10]);
-        assert_eq!(limiter.admit(start + INTERVAL / 2), None);
-        assert_eq!(limiter.admit(start + INTERVAL), Some(91));
-        assert_eq!(limiter.admit(start + INTERVAL), Some(0));
+        let line = |host: u8, reason: &str| (Some([10, 0, 0, host].into()), reason.to_owned());
+        let repeated = (0..100).filter_map(|_| limiter.admit(line(0, "a"), start));
+        assert_eq!(repeated.count(), 1);
+        assert_eq!(limiter.admit(line(0, "b"), start), Some(99));
+        let others = (1..=100).filter_map(|host| limiter.admit(line(host, "a"), start));
+        assert_eq!(others.count(), 28);
+        assert_eq!(limiter.admit(line(0, "a"), start + INTERVAL), Some(72));
     }
 }

@@ -46,7 +46,7 @@ static TRAILERS: LazyLock<Known> = LazyLock::new(|| Known::new("trailers"));
 
 /// Filters the header blocks of one connection, which must be passed in order.
 ///
-/// Each field is a bit set over the client's dynamic table, with the newest entry in bit 0.
+/// The three integers have one bit per entry of the client's dynamic table. Bit 0 is the newest.
 #[derive(Debug, Default)]
 pub(super) struct FieldFilter {
     /// The entries that `h2` has not seen.

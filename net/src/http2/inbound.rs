@@ -17,7 +17,8 @@ const PREFACE_BYTES: usize = 24;
 /// The length of the priority fields in a HEADERS frame.
 const PRIORITY_BYTES: usize = 5;
 
-/// The limit on a header block's frames. It leaves a margin in which `h2` fails only the request.
+/// The limit on a header block's frames. It is above `HEADER_BYTES_MAX`, so that slightly
+/// larger headers fail only their request, and not the connection.
 const BLOCK_BYTES_MAX: usize = HEADER_BYTES_MAX as usize / 4 * 5;
 
 /// An error after which the header compression state is unknown, so the connection must close.
@@ -47,7 +48,7 @@ pub(super) struct InboundFilter {
 struct PartialBlock {
     first: Head,
     fragments: Vec<u8>,
-    /// The size of its frames. Unlike that of `fragments`, it grows with empty frames too.
+    /// The total size of the block's frames, including their headers, so that empty frames count.
     frame_bytes: usize,
 }
 

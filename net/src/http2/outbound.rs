@@ -55,7 +55,8 @@ impl ErrorScanner {
         }
     }
 
-    /// Moves bytes from `written` to `start`, and returns whether that has `wanted` bytes.
+    /// Moves bytes from `written` to `start` until `start` has `wanted` bytes. Returns `false` if
+    /// `written` ends first.
     fn fill(&mut self, wanted: usize, written: &mut &[u8]) -> bool {
         let count = wanted.saturating_sub(self.start_bytes).min(written.len());
         self.start[self.start_bytes..][..count].copy_from_slice(&written[..count]);
@@ -76,8 +77,8 @@ fn explain(code: u32) -> Option<&'static str> {
         0x3 => "FLOW_CONTROL_ERROR: the client exceeded an HTTP/2 flow control window",
         0x6 => "FRAME_SIZE_ERROR: the client sent an HTTP/2 frame of an invalid size",
         0x7 => {
-            "REFUSED_STREAM: the client exceeded --max-concurrent-streams, or this member cannot \
-             serve the call now and has asked the client to retry"
+            "REFUSED_STREAM: the client should retry, because this member cannot serve the call now \
+             or the connection has reached --max-concurrent-streams"
         }
         0x9 => "COMPRESSION_ERROR: the client sent headers that cannot be decoded",
         0xb => "ENHANCE_YOUR_CALM: the client sent too many canceled, invalid or empty frames",

@@ -1,8 +1,8 @@
 //! The socket of an HTTP/2 server, which makes `h2` accept the requests that etcd accepts, and logs
 //! those that `h2` still rejects.
 //!
-//! `h2` has no option for either. A patched copy would not reach applications that embed a member,
-//! because Cargo ignores the patches of a dependency.
+//! `h2` cannot be configured to accept or report these requests. A patched copy would not reach
+//! applications that embed a member, because Cargo ignores the patches of a dependency.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

@@ -127,7 +127,11 @@ fn an_http1_request_can_have_hundreds_of_headers() {
     let headers = Vec::from_iter((0..500).map(|number| format!("x-{number}: 1")));
     let headers = Vec::from_iter(headers.iter().map(String::as_str));
     let request = http::request("GET /version", &headers, "");
-    for address in [&member.client_address(), &proxy(&member, &[]).address] {
+    for address in [
+        &member.client_address(),
+        &member.peer_address(),
+        &proxy(&member, &[]).address,
+    ] {
         assert_ne!(http::send(address, &request).unwrap().status, 431);
     }
 }

@@ -16,7 +16,7 @@ use crate::half_close::HalfClose;
 use crate::peer::endpoint::Connection;
 use crate::peer::limits::IO_TIMEOUT;
 use crate::peer::security::PeerTls;
-use crate::rejections::{ConnectionLog, RejectionLog};
+use crate::rejections::{ConnectionLog, HTTP1_HEADERS_MAX, RejectionLog};
 use crate::rt::{ConnectionLimit, JoinSet, Listener, Timer};
 
 /// A peer listener and its settings.
@@ -85,6 +85,7 @@ pub(super) async fn serve_http<F>(
     });
     let served = http1::Builder::new()
         .timer(Timer::new())
+        .max_headers(HTTP1_HEADERS_MAX)
         .header_read_timeout(IO_TIMEOUT)
         .serve_connection(TokioIo::new(half_close.wrap(connection)), handler)
         .await;
