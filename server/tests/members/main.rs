@@ -34,6 +34,7 @@ mod membership_changes;
 mod memory_limit;
 mod metrics;
 mod monitoring;
+mod new_token;
 mod one_member;
 mod operating_system;
 mod peer_identity;

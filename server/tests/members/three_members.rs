@@ -85,41 +85,6 @@ async fn member_that_lost_its_data_does_not_bootstrap_again() {
     members[2].assert_start_fails("has already been bootstrapped");
 }
 
-#[tokio::test]
-async fn a_new_token_replaces_a_running_cluster_host_by_host() {
-    let mut members = Cluster::temporary(3).started();
-    members[0].put("old", "v").await;
-    let replace = |member: &mut quorate_testkit::Member| {
-        member.wipe().unwrap();
-        member.args.push("--initial-cluster-token=new".to_owned());
-        member.launch();
-    };
-    replace(&mut members[0]);
-    members[0].wait_for_log("a peer belongs to another cluster");
-    members[0].wait_for_log("serving peer traffic");
-    // A restart before the first election does not make it a member of the old cluster either.
-    members[0].terminate();
-    members[0].launch();
-    replace(&mut members[1]);
-    members[1].wait_until_serving().await.unwrap();
-    replace(&mut members[2]);
-    members.wait_until_serving().await.unwrap();
-    for member in members.iter() {
-        assert!(!member.has_key("old").await);
-    }
-}
-
-#[tokio::test]
-async fn an_added_member_never_bootstraps_whatever_its_token() {
-    let members = Cluster::temporary(1)
-        .with_args(&["--initial-cluster-token=own"])
-        .started();
-    let mut added = quorate_testkit::Member::temporary(1).joining(&members);
-    members[0].add_member(&added, true).await;
-    added.args.push("--initial-cluster-state=new".to_owned());
-    added.assert_start_fails("start it with --initial-cluster-state=existing");
-}
-
 #[test]
 fn initial_election_tick_advance_can_be_disabled() {
     let flags = ["--initial-election-tick-advance=false"];

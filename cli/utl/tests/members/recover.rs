@@ -219,3 +219,22 @@ async fn an_interrupted_recovery_is_undone_by_the_next_run() {
     members.start();
     assert_eq!(count_keys(&members[0]).await, 1);
 }
+
+#[test]
+fn members_are_probed_without_the_forward_proxy() {
+    // This address reaches the local host, but is not exempt from the proxy as a loopback one is.
+    let members = Cluster::temporary(3).map(|mut member| {
+        member.client_url = member.client_url.replace("127.0.0.1", "0.0.0.0");
+        member
+    });
+    let mut members = members.started();
+    members[0].terminate();
+    let output = Command::new(env!("CARGO_BIN_EXE_quorateutl"))
+        .args(["recover", "--data-dir"])
+        .arg(&members[0].data_dir)
+        .env("HTTPS_PROXY", quorate_testkit::free_address())
+        .output()
+        .unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_contains(&text, "the quorum is not lost");
+}
