@@ -86,7 +86,7 @@ fn report_not_utf8(setting: &str) -> ExitCode {
     print_last_message(format!(
         "{setting} is not UTF-8; if it is a path, pass a symbolic link with a UTF-8 name\n"
     ));
-    ExitCode::from(USAGE_EXIT_CODE)
+    ExitCode::FAILURE
 }
 
 /// Moves Quorate's own version line to the end if the binary was invoked as `etcd`. Scripts parse
