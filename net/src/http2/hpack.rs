@@ -57,7 +57,7 @@ pub(super) struct FieldFilter {
     te: u128,
 }
 
-/// What a field's name means for the filter.
+/// The class of a field's name, which decides whether the field is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Name {
     Authority,

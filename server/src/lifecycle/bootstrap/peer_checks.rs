@@ -27,7 +27,7 @@ struct Listing {
     token: PeerToken,
 }
 
-/// What is known about the `--initial-cluster-token` in a peer's flags.
+/// The `--initial-cluster-token` in a peer's flags, or the reason why it is missing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PeerToken {
     Reported(TokenDigest),
