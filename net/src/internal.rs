@@ -1,5 +1,6 @@
 //! Internal: items for the other crates of this workspace. They can change in any release.
 
+pub use quorate_client::socket::lookup_host;
 pub use quorate_client::transport::BytesCodec;
 
 pub use quorate_core::RequestError;
@@ -12,6 +13,7 @@ pub use crate::http2::stream::Http2Stream;
 pub use crate::member_report::{Holder, MemberReport, MemberReportRequest, PrefixQuota, Setting};
 pub use crate::peer::client::PeerMembers;
 pub use crate::peer::identity::TokenDigest;
+pub use crate::peer::runtimes::PeerRuntimes;
 pub use crate::rejections::{ConnectionLog, HTTP1_HEADERS_MAX, RejectionLog};
 pub use crate::rt::runtime::{bind_tcp, shutdown_write};
 pub use crate::tls::go_errors::is_expired;

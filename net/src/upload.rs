@@ -4,11 +4,13 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
+use tokio::runtime::Handle;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
 /// A request body that records when the connection last consumed a chunk.
@@ -19,6 +21,10 @@ pub struct Upload {
     chunk_bytes: usize,
     processing_time: Duration,
     progress: Progress,
+    /// Whether the data can be a mapped file, so that reading it can wait for a disk.
+    is_mapped: bool,
+    /// The next chunk of such data, while the blocking pool copies it.
+    copying: Option<JoinHandle<Bytes>>,
 }
 
 type Parts = Mutex<Option<VecDeque<Bytes>>>;
@@ -30,7 +36,11 @@ pub(crate) struct RevokeOnDrop(Arc<Parts>);
 
 impl Drop for RevokeOnDrop {
     fn drop(&mut self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        let parts = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        // Unmapping a deleted file waits for the file system.
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn_blocking(move || drop(parts));
+        }
     }
 }
 
@@ -47,7 +57,15 @@ impl Upload {
             chunk_bytes,
             processing_time: Duration::ZERO,
             progress: Progress(Arc::new(Mutex::new(Instant::now()))),
+            is_mapped: false,
+            copying: None,
         }
+    }
+
+    /// Reads the data on the blocking pool, so that a page fault delays no other connection.
+    pub(crate) fn mapped(mut self) -> Self {
+        self.is_mapped = true;
+        self
     }
 
     /// Gives the receiver `time` to process the complete body, before the upload counts as idle.
@@ -64,16 +82,8 @@ impl Upload {
     pub fn progress(&self) -> Progress {
         self.progress.clone()
     }
-}
 
-impl Body for Upload {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn take_chunk(&self) -> Poll<Option<Bytes>> {
         let mut parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
         // A revoked body must not end, or the receiver would take it to be complete.
         let Some(parts) = &mut *parts else {
@@ -92,13 +102,44 @@ impl Body for Upload {
         }
         let last = self.progress.0.lock();
         *last.unwrap_or_else(PoisonError::into_inner) = idle_from;
-        // A slice in the connection's buffer would keep all of the data alive.
-        Poll::Ready(Some(Ok(Frame::data(Bytes::copy_from_slice(&chunk)))))
+        Poll::Ready(Some(chunk))
+    }
+}
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let mut copying = match self.copying.take() {
+            Some(copying) => copying,
+            None => {
+                let Some(chunk) = ready!(self.take_chunk()) else {
+                    return Poll::Ready(None);
+                };
+                // A slice in the connection's buffer would keep all of the data alive.
+                let copy = move || Bytes::copy_from_slice(&chunk);
+                if !self.is_mapped {
+                    return Poll::Ready(Some(Ok(Frame::data(copy()))));
+                }
+                spawn_blocking(copy)
+            }
+        };
+        match Pin::new(&mut copying).poll(cx) {
+            Poll::Ready(Ok(chunk)) => return Poll::Ready(Some(Ok(Frame::data(chunk)))),
+            // The runtime is shutting down. Nothing may follow the lost chunk.
+            Poll::Ready(Err(_)) => drop(self.revoke_on_drop()),
+            Poll::Pending => self.copying = Some(copying),
+        }
+        Poll::Pending
     }
 
     fn is_end_stream(&self) -> bool {
         let parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
-        parts.as_ref().is_some_and(VecDeque::is_empty)
+        self.copying.is_none() && parts.as_ref().is_some_and(VecDeque::is_empty)
     }
 }
 
@@ -137,11 +178,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_revoked_body_frees_its_data_and_never_ends() {
         let data = Bytes::from(vec![7; 10]);
-        let mut body = Upload::new([data.clone()], 1);
+        let mut body = Upload::new([data.clone()], 1).mapped();
         let _buffered = body.frame().await;
         drop(body.revoke_on_drop());
-        assert!(data.is_unique() && !body.is_end_stream());
         assert!(timeout(Duration::from_secs(1), body.frame()).await.is_err());
+        assert!(data.is_unique() && !body.is_end_stream());
     }
 
     #[cfg(target_os = "linux")]

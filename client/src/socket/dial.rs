@@ -9,8 +9,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tokio::time::sleep;
+
+use super::lookup::lookup_host;
 
 /// The head start of an attempt over the next one, as RFC 8305 recommends.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -34,7 +36,7 @@ pub async fn dial_from(local: Option<IpAddr>, address: &str) -> io::Result<TcpSt
         true => address.replace(['[', ']'], ""),
         false => address.to_owned(),
     };
-    let mut remotes: Vec<_> = lookup_host(address).await?.collect();
+    let mut remotes = lookup_host(&address).await?;
     remotes.retain(|remote| local.is_none_or(|local| local.is_ipv4() == remote.is_ipv4()));
     race(interleave_families(remotes), |remote| {
         connect(local, remote)

@@ -4,12 +4,14 @@ mod alert;
 #[cfg(not(madsim))]
 mod dial;
 mod intercept;
+mod lookup;
 mod target;
 
 pub use self::alert::{AlertRecorder, TlsRejection};
 #[cfg(not(madsim))]
 pub use self::dial::{dial_from, dial_unix};
 pub use self::intercept::{Intercepted, Interceptor};
+pub use self::lookup::{Lookups, lookup_host};
 pub use self::target::{Target, TlsPolicy, parse};
 
 /// Returns the message of the innermost error, because hyper wraps OS errors in several layers.

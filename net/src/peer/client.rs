@@ -18,7 +18,7 @@ use thiserror::Error;
 use tokio::time::timeout;
 
 use super::config::TransportConfig;
-use super::endpoint::{Endpoint, HttpClient, http_client};
+use super::endpoint::{Connector, Endpoint, HttpClient};
 use super::identity::{Refusal, TokenDigest, X_CLUSTER_ID, X_TOKEN_DIGEST, hex, parse_hex};
 use super::json::{self, Versions};
 use super::limits::{IO_TIMEOUT, LEASE_RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX};
@@ -132,8 +132,12 @@ pub struct PeerClient {
 impl PeerClient {
     /// Creates a client with the given connection settings.
     pub fn new(config: &TransportConfig) -> Self {
+        Self::with_connector(&Connector::new(config, None))
+    }
+
+    pub(super) fn with_connector(connector: &Connector) -> Self {
         Self {
-            http: http_client(config),
+            http: connector.client(),
         }
     }
 

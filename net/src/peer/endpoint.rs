@@ -23,13 +23,15 @@ use hyper_util::rt::TokioIo;
 use quorate_core::member::url::Url;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::runtime::Handle;
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::config::TransportConfig;
 use super::limits::{
     HANDSHAKE_TIMEOUT, IO_TIMEOUT, PIPELINE_WORKERS, PROBE_INTERVAL, RENEWALS_MAX,
 };
-use crate::rt::{BoxedStream, Executor, Stream, Timer, dial_from, dial_unix};
+use super::runtimes::run_on;
+use crate::rt::{BoxedStream, Executor, MovableStream, Stream, Timer, dial_from, dial_unix};
 
 /// A validated peer URL.
 #[derive(Clone, PartialEq, Eq)]
@@ -153,24 +155,28 @@ impl fmt::Debug for Endpoint {
 /// server, so this side closes idle connections first.
 pub(crate) type HttpClient = Client<Connector, Full<Bytes>>;
 
-/// Builds a pooled HTTP/1.1 client with the given connection settings.
-pub(crate) fn http_client<B>(config: &TransportConfig) -> Client<Connector, B>
-where
-    B: Body<Data = Bytes> + Send,
-{
-    Client::builder(Executor::new())
-        .pool_timer(Timer::new())
-        .pool_idle_timeout((PROBE_INTERVAL + IO_TIMEOUT) / 2)
-        .pool_max_idle_per_host(PIPELINE_WORKERS + 2 + RENEWALS_MAX)
-        .build(Connector {
-            config: config.clone(),
-        })
-}
-
 /// hyper connector that dials peers and performs the TLS handshake if required.
 #[derive(Clone, Debug)]
 pub(crate) struct Connector {
     config: TransportConfig,
+    /// The runtime that establishes the connections, if it is not the caller's.
+    runtime: Option<Handle>,
+}
+
+impl Connector {
+    pub(super) fn new(config: &TransportConfig, runtime: Option<Handle>) -> Self {
+        let config = config.clone();
+        Self { config, runtime }
+    }
+
+    /// Builds an HTTP/1.1 client with a connection pool of its own.
+    pub(super) fn client<B: Body<Data = Bytes> + Send>(&self) -> Client<Self, B> {
+        Client::builder(Executor::new())
+            .pool_timer(Timer::new())
+            .pool_idle_timeout((PROBE_INTERVAL + IO_TIMEOUT) / 2)
+            .pool_max_idle_per_host(PIPELINE_WORKERS + 2 + RENEWALS_MAX)
+            .build(self.clone())
+    }
 }
 
 impl tower::Service<Uri> for Connector {
@@ -183,20 +189,25 @@ impl tower::Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let config = self.config.clone();
+        let Self { config, runtime } = self.clone();
         Box::pin(async move {
-            let timed_out = |message| move |_| io::Error::new(io::ErrorKind::TimedOut, message);
-            let dialed = timeout(config.dial_timeout, dial(&uri, config.local_address)).await;
-            let stream = dialed.map_err(timed_out("dial timed out"))??;
-            if !is_tls(&uri) {
-                return Ok(TokioIo::new(Connection::new(stream, config.write_timeout)?));
-            }
-            let secured = timeout(HANDSHAKE_TIMEOUT, secure(&config, &uri, stream)).await;
-            let secured = secured.map_err(timed_out("the TLS handshake timed out"))??;
-            let connection = Connection::from_boxed(secured, config.write_timeout);
-            Ok(TokioIo::new(connection))
+            let runtime = runtime.unwrap_or_else(Handle::current);
+            let connected = run_on(&runtime, connect(config, uri)).await?;
+            connected.map(TokioIo::new)
         })
     }
+}
+
+async fn connect(config: TransportConfig, uri: Uri) -> io::Result<Connection> {
+    let timed_out = |message| move |_| io::Error::new(io::ErrorKind::TimedOut, message);
+    let dialed = timeout(config.dial_timeout, dial(&uri, config.local_address)).await;
+    let stream = dialed.map_err(timed_out("dial timed out"))??;
+    if !is_tls(&uri) {
+        return Connection::new(stream, config.write_timeout);
+    }
+    let secured = timeout(HANDSHAKE_TIMEOUT, secure(&config, &uri, stream)).await;
+    let secured = secured.map_err(timed_out("the TLS handshake timed out"))??;
+    Ok(Connection::from_boxed(secured, config.write_timeout))
 }
 
 async fn dial(uri: &Uri, local: Option<IpAddr>) -> io::Result<Stream> {
@@ -268,6 +279,7 @@ impl Connection {
     /// Wraps a plaintext stream and enables `TCP_NODELAY`.
     pub fn new(stream: Stream, write_timeout: Duration) -> io::Result<Self> {
         stream.set_peer_options()?;
+        let stream = MovableStream::from(stream);
         Ok(Self::from_boxed(Box::new(stream), write_timeout))
     }
 
@@ -365,7 +377,7 @@ mod tests {
         let mut config = TransportConfig::new(IO_TIMEOUT);
         config.local_address = local.map(|local| local.parse().unwrap());
         let uri = Endpoint::parse(url).unwrap().uri("/");
-        tower::Service::call(&mut Connector { config }, uri).await
+        tower::Service::call(&mut Connector::new(&config, None), uri).await
     }
 
     #[tokio::test(start_paused = true)]

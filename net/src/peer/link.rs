@@ -19,6 +19,7 @@ use super::duplicate::DuplicateDetector;
 use super::limits::{FORWARDED_MAX, PIPELINE_WORKERS, RENEWALS_MAX};
 use super::picker::EndpointPicker;
 use super::pipeline::{self, Pipeline};
+use super::runtimes::AbortOnDrop;
 use super::send_queue::{OfferResult, SendQueue};
 use super::status::{PeerStatus, Status};
 use super::transport::Shared;
@@ -53,10 +54,6 @@ pub(super) struct Remote {
     _tasks: AbortOnDrop,
 }
 
-/// Aborts its tasks when dropped.
-#[derive(Debug)]
-pub(super) struct AbortOnDrop(pub(super) Vec<AbortHandle>);
-
 /// The queue that a message was added to. The queue determines which task must be woken to send the
 /// message. `Stream` is the send queue of a stream, and `Pipeline` is the queue of messages to be
 /// sent by HTTP POST.
@@ -88,10 +85,10 @@ impl Link {
                 status: Arc::clone(&status),
                 outbound: Arc::clone(outbound),
             };
-            tasks.push(shared.runtime.spawn(reader.run()).abort_handle());
+            tasks.push(shared.runtimes.streams.spawn(reader.run()).abort_handle());
         }
         let probe = probe::run(Arc::clone(shared), Arc::clone(&picker), Arc::clone(&status));
-        tasks.push(shared.runtime.spawn(probe).abort_handle());
+        tasks.push(shared.runtimes.requests.spawn(probe).abort_handle());
         Self {
             urls,
             picker,
@@ -213,14 +210,6 @@ impl Drop for Link {
     }
 }
 
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        for task in &self.0 {
-            task.abort();
-        }
-    }
-}
-
 fn start_pipeline(
     shared: &Arc<Shared>,
     peer: MemberId,
@@ -236,6 +225,7 @@ fn start_pipeline(
         pipeline: Arc::clone(pipeline),
     };
     (0..PIPELINE_WORKERS)
-        .map(|_| shared.runtime.spawn(worker.clone().run()).abort_handle())
+        .map(|_| shared.runtimes.requests.spawn(worker.clone().run()))
+        .map(|task| task.abort_handle())
         .collect()
 }

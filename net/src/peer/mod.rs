@@ -32,6 +32,7 @@ mod picker;
 mod pipeline;
 mod probe;
 mod reader;
+pub(crate) mod runtimes;
 mod security;
 mod send_queue;
 mod service;

@@ -15,7 +15,6 @@ use quorate_proto::raftpb::Message;
 use tokio::sync::Notify;
 
 use super::client::{CallError, PROTOBUF, call, request};
-use super::endpoint::http_client;
 use super::limits::{IO_TIMEOUT, PIPELINE_MESSAGES_MAX, RESPONSE_BYTES_MAX, SNAPSHOT_SLICE_BYTES};
 use super::picker::EndpointPicker;
 use super::snapshot::upload;
@@ -99,7 +98,7 @@ impl Worker {
         let uri = endpoint.uri("/raft");
         let result = if body.len() > SNAPSHOT_SLICE_BYTES {
             // `call` limits the total time, which a large message can exceed on a slow link.
-            let client = http_client(&self.shared.config);
+            let client = self.shared.connector.client();
             upload(&client, uri, headers, vec![body], 2 * IO_TIMEOUT).await
         } else {
             let request = request(Method::POST, uri, headers, Full::new(body));

@@ -142,7 +142,7 @@ impl Reader {
 
         let pending_response = timeout(
             self.shared.config.dial_timeout + IO_TIMEOUT,
-            self.shared.http().request(request),
+            self.shared.stream_client.request(request),
         );
         let response = pending_response
             .await

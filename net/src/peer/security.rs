@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use tracing::debug;
 
 use crate::rejections::ConnectionLog;
-use crate::rt::{BoxedStream, Remote, Stream};
+use crate::rt::{BoxedStream, MovableStream, Remote, Stream};
 use crate::tls::{self, ClientTls, ServerTls, TlsError, TlsInfo};
 
 /// ALPN protocol ID for peer connections. Peers use HTTP/1.1, with one connection per rafthttp
@@ -75,7 +75,7 @@ impl PeerTls {
             return Err(io::Error::other("KeyFile and CertFile are not presented"));
         };
         let address = remote.address().map(|address| address.ip());
-        match server.accept(stream, address).await {
+        match server.accept(MovableStream::from(stream), address).await {
             Ok(accepted) => Ok(Box::new(accepted.stream)),
             Err(error) => {
                 log_rejected(remote, &error, log);
@@ -87,7 +87,7 @@ impl PeerTls {
     /// Performs the client side of the TLS handshake with the member at `host`.
     pub(super) async fn connect(&self, host: &str, stream: Stream) -> io::Result<BoxedStream> {
         let client = self.client().map_err(io::Error::other)?;
-        match client.connect(host, stream).await {
+        match client.connect(host, MovableStream::from(stream)).await {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) => Err(io::Error::new(error.kind(), tls::reason(&error))),
         }

@@ -228,9 +228,9 @@ impl hyper::body::Body for SendQueueBody {
         self.encode(&mut out);
         while self.heartbeat.as_mut().poll(cx).is_ready() {
             self.send_queue.stream.encode_heartbeat(&mut out);
-            self.heartbeat
-                .as_mut()
-                .reset(Instant::now() + STREAM_HEARTBEAT);
+            // A reset would keep the timer on the runtime that has accepted the connection.
+            let next = sleep_until(Instant::now() + STREAM_HEARTBEAT);
+            self.heartbeat.set(next);
         }
         if out.is_empty() {
             return Poll::Pending;

@@ -66,6 +66,7 @@ pub(crate) async fn upload(
 ) -> Result<(), CallError> {
     let bytes: u64 = parts.iter().map(|it| it.len() as u64).sum();
     let body = Upload::new(parts, tunable("snapshot slice", SNAPSHOT_SLICE_BYTES, 1000))
+        .mapped()
         .with_processing_time(Duration::from_secs(bytes / LOAD_BYTES_PER_SECOND_MIN));
     let (progress, _data) = (body.progress(), body.revoke_on_drop());
     let response = client.request(request(Method::POST, uri, headers, body));

@@ -28,11 +28,12 @@ use tracing::{info, warn};
 use super::client::{CallError, PeerClient};
 use super::codec::Stream;
 use super::config::TransportConfig;
-use super::endpoint::{Endpoint, HttpClient, http_client};
+use super::endpoint::{Connector, Endpoint, HttpClient};
 use super::identity::Identity;
 use super::json::Versions;
 use super::limits::REMOTES_MAX;
-use super::link::{AbortOnDrop, Link, Remote, Route};
+use super::link::{Link, Remote, Route};
+use super::runtimes::{PeerRuntimes, run_on};
 use super::send_queue::SendQueueBody;
 use super::snapshot::{self, SnapshotClient};
 use super::status::PeerStatus;
@@ -81,7 +82,11 @@ pub(crate) struct Shared {
     pub(crate) headers: HeaderMap,
     pub(crate) client: PeerClient,
     pub(crate) config: TransportConfig,
-    pub(super) runtime: Handle,
+    pub(super) connector: Connector,
+    /// Opens the Raft streams. A pooled connection stays on the runtime that has opened it, so no
+    /// other request may use this client.
+    pub(super) stream_client: HttpClient,
+    pub(super) runtimes: PeerRuntimes,
     pub(super) activity: Arc<Notify>,
     events: Box<dyn Fn(Vec<PeerEvent>) + Send + Sync>,
     pub(super) on_peer_down: OnceLock<Box<dyn Fn(MemberId) + Send + Sync>>,
@@ -107,15 +112,32 @@ impl Transport {
         runtime: Handle,
         events: impl Fn(Vec<PeerEvent>) + Send + Sync + 'static,
     ) -> Self {
-        let headers = identity.headers();
-        let client = PeerClient::new(&config);
-        let snapshots = http_client(&config);
+        let runtimes = PeerRuntimes {
+            streams: runtime.clone(),
+            requests: runtime.clone(),
+            connections: runtime,
+        };
+        Self::with_runtimes(identity, config, runtimes, events)
+    }
+
+    /// Like [`Self::new`], but keeps the Raft streams apart from all other work.
+    #[doc(hidden, alias = "unstable")]
+    pub fn with_runtimes(
+        identity: Identity,
+        config: TransportConfig,
+        runtimes: PeerRuntimes,
+        events: impl Fn(Vec<PeerEvent>) + Send + Sync + 'static,
+    ) -> Self {
+        let connector = Connector::new(&config, Some(runtimes.connections.clone()));
+        let snapshots = connector.client();
         let shared = Shared {
+            headers: identity.headers(),
             identity,
-            headers,
-            client,
+            client: PeerClient::with_connector(&connector),
             config,
-            runtime,
+            stream_client: connector.client(),
+            connector,
+            runtimes,
             activity: Arc::default(),
             events: Box::new(events),
             on_peer_down: OnceLock::new(),
@@ -145,6 +167,10 @@ impl Transport {
         &self.shared.config
     }
 
+    pub(super) fn runtimes(&self) -> &PeerRuntimes {
+        &self.shared.runtimes
+    }
+
     /// Returns a client for requests to any peer URL, including URLs of unknown members.
     pub fn client(&self) -> &PeerClient {
         &self.shared.client
@@ -164,7 +190,7 @@ impl Transport {
             for (member, _) in &removed {
                 info!(peer = %format_args!("{:x}", member.0), "removed remote peer");
             }
-            self.shared.runtime.spawn(async move {
+            self.runtimes().requests.spawn(async move {
                 tokio::time::sleep(REMOVAL_GRACE_PERIOD).await;
                 drop(removed);
             });
@@ -235,7 +261,7 @@ impl Transport {
         let bytes = snapshot.len();
         let index = message.snapshot.as_ref().map_or(0, |it| it.metadata.index);
         let mut index_min = self.snapshot_index_min.subscribe();
-        self.shared.runtime.spawn(async move {
+        self.runtimes().requests.spawn(async move {
             let peer = format!("{:x}", to.0);
             info!(peer, bytes, %endpoint, "sending database snapshot");
             let uri = endpoint.uri("/raft/snapshot");
@@ -371,7 +397,7 @@ impl Transport {
         let shared = Arc::clone(&self.shared);
         // The call needs its own task. The caller is not polled while its client reads no
         // responses, and would keep the permit from all other clients for that long.
-        let task = tokio::spawn(async move {
+        let task = async move {
             let _permit = permits.acquire().await;
             let mut result = Err(CallError::UnknownMember);
             for endpoint in picker.all() {
@@ -382,9 +408,9 @@ impl Transport {
                 }
             }
             result
-        });
-        let _abort = AbortOnDrop(vec![task.abort_handle()]);
-        task.await.map_err(CallError::unreachable)?
+        };
+        let finished = run_on(&Handle::current(), task).await;
+        finished.map_err(CallError::unreachable)?
     }
 
     /// Returns the endpoints of a peer, or an empty list if the peer is unknown.

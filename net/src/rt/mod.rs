@@ -11,6 +11,8 @@ mod connection_limit;
 mod keepalive;
 mod listen;
 #[cfg(not(madsim))]
+mod movable;
+#[cfg(not(madsim))]
 pub(crate) mod real;
 #[cfg(madsim)]
 pub mod simulated;
@@ -27,7 +29,7 @@ pub use self::runtime::{
     Bound, Detached, Executor, JoinSet, TcpListener, TcpStream, Timer, attach, detach,
     limit_unsent_bytes, timeout_at,
 };
-pub(crate) use self::runtime::{dial_from, dial_unix, dial_unix_name};
+pub(crate) use self::runtime::{MovableStream, dial_from, dial_unix, dial_unix_name};
 #[cfg(madsim)]
 pub(crate) use self::simulated as runtime;
 pub(crate) use self::socket::BoxedStream;

@@ -11,6 +11,7 @@ use tokio::net::{UnixListener, UnixStream};
 pub use tokio::task::JoinSet;
 pub use tokio::time::timeout_at;
 
+pub(crate) use super::movable::MovableStream;
 use super::{ListenOptions, Listener, Stream, listen};
 
 /// A bound listening socket that is not registered with a runtime yet.

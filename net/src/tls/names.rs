@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::pin::pin;
 
 use futures_util::future::{Either, select};
+use quorate_client::socket::{Lookups, lookup_host};
 
 use super::certificate::PeerCertificate;
 use super::info::quoted;
@@ -80,8 +81,9 @@ pub(super) async fn check_address(
 
 /// Whether a reverse lookup of the address yields one of `dns_names`.
 async fn matches_reverse_lookup(address: IpAddr, dns_names: &[String]) -> bool {
-    let looked_up = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&address)).await;
-    let Ok(Ok(first)) = looked_up else {
+    static LOOKUPS: Lookups<IpAddr, String> = Lookups::empty();
+    let resolve = |address: &IpAddr| Ok(dns_lookup::lookup_addr(address)?);
+    let Ok(first) = LOOKUPS.run(address, resolve).await else {
         return false;
     };
     if is_listed(&first, dns_names) {
@@ -123,8 +125,10 @@ fn names_in_hosts_file(text: &str, address: IpAddr) -> Vec<String> {
 /// Returns whether a forward lookup of one of `dns_names` yields `address`. Wildcards are skipped.
 async fn matches_forward_lookup(dns_names: &[String], address: IpAddr) -> bool {
     for name in dns_names.iter().filter(|name| !name.starts_with("*.")) {
-        if let Ok(mut found) = tokio::net::lookup_host((name.as_str(), 0)).await
-            && found.any(|found| found.ip().to_canonical() == address)
+        if let Ok(found) = lookup_host(&format!("{name}:0")).await
+            && found
+                .iter()
+                .any(|found| found.ip().to_canonical() == address)
         {
             return true;
         }

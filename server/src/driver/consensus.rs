@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The outputs of one batch are grouped by destination, so each destination is woken at most once
-//! per batch. The consensus thread does no file IO. It also runs the peer connections (see
+//! per batch. The consensus thread does no file IO. It also runs the established Raft streams (see
 //! `io::peer`), so a Raft message passes through no other thread.
 
 use std::sync::Arc;

@@ -4,7 +4,9 @@
 //! |----------------|----------------------------------------------------------|
 //! | `member`       | The main thread: recovers the data, accepts connections  |
 //! | `io-0`..`io-n` | Serve client connections                                 |
-//! | `consensus`    | Runs the Raft state machine and the peer connections     |
+//! | `consensus`    | Runs the Raft state machine and the Raft streams         |
+//! | `peers`        | Serves and sends all other peer requests                 |
+//! | `peer-connect` | Dials peers, and runs their TLS handshakes               |
 //! | `log`          | Appends to the WAL and syncs it                          |
 //! | `checkpoints`  | Writes checkpoints                                       |
 //! | `snapshots`    | Stores received snapshots                                |

@@ -7,6 +7,8 @@ mod availability;
 mod client_metrics;
 mod client_security;
 mod concurrency;
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+mod consensus_thread;
 mod consumers;
 mod corruption;
 mod deadlines;

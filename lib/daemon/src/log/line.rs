@@ -1,7 +1,9 @@
 //! Formats a `tracing` event as a JSON or console log line, in etcd's format.
 
 use std::fmt::{self, Write as _};
+use std::sync::LazyLock;
 
+use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use tracing::Event;
 use tracing::field::{Field, Visit};
@@ -12,7 +14,9 @@ const EXTRA_FIELDS: &str = "more";
 
 /// Returns the current local time in etcd's log format: microsecond precision, with `Z` for UTC.
 pub(super) fn timestamp() -> String {
-    format_timestamp(&ZonedDateTime::now())
+    // As in Go, the zone is read once. Otherwise any thread that logs could wait for its file.
+    static ZONE: LazyLock<TimeZone> = LazyLock::new(TimeZone::system);
+    format_timestamp(&ZonedDateTime::new(Timestamp::now(), ZONE.clone()))
 }
 
 fn format_timestamp(time: &ZonedDateTime) -> String {
@@ -267,7 +271,7 @@ mod tests {
     fn times_carry_microseconds_and_the_zone() {
         let utc: ZonedDateTime = "2026-08-20T14:13:15.123456789+00:00[UTC]".parse().unwrap();
         assert_eq!(format_timestamp(&utc), "2026-08-20T14:13:15.123456Z");
-        let summer = utc.with_time_zone(jiff::tz::TimeZone::fixed(jiff::tz::offset(1)));
+        let summer = utc.with_time_zone(TimeZone::fixed(jiff::tz::offset(1)));
         assert_eq!(format_timestamp(&summer), "2026-08-20T15:13:15.123456+0100");
     }
 

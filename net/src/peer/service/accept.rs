@@ -2,19 +2,24 @@
 
 use std::convert::Infallible;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Request, Response};
+use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tracing::debug;
 
 use super::PeerBody;
 use crate::half_close::HalfClose;
 use crate::peer::endpoint::Connection;
 use crate::peer::limits::IO_TIMEOUT;
+use crate::peer::runtimes::run_on;
 use crate::peer::security::PeerTls;
 use crate::rejections::{ConnectionLog, HTTP1_HEADERS_MAX, RejectionLog};
 use crate::rt::{ConnectionLimit, JoinSet, Listener, Timer};
@@ -23,6 +28,8 @@ use crate::rt::{ConnectionLimit, JoinSet, Listener, Timer};
 pub(super) struct Acceptor {
     pub(super) listener: Listener,
     pub(super) tls: Option<PeerTls>,
+    /// The runtime for the TLS handshakes.
+    pub(super) handshakes: Handle,
     pub(super) connections_max: usize,
     pub(super) write_timeout: Duration,
 }
@@ -49,13 +56,16 @@ impl Acceptor {
             }
             let (serve, tls, write_timeout) = (serve.clone(), self.tls.clone(), self.write_timeout);
             let log = rejections.of(remote);
+            let handshakes = self.handshakes.clone();
             connections.spawn(async move {
                 let connection = match tls {
                     None => Connection::new(stream, write_timeout),
-                    Some(tls) => tls
-                        .accept(stream, remote, &log)
-                        .await
-                        .map(|secured| Connection::from_boxed(secured, write_timeout)),
+                    Some(tls) => {
+                        let log = log.clone();
+                        let handshake = async move { tls.accept(stream, remote, &log).await };
+                        let secured = run_on(&handshakes, handshake).await.flatten();
+                        secured.map(|it| Connection::from_boxed(it, write_timeout))
+                    }
                 };
                 // `PeerTls::accept` has already logged a failed handshake.
                 if let Ok(connection) = connection {
@@ -67,28 +77,47 @@ impl Acceptor {
     }
 }
 
-/// Serves one connection with `handle` until it closes.
+/// Serves one connection with `handle` until it closes. Once the connection carries a Raft stream,
+/// it moves to the runtime `streams`.
 pub(super) async fn serve_http<F>(
     connection: Connection,
     log: Option<ConnectionLog>,
-    handle: impl Fn(Request<Incoming>) -> F,
+    streams: Handle,
+    handle: impl Fn(Request<Incoming>) -> F + Send + 'static,
 ) where
-    F: Future<Output = Response<PeerBody>>,
+    F: Future<Output = Response<PeerBody>> + Send + 'static,
 {
     let half_close = HalfClose::default();
-    let handler = service_fn(|request| {
+    let connection = TokioIo::new(half_close.wrap(connection));
+    let stream_opened = Arc::new(Notify::new());
+    let on_stream = Arc::clone(&stream_opened);
+    let handler = service_fn(move |request| {
         let (guard, response) = (half_close.guard(&request), handle(request));
+        let on_stream = Arc::clone(&on_stream);
         async move {
             let _guard = guard;
-            Ok::<_, Infallible>(response.await)
+            let response = response.await;
+            if let Either::Right(_stream) = response.body() {
+                on_stream.notify_one();
+            }
+            Ok::<_, Infallible>(response)
         }
     });
-    let served = http1::Builder::new()
+    let serving = http1::Builder::new()
         .timer(Timer::new())
         .max_headers(HTTP1_HEADERS_MAX)
         .header_read_timeout(IO_TIMEOUT)
-        .serve_connection(TokioIo::new(half_close.wrap(connection)), handler)
-        .await;
+        .serve_connection(connection, handler);
+    let mut serving = Box::pin(serving);
+    let served = tokio::select! {
+        biased;
+        served = &mut serving => served,
+        () = stream_opened.notified() => {
+            // The connection must close with its stream, so that no other request runs there.
+            serving.as_mut().graceful_shutdown();
+            run_on(&streams, serving).await.unwrap_or(Ok(()))
+        }
+    };
     if let Err(error) = served {
         debug!(%error, "peer connection closed");
         if let Some(log) = log {

@@ -185,6 +185,7 @@ impl<N: LocalNode> Service<N> {
         let acceptor = Acceptor {
             listener,
             tls,
+            handshakes: self.transport.runtimes().connections.clone(),
             connections_max: self.connections_max,
             write_timeout: self.transport.config().write_timeout,
         };
@@ -201,11 +202,19 @@ impl<N: LocalNode> Service<N> {
     }
 
     async fn serve_and_log(self: Arc<Self>, connection: Connection, log: Option<ConnectionLog>) {
+        let streams = self.transport.runtimes().streams.clone();
+        // The connection may end on the streams' thread, which must not drop the local node.
+        let service = Arc::downgrade(&self);
         let handle = move |request| {
-            let service = Arc::clone(&self);
-            async move { service.handle(request).await }
+            let service = service.upgrade();
+            async move {
+                match service {
+                    Some(service) => service.handle(request).await,
+                    None => error_response(StatusCode::SERVICE_UNAVAILABLE, "server stopped"),
+                }
+            }
         };
-        serve_http(connection, log, handle).await;
+        serve_http(connection, log, streams, handle).await;
     }
 
     /// Routes one request to its handler and returns the response.

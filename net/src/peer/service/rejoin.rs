@@ -9,6 +9,7 @@ use http::{Method, Request, Response, StatusCode};
 use hyper::body::{Body, Incoming};
 use quorate_core::rejoin::Joiner;
 use quorate_core::repair::{PeerState, RejoinRequest};
+use tokio::runtime::Handle;
 
 use super::accept::{Acceptor, serve_http};
 use super::responses::{error_response, json_response, require_method};
@@ -64,12 +65,13 @@ impl SharedJoiner {
         let acceptor = Acceptor {
             listener,
             tls: config.tls.filter(|_| is_secure),
+            handshakes: Handle::current(),
             connections_max: WAITING_CONNECTIONS_MAX,
             write_timeout: config.write_timeout,
         };
         let serve = move |connection, log| {
             let joiner = self.clone();
-            serve_http(connection, Some(log), move |request| {
+            serve_http(connection, Some(log), Handle::current(), move |request| {
                 joiner.clone().handle(request)
             })
         };

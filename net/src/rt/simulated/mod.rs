@@ -28,6 +28,9 @@ pub type Bound = Listener;
 /// A connection that is moving between threads. A simulated stream is not tied to a runtime.
 pub type Detached = Stream;
 
+/// Any simulated task can use any stream.
+pub(crate) type MovableStream = Stream;
+
 impl Listener {
     /// Fails, because the simulated network has no socket files.
     pub fn unix(_: &Path) -> io::Result<Self> {

@@ -1,6 +1,13 @@
-//! The runtime of the consensus thread: the Raft node, the peer listeners and the transport.
+//! The peer listeners, the transport, and the three threads that run them.
 //!
-//! No client is served here, so client load cannot delay heartbeats.
+//! | Thread         | Runs                                                            |
+//! |----------------|-----------------------------------------------------------------|
+//! | `consensus`    | The Raft node and the established Raft streams                  |
+//! | `peers`        | The listeners, and all other requests, such as lease renewals   |
+//! | `peer-connect` | Dials and TLS handshakes, which can block on a certificate file |
+//!
+//! Nothing on the consensus thread may wait for a disk, a file system, a name server or a
+//! handshake. Only the transport gets a handle to its runtime, so new tasks run on `peers`.
 
 mod rejoin_requests;
 mod value_fetch;
@@ -18,7 +25,7 @@ use quorate_core::internal::CoreError;
 use quorate_core::internal::interface::{Input, Request, Response, StopReason};
 use quorate_core::repair::{PeerState, RejoinRequest, ValueCopy, ValueId};
 use quorate_core::types::{LeaseId, MemberId, Revision};
-use quorate_net::internal::TokenDigest;
+use quorate_net::internal::{PeerRuntimes, TokenDigest};
 use quorate_net::peer::{
     CallError, Endpoint, Identity, IncomingSnapshot, LocalNode, PeerClient, PeerEvent, PeerStatus,
     PeerTls, Service, Transport, TransportConfig, Versions,
@@ -26,7 +33,7 @@ use quorate_net::peer::{
 use quorate_net::rt::{Bound, JoinSet, Listener};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 
@@ -55,18 +62,20 @@ const ADDRESS_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limit on such calls for one request. A member has one or two peer URLs.
 const PEER_URLS_CHECKED_MAX: usize = 8;
 
-/// The peer transport and its runtime, before the consensus thread has started.
+/// The peer transport and its runtimes, before their threads have started.
 pub(crate) struct Peers {
     /// The transport, which other threads use to send requests to peers.
     pub(crate) transport: Arc<Transport>,
-    runtime: Runtime,
+    consensus_runtime: Runtime,
+    peers_runtime: Runtime,
+    connect_runtime: Runtime,
     listeners: PeerListeners,
     event_loop: LoopParts,
     snapshots: SnapshotReceiver,
     tasks: mpsc::UnboundedReceiver<PeerTask>,
 }
 
-/// The handle of the running consensus thread.
+/// The handle of the running consensus and peer threads.
 #[derive(Debug)]
 pub(crate) struct ConsensusThread {
     stop: watch::Sender<bool>,
@@ -103,7 +112,14 @@ struct PeerListeners {
 
 impl Peers {
     pub(crate) fn new(parts: PeerParts) -> std::io::Result<Self> {
-        let runtime = Runtime::new()?.with_stack(STACK_BYTES);
+        let consensus_runtime = Runtime::new()?.with_stack(STACK_BYTES);
+        let peers_runtime = Runtime::new()?;
+        let connect_runtime = Runtime::new()?;
+        let runtimes = PeerRuntimes {
+            streams: consensus_runtime.handle(),
+            requests: peers_runtime.handle(),
+            connections: connect_runtime.handle(),
+        };
         let (inbox, state) = (
             Arc::clone(&parts.event_loop.inbox),
             Arc::clone(&parts.event_loop.state),
@@ -115,17 +131,19 @@ impl Peers {
             tls: parts.transport.tls.clone(),
         };
         let events = move |events| deliver(&inbox, &state, &parts.stop_sender, events);
-        let transport = Arc::new(Transport::new(
+        let transport = Arc::new(Transport::with_runtimes(
             parts.identity,
             parts.transport,
-            runtime.handle(),
+            runtimes,
             events,
         ));
         let inbox = Arc::clone(&parts.event_loop.inbox);
         transport.on_peer_down(move |peer| inbox.push(Input::PeerDown(peer)));
         Ok(Self {
             transport,
-            runtime,
+            consensus_runtime,
+            peers_runtime,
+            connect_runtime,
             listeners,
             event_loop: parts.event_loop,
             snapshots: parts.snapshots,
@@ -133,30 +151,57 @@ impl Peers {
         })
     }
 
-    /// Starts the thread that runs `consensus` and serves the peers.
+    /// Starts the threads that run `consensus` and serve the peers.
     pub(crate) fn start(self, consensus: Consensus) -> std::io::Result<ConsensusThread> {
+        // A shutdown does not join this thread, which a hung mount can block for good.
+        let (keep_connecting, connecting_ended) = oneshot::channel::<()>();
+        let connect = async move || _ = connecting_ended.await;
+        self.connect_runtime
+            .start("peer-connect", ThreadPriority::Normal, connect)?;
+
+        let inbox = Arc::clone(&self.event_loop.inbox);
+        let keep_running = CloseOnDrop(Arc::clone(&inbox));
+        let node = move || host::run_worker("consensus", inbox, consensus);
+        let consensus_thread =
+            self.consensus_runtime
+                .start("consensus", ThreadPriority::Critical, node)?;
+
         let (stop, stopped) = watch::channel(false);
-        let (name, inbox) = ("consensus", Arc::clone(&self.event_loop.inbox));
-        let body = async move || {
-            let node = host::run_worker(name, Arc::clone(&inbox), consensus);
-            let (parts, snapshots) = (self.event_loop, self.snapshots);
-            let peers = async {
-                let (transport, listeners) = (self.transport, self.listeners);
-                serve(transport, listeners, parts, snapshots, self.tasks, stopped).await;
-                inbox.close();
-            };
-            futures_util::future::join(node, peers).await;
+        let peers = async move || {
+            serve(
+                self.transport,
+                self.listeners,
+                self.event_loop,
+                self.snapshots,
+                self.tasks,
+                stopped,
+            )
+            .await;
+            drop(keep_running);
+            consensus_thread.join().await;
+            drop(keep_connecting);
         };
-        let thread = self.runtime.start(name, ThreadPriority::Critical, body)?;
+        let thread = self
+            .peers_runtime
+            .start("peers", ThreadPriority::Critical, peers)?;
         Ok(ConsensusThread { stop, thread })
     }
 }
 
 impl ConsensusThread {
-    /// Closes all peer connections, stops the Raft node and joins the thread.
+    /// Closes all peer connections, stops the Raft node and joins the threads.
     pub(crate) async fn close(self) {
         self.stop.send_replace(true);
         self.thread.join().await;
+    }
+}
+
+/// Stops the node by closing its inbox, even if the peer thread panics or cannot start.
+struct CloseOnDrop(Arc<Queue<Input>>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        self.0.close();
     }
 }
 
