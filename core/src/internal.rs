@@ -31,3 +31,4 @@ pub mod bugs {
         injected, planted, set_injected, share_with_new_threads, strikes,
     };
 }
+pub use crate::wal::segment::is_live_segment;

@@ -424,6 +424,14 @@ impl State {
             self.term = term;
         }
     }
+
+    /// Like [`Self::catch_up_membership`], for all entries of a `snapshot` before this state.
+    pub(crate) fn catch_up_membership_to(&mut self, snapshot: &Self) {
+        if self.membership_index() < snapshot.index {
+            self.membership = snapshot.membership.clone();
+            self.membership_index = Some(snapshot.index);
+        }
+    }
 }
 
 impl fmt::Display for Correction {

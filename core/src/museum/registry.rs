@@ -91,6 +91,7 @@ bugs! {
     EventsUnretained = "events-unretained", None, "a compaction removes events that the server has yet to send to an up-to-date watch";
     AlarmCleared = "alarm-cleared", None, "a member ends a NOSPACE alarm that only an operator may disarm";
     NeededAside = "needed-aside", None, "a member that is short of space stops storing entries, although the quorum needs it";
+    OlderSnapshotDiscarded = "older-snapshot-discarded", None, "a member that crashed during a snapshot install discards the older snapshot of the next leader";
 }
 
 impl Bug {

@@ -125,6 +125,11 @@ impl Checkpoints {
         self.forget_repaired_damage();
     }
 
+    /// Records that the WAL restarts at a snapshot that is older than the checkpoint.
+    pub(super) fn on_log_reset(&mut self, index: Index) {
+        self.recorded_index = index;
+    }
+
     pub(super) fn on_damage(&mut self, cx: &mut Context, damage: FileDamage) {
         if damage.data == DamagedData::Checkpoint {
             self.record = None;
@@ -240,13 +245,8 @@ impl Checkpoints {
     /// a follower's volume.
     pub(super) fn replace_if_shrunk(&mut self, cx: &Context) {
         if cx.consensus.is_leader() && cx.state.store.size_bytes() < self.data_bytes / 8 * 7 {
-            self.replace();
+            self.entries_left = 0;
         }
-    }
-
-    /// Makes a checkpoint due as soon as it would differ from the current one.
-    pub(super) fn replace(&mut self) {
-        self.entries_left = 0;
     }
 
     pub(super) fn in_progress(&self) -> Option<Index> {

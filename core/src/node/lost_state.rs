@@ -5,7 +5,7 @@ use quorate_proto::raftpb::{Message, MessageType};
 use super::context::Context;
 use crate::interface::StopReason;
 use crate::repair::{Cause, is_restored};
-use crate::types::MemberId;
+use crate::types::{Index, MemberId, Term};
 
 /// Stops the node if `message` is such a proof.
 pub(super) fn stop_if_proven(cx: &mut Context, message: &Message) {
@@ -51,20 +51,20 @@ fn is_from_second_leader(cx: &Context, message: &Message) -> bool {
         && membership.removed().next().is_none()
 }
 
-/// Stops the node, and returns `true`, if the committed `entry` cannot be among those in the `db`
-/// file. That happens if the cluster was rolled back and this file was not. Terms never decrease
-/// within one history, and the first entry after a rollback has a new term.
-pub(super) fn stop_if_forked(cx: &mut Context, entry: &raft::eraftpb::Entry) -> bool {
+/// Stops the node, and returns `true`, if the committed entry at `index` and `term` cannot be among
+/// those in the `db` file. That happens if the cluster was rolled back and this file was not. Terms
+/// never decrease within one history, and the first entry after a rollback has a new term.
+pub(super) fn stop_if_forked(cx: &mut Context, index: Index, term: Term) -> bool {
     let state = &cx.state;
     // A file from etcd 3.5 or older can lack its term until the membership has caught up.
-    let is_forked = entry.index <= state.index.0
-        && (1..entry.term).contains(&state.term.0)
+    let is_forked = index <= state.index
+        && (1..term.0).contains(&state.term.0)
         && state.membership_index() == state.index;
     if is_forked {
         let cause = Cause::Diverged(format!(
             "member/snap/db ends at index {} in term {}, but the cluster's entry {} is from term \
              {}; the other files or members were restored, and this file was not",
-            state.index.0, state.term.0, entry.index, entry.term
+            state.index.0, state.term.0, index.0, term.0
         ));
         cx.lifecycle.stop(StopReason::LostState(cause), &mut cx.out);
     }

@@ -87,7 +87,7 @@ pub(super) fn parse_name(name: &str) -> Option<(u64, Index)> {
 }
 
 /// Returns whether `name` is a segment.
-pub(crate) fn is_live_segment(name: &str) -> bool {
+pub fn is_live_segment(name: &str) -> bool {
     parse_name(name).is_some()
 }
 

@@ -196,19 +196,46 @@ fn crash_between_snapshot_install_and_wal_record_is_recovered() {
 }
 
 #[test]
-fn leader_replaces_a_checkpoint_that_is_older_than_a_half_installed_snapshot() {
+fn follower_with_a_half_installed_snapshot_completes_a_quorum() {
     let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
-    let (leader, mut disk) = (cluster.leader(), cluster.disks[&follower].clone());
+    cluster.strict_reconfig_check = false;
+    let leader = cluster.restart_all();
+    let other = 6 - leader - follower;
+    let known_commit = cluster.disks[&other].hard_state.commit;
+    cluster.change_members(leader, add(4, true)).unwrap();
     cluster.put(leader, "key", "newer").unwrap();
     cluster.checkpoint(leader);
     // The follower crashes with that checkpoint as its `db` file, but without its WAL record.
-    disk.files = cluster.disks[&leader].files.clone();
-    cluster.disks.insert(follower, disk);
-    cluster.assert_transfers(leader, 6 - leader - follower);
-    cluster.put(leader, "key", "newest").unwrap();
+    cluster.nodes.clear();
+    let files = cluster.disks[&leader].files.clone();
+    cluster.disks.get_mut(&follower).unwrap().files = files;
+    // The next leader has the entries, but cannot checkpoint them before it has a quorum.
+    cluster.disks.get_mut(&other).unwrap().hard_state.commit = known_commit;
+    cluster.restart(other);
     cluster.restart(follower);
-    cluster.catch_up(follower);
-    assert_eq!(cluster.discarded_snapshots, 3, "{:?}", cluster.snapshots);
+    cluster.run_until("the snapshot", |it| !it.snapshots.is_empty());
+    cluster.put(other, "after", "all").unwrap();
+    for _ in 0..2 {
+        cluster.catch_up(follower);
+        assert_eq!(cluster.read(follower, "key").as_deref(), Some("newer"));
+        assert_eq!(cluster.node(follower).conf_state().learners, [4]);
+        cluster.restart(follower);
+    }
+    assert_eq!(cluster.snapshots.len(), 1, "{:?}", cluster.snapshots);
+}
+
+#[test]
+fn older_snapshot_from_a_later_term_stops_a_db_file_that_missed_a_rollback() {
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
+    let (mut abandoned, _) = Cluster::with_follower_needing_snapshot();
+    abandoned.purge(100);
+    let leader = abandoned.leader();
+    cluster.disks.get_mut(&follower).unwrap().files = abandoned.disks[&leader].files.clone();
+    cluster.assert_transfers(leader, 6 - leader - follower);
+    cluster.purge(30);
+    cluster.restart(follower);
+    cluster.run_until("the stop", |it| !it.stopped.is_empty());
+    assert!(format!("{:?}", cluster.stopped).contains("Diverged"));
 }
 
 #[test]

@@ -28,6 +28,8 @@ pub(super) struct Handles(RwLock<BTreeMap<PathBuf, Arc<Handle>>>);
 #[derive(Debug)]
 struct Handle {
     path: PathBuf,
+    /// The path without symbolic links, as it was when the directory was opened.
+    resolved: PathBuf,
     directory: File,
     is_move_logged: AtomicBool,
 }
@@ -51,6 +53,7 @@ impl Handles {
     pub(super) fn open(&self, path: PathBuf) -> io::Result<()> {
         let handle = Arc::new(Handle {
             directory: File::open(&path)?,
+            resolved: path.canonicalize().unwrap_or_else(|_| path.clone()),
             path,
             is_move_logged: AtomicBool::new(false),
         });
@@ -98,13 +101,28 @@ impl Handles {
         Ok(())
     }
 
-    /// Creates the deleted directories again.
-    pub(super) fn recreate(&self, fsync: bool) -> io::Result<()> {
-        for handle in self
-            .all()
-            .iter()
-            .filter(|it| it.status() == Status::Deleted)
-        {
+    /// Returns whether a directory is no longer at its path, but still exists.
+    pub(super) fn is_any_moved(&self) -> bool {
+        self.all().iter().any(|it| it.status() == Status::Moved)
+    }
+
+    /// Creates the directory at `path` and its parents again, if they were deleted.
+    pub(super) fn recreate(&self, path: &Path, fsync: bool) -> io::Result<()> {
+        for handle in self.all() {
+            if !path.starts_with(&handle.path) || handle.status() != Status::Deleted {
+                continue;
+            }
+            // Unlike at startup, the link's target is known to be deleted, and not just unmounted.
+            let is_dangling = |it: &Path| it.is_symlink() && !it.exists();
+            if handle
+                .path
+                .components()
+                .as_path()
+                .ancestors()
+                .any(is_dangling)
+            {
+                directories::create_all(&handle.resolved, fsync)?;
+            }
             directories::create_all(&handle.path, fsync)?;
             self.open(handle.path.clone())?;
         }

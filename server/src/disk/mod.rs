@@ -178,6 +178,11 @@ impl MmapDisk {
         quotas.iter().find(|it| it.directories.contains(&path))
     }
 
+    fn quota_of_file(&self, path: &str) -> Option<Arc<Quota>> {
+        let (directory, _) = path.rsplit_once('/')?;
+        self.quota(directory).cloned()
+    }
+
     fn locate(&self, path: &str) -> Location {
         self.locks.handles.locate(self.full_path(path))
     }
@@ -209,7 +214,8 @@ impl MmapDisk {
             _ => {}
         }
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL;
-        let file = location.open(flags).map_err(failed)?;
+        let quota = self.quota_of_file(path);
+        let file = Quota::observe(quota.as_deref(), || location.open(flags)).map_err(failed)?;
         let mut file = self.wrap(file, path).map_err(failed)?;
         if let Err(error) = file.lock().and_then(|()| extend(&mut file).map_err(failed)) {
             // Try to remove the new file. If the disk ran out of space, the partly allocated file
@@ -231,9 +237,7 @@ impl MmapDisk {
             write_mode: WriteMode::detect(&file),
             file,
             path: path.to_owned(),
-            quota: path
-                .rsplit_once('/')
-                .and_then(|it| self.quota(it.0).cloned()),
+            quota: self.quota_of_file(path),
             length: metadata.len(),
             zeros_from: metadata.len(),
             segment: is_segment.then(|| (metadata.ino(), Arc::clone(&self.locks.last_wal_write))),
@@ -271,7 +275,7 @@ impl Disk for MmapDisk {
         let _files = lock(&self.locks.files);
         let made = match handles.is_empty() {
             true => directories::create_all(&path, self.fsync_enabled),
-            false => handles.recreate(self.fsync_enabled),
+            false => handles.recreate(&path, self.fsync_enabled),
         };
         made.map_err(|error| failed("make directory", directory, &error))
     }
@@ -321,6 +325,7 @@ impl Disk for MmapDisk {
         let check_files = |()| {
             files.check(
                 |path| self.locate(path),
+                || locks.handles.is_any_moved(),
                 &locks.last_wal_write,
                 Instant::now(),
             )

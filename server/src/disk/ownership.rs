@@ -10,6 +10,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use quorate_core::checkpoint::{self, DATABASE};
+use quorate_core::internal::is_live_segment;
 use rustix::fs::OFlags;
 
 use super::handles::Location;
@@ -69,6 +70,7 @@ impl OwnFiles {
     pub(super) fn check(
         &mut self,
         locate: impl Fn(&str) -> Location,
+        is_moved: impl Fn() -> bool,
         last_write: &LastWalWrite,
         now: Instant,
     ) -> Result<(), String> {
@@ -93,6 +95,11 @@ impl OwnFiles {
         }
         self.verified = latest[1];
 
+        // A `--wal-dir` on its own volume is emptied for a restore, and keeps its identity.
+        if inode(active).is_none() && (is_moved() || self.has_foreign_segment(active, &locate)) {
+            return replaced("the WAL");
+        }
+
         let is_deleted = database.is_none() && inode(active).is_none();
         self.deleted_since = is_deleted.then(|| self.deleted_since.unwrap_or(now));
         match self.deleted_since {
@@ -102,6 +109,14 @@ impl OwnFiles {
             )),
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether the directory of the segment `own` has one that the member has not opened.
+    fn has_foreign_segment(&self, own: &str, locate: impl Fn(&str) -> Location) -> bool {
+        let (directory, _) = own.rsplit_once('/').unwrap_or_default();
+        let names = locate(directory).list().unwrap_or_default();
+        let mut segments = names.iter().filter(|name| is_live_segment(name));
+        segments.any(|name| !self.segments.contains_key(&format!("{directory}/{name}")))
     }
 }
 

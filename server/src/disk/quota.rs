@@ -74,7 +74,13 @@ impl Quota {
     }
 
     fn probe(&self, has_failed: bool) -> Option<(u64, Instant)> {
-        let (used, file) = (self.used_bytes(), self.scratch_file().ok()?);
+        let used = self.used_bytes();
+        let file = self.scratch_file();
+        // On btrfs, even an empty file counts against the quota.
+        if is_full(&file) {
+            return Some((used, Instant::now() + PROBE_INTERVAL));
+        }
+        let file = file.ok()?;
         let reported = platform::volume_stats(&file).and_then(space::available)?;
         let wanted = reported
             .saturating_sub(STEP_BYTES)

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use quorate_testkit::Member;
+use quorate_testkit::{Member, wait_until};
 
 fn new_member(flags: &[&str]) -> Member {
     Member::single().with_args(flags)
@@ -142,4 +142,72 @@ fn startup_removes_the_files_of_an_interrupted_checkpoint() {
     }
     member.start();
     assert!(!leftovers.iter().any(|path| path.exists()));
+}
+
+/// Starts a member whose last write is only in the WAL, which is in `target`, behind a link.
+async fn with_linked_wal(target: &Path) -> Member {
+    let member = Member::single();
+    fs::create_dir_all(target).unwrap();
+    fs::create_dir_all(member.data_dir.join("member")).unwrap();
+    symlink(target, member.data_dir.join("member/wal")).unwrap();
+    let member = member.started();
+    member.defragment().await;
+    member.put("last-write", "").await;
+    member
+}
+
+fn has_saved_last_write(member: &Member) -> bool {
+    let checkpoint = fs::read(member.data_dir.join("member/snap/db")).unwrap();
+    String::from_utf8_lossy(&checkpoint).contains("last-write")
+}
+
+#[tokio::test]
+async fn a_deleted_wal_directory_behind_a_link_is_created_again() {
+    let root = tempfile::tempdir().unwrap();
+    let target = root.path().join("wal");
+    let mut member = with_linked_wal(&target).await;
+    member.pause(true);
+    fs::remove_dir_all(&target).unwrap();
+    member.pause(false);
+    wait_until("the repair", async || has_saved_last_write(&member)).await;
+    member.terminate();
+    member.start();
+    assert!(member.has_key("last-write").await && has_wal_file(&target));
+}
+
+#[tokio::test]
+async fn a_member_that_cannot_create_its_wal_directory_again_still_saves_its_data() {
+    let root = tempfile::tempdir().unwrap();
+    let parent = root.path().join("parent");
+    let mut member = with_linked_wal(&parent.join("wal")).await;
+    member.pause(true);
+    fs::remove_dir_all(&parent).unwrap();
+    fs::write(&parent, "").unwrap();
+    member.pause(false);
+    member.wait_for_log("this member stores no more writes");
+    member.terminate();
+    assert!(has_saved_last_write(&member));
+}
+
+#[tokio::test]
+async fn a_wal_directory_that_is_emptied_for_a_restore_gets_no_new_segment() {
+    for is_restore_complete in [false, true] {
+        let wal = tempfile::tempdir().unwrap();
+        let mut member = new_member(&["--wal-dir", wal.path().to_str().unwrap()]).started();
+        member.defragment().await;
+        member.pause(true);
+        let files = || Vec::from_iter(fs::read_dir(&wal).unwrap().map(|it| it.unwrap().path()));
+        files().iter().for_each(|it| fs::remove_file(it).unwrap());
+        if is_restore_complete {
+            let segment = wal.path().join("0000000000000007-0000000000000009.wal");
+            fs::write(segment, "restored").unwrap();
+        } else {
+            fs::rename(&member.data_dir, member.data_dir.with_extension("old")).unwrap();
+        }
+        let restored = files();
+        member.pause(false);
+        member.wait_for_log("another program has replaced the WAL");
+        member.terminate();
+        assert_eq!(files(), restored);
+    }
 }

@@ -282,3 +282,20 @@ async fn etcds_last_segment_does_not_limit_the_data_of_a_migrated_member() {
         put(&member, number).await.unwrap();
     }
 }
+
+#[tokio::test]
+#[ignore = "needs network namespaces"]
+async fn a_volume_that_has_space_but_allows_no_new_file_counts_as_full() {
+    if !in_network_namespace() {
+        return;
+    }
+    let member = on_tmpfs(Member::single(), "size=400m,nr_inodes=64").started();
+    // Under a btrfs quota, too, even the scratch file that measures the limit cannot be created.
+    let mut files = (0..).map(|number| member.data_dir.join(format!("other{number}")));
+    files.find(|it| std::fs::write(it, "").is_err());
+    let request = pb::DefragmentRequest {};
+    member.maintenance().defragment(request).await.unwrap_err();
+    wait_until("the shortage", async || is_full(&member)).await;
+    mount_tmpfs(&member.data_dir, "remount,nr_inodes=128");
+    retry::until_accepted(NO_SPACE, async || put(&member, 1).await).await;
+}

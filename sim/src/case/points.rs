@@ -229,6 +229,8 @@ pub const POINTS: &[Point] = &[
     point("wal.purged", "log purged", "a member deleted old WAL segments"),
     point("lease.checkpointed", "lease checkpointed",
         "a lease's remaining TTL was recorded in the Raft log"),
+    point("snapshot.older", "snapshot older than the checkpoint",
+        "a follower reset only its log, because its checkpoint was newer than the snapshot"),
     point("event.reacted", "fault triggered by an event", "a fault was triggered by an event"),
 ];
 

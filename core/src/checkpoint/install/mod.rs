@@ -10,8 +10,10 @@
 //! ```
 //!
 //! A crash leaves either the old or the new `db` file intact, but the WAL may lack the snapshot
-//! record for the new file. Recovery already handles that case, because a local checkpoint is also
-//! written before its WAL record. Snapshots that were not installed are removed at the next start.
+//! record for the new file. The member has not acknowledged that snapshot, so it restarts with its
+//! old log, and skips the entries that the file already holds. The next leader may send an older
+//! snapshot, which then resets only the log ([`Install::keep_database`]). Snapshots that were not
+//! installed are removed at the next start.
 
 use bytes::Bytes;
 
@@ -21,6 +23,7 @@ use super::temporary::{is_received_snapshot, remove_temporary_files};
 use super::{DATABASE, DatabaseError, load_membership, load_with_progress, snap};
 use crate::disk::{
     Content, Disk, DiskError, DiskErrorKind, DiskFile, remove_if_exists, remove_on_error,
+    write_synced,
 };
 use crate::museum::failpoint;
 use crate::types::{Index, Term};
@@ -37,6 +40,7 @@ pub struct Install {
     path: String,
     snap_name: String,
     snap: Bytes,
+    replaces_database: bool,
 }
 
 impl Install {
@@ -47,6 +51,7 @@ impl Install {
             path,
             snap_name: snap::file_name(contents),
             snap: snap::encode(contents).into(),
+            replaces_database: true,
         }
     }
 
@@ -55,13 +60,30 @@ impl Install {
         self.index
     }
 
+    /// Makes [`Self::commit`] keep the current checkpoint, which is newer than this snapshot.
+    pub(crate) fn keep_database(&mut self) {
+        self.replaces_database = false;
+    }
+
+    /// Returns whether the snapshot becomes the member's checkpoint.
+    #[doc(hidden, alias = "unstable")]
+    pub fn replaces_database(&self) -> bool {
+        self.replaces_database
+    }
+
     /// Returns the free space that [`Self::commit`] needs.
     pub(crate) fn extra_bytes(&self) -> u64 {
         self.snap.len() as u64
     }
 
-    /// Durably replaces the current checkpoint with this snapshot.
+    /// Durably replaces the current checkpoint with this snapshot, unless that checkpoint is newer.
     pub fn commit<D: Disk>(&self, disk: &mut D) -> Result<(), DiskError> {
+        if !self.replaces_database {
+            self.discard(disk)?;
+            // etcd ignores a snapshot record without its `.snap` file.
+            write_synced(disk, &format!("{DIRECTORY}/{}", self.snap_name), &self.snap)?;
+            return disk.sync_directory(DIRECTORY);
+        }
         failpoint!(LogBeforeImage => return disk.rename(&self.path, DATABASE));
         remove_on_error(disk, &self.path, |disk| {
             replace_database(disk, &self.path, &self.snap_name, &self.snap)

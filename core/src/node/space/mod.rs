@@ -75,6 +75,8 @@ pub(super) struct Space {
     /// Whether a shortage of this member must stop the cluster's writes.
     needs_alarm: bool,
     wants_snapshot: bool,
+    /// The size of the committed writes that NOSPACE has rejected since the last checkpoint.
+    pub(super) rejected_bytes: u64,
     pub(super) status: SpaceStatus,
 }
 
@@ -209,7 +211,7 @@ impl Node {
         let allowance = match state {
             SpaceState::Overdrawn => overdraft,
             SpaceState::Aside => 0,
-            SpaceState::LastResort => u64::MAX,
+            SpaceState::LastResort => planner.last_resort(demand),
             _ => plan.allowance.max(needs_entry.into()),
         };
         let admits = allowance > 0 && plan.wal_limit >= planner.space.floor() as u64;
@@ -242,6 +244,8 @@ impl Node {
             leader_data: peers.leader_data_bytes,
             writing: checkpoints.writing_bytes(),
             shrinkage: checkpoints.shrinkage(self.space.planner.space.checkpoint, data),
+            serves_snapshot: self.snapshots.has_sent(checkpoints.durable_index()),
+            rejected: self.space.rejected_bytes,
         }
     }
 
@@ -271,6 +275,7 @@ impl Space {
     /// Until the next measurement, the replaced checkpoint is presumed to keep its space.
     pub(super) fn on_checkpoint_written(&mut self, cx: &mut Context) {
         self.on_files_replaced(cx);
+        self.rejected_bytes = 0;
         let free = &mut self.planner.space.free;
         *free = free.saturating_sub(cx.state.size_bytes());
         cx.out.push(Output::Space(SpaceCommand::Measure));

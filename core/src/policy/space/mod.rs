@@ -27,6 +27,9 @@ const RELEASE_TIME_MIN: Duration = Duration::from_secs(10);
 const RELEASE_BYTES_PER_SECOND: u64 = 32 << 20;
 /// A member that no snapshot fits leaves space for one of this fraction of its volume.
 const SMALL_SNAPSHOT_DIVISOR: u64 = 16;
+/// A checkpoint normally starts when the WAL has used half of its space. It would cost a follower
+/// its snapshot, so it then waits until the WAL is this many times as large as the rest.
+const SNAPSHOT_WAIT_FACTOR: i64 = 8;
 
 /// One measurement of a member's files and volumes, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -64,6 +67,10 @@ pub(crate) struct Demand {
     pub(crate) writing: Option<u64>,
     /// How much smaller than the current checkpoint a new one would be.
     pub(crate) shrinkage: u64,
+    /// Whether a follower gets the current checkpoint as a snapshot, and needs the WAL after it.
+    pub(crate) serves_snapshot: bool,
+    /// The size of the writes that NOSPACE has rejected since the last checkpoint.
+    pub(crate) rejected: u64,
 }
 
 /// The decisions for one measurement.
@@ -91,6 +98,8 @@ pub(crate) struct Planner {
     pub(crate) space: DiskSpace,
     /// The space that the member's files can use on the checkpoint's volume and on the WAL's.
     capacity: [i64; 2],
+    /// The largest capacity that the checkpoint's volume has had.
+    capacity_max: i64,
     /// Until this time, a sudden loss of capacity is attributed to the member's own deleted files.
     releases_until: Time,
     /// The most space that those files can hold.
@@ -156,6 +165,7 @@ impl Planner {
                 *known = measured;
             }
         }
+        self.capacity_max = self.capacity_max.max(self.capacity[0]);
         self.space = space;
     }
 
@@ -178,6 +188,23 @@ impl Planner {
         match plan.will_fit && (demand.leader_data.is_some() || plan.room >= 0) {
             true => plan.allowance,
             false => beside(self.capacity[0] as u64 / SMALL_SNAPSHOT_DIVISOR).allowance,
+        }
+    }
+
+    /// Returns the allowance of a member that the quorum needs, although no checkpoint is in sight.
+    ///
+    /// Deletes may use all space. But etcd keeps proposing the puts that NOSPACE rejects, and those
+    /// must leave the space for a checkpoint once the volume has regained its capacity. Otherwise
+    /// the WAL could never be purged.
+    pub(crate) fn last_resort(&self, demand: Demand) -> u64 {
+        let is_flooded = signed(demand.rejected) > reserve(self.space.segment_max) / 4;
+        let is_shared = self.space.wal_free.is_none();
+        let regained = self.plan_for([self.capacity_max; 2], demand);
+        let would_recover = regained.will_fit && regained.room >= 0 && !self.plan(demand).will_fit;
+        if is_flooded && is_shared && would_recover {
+            regained.allowance
+        } else {
+            u64::MAX
         }
     }
 
@@ -213,6 +240,11 @@ impl Planner {
         let snapshot_excess = signed(demand.leader_data.unwrap_or(0).saturating_sub(demand.data));
         let left = (slack - snapshot_excess).min(wal_slack);
         let reclaimable = signed(space.closed_segments + demand.shrinkage);
+        let reclaimable_min = if demand.serves_snapshot {
+            SNAPSHOT_WAIT_FACTOR * left
+        } else {
+            left
+        };
 
         let segments = if_shared(signed(space.active_segment).max(segment) + segment);
         let room = (capacity - segments - reserve) / 11 * 5 - data - snapshot_excess;
@@ -221,7 +253,7 @@ impl Planner {
             wal_limit: space.wal_limit(if_shared(writing.map_or(0, |_| unwritten))),
             room,
             will_fit,
-            wants_checkpoint: will_fit && reclaimable > left.max(0),
+            wants_checkpoint: will_fit && reclaimable > reclaimable_min.max(0),
             is_short: left - signed(space.optional) < reclaimable.max(segment) || room < 0,
             drops_spare: is_shared && will_fit && slack < segment.max(signed(space.spare_segment)),
         }

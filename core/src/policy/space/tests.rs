@@ -225,3 +225,33 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_checkpoint_waits_for_a_snapshot_transfer_until_just_before_writes_would() {
+    let serving = Demand {
+        serves_snapshot: true,
+        ..demand(1000 * MB)
+    };
+    let at = |closed| plan(volume(3000 * MB, 1000 * MB, closed * MB), serving);
+    assert!(!at(700).wants_checkpoint);
+    assert!(at(750).wants_checkpoint && at(750).allowance > 0);
+}
+
+#[test]
+fn rejected_writes_leave_space_for_a_checkpoint_on_the_regained_volume() {
+    let mut planner = Planner::default();
+    planner.on_measured(Time(0), volume(3000 * MB, 1000 * MB, 0));
+    let flooded = Demand {
+        rejected: 10 * MB,
+        ..demand(1000 * MB)
+    };
+    let admits_nothing = |closed: &u64| {
+        planner.on_measured(Time(0), volume(2050 * MB, 1000 * MB, closed * MB));
+        assert_eq!(planner.last_resort(demand(1000 * MB)), u64::MAX);
+        planner.last_resort(flooded) == 0
+    };
+    let closed = (100..980).find(admits_nothing).unwrap();
+    assert!(closed > 800);
+    planner.on_measured(Time(0), volume(3000 * MB, 1000 * MB, closed * MB));
+    assert!(planner.plan(flooded).wants_checkpoint);
+}

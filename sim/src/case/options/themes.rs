@@ -126,11 +126,12 @@ impl Options {
     /// Adds the themes that the other test tiers do not use.
     pub(super) fn add_engine_themes(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Plan, 32);
-        let themes: [(Theme, u32); 4] = [
+        let themes: [(Theme, u32); 5] = [
             (engine_faults, 400_000),
             (super::repair::damaged_values, 20_000),
             (availability::late_proposals, 70_000),
             (availability::old_peers, 200_000),
+            (interrupted_install, 40_000),
         ];
         for (theme, ppm) in themes {
             if stream.chance(ppm) {
@@ -318,6 +319,35 @@ fn lagging_follower(options: &mut Options, stream: &mut Stream) {
         let kind = Action::SlowDisk(*stream.pick(&[30, 300]));
         options.add_fault(kind, Target::SameAs(outage), from, options.safety_ns / 3);
     }
+}
+
+/// A follower loses power while it installs a snapshot, and the sender stays down. The third member
+/// has just lost power too, so it may not know that the snapshot's entries are committed.
+fn interrupted_install(options: &mut Options, stream: &mut Stream) {
+    if options.members != 3 {
+        return;
+    }
+    options.last_at_least(40);
+    checkpoints(options, stream);
+    options.storage.log_bytes_in_memory_max = 0;
+    options.network.hold = false;
+    options.add_client(Work::Put, 700, 400);
+    options.add_client(Work::Checkpoint, 8, 400);
+    for group in options.load.groups.iter_mut().rev().take(2) {
+        group.target = load::Target::Leader;
+    }
+
+    let election_ns = options.election_ns();
+    let outage = options.plan.len();
+    options.add_early_fault(ISOLATE, Target::Follower, 8 * election_ns, stream);
+    let returns_ns = options.plan[outage].from.latest_ns() + 8 * election_ns;
+    let just_before = Trigger::At(returns_ns - election_ns / 3);
+    let third = Target::NotSameAs(outage);
+    options.add_fault(Action::PowerLoss, third, just_before, 2 * election_ns);
+
+    let install = || Trigger::after("snapshot.installed", 1, FOREVER_NS);
+    options.add_fault(Action::PowerLoss, Target::Any, install(), election_ns);
+    options.add_fault(Action::Crash, Target::Leader, install(), options.safety_ns);
 }
 
 /// The faults that the other test tiers lack occur at random times.
