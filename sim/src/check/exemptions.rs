@@ -26,6 +26,13 @@ pub(crate) const EMPTY_HASH: &str = "exempt: one hash of a store without keys";
 /// The wider bound of the client contract still applies.
 pub(crate) const SLOW_FAILOVER: &str =
     "exempt: the failover bound, after a split vote or a snapshot";
+/// A follower lacks more entries than the leader may cache, so they must come from the faulty disk.
+/// Ends with that fault. The wider bound of the client contract still applies.
+pub(crate) const UNCACHED_ENTRIES: &str =
+    "exempt: the bound for a slow disk, while a follower lags by more than the log cache";
+/// The deadline starts when the client has read its response.
+pub(crate) const OPEN_RESPONSE: &str =
+    "exempt: release of resources, while a slow client reads a response";
 /// The disk delays a deletion, the entries are not committed, or the operator must add space first.
 pub(crate) const UNPURGEABLE_WAL: &str = "exempt: a full volume, while its WAL cannot be purged";
 /// The recovery tool can probe only the members that its data directory lists.

@@ -71,8 +71,9 @@ impl CheckpointIndexes {
         write: &Write,
     ) -> Checked {
         let checkpoint_index = match &write.install {
-            Some(install) => install.index().0, // This write installs a new checkpoint first.
-            None => self.index_of(member),
+            // This write installs a new checkpoint first.
+            Some(install) if install.replaces_database() => install.index().0,
+            _ => self.index_of(member),
         };
         if let Some(record) = &write.snapshot {
             let index = record.index.0;

@@ -47,7 +47,10 @@ impl NodeStep<'_> {
     /// Returns the index of the snapshot that the member adopted in this step, if any.
     pub(crate) fn installed_snapshot(&self) -> Option<u64> {
         self.outputs.iter().find_map(|output| match output {
-            Output::Write(write) => write.install.as_ref().map(|install| install.index().0),
+            Output::Write(write) => {
+                let install = write.install.as_ref()?;
+                install.replaces_database().then_some(install.index().0)
+            }
             _ => None,
         })
     }

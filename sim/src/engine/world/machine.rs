@@ -65,6 +65,8 @@ pub(crate) struct ProcessState {
     /// How little space or memory the member had before its latest step, and what it then decided.
     pub(super) pressure: Pressure,
     pub(super) space_status: SpaceStatus,
+    /// The latest time for which a slow client has scheduled a read of its open response.
+    pub(super) slow_read_ns: u64,
     /// Whether the latest pause came from CPU throttling.
     pub(super) is_throttled: bool,
     /// Since when the member has stored no entries, although there is no quorum without it.

@@ -242,7 +242,10 @@ impl World {
         match output {
             Output::Discard(_) => cx.count("snapshot discarded"),
             Output::Write(write) => cx.recorder.write(member, write),
-            Output::ReadEntries { .. } => cx.count("old entries read"),
+            Output::ReadEntries { first, .. } => {
+                cx.count("old entries read");
+                self.majority.on_wal_read(cx, member, first.0);
+            }
             Output::Checkpoint(job) => {
                 cx.count("checkpoint started");
                 let (index, applied) = (job.index().0, cx.checks.raft.position(member).applied);

@@ -82,9 +82,11 @@ impl World {
     pub(crate) fn forward_to_leader(&self, member: MemberId) -> Option<MemberId> {
         let process = self.cx.machines[&member].process.as_ref()?;
         let leader = process.node.status().leader?;
-        // A paused member cannot learn that its leader has stepped down.
-        let is_outdated =
-            self.cx.machines[&member].is_paused && !self.cx.checks.raft.position(leader).leads;
+        // Only a running voter notices that its leader is silent. Any other member can keep
+        // forwarding to a former leader, and the failure is then its own.
+        let is_voter = self.cx.applied_membership(member).voters.contains(&member);
+        let keeps_leader = self.cx.machines[&member].is_paused || !is_voter;
+        let is_outdated = keeps_leader && !self.cx.checks.raft.position(leader).leads;
         (self.cx.network.is_linked(member, leader) && !is_outdated).then_some(leader)
     }
 

@@ -184,6 +184,8 @@ pub(super) fn resume(cx: &mut Context, member: MemberId, mut read: Box<SlowRead>
         Ok(false) => {
             read.polls = machine.process().eviction.polls;
             let at_ns = cx.now_ns + machine.choices.with_tail(read.pause_ns);
+            let process = machine.process_mut();
+            process.slow_read_ns = process.slow_read_ns.max(at_ns);
             cx.schedule_in_process(at_ns, member, ProcessEvent::ReadRange(read));
             Ok(())
         }

@@ -54,8 +54,13 @@ fn check_listing(backups: &mut Backups, listing: &Listing, summary: &Summary) ->
     };
     // A snapshot can be uploaded before the segments that precede it. Until they arrive, only the
     // states up to the end of the log, and that snapshot itself, are on offer.
-    let log_end = timeline.segments.iter().map(|it| it.revision).max();
-    let log_end = log_end.unwrap_or(0).max(earliest.0);
+    // As in the listing, the segment with the last entry counts. A shorter one that overlaps it can
+    // have a higher bound on its revision.
+    let last = timeline
+        .segments
+        .iter()
+        .max_by_key(|it| (it.last(), it.time));
+    let log_end = last.map_or(0, |it| it.revision).max(earliest.0);
     let between = backups.random.between(earliest.0 as u64, log_end as u64) as i64;
     for revision in [earliest.0, between, latest.0] {
         let point = RestorePoint::Revision(revision);

@@ -47,8 +47,11 @@ impl Checkers {
             if write.entries.first().is_some_and(|it| it.index <= last) {
                 self.count("entries overwritten");
             }
-            if write.install.is_some() {
+            if let Some(install) = &write.install {
                 self.unaudited.insert(member);
+                if !install.replaces_database() {
+                    self.count("snapshot older than the checkpoint");
+                }
             }
             let facts = &mut self.facts;
             self.raft

@@ -9,7 +9,7 @@ use quorate_core::types::MemberId;
 
 use super::state::{Healing, Phase};
 use crate::check::outcome::Checked;
-use crate::check::show;
+use crate::check::{exemptions, show};
 use crate::engine::world::Context;
 
 /// The resources that were held at every poll so far.
@@ -38,6 +38,11 @@ impl Healing {
             self.finish_round(cx, is_final);
             return Ok(true);
         };
+        // A slow client outlasts the workload, and its response can need values in a replaced file.
+        if cx.machines.process(member).slow_read_ns >= cx.now_ns {
+            cx.checks.coverage.mark(exemptions::OPEN_RESPONSE);
+            self.reset_deadline(cx);
+        }
         let leak = format!(
             "{} still has {resource}, long after the cluster converged",
             show::member(member)

@@ -37,6 +37,8 @@ const ISOLATION_ELECTIONS: u64 = 2;
 const BYPASS_NS: u64 = 80_000_000;
 /// Covers proposal batching, commit index notifications and requests that are applied in steps.
 const BATCHING_NS: u64 = 5_000_000;
+/// An upper bound on the memory of a cached entry, apart from its payload.
+const CACHED_ENTRY_BYTES: usize = 128;
 /// A time after the end of every run.
 const NEVER_NS: u64 = u64::MAX / 2;
 
@@ -204,6 +206,26 @@ impl Majority {
         };
         if self.episode.take_if(has_missed).is_some() {
             cx.count(exemptions::SLOW_FAILOVER);
+        }
+    }
+
+    /// Ends the episode if `leader` must read the entries from `first` on from its faulty disk,
+    /// because they exceed its log cache. The quorum can need the follower that waits for them.
+    pub(crate) fn on_wal_read(&mut self, cx: &mut Context, leader: MemberId, first: u64) {
+        let needs_disk = |it: &mut Episode| {
+            let log = &cx.checks.raft.shadow(leader).memory;
+            let entries = (first..=log.last()).filter_map(|index| log.entry(index));
+            let sizes = entries.map(|entry| entry.payload().len() + CACHED_ENTRY_BYTES);
+            let cache_bytes = cx.machines[&leader]
+                .settings
+                .storage
+                .log_bytes_in_memory_max;
+            it.failure == Failure::Disk
+                && it.is_faulty(leader)
+                && sizes.sum::<usize>() > cache_bytes
+        };
+        if self.episode.take_if(needs_disk).is_some() {
+            cx.count(exemptions::UNCACHED_ENTRIES);
         }
     }
 
