@@ -234,7 +234,7 @@ impl Hub {
             Some(RequestUnion::ProgressRequest(_)) => self.request_progress(id, view),
             None => {}
         }
-        self.update_retention(now, view);
+        self.update_retention(now);
     }
 
     /// Rejects a watch create request with `error`, for example because access is denied. Call this
@@ -263,7 +263,7 @@ impl Hub {
     pub fn advance(&mut self, now: Time, view: &View) {
         self.dispatch_new_revisions(view);
         self.step_scan(view);
-        self.update_retention(now, view);
+        self.update_retention(now);
         while let Some((at, id)) = self.ticks.first().copied().filter(|(at, _)| *at <= now) {
             self.ticks.remove(&(at, id));
             self.tick(now, id);

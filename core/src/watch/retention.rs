@@ -2,25 +2,22 @@
 //! delay never costs an up-to-date watch its events or their `prev_kv`.
 //!
 //! The hub has one pin, which trails the oldest unsent event of every watch that has been live.
-//! The compact revision still advances at once for all other readers. A client must never hold the
-//! pin indefinitely, so a periodic check moves it past stalled streams and overdue compactions.
-//! Both limits count checks instead of time, so a pause of this thread is not held against a client.
+//! The compact revision still advances at once for all other readers. A periodic check moves the
+//! pin past stalled streams. It counts checks instead of time, so a pause of this thread is not held
+//! against a client. A client that reads has no time limit: the driver bounds the history that it
+//! retains by size, with [`Hub::release_history`].
 
 use super::*;
 
 /// A check visits every watcher, so it runs on a timer, and only while events are retained.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// A stream is stalled once its client has accepted nothing for 3 s. A physical compaction can wait
-/// this long within `etcdctl`'s default timeout.
-pub(super) const STALL_CHECKS: u32 = 12;
-/// A compaction is overdue after 30 s. This bounds the history that a slow reader retains.
-pub(super) const OVERDUE_CHECKS: u32 = 120;
+/// A stream is stalled once its client has accepted nothing for a minute. gRPC libraries return
+/// their flow-control window in steps of megabytes, so a steady reader is silent for many seconds.
+pub(super) const STALL_CHECKS: u32 = 240;
 
 #[derive(Debug, Default)]
 pub(super) struct Retention {
     pub(super) check_at: Option<Time>,
-    /// The revision of the oldest compaction that waits for the pin, and the checks it has waited.
-    blocked: Option<(i64, u32)>,
 }
 
 impl Hub {
@@ -53,13 +50,12 @@ impl Hub {
     }
 
     /// Runs the periodic check if it is due, and schedules the next one.
-    pub(super) fn update_retention(&mut self, now: Time, view: &View) {
+    pub(super) fn update_retention(&mut self, now: Time) {
         self.release_if_sent();
         crate::museum::failpoint!(EventsUnretained => self.release_until(self.revision));
         if self.retention.check_at.take_if(|at| *at <= now).is_some() {
-            let overdue = self.overdue_compaction(view);
             let sent = self.oldest_owed() - 1;
-            self.release_until(sent.max(overdue).min(self.revision));
+            self.release_until(sent.min(self.revision));
         }
         if self.pinned() < self.revision {
             let at = now.after(CHECK_INTERVAL);
@@ -77,20 +73,6 @@ impl Hub {
         }
         if revision == self.revision {
             self.retention = Retention::default();
-        }
-    }
-
-    /// Counts a check, and returns the revision of the compaction that may wait no longer, or 0.
-    fn overdue_compaction(&mut self, view: &View) -> i64 {
-        let (pinned, compacted) = (self.pinned(), view.compact_revision().0);
-        let blocked = &mut self.retention.blocked;
-        blocked.take_if(|(revision, _)| *revision <= pinned);
-        let (revision, checks) = blocked.get_or_insert((compacted, 0));
-        *checks += 1;
-        if *checks < OVERDUE_CHECKS {
-            0
-        } else {
-            *revision
         }
     }
 

@@ -92,8 +92,8 @@ impl World {
             client.first.max(client.progress_revision + 1) < response.compact_revision,
             "the watch was canceled although its revisions were not compacted"
         );
-        assert_eq!(
-            client.synced_at, None,
+        assert!(
+            !client.is_protected,
             "the server's own delay canceled a watch"
         );
         let since = self
@@ -135,7 +135,7 @@ impl World {
                 None => assert!(
                     !client.request.prev_kv
                         || expected.previous.is_none()
-                        || expected.main - 1 < compacted && client.synced_at.is_none(),
+                        || expected.main - 1 < compacted && !client.is_protected,
                     "the previous value is missing"
                 ),
             }

@@ -114,7 +114,7 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (0..2u8, 1..12u8).prop_map(|(stream, responses)| Step::Pull { stream, responses }),
         2 => (0..2u8).prop_map(Step::Deny),
         1 => Just(Step::AdvanceClock),
-        2 => (1..20u8).prop_map(Step::Wait),
+        2 => prop_oneof![3 => 1..20u8, 1 => 220..=255u8].prop_map(Step::Wait),
         1 => (0..2u8).prop_map(Step::Reopen),
     ]
 }

@@ -7,7 +7,7 @@ use quorate_proto::mvccpb;
 
 use super::super::deliver::Pulled;
 use super::super::large::LargeRevision;
-use super::super::retention::{CHECK_INTERVAL, OVERDUE_CHECKS, STALL_CHECKS};
+use super::super::retention::{CHECK_INTERVAL, STALL_CHECKS};
 use super::super::*;
 use super::{Create, Entry, Step};
 use crate::mvcc::Store;
@@ -44,8 +44,8 @@ pub(super) struct Client {
     /// The store's revision when the test last read all pending responses from this watch's stream.
     /// Installing a snapshot resets this field to 0.
     pub(super) drained: i64,
-    /// When the watch was last up to date, for as long as the hub must retain its events.
-    pub(super) synced_at: Option<Time>,
+    /// Whether the hub must retain the watch's events: it was up to date, and has not stalled since.
+    pub(super) is_protected: bool,
 }
 
 #[derive(Debug)]
@@ -148,7 +148,7 @@ impl World {
         }
         self.store.replace(store);
         for client in self.clients.values_mut() {
-            (client.drained, client.synced_at) = (0, None);
+            (client.drained, client.is_protected) = (0, false);
         }
     }
 
@@ -321,13 +321,10 @@ impl World {
 
     fn pass_time(&mut self, duration: Duration) {
         self.now = self.now.after(duration);
-        let has_waited = |since, checks| self.now.since(since) >= CHECK_INTERVAL * (checks - 1);
+        let pause_max = CHECK_INTERVAL * (STALL_CHECKS - 1);
         for ((stream, _), client) in &mut self.clients {
             let read_at = self.read_at.get(stream);
-            let is_stalled = read_at.is_some_and(|at| has_waited(*at, STALL_CHECKS));
-            client
-                .synced_at
-                .take_if(|at| is_stalled || has_waited(*at, OVERDUE_CHECKS));
+            client.is_protected &= read_at.is_none_or(|at| self.now.since(*at) < pause_max);
         }
     }
 
@@ -386,7 +383,7 @@ impl World {
         let revision = self.revision();
         for ((_, id), client) in &mut self.clients {
             assert!(client.created, "watch {id} got no created response");
-            (client.drained, client.synced_at) = (revision, Some(self.now));
+            (client.drained, client.is_protected) = (revision, true);
         }
         for (key, client) in &self.clients {
             assert!(

@@ -1,8 +1,8 @@
-//! Tests that compaction waits for the server's own delay, but not for a stalled or slow client.
+//! Tests that compaction waits for the server and for a slow client, but not for a stalled one.
 
 use expect_test::expect;
 
-use super::super::retention::{OVERDUE_CHECKS, STALL_CHECKS};
+use super::super::retention::STALL_CHECKS;
 use super::*;
 
 /// Returns a fixture with an up-to-date watch, whose next `puts` events are compacted unsent.
@@ -32,7 +32,7 @@ fn watch_that_waits_for_the_server_keeps_its_events_and_previous_values() {
     for (puts, bytes) in [(1, 1), (20, 1), (3, 5000)] {
         let mut world = compacted_after(puts, &"x".repeat(bytes));
         world.hub.set_client_waiting(world.stream, true);
-        world.wait(OVERDUE_CHECKS - 1);
+        world.wait(2 * STALL_CHECKS);
         assert!(!world.finishes_compaction());
         let events = world.pull_all().into_iter().flat_map(|it| it.events);
         assert_eq!(events.filter(|it| it.prev_kv.is_some()).count(), puts);
@@ -52,15 +52,17 @@ fn stalled_client_releases_the_history() {
 }
 
 #[test]
-fn slow_client_delays_a_compaction_only_until_it_is_overdue() {
-    let mut world = compacted_after(1000, "x");
-    for _ in 0..OVERDUE_CHECKS {
+fn client_that_reads_every_ten_seconds_receives_every_event() {
+    let (mut world, mut events) = (compacted_after(1000, "x"), 0);
+    while events < 1000 {
+        world.wait(40);
         assert!(!world.finishes_compaction());
-        assert!(!world.pull().unwrap().canceled);
-        world.wait(1);
+        let response = world.pull().unwrap();
+        assert!(!response.canceled);
+        events += response.events.len();
     }
+    world.pull_all();
     assert!(world.finishes_compaction());
-    assert!(world.pull().unwrap().canceled);
 }
 
 #[test]

@@ -17,10 +17,9 @@ use crate::check::outcome::Checked;
 use crate::check::symptoms::Symptom;
 use crate::check::watch::WatchChecker;
 
-/// A member retains events for a client that pauses for 3 s, and delays a compaction for up to 30 s.
-/// These bounds leave room for the granularity of its timer.
-const PAUSE_MAX: Duration = Duration::from_millis(2500);
-const LAG_MAX: Duration = Duration::from_secs(29);
+/// A member retains events for a client that pauses for a minute. This bound leaves room for the
+/// granularity of its timer.
+const PAUSE_MAX: Duration = Duration::from_millis(59_500);
 
 /// The responses that a member owes to one watch stream.
 #[derive(Debug)]
@@ -170,26 +169,25 @@ impl OwedResponses {
 /// Checks that a compaction takes nothing from a stream that was up to date, and whose client reads.
 #[derive(Debug, Default)]
 pub(crate) struct OwedRetention {
-    /// When the stream was last drained, for as long as the member must retain its events.
-    drained_at: Option<Time>,
+    /// Whether the member must retain the stream's events: it was drained, and has not stalled since.
+    is_protected: bool,
     /// When the client last read, unless it is waiting for the member.
     read_at: Option<Time>,
 }
 
 impl OwedRetention {
     pub(crate) fn on_drained(&mut self, now: Time) {
-        (self.drained_at, self.read_at) = (Some(now), Some(now));
+        (self.is_protected, self.read_at) = (true, Some(now));
     }
 
     /// A snapshot may lack the history that the stream needs.
     pub(crate) fn on_snapshot(&mut self) {
-        self.drained_at = None;
+        self.is_protected = false;
     }
 
     pub(crate) fn on_pull(&mut self, now: Time, waits: bool) {
         let has_stalled = self.read_at.is_some_and(|at| now.since(at) > PAUSE_MAX);
-        self.drained_at
-            .take_if(|at| has_stalled || now.since(*at) > LAG_MAX);
+        self.is_protected &= !has_stalled;
         self.read_at = (!waits).then_some(now);
     }
 
@@ -201,7 +199,7 @@ impl OwedRetention {
         response: &pb::WatchResponse,
     ) -> Checked {
         let position = usize::try_from(response.watch_id - 1).ok();
-        let (Some(_), Some(watch)) = (self.drained_at, position.and_then(|it| watches.get(it)))
+        let (true, Some(watch)) = (self.is_protected, position.and_then(|it| watches.get(it)))
         else {
             return Ok(());
         };
