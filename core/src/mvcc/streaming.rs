@@ -9,9 +9,9 @@
 //!   current file.
 //! - Rows that were compacted in the meantime are copied to memory, up to [`COPY_BYTES_MAX`].
 //! - If the compacted rows exceed that limit, they stay in the old files until two checkpoints have
-//!   been written since the range was read. If the client is still reading by then, the rows are
-//!   copied despite the limit. Otherwise the response is canceled. When the member needs the disk
-//!   space, this is decided at once.
+//!   been written since the range was read, or the member needs the disk space. They are then
+//!   copied despite the limit, as soon as the client reads.
+//! - A response is canceled only if its client reads nothing while the member needs that space.
 //!
 //! The bytes of a response never change, and a client that keeps reading always gets all of them.
 
@@ -33,19 +33,13 @@ use crate::sync::{RwLock, SMALL_SIZES};
 /// total size exceeds this limit, they are copied later, and only if the client is still reading.
 const COPY_BYTES_MAX: usize = if SMALL_SIZES { 16 << 10 } else { 16 << 20 };
 
-/// The number of new checkpoints after which an unfinished range response must stop referring to
-/// deleted files. Such references keep the files' disk space allocated.
-///
-/// One new checkpoint is tolerated. At that point, all stalled responses refer to the checkpoint
-/// that was just replaced, so only one old checkpoint stays on disk.
+/// The number of new checkpoints after which a range response that is being read must stop
+/// referring to deleted files. Such references keep the files' disk space allocated.
 const CHECKPOINTS_MAX: u32 = 2;
 
 /// A client counts as stalled if it reads none of its range response during this many consecutive
-/// calls to [`Relocator::tick`]. In the server, these calls span ten seconds.
-const STALLED_TICKS: u32 = 40;
-
-/// The same limit while the member needs the disk space. Writes may be waiting for it.
-const URGENT_STALLED_TICKS: u32 = 6;
+/// calls to [`Relocator::tick`]. In the server, they span 1.5 s, because writes may be waiting.
+const STALLED_TICKS: u32 = 6;
 
 /// The number of [`Relocator::tick`] calls between two scans of a range response. A scan looks for
 /// unsent values that still refer to deleted files. Most responses finish before their first scan.
@@ -199,7 +193,7 @@ impl Relocator {
 
     /// Stops waiting for further checkpoints before responses must give up their files.
     pub(crate) fn on_space_needed(&mut self) {
-        self.urgent_ticks = URGENT_STALLED_TICKS;
+        self.urgent_ticks = STALLED_TICKS;
     }
 
     /// Records that a new checkpoint has replaced the previous one.
@@ -256,12 +250,12 @@ impl OpenResponse {
         let is_idle = std::mem::replace(&mut self.unsent, unsent) == unsent;
         self.idle_ticks = if is_idle { self.idle_ticks + 1 } else { 0 };
         self.ticks += 1;
-        let (checkpoints_max, stalled_ticks, pass_ticks) = match is_urgent {
-            true => (0, URGENT_STALLED_TICKS, URGENT_STALLED_TICKS / 2),
-            false => (CHECKPOINTS_MAX, STALLED_TICKS, PASS_TICKS),
+        let (checkpoints_max, pass_ticks) = match is_urgent {
+            true => (0, STALLED_TICKS / 2),
+            false => (CHECKPOINTS_MAX, PASS_TICKS),
         };
         if self.holds_files && self.checkpoints >= checkpoints_max {
-            if self.idle_ticks >= stalled_ticks {
+            if is_urgent && self.idle_ticks >= STALLED_TICKS {
                 // Freeing the response's unsent key-value pairs can be slow. Hold the lock only to
                 // take them out, and drop them after the lock is released.
                 let canceled = lock(&rows).take();

@@ -34,7 +34,7 @@ pub(crate) struct Eviction {
     seed: u64,
     offloader: Option<Offloader<SimDisk>>,
     /// The number of calls to `Offloader::poll`, which is the offloader's only clock.
-    pub(crate) polls: u64,
+    polls: u64,
 }
 
 impl Eviction {

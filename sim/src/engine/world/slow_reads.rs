@@ -25,9 +25,6 @@ const SLOW_READ_PPM: u32 = 30_000;
 const SLOW_READ_WITH_FILES_PPM: u32 = 150_000;
 /// Typical pauses between two reads of a client. The last one outlasts several checkpoints.
 const PAUSES_NS: [u64; 3] = [1_000_000, 50_000_000, 3_000_000_000];
-/// A response may be canceled once its client has read nothing during this many polls of the
-/// offloader, which take ten seconds in the server.
-const STALLED_POLLS: u64 = 40;
 
 /// A `Range` or `RangeStream` response that a client is reading.
 #[derive(Debug)]
@@ -44,8 +41,6 @@ pub(crate) struct SlowRead {
     /// The received bytes. Concatenated protobuf messages merge, so they decode as one response.
     received: Vec<u8>,
     pause_ns: u64,
-    /// The offloader's number of polls when the client last read.
-    polls: u64,
 }
 
 /// The reason why a response ended early.
@@ -117,10 +112,7 @@ pub(super) fn maybe_start(cx: &mut Context, member: MemberId, call: &Call) -> Ch
     if !machine.choices.chance(ppm) || cx.checks.exempts_altered(member) {
         return Ok(());
     }
-    let (view, polls) = (
-        machine.process().node.view(),
-        machine.process().eviction.polls,
-    );
+    let view = machine.process().node.view();
     let (mut request, choices) = (request.clone(), &mut machine.choices);
     if choices.chance(500_000) {
         (request.key, request.range_end) = ("\0".into(), "\0".into());
@@ -146,7 +138,6 @@ pub(super) fn maybe_start(cx: &mut Context, member: MemberId, call: &Call) -> Ch
         rows: None,
         received: Vec::new(),
         pause_ns: *choices.pick(&PAUSES_NS),
-        polls,
         request: request.clone(),
     });
     if choices.chance(400_000) && check_range_stream(&request).is_ok() {
@@ -182,7 +173,6 @@ pub(super) fn resume(cx: &mut Context, member: MemberId, mut read: Box<SlowRead>
         .between(1, read.expected.encoded_len() as u64 / 2 + 1);
     match read.read(&machine.process().node.view(), bytes as usize) {
         Ok(false) => {
-            read.polls = machine.process().eviction.polls;
             let at_ns = cx.now_ns + machine.choices.with_tail(read.pause_ns);
             let process = machine.process_mut();
             process.slow_read_ns = process.slow_read_ns.max(at_ns);
@@ -201,7 +191,6 @@ fn finish(
 ) -> Checked {
     let process = cx.machines.process(member);
     let is_compacted = process.node.view().compact_revision().0 > read.revision;
-    let has_stalled = process.eviction.polls - read.polls >= STALLED_POLLS;
     let problem = match result {
         Ok(()) => match pb::RangeResponse::decode(&read.received[..]) {
             Ok(found) if found == read.expected => None,
@@ -214,7 +203,6 @@ fn finish(
             "it failed with {}",
             show::error(&error.into_client_error())
         )),
-        Err(Failure::Canceled) if is_compacted && has_stalled => None,
         Err(Failure::Canceled) => Some("it was canceled without cause".to_owned()),
         Err(Failure::WrongLength) => Some("a message has the wrong length".to_owned()),
     };

@@ -99,7 +99,7 @@ fn a_stalled_reader_releases_the_checkpoint_that_the_member_started_from() {
 }
 
 #[test]
-fn stalled_readers_of_compacted_values_hold_one_old_checkpoint_in_all() {
+fn stalled_readers_of_compacted_values_lose_nothing_while_there_is_space() {
     let mut member = Member::with_file_backed_values();
     let mut readers = Vec::new();
     for _ in 0..4 {
@@ -107,12 +107,10 @@ fn stalled_readers_of_compacted_values_hold_one_old_checkpoint_in_all() {
         member.run_until_idle();
         member.overwrite_and_checkpoint(KEYS);
         member.run_until_idle();
-        assert_eq!(member.disk.live_maps(), 2);
     }
-    readers.pop().unwrap().assert_complete();
-    for reader in readers {
-        assert!(reader.stream.with_rows(|_| ()).is_err());
-    }
+    readers.into_iter().for_each(Reader::assert_complete);
+    member.run_until_idle();
+    assert_eq!(member.disk.live_maps(), 1);
 }
 
 #[test]
