@@ -101,6 +101,8 @@ pub enum SpaceCommand {
     Preallocate(bool),
     /// Delete the files that `DiskSpace::optional` counts.
     DeleteOptionalFiles,
+    /// Delete the files that `DiskSpace::spools` counts.
+    DeleteSpools,
     /// End the transfers and stalled responses that read files older than this checkpoint.
     ReleaseReplacedFiles(Index),
     /// End the slow downloads that hold back a compaction.

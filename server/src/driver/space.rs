@@ -35,7 +35,7 @@ impl<D: SharedDisk> SpaceWorker<D> {
     pub(crate) fn measure(&mut self) {
         let (shared, mut interval) = (&self.state.vitals.space, INTERVAL_MAX);
         if let Some(mut space) = self.monitor.measure(shared.wal_tail_bytes.load(Relaxed)) {
-            space.optional += shared.spools.bytes();
+            space.spools = shared.spools.bytes();
             let allowance = shared.status().allowance_bytes.min(space.free);
             interval = Duration::from_millis(allowance / WRITE_BYTES_PER_MS);
             self.inbox.push(Input::SpaceMeasured(space));
@@ -49,10 +49,17 @@ impl<D: SharedDisk> SpaceWorker<D> {
             SpaceCommand::Measure => self.measure(),
             SpaceCommand::Preallocate(is_on) => shared.drops_spare.store(!is_on, Relaxed),
             SpaceCommand::DeleteOptionalFiles => {
-                let bytes = shared.spools.revoke_all() + self.monitor.delete_optional_files()?;
+                let bytes = self.monitor.delete_optional_files()?;
                 warn!(
                     bytes,
-                    "disk space is short; deleted the copies of old files and snapshots"
+                    "disk space is short; deleted the copies of old files"
+                );
+            }
+            SpaceCommand::DeleteSpools => {
+                let bytes = shared.spools.revoke_all();
+                warn!(
+                    bytes,
+                    "disk space is short; deleted the snapshots of slow clients"
                 );
             }
             SpaceCommand::ReleaseReplacedFiles(index) => {

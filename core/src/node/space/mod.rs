@@ -57,6 +57,8 @@ pub struct SpaceStatus {
     pub room_bytes: Option<u64>,
     /// The bytes of entries that the member accepts until the next measurement.
     pub allowance_bytes: u64,
+    /// The space for buffering a snapshot for a slow client. `None` if the space is unknown.
+    pub spool_bytes: Option<u64>,
 }
 
 /// The node's state for disk space and memory.
@@ -131,6 +133,7 @@ impl Node {
             plan.is_short && measured.optional > 0,
             SpaceCommand::DeleteOptionalFiles,
         );
+        command(plan.drops_spools, SpaceCommand::DeleteSpools);
         let release = SpaceCommand::ReleaseReplacedFiles(checkpoints.durable_index());
         command(held.room < room_min || held.allowance == 0, release);
         let is_pinned = plan.room < room_min && cx.state.store.is_compaction_blocked();
@@ -234,6 +237,7 @@ impl Node {
             is_stalled: is_stalled && !admits,
             room_bytes: Some(u64::from(!lacks_space) * plan.room.max(0) as u64),
             allowance_bytes: allowance.min(plan.wal_limit),
+            spool_bytes: Some(plan.spool_room),
         }
     }
 

@@ -44,6 +44,8 @@ pub struct DiskSpace {
     pub unfinished: u64,
     /// The files on the checkpoint's volume that the member deletes when space is short.
     pub optional: u64,
+    /// The files that buffer snapshots for slow clients. Deleting them makes those backups fail.
+    pub spools: u64,
     /// The WAL segments before the active one.
     pub closed_segments: u64,
     /// The active WAL segment.
@@ -90,6 +92,10 @@ pub(crate) struct Plan {
     pub(crate) is_short: bool,
     /// Whether the next checkpoint needs the space of the preallocated segment.
     pub(crate) drops_spare: bool,
+    /// Whether it needs the space of the spools.
+    pub(crate) drops_spools: bool,
+    /// How much the spools can grow, and still leave a segment for the writes during a checkpoint.
+    pub(crate) spool_room: u64,
 }
 
 /// Makes plans. It remembers the capacity of the volumes while replaced files still use space.
@@ -238,7 +244,11 @@ impl Planner {
         let allowance = slack.min(wal_slack / if is_shared { 2 } else { 1 });
         let will_fit = slack + unwritten / PACING_DIVISOR + reserve / 2 >= 0;
         let snapshot_excess = signed(demand.leader_data.unwrap_or(0).saturating_sub(demand.data));
-        let left = (slack - snapshot_excess).min(wal_slack);
+        // A spool makes the member purge its WAL sooner, but never delays an entry.
+        let spools = signed(space.spools);
+        let checkpoint_left = slack - snapshot_excess - spools;
+        let left = checkpoint_left.min(wal_slack - if_shared(spools));
+        let beside_spools = if is_shared { left } else { checkpoint_left };
         let reclaimable = signed(space.closed_segments + demand.shrinkage);
         let reclaimable_min = if demand.serves_snapshot {
             SNAPSHOT_WAIT_FACTOR * left
@@ -255,7 +265,11 @@ impl Planner {
             will_fit,
             wants_checkpoint: will_fit && reclaimable > reclaimable_min.max(0),
             is_short: left - signed(space.optional) < reclaimable.max(segment) || room < 0,
-            drops_spare: is_shared && will_fit && slack < segment.max(signed(space.spare_segment)),
+            drops_spare: is_shared
+                && will_fit
+                && slack - spools < segment.max(signed(space.spare_segment)),
+            drops_spools: spools > 0 && beside_spools < 0,
+            spool_room: (beside_spools - segment).max(0) as u64,
         }
     }
 }
@@ -265,7 +279,8 @@ impl DiskSpace {
     /// WAL's.
     pub(crate) fn capacity(&self) -> [i64; 2] {
         let wal = signed(self.closed_segments + self.active_segment + self.spare_segment);
-        let rest = signed(self.free) + signed(self.checkpoint + self.unfinished + self.optional);
+        let files = self.checkpoint + self.unfinished + self.optional + self.spools;
+        let rest = signed(self.free) + signed(files);
         match self.wal_free {
             None => [rest + wal; 2],
             Some(wal_free) => [rest, signed(wal_free) + wal],

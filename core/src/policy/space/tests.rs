@@ -70,6 +70,24 @@ fn optional_files_go_before_they_cost_a_checkpoint() {
 }
 
 #[test]
+fn a_spool_costs_a_checkpoint_first_and_goes_only_when_the_next_one_needs_its_space() {
+    let beside = |wal: u64, spools: u64| {
+        let mut space = volume(3000 * MB, 1000 * MB, wal * MB);
+        space.spools = spools * MB;
+        space.free -= space.spools;
+        plan(space, demand(1000 * MB))
+    };
+    let (without, with) = (beside(200, 0), beside(200, 500));
+    assert!(without.spool_room > 500 * MB && !without.wants_checkpoint);
+    assert!(with.is_short && with.wants_checkpoint && !with.drops_spools);
+    assert_eq!(
+        (with.allowance, with.room),
+        (without.allowance, without.room)
+    );
+    assert!(beside(400, 500).drops_spools);
+}
+
+#[test]
 fn a_follower_keeps_space_for_its_leaders_snapshot() {
     let space = volume(3000 * MB, 1000 * MB, 0);
     let leader_data = Some(1400 * MB);

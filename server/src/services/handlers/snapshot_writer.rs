@@ -313,8 +313,7 @@ impl SpillFile {
 
 /// Returns whether the node's plan for the disk leaves `bytes` for a spill file.
 fn has_room(space: &SharedSpace, bytes: u64) -> bool {
-    let status = space.status();
-    status.room_bytes.is_none() || status.shortage.is_none() && bytes <= status.allowance_bytes
+    space.status().spool_bytes.is_none_or(|room| bytes <= room)
 }
 
 fn disconnected() -> DiskError {
@@ -443,7 +442,7 @@ mod tests {
         let (store, metrics) = (store(), Arc::new(Metrics::for_test()));
         let vitals = Arc::new(Vitals::default());
         vitals.space.publish(quorate_core::internal::SpaceStatus {
-            room_bytes: Some(0),
+            spool_bytes: Some(0),
             ..Default::default()
         });
         let path = "/nonexistent/spill".into();

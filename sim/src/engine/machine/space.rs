@@ -63,6 +63,7 @@ impl<S, E> Machine<S, E> {
             // Every step measures. A simulated file is freed when it is deleted, and a simulated
             // download never stalls.
             SpaceCommand::Measure
+            | SpaceCommand::DeleteSpools
             | SpaceCommand::ReleaseReplacedFiles(_)
             | SpaceCommand::ReleaseHistory => {}
         }
