@@ -21,7 +21,7 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
 use super::snapshot_writer::{
-    SPILL_TIMEOUT, SnapshotChunk, SnapshotReceiver, StreamedSnapshot, snapshot_channel,
+    Pacing, SPILL_TIMEOUT, SnapshotChunk, SnapshotReceiver, StreamedSnapshot, snapshot_channel,
 };
 use crate::event_loop::EventLoop;
 use crate::host;
@@ -111,13 +111,13 @@ pub(crate) async fn start_snapshot(event_loop: &EventLoop) -> Result<StreamedSna
     let state = event_loop.state();
     let permit = Arc::clone(&state.backup_permit).acquire_owned().await;
     let permit = permit.expect("the snapshot semaphore is never closed");
+    let pacing = Pacing::new(state.view.clone(), Arc::clone(&state.vitals), SPILL_TIMEOUT);
     let job = pin_applied_state(event_loop).await?;
     let (index, revision) = (job.index(), job.revision());
     let (writer, receiver) = snapshot_channel(
         job,
         state.database.with_file_name(SPILL_FILE_NAME),
-        SPILL_TIMEOUT,
-        Arc::clone(&state.vitals),
+        pacing,
         Arc::clone(&state.metrics),
     );
     let started = host::start_background("backup", move || {

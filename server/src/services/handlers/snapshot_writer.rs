@@ -5,8 +5,8 @@
 //! of about 1 MiB. A client that keeps up causes no disk writes.
 //!
 //! New compactions wait while the thread reads the store, and a slow client must not extend that
-//! time. Once the thread has waited for the client for [`SPILL_TIMEOUT`] in total, it writes the
-//! rest of the snapshot to an unlinked temporary file (the spill file). If the disk has no
+//! time. Once a compaction waits, or the thread has waited for [`SPILL_TIMEOUT`] in total, it writes
+//! the rest of the snapshot to an unlinked temporary file (the spill file). If the disk has no
 //! room for that, compactions do wait for the client. Only one snapshot is generated at a time.
 
 use std::fs::{File, OpenOptions};
@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_core::checkpoint::{CheckpointError, SharedJob};
 use quorate_core::disk::{DiskError, DiskErrorKind};
+use quorate_core::mvcc::View;
 use quorate_core::types::{Index, Revision};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
@@ -40,9 +41,9 @@ const QUEUED_CHUNKS_MAX: usize = if cfg!(madsim) { 1 << 20 } else { 4 };
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const STALLED: &str = "the client has stopped reading, and the disk has no room to buffer the rest";
 
-/// A client that has kept the writer waiting for this long loses its snapshot if the member needs
-/// the space of the history that the snapshot pins.
-const RECLAIM_AFTER: Duration = Duration::from_millis(250);
+/// How long the writer waits for its client before it checks whether it delays a compaction.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The error for a slow client if there is space neither for a spill file nor for the history.
 const RECLAIMED: &str = "the member is short of disk space, and must finish a compaction; retry";
 
 /// A message from the snapshot writer. The sequence is `Length`, any number of `Data`, optionally
@@ -104,17 +105,64 @@ impl Backpressure {
     }
 }
 
+/// Decides how long the writer waits for a slow client.
+#[derive(Debug)]
+pub(super) struct Pacing {
+    view: View,
+    vitals: Arc<Vitals>,
+    /// The compact revision and the count of `ReleaseHistory` commands before the snapshot.
+    compacted: Revision,
+    history_requests: u64,
+    spill_timeout: Duration,
+    /// The total wait up to the last check, and the wait that remains until the next one.
+    waited: Duration,
+    until_check: Duration,
+}
+
+impl Pacing {
+    /// Call this before the snapshot pins the store, so that no compaction goes unnoticed.
+    pub(super) fn new(view: View, vitals: Arc<Vitals>, spill_timeout: Duration) -> Self {
+        Self {
+            compacted: view.compact_revision(),
+            history_requests: vitals.space.history_requests.load(Ordering::Relaxed),
+            view,
+            vitals,
+            spill_timeout,
+            waited: Duration::ZERO,
+            until_check: CHECK_INTERVAL.min(spill_timeout),
+        }
+    }
+
+    /// Reserves a place in `queue`, or returns `false` if the `remaining` bytes must be spilled.
+    fn reserve(&mut self, queue: &Backpressure, remaining: u64) -> Result<bool, DiskError> {
+        let (space, waited_before) = (&self.vitals.space, self.waited);
+        while !queue.reserve(&mut self.until_check)? {
+            self.until_check = CHECK_INTERVAL;
+            self.waited += CHECK_INTERVAL;
+            if has_room(space, remaining) {
+                let delays_compaction = self.view.compact_revision() > self.compacted;
+                if delays_compaction || self.waited >= self.spill_timeout {
+                    return Ok(false);
+                }
+            } else if space.history_requests.load(Ordering::Relaxed) != self.history_requests {
+                return Err(send_error(RECLAIMED));
+            } else if self.waited - waited_before > STALL_TIMEOUT {
+                return Err(send_error(STALLED));
+            }
+        }
+        Ok(true)
+    }
+}
+
 /// Generates one snapshot and sends it to a [`SnapshotReceiver`].
 #[derive(Debug)]
 pub(super) struct SnapshotWriter {
     job: SharedJob,
     chunks: mpsc::UnboundedSender<SnapshotChunk>,
     backpressure: Arc<Backpressure>,
-    /// How much longer the writer may wait for a slow client, in total, before it spills to disk.
-    wait_budget: Duration,
-    /// The temporary file that receives the rest of the snapshot once `wait_budget` is used up.
+    pacing: Pacing,
+    /// The temporary file that receives the rest of the snapshot once the writer stops waiting.
     spill: SpillFile,
-    vitals: Arc<Vitals>,
     metrics: Arc<Metrics>,
 }
 
@@ -139,13 +187,12 @@ pub(crate) struct SnapshotReceiver {
 /// Creates a writer that generates a snapshot of the state captured in `job`. Returns the writer
 /// and a receiver for the snapshot's bytes.
 ///
-/// The writer waits for a slow receiver for at most `wait_budget` in total. It then writes the rest
+/// The writer waits for a slow receiver for as long as `pacing` allows. It then writes the rest
 /// of the snapshot to a temporary file at `spill`. That path must not be in use.
 pub(super) fn snapshot_channel(
     job: SharedJob,
     spill: PathBuf,
-    wait_budget: Duration,
-    vitals: Arc<Vitals>,
+    pacing: Pacing,
     metrics: Arc<Metrics>,
 ) -> (SnapshotWriter, SnapshotReceiver) {
     let (sender, chunks) = mpsc::unbounded_channel();
@@ -154,12 +201,11 @@ pub(super) fn snapshot_channel(
         job,
         chunks: sender,
         backpressure: Arc::clone(&backpressure),
-        wait_budget,
+        pacing,
         spill: SpillFile {
             path: spill,
             file: None,
         },
-        vitals,
         metrics,
     };
     let receiver = SnapshotReceiver {
@@ -194,46 +240,18 @@ impl SnapshotWriter {
         let header = self.job.stream_header()?;
         send(SnapshotChunk::Length(header.bytes))?;
         let (mut digest, mut remaining) = (Sha256::new(), header.bytes);
-        let space = &self.vitals.space;
-        let requests = || space.history_requests.load(Ordering::Relaxed);
-        let (requests_before, mut waited) = (requests(), Duration::ZERO);
-        let mut reserve = |budget: &mut Duration| loop {
-            let step = RECLAIM_AFTER.min(*budget);
-            let mut left = step;
-            let is_queued = self.backpressure.reserve(&mut left)?;
-            (*budget, waited) = (*budget - (step - left), waited + (step - left));
-            if waited >= RECLAIM_AFTER && requests() != requests_before {
-                let message = RECLAIMED.to_owned();
-                return Err(DiskError {
-                    message,
-                    ..disconnected()
-                });
-            }
-            if is_queued || budget.is_zero() {
-                return Ok(is_queued);
-            }
-        };
         self.job.stream(&header, |bytes| {
             digest.update(bytes);
-            if self.spill.file.is_none() {
-                let mut is_queued = reserve(&mut self.wait_budget)?;
-                if !is_queued && !has_room(space, remaining) {
-                    is_queued = reserve(&mut { STALL_TIMEOUT })?;
-                    if !is_queued {
-                        return Err(self.spill.failed(&io::Error::other(STALLED)));
-                    }
-                }
-                if is_queued {
-                    remaining -= bytes.len() as u64;
-                    return send(SnapshotChunk::Data(Bytes::copy_from_slice(bytes)));
-                }
+            if self.spill.file.is_none() && self.pacing.reserve(&self.backpressure, remaining)? {
+                remaining -= bytes.len() as u64;
+                return send(SnapshotChunk::Data(Bytes::copy_from_slice(bytes)));
             }
             if self.chunks.is_closed() {
                 return Err(disconnected());
             }
             self.metrics.work.backup_spilled.add(bytes.len() as u64);
             self.spill
-                .append(bytes, space)
+                .append(bytes, &self.pacing.vitals.space)
                 .map_err(|error| self.spill.failed(&error))
         })?;
         self.spill.rewind()?;
@@ -317,11 +335,15 @@ fn has_room(space: &SharedSpace, bytes: u64) -> bool {
 }
 
 fn disconnected() -> DiskError {
+    send_error("the client disconnected")
+}
+
+fn send_error(message: &str) -> DiskError {
     DiskError {
         operation: "send",
         path: "backup".to_owned(),
         kind: DiskErrorKind::Failed,
-        message: "the client disconnected".to_owned(),
+        message: message.to_owned(),
     }
 }
 
@@ -363,9 +385,9 @@ mod tests {
     fn start_writer(store: &Store, wait_budget: Duration) -> Fixture {
         let directory = tempfile::tempdir().unwrap();
         let metrics = Arc::new(Metrics::for_test());
-        let (spill, vitals) = (directory.path().join("spill"), Arc::default());
-        let (writer, receiver) =
-            snapshot_channel(job(store), spill, wait_budget, vitals, Arc::clone(&metrics));
+        let spill = directory.path().join("spill");
+        let pacing = Pacing::new(store.view(), Arc::default(), wait_budget);
+        let (writer, receiver) = snapshot_channel(job(store), spill, pacing, Arc::clone(&metrics));
         Fixture {
             receiver,
             writer: thread::spawn(move || writer.run()),
@@ -438,16 +460,30 @@ mod tests {
     }
 
     #[test]
-    fn slow_client_is_served_without_a_spill_file_if_the_disk_has_no_room() {
-        let (store, metrics) = (store(), Arc::new(Metrics::for_test()));
+    fn compaction_ends_the_wait_for_a_slow_client() {
+        let mut store = store();
+        let mut fixture = start_writer(&store, NEVER);
+        store.compact(store.revision()).unwrap();
+        fixture.writer.join().unwrap();
+        assert!(store.compact_step(usize::MAX));
+        assert_eq!(history_of(receive_all(&mut fixture.receiver)).len(), 12_000);
+    }
+
+    fn without_room() -> Arc<Vitals> {
         let vitals = Arc::new(Vitals::default());
         vitals.space.publish(quorate_core::internal::SpaceStatus {
             spool_bytes: Some(0),
             ..Default::default()
         });
+        vitals
+    }
+
+    #[test]
+    fn slow_client_is_served_without_a_spill_file_if_the_disk_has_no_room() {
+        let (store, metrics) = (store(), Arc::new(Metrics::for_test()));
+        let pacing = Pacing::new(store.view(), without_room(), Duration::ZERO);
         let path = "/nonexistent/spill".into();
-        let (writer, mut receiver) =
-            snapshot_channel(job(&store), path, Duration::ZERO, vitals, metrics);
+        let (writer, mut receiver) = snapshot_channel(job(&store), path, pacing, metrics);
         let writer = thread::spawn(move || writer.run());
         while receiver.backpressure.lock().queued_chunks < QUEUED_CHUNKS_MAX {
             thread::yield_now();
@@ -459,9 +495,9 @@ mod tests {
     #[test]
     fn stalled_client_loses_its_snapshot_when_the_history_must_be_released() {
         let (store, metrics) = (store(), Arc::new(Metrics::for_test()));
-        let (path, vitals) = ("/nonexistent/spill".into(), Arc::new(Vitals::default()));
-        let (writer, mut receiver) =
-            snapshot_channel(job(&store), path, NEVER, Arc::clone(&vitals), metrics);
+        let (path, vitals) = ("/nonexistent/spill".into(), without_room());
+        let pacing = Pacing::new(store.view(), Arc::clone(&vitals), NEVER);
+        let (writer, mut receiver) = snapshot_channel(job(&store), path, pacing, metrics);
         let writer = thread::spawn(move || writer.run());
         while !writer.is_finished() {
             vitals
