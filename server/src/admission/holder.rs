@@ -34,7 +34,6 @@ struct State {
     waits: usize,
     /// The peer's last progress, while there is such a guard.
     stalled_since: Option<Instant>,
-    sent_bytes: u64,
     is_repeatable: bool,
     is_reclaimed: bool,
     on_reclaimed: Option<Waker>,
@@ -115,10 +114,6 @@ impl Holder {
         self.1.is_alive()
     }
 
-    pub(super) fn sent_bytes(&self) -> u64 {
-        lock(&self.0).sent_bytes
-    }
-
     pub(crate) fn wait_for_peer(self) -> PeerWait {
         let mut state = lock(&self.0);
         state.waits += 1;
@@ -149,10 +144,8 @@ impl Holder {
 }
 
 impl PeerWait {
-    pub(crate) fn on_progress(&self, bytes: usize) {
-        let mut state = lock(&self.0.0);
-        state.sent_bytes += bytes as u64;
-        state.stalled_since = Some(Instant::now());
+    pub(crate) fn on_progress(&self) {
+        lock(&self.0.0).stalled_since = Some(Instant::now());
     }
 }
 

@@ -78,16 +78,16 @@ impl Gates {
             responses: queued(shared("response memory", response_bytes)),
             // A rejection would end a watch for good, and each stream waits only once.
             events: Gate::new(shared("watch memory", response_bytes)),
-            snapshots: Gate::new(Rules::new(SNAPSHOTS).reclaimed_after("snapshots", 10, 50)),
+            snapshots: Gate::new(Rules::new(SNAPSHOTS).reclaimed_after("snapshots", 10)),
         }
     }
 }
 
-/// Both timeouts are below the default request timeout, so that a waiting write still succeeds.
+/// The timeout is below the default request timeout, so that a waiting write still succeeds.
 fn shared(resource: &'static str, capacity: usize) -> Rules {
     Rules {
         has_shares: true,
-        ..Rules::new(capacity).reclaimed_after(resource, 2, 5)
+        ..Rules::new(capacity).reclaimed_after(resource, 2)
     }
 }
 

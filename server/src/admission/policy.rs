@@ -49,13 +49,9 @@ impl Rules {
     }
 
     /// Adds [`Timeouts`], given in seconds.
-    pub(super) fn reclaimed_after(self, resource: &'static str, stalled: u64, slow: u64) -> Self {
-        let [stalled, slow] = [stalled, slow].map(Duration::from_secs);
-        let timeouts = Some(Timeouts {
-            resource,
-            stalled,
-            slow,
-        });
+    pub(super) fn reclaimed_after(self, resource: &'static str, stalled: u64) -> Self {
+        let stalled = Duration::from_secs(stalled);
+        let timeouts = Some(Timeouts { resource, stalled });
         Self { timeouts, ..self }
     }
 }

@@ -406,7 +406,7 @@ impl CoalescingStream {
             outgoing.append(slice);
             appended += slice.len();
         }
-        self.blocked.take().inspect(|it| it.on_progress(appended));
+        self.blocked.take().inspect(PeerWait::on_progress);
         accounting::count_sent(appended);
         self.count(|thread| &thread.client_sent_bytes, appended);
         if appended > 0 {

@@ -41,7 +41,7 @@ impl Buf for Unsent {
 
     fn advance(&mut self, count: usize) {
         self.0.advance(count);
-        self.1.iter().for_each(|it| it.on_progress(count));
+        self.1.iter().for_each(PeerWait::on_progress);
     }
 }
 

@@ -43,8 +43,6 @@ struct State {
     /// Empty unless the rules have timeouts.
     holdings: Holdings,
     last_id: u64,
-    /// How long requests have waited since the resource last had room.
-    full_for: Duration,
     is_sweeping: bool,
 }
 
@@ -70,7 +68,6 @@ impl Gate {
             queue: FairQueue::new(rules),
             holdings: Holdings::new(),
             last_id: 0,
-            full_for: Duration::ZERO,
             is_sweeping: false,
         });
         let used = AtomicU64::new(0);
@@ -148,14 +145,12 @@ impl Gate {
         state.last_id += 1;
         let (gate, id) = (self.clone(), state.last_id);
         if let Some(holder) = by {
-            let since = (Instant::now(), holder.sent_bytes());
             state.holdings.insert(
                 id,
                 Holding {
                     source,
                     cost,
                     holder,
-                    since,
                 },
             );
         }
@@ -170,9 +165,6 @@ impl Gate {
     fn release(&self, mut state: MutexGuard<'_, State>, source: Source, cost: u64) {
         state.queue.release(source, cost);
         self.0.used.store(state.queue.used(), Ordering::Relaxed);
-        if !state.queue.is_full() {
-            state.full_for = Duration::ZERO;
-        }
         let mut admitted = Vec::new();
         while let Some((claim, (notifier, holder))) = state.queue.admit_next() {
             let permit = self.permit(&mut state, claim.source, claim.cost, holder);
@@ -185,7 +177,7 @@ impl Gate {
         }
     }
 
-    /// Reclaims the resource from stalled and slow holders until no request waits.
+    /// Reclaims the resource from stalled holders until no request waits.
     async fn sweep(self, timeouts: Timeouts) {
         let (mut is_waiting, resource) = (true, timeouts.resource);
         let mut suspicious_until = Instant::now();
@@ -197,47 +189,31 @@ impl Gate {
                 continue;
             }
             let mut stalled = timeouts.stalled(&self.lock().holdings);
-            // A paused client gains nothing if its own calls make room for each other.
-            let helps = |state: &State, it: &Holding| {
-                state.queue.delays_others_than(it.source)
-                    || state.queue.siblings(it.source).any(is_alive)
-            };
-            stalled.retain(|id| self.reclaim(*id, helps));
-            let full_for = self.lock().full_for;
-            let mut slow = timeouts.slow(&self.lock().holdings, full_for);
-            let helps = |state: &State, it: &Holding| {
-                state.full_for == full_for && state.queue.delays_others_than(it.source)
-            };
-            slow.retain(|id| self.reclaim(*id, helps));
-            let (stalled, slow) = (stalled.len(), slow.len());
-            if stalled + slow > 0 {
-                warn!(
-                    resource,
-                    stalled, slow, "ended calls that kept others waiting"
-                );
-            }
-            let mut state = self.lock();
+            stalled.retain(|id| self.reclaim(*id));
+            let stalled = stalled.len();
             if stalled > 0 {
+                warn!(resource, stalled, "ended calls that kept others waiting");
                 suspicious_until = start + 2 * timeouts.stalled;
             }
+            let mut state = self.lock();
             // Many waiting clients may be paused too, and each would use up a timeout.
             if start < suspicious_until {
                 state.queue.postpone(|it| !is_alive(it));
             }
             is_waiting = state.queue.has_waiting();
             state.is_sweeping = is_waiting;
-            state.full_for = match is_waiting && state.queue.is_full() {
-                true => state.full_for + SWEEP_INTERVAL,
-                false => Duration::ZERO,
-            };
         }
     }
 
-    /// Ends the call that has holding `id`, if that `helps` a waiting request.
-    fn reclaim(&self, id: u64, helps: impl Fn(&State, &Holding) -> bool) -> bool {
+    /// Ends the call that has holding `id`, if that helps a waiting request.
+    fn reclaim(&self, id: u64) -> bool {
         let mut state = self.lock();
         let holding = state.holdings.get(&id);
-        let helps = holding.is_some_and(|it| helps(&state, it));
+        // A paused client gains nothing if its own calls make room for each other.
+        let helps = holding.is_some_and(|it| {
+            state.queue.delays_others_than(it.source)
+                || state.queue.siblings(it.source).any(is_alive)
+        });
         if helps && let Some(holding) = state.holdings.remove(&id) {
             holding.holder.reclaim();
             self.release(state, holding.source, holding.cost);
@@ -267,134 +243,4 @@ impl Drop for Waiting<'_> {
 }
 
 #[cfg(test)]
-mod tests {
-    use futures_util::FutureExt as _;
-    use tokio::task::JoinHandle;
-
-    use super::*;
-    use crate::admission::holder;
-
-    const SECOND: Duration = Duration::from_secs(1);
-    const NEVER: Duration = Duration::from_secs(1_000_000);
-
-    #[test]
-    fn a_canceled_request_gives_up_its_place_and_its_permit() {
-        let gate = Gate::new(Rules {
-            queue_size: 2,
-            ..Rules::new(1)
-        });
-        let held = gate.acquire(1).now_or_never().unwrap();
-        let [mut queued, mut admitted, mut last] = [(); 3].map(|()| Box::pin(gate.acquire(1)));
-        assert!(queued.as_mut().now_or_never().is_none());
-        assert!(admitted.as_mut().now_or_never().is_none());
-        let rejection = gate.acquire(1).now_or_never().unwrap().unwrap_err();
-        assert_eq!(rejection, RequestError::RequestTooManyRequests);
-        drop(queued);
-        assert!(last.as_mut().now_or_never().is_none());
-        drop(held);
-        assert!(last.as_mut().now_or_never().is_none());
-        drop(admitted);
-        assert!(last.now_or_never().unwrap().is_ok());
-    }
-
-    /// Starts a call that takes one unit, and whose peer reads once per `pace`.
-    async fn hold(gate: &Gate, connection: u64, pace: Duration, is_read: bool) -> JoinHandle<()> {
-        let (gate, source) = (
-            gate.clone(),
-            Source {
-                client: 0,
-                connection,
-            },
-        );
-        let call = holder::run(async move {
-            let _permit = gate.acquire_for(source, 1, 0).await;
-            is_read.then(|| Holder::current().set_repeatable());
-            let wait = Holder::current().wait_for_peer();
-            loop {
-                sleep(pace).await;
-                wait.on_progress(usize::from(pace < SECOND));
-            }
-        });
-        let call = tokio::spawn(call.map(|_: Result<(), _>| ()));
-        sleep(SWEEP_INTERVAL).await;
-        call
-    }
-
-    async fn ended<const N: usize>(calls: &[JoinHandle<()>; N]) -> [bool; N] {
-        sleep(SWEEP_INTERVAL).await;
-        calls.each_ref().map(JoinHandle::is_finished)
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_longest_stalled_read_loses_its_permit_and_only_to_a_waiting_request() {
-        let gate = Gate::new(Rules::new(4).reclaimed_after("units", 2, 5));
-        let calls = [
-            hold(&gate, 1, SECOND, true).await,
-            hold(&gate, 2, NEVER, false).await,
-            hold(&gate, 3, NEVER, true).await,
-            hold(&gate, 4, NEVER, true).await,
-        ];
-        sleep(100 * SECOND).await;
-        let (mut expected, mut permits) = ([false; 4], Vec::new());
-        for victim in [2, 3, 1, 0] {
-            assert_eq!(ended(&calls).await, expected);
-            let start = Instant::now();
-            permits.push(gate.acquire(1).await);
-            assert_eq!(start.elapsed().as_secs(), if victim == 0 { 5 } else { 0 });
-            expected[victim] = true;
-        }
-        assert_eq!((ended(&calls).await, gate.used()), (expected, 4));
-        let fifth = tokio::time::timeout(100 * SECOND, gate.acquire(1)).await;
-        assert!(fifth.is_err(), "these permits wait for no peer");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_paused_client_does_not_displace_itself() {
-        let gate = Gate::new(Rules::new(1).reclaimed_after("units", 2, 5));
-        let calls = [
-            hold(&gate, 1, NEVER, true).await,
-            hold(&gate, 1, NEVER, true).await,
-        ];
-        sleep(100 * SECOND).await;
-        assert_eq!(ended(&calls).await, [false, false]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_new_request_overtakes_a_queue_of_paused_clients() {
-        let gate = Gate::new(Rules::new(1).reclaimed_after("units", 2, 5));
-        let mut paused = Vec::new();
-        for connection in 1..50 {
-            paused.push(hold(&gate, connection, NEVER, true).await);
-        }
-        sleep(10 * SECOND).await;
-        assert!(
-            tokio::time::timeout(3 * SECOND, gate.acquire(1))
-                .await
-                .is_ok()
-        );
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_holder_that_is_on_schedule_gets_a_minute() {
-        let gate = Gate::new(Rules::new(1).reclaimed_after("units", 2, 5));
-        let _call = hold(&gate, 1, SECOND / 2, true).await;
-        let start = Instant::now();
-        let _permit = gate.acquire(1).await;
-        assert_eq!(start.elapsed().as_secs(), 60);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn slow_holders_yield_newest_first_and_never_to_their_own_connection() {
-        let gate = Gate::new(Rules::new(2).reclaimed_after("units", 2, 5));
-        let calls = [
-            hold(&gate, 1, SECOND, true).await,
-            hold(&gate, 1, 4 * SECOND, true).await,
-        ];
-        let own = hold(&gate, 1, SECOND, true).await;
-        sleep(100 * SECOND).await;
-        assert_eq!(ended(&calls).await, [false, false]);
-        own.abort();
-        let _permit = gate.acquire(1).await;
-        assert_eq!(ended(&calls).await, [false, true]);
-    }
-}
+mod tests;
