@@ -126,6 +126,21 @@ impl Holder {
         lock(&self.0).stalled_since
     }
 
+    /// Counts the kernel's deliveries as progress. The kernel takes data from the member in steps of
+    /// up to megabytes, so a call on a slow link can send nothing for a long time.
+    pub(super) fn sample_link(&self) {
+        if let Some(accepted_at) = self.1.accepted_at()
+            && let Some(since) = &mut lock(&self.0).stalled_since
+        {
+            *since = accepted_at.max(*since);
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn probe(&self) -> &Probe {
+        &self.1
+    }
+
     /// Waits until the peer has accepted everything that the call has sent.
     pub(crate) fn poll_drained(&self, context: &Context<'_>) -> Poll<()> {
         let mut state = lock(&self.0);

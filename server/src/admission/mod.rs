@@ -18,6 +18,7 @@ use quorate_net::rt::tunable;
 pub(crate) use self::charge::{Charge, UNCHARGED_BYTES_MAX};
 pub(crate) use self::gate::{Gate, Permit};
 use self::policy::Rules;
+pub(crate) use self::probe::Link;
 
 /// The cost of the proposals in flight, in bytes. The next client's write waits for at most this
 /// much to be replicated and applied.

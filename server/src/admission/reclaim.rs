@@ -31,6 +31,17 @@ pub(super) struct Holding {
 pub(super) type Holdings = BTreeMap<u64, Holding>;
 
 impl Timeouts {
+    /// Returns the holders that have used up a quarter of the timeout. Their links are sampled this
+    /// early because a backlog leaves no trace once it has been delivered.
+    pub(super) fn quiet(self, holdings: &Holdings) -> Vec<Holder> {
+        let is_quiet = |it: &&Holder| {
+            it.stalled_since()
+                .is_some_and(|since| since.elapsed() >= self.stalled / 4)
+        };
+        let holders = holdings.values().map(|it| &it.holder);
+        holders.filter(is_quiet).cloned().collect()
+    }
+
     /// Returns the stalled holdings: repeatable calls first, and then the longest stalled. The
     /// streams of a connection take turns, so the progress of one counts for all.
     pub(super) fn stalled(self, holdings: &Holdings) -> Vec<u64> {

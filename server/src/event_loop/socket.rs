@@ -24,8 +24,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use super::{EventLoop, Teardown, TlsSession, scheduler};
-use crate::admission::accounting;
 use crate::admission::holder::{Holder, PeerWait};
+use crate::admission::{Link, UNCHARGED_BYTES_MAX, accounting};
 use crate::host;
 use crate::telemetry::metrics::{Counter, ThreadMetrics};
 
@@ -131,6 +131,13 @@ impl Socket {
 
     fn lock(&self) -> MutexGuard<'_, Outgoing> {
         self.outgoing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Link for Socket {
+    fn refused_for(&self) -> Option<Duration> {
+        // Pings and small responses must not hide a stream that is left unread.
+        host::backlog_refused_for(&self.stream, UNCHARGED_BYTES_MAX)
     }
 }
 
@@ -262,15 +269,17 @@ impl CoalescingStream {
             session,
             ..Outgoing::default()
         };
-        let socket = Socket {
+        let socket = Arc::new(Socket {
             stream,
             write_timeout: event_loop.state().limits.write_timeout(),
             outgoing: Mutex::new(outgoing),
             _permit: permit,
-        };
+        });
+        let link = Arc::downgrade(&socket);
+        accounting::current_probe().link.get_or_init(|| link);
         Self {
             event_loop,
-            socket: Arc::new(socket),
+            socket,
             read_ahead: Bytes::new(),
             is_grpc: false,
             is_tls,

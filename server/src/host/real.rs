@@ -274,5 +274,11 @@ pub(crate) fn set_user_timeout(stream: &Stream, timeout: Option<Duration>) -> Op
     crate::host::platform::set_user_timeout(stream, timeout)
 }
 
+/// If over `bytes` in the send queue are unacknowledged, returns how long the client has accepted
+/// none of them.
+pub(crate) fn backlog_refused_for(stream: &Stream, bytes: usize) -> Option<Duration> {
+    crate::host::platform::backlog_refused_for(stream, bytes)
+}
+
 /// Does nothing. Only the simulator observes the result of recovery.
 pub(crate) fn on_recovery<D: Disk>(_: &Opened<D>) {}

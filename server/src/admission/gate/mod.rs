@@ -188,6 +188,9 @@ impl Gate {
             if start.elapsed() > timeouts.stalled / 2 {
                 continue;
             }
+            // Sampling makes system calls, so it runs without the lock.
+            let quiet = timeouts.quiet(&self.lock().holdings);
+            quiet.iter().for_each(Holder::sample_link);
             let mut stalled = timeouts.stalled(&self.lock().holdings);
             stalled.retain(|id| self.reclaim(*id));
             let stalled = stalled.len();

@@ -4,7 +4,7 @@ use futures_util::FutureExt as _;
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::admission::holder;
+use crate::admission::{Link, holder};
 
 const SECOND: Duration = Duration::from_secs(1);
 const NEVER: Duration = Duration::from_secs(1_000_000);
@@ -116,4 +116,27 @@ async fn a_connection_that_reads_loses_no_call() {
     let _waiting = hold(&gate, 2, SECOND, true).await;
     sleep(1000 * SECOND).await;
     assert_eq!(ended(&calls).await, [false, false]);
+}
+
+struct SlowLink;
+
+impl Link for SlowLink {
+    fn refused_for(&self) -> Option<Duration> {
+        Some(Duration::ZERO)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_is_not_stalled_while_the_kernel_delivers_its_data() {
+    let gate = Gate::new(Rules::new(1).reclaimed_after("units", 2));
+    let calls = [hold(&gate, 1, NEVER, true).await];
+    let link: Arc<dyn Link> = Arc::new(SlowLink);
+    let holder = gate.lock().holdings[&1].holder.clone();
+    holder.probe().link.set(Arc::downgrade(&link)).unwrap();
+    let _waiting = hold(&gate, 2, SECOND, true).await;
+    sleep(100 * SECOND).await;
+    assert_eq!(ended(&calls).await, [false]);
+    drop(link);
+    sleep(3 * SECOND).await;
+    assert_eq!(ended(&calls).await, [true]);
 }

@@ -100,6 +100,25 @@ pub(crate) fn set_user_timeout(socket: &impl AsFd, timeout: Option<Duration>) ->
     None
 }
 
+/// If over `bytes` in a TCP socket's send queue are unacknowledged, returns how long the peer has
+/// accepted none of them. Data in flight waits for the network, and not for the peer.
+pub(crate) fn backlog_refused_for(socket: &impl AsFd, bytes: usize) -> Option<Duration> {
+    use crate::host::sys::linux::{send_queue_bytes, tcp_info};
+    /// The consecutive retransmission timeouts after which the peer counts as gone. They take 3 s
+    /// on a LAN, and longer on a link with a long queue.
+    const BACKOFF_MAX: u8 = 4;
+
+    if send_queue_bytes(socket.as_fd()).ok()? <= bytes {
+        return None;
+    }
+    let info = tcp_info(socket.as_fd()).ok()?;
+    if info.tcpi_unacked == 0 {
+        // The peer has closed its receive window.
+        return Some(Duration::from_millis(info.tcpi_last_data_sent.into()));
+    }
+    (info.tcpi_backoff < BACKOFF_MAX).then_some(Duration::ZERO)
+}
+
 /// Opens a file under `/proc`, by its full path.
 pub(crate) fn open_proc(path: &str) -> io::Result<File> {
     File::open(path)
@@ -114,4 +133,29 @@ pub(crate) fn thread_nice() -> io::Result<i32> {
 pub(crate) fn set_thread_nice(nice: i32) -> io::Result<()> {
     OptionalCall::Setpriority.check()?;
     Ok(rustix::process::setpriority_process(None, nice)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+    use std::net::{TcpListener, TcpStream};
+
+    use quorate_testkit::wait_until;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_backlog_is_refused_until_the_peer_reads() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (mut socket, _) = listener.accept().unwrap();
+        socket.write_all(b"ping").unwrap();
+        assert_eq!(backlog_refused_for(&socket, 100), None);
+        socket.set_nonblocking(true).unwrap();
+        while socket.write(&[0; 1 << 16]).is_ok() {}
+        let refused_for = || backlog_refused_for(&socket, 100);
+        wait_until("the stall", async || refused_for() > Some(Duration::ZERO)).await;
+        std::thread::spawn(move || io::copy(&mut peer, &mut io::sink()));
+        wait_until("the delivery", async || refused_for().is_none()).await;
+    }
 }

@@ -67,6 +67,11 @@ pub(crate) fn set_user_timeout(_: &impl AsFd, timeout: Option<Duration>) -> Opti
     timeout
 }
 
+/// Only the data that the kernel takes from the member then counts as progress.
+pub(crate) fn backlog_refused_for(_: &impl AsFd, _: usize) -> Option<Duration> {
+    None
+}
+
 pub(crate) fn open_proc(_: &str) -> io::Result<File> {
     unsupported()
 }

@@ -186,6 +186,11 @@ pub(crate) fn set_user_timeout(_: &Stream, _: Option<Duration>) -> Option<Durati
     None
 }
 
+/// Returns `None`, because a simulated socket does not report its send queue.
+pub(crate) fn backlog_refused_for(_: &Stream, _: usize) -> Option<Duration> {
+    None
+}
+
 /// Shows the simulator what a starting member has read from its WAL.
 pub(crate) fn on_recovery<D: Disk>(opened: &Opened<D>) {
     if let Opened::Begun(found) | Opened::Ready(found) = opened {

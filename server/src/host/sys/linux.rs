@@ -3,7 +3,7 @@
 use std::ffi::{c_int, c_long, c_void};
 use std::fs::File;
 use std::io::{self, IoSlice};
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -144,6 +144,26 @@ pub(crate) fn set_time_slice(slice: Duration) -> io::Result<()> {
     };
     // SAFETY: The kernel reads `attributes.size` bytes and does not keep the pointer.
     check(unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) })
+}
+
+/// Returns the bytes that were written to a TCP socket, and that its peer has not acknowledged.
+pub(crate) fn send_queue_bytes(socket: BorrowedFd<'_>) -> io::Result<usize> {
+    OptionalCall::Ioctl.check()?;
+    let mut bytes: c_int = 0;
+    // SAFETY: The descriptor is open, and this request writes one `int`.
+    check(unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) }.into())?;
+    Ok(bytes as usize)
+}
+
+pub(crate) fn tcp_info(socket: BorrowedFd<'_>) -> io::Result<libc::tcp_info> {
+    // SAFETY: `tcp_info` contains only integers, so all zeros is a valid value.
+    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+    let mut size = size_of::<libc::tcp_info>() as libc::socklen_t;
+    let (socket, into) = (socket.as_raw_fd(), (&raw mut info).cast());
+    // SAFETY: The descriptor is open, and the kernel writes at most `size` bytes to `into`.
+    let result =
+        unsafe { libc::getsockopt(socket, libc::SOL_TCP, libc::TCP_INFO, into, &raw mut size) };
+    check(result.into()).map(|()| info)
 }
 
 fn check(result: c_long) -> io::Result<()> {
