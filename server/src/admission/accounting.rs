@@ -29,6 +29,23 @@ pub(crate) struct Source {
     pub(crate) connection: u64,
 }
 
+impl Source {
+    /// The bit of `connection` that [`Self::for_writes`] sets.
+    const WRITES: u64 = 1 << 63;
+
+    /// Returns the source that pays for the responses to this connection's writes. They have a share
+    /// of their own, because a write that waited behind the connection's reads would time out.
+    pub(crate) fn for_writes(self) -> Self {
+        let connection = self.connection | Self::WRITES;
+        Self { connection, ..self }
+    }
+
+    /// Identifies the connection, for reads and writes alike.
+    pub(super) fn link(self) -> u64 {
+        self.connection & !Self::WRITES
+    }
+}
+
 /// Tracks the resources (requests, bytes and time) that one connection's client has used during the
 /// current poll of that connection.
 struct Account {

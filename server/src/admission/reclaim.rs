@@ -48,8 +48,8 @@ impl Timeouts {
         let (mut stalls, mut links) = (Vec::new(), BTreeMap::new());
         for (id, Holding { source, holder, .. }) in holdings {
             if let Some(since) = holder.stalled_since() {
-                stalls.push((!holder.is_repeatable(), since, *id, source.connection));
-                let latest = links.entry(source.connection).or_insert(since);
+                stalls.push((!holder.is_repeatable(), since, *id, source.link()));
+                let latest = links.entry(source.link()).or_insert(since);
                 *latest = since.max(*latest);
             }
         }

@@ -42,6 +42,15 @@ fn connect(server: &EchoServer) -> Channel {
     requests::channel(&server.address.to_string())
 }
 
+/// Returns a connection on which an unread stream blocks only itself.
+fn connect_with_small_stream_windows(server: &EchoServer) -> Channel {
+    let endpoint = Channel::from_shared(format!("http://{}", server.address)).unwrap();
+    let endpoint = endpoint.initial_stream_window_size(65_535);
+    endpoint
+        .initial_connection_window_size(1 << 30)
+        .connect_lazy()
+}
+
 fn list() -> pb::RangeRequest {
     pb::RangeRequest {
         serializable: true,
@@ -141,11 +150,7 @@ async fn small_events_flow_on_a_connection_that_has_no_memory_left() {
     }
     let state = state_with_store(store.view(), Limits::default());
     let server = EchoServer::with_state(1, Arc::clone(&state));
-    let endpoint = Channel::from_shared(format!("http://{}", server.address)).unwrap();
-    let endpoint = endpoint.initial_stream_window_size(65_535);
-    let channel = endpoint
-        .initial_connection_window_size(1 << 30)
-        .connect_lazy();
+    let channel = connect_with_small_stream_windows(&server);
     let open = |_| {
         call(
             channel.clone(),
@@ -179,6 +184,21 @@ async fn a_write_waits_for_the_memory_of_its_response_before_it_is_proposed() {
     assert!(!waiting.is_finished());
     drop(unread);
     waiting.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_write_does_not_wait_behind_the_reads_of_its_connection() {
+    let (server, state) = start(1, 1_000_000, Limits::default());
+    let channel = connect_with_small_stream_windows(&server);
+    // Ending all of these reads as stalled would take many times the write's timeout.
+    let read = |_| call(channel.clone(), "KV/Range", list());
+    let _unread = tokio::spawn(join_all((0..900).map(read)));
+    wait_for_metric(&state, "quorate_client_delayed_per_second").await;
+    let returning = pb::PutRequest {
+        prev_kv: true,
+        ..requests::put("k0", "v")
+    };
+    KvClient::new(channel).put(returning).await.unwrap();
 }
 
 #[tokio::test]

@@ -233,7 +233,8 @@ fn respond_to_write<M: Message>(
 ) -> Response<M> {
     let bytes = if rows > 0 { message.encoded_len() } else { 0 };
     note_response(count, bytes);
-    let charge = || state.gates.responses.charge(current_source(), bytes as u64);
+    let responses = &state.gates.responses;
+    let charge = || responses.charge(current_source().for_writes(), bytes as u64);
     let memory = (!budget::is_uncharged(bytes)).then(charge);
     large::charged(large::respond(message, rows), memory)
 }

@@ -172,9 +172,10 @@ async fn send(
 ) -> Result<Response, CoreError> {
     let (state, source) = (event_loop.state(), current_source());
     let (gate, responses) = (demand.gate, &state.gates.responses);
+    let writes = source.for_writes();
     let memory = demand
         .response_bytes
-        .map(|bytes| responses.try_acquire(source, bytes).ok_or(bytes));
+        .map(|bytes| responses.try_acquire(writes, bytes).ok_or(bytes));
     if !matches!(memory, Some(Err(_)))
         && let Some(permit) = gate.try_acquire(source, demand.cost)
     {
@@ -185,7 +186,7 @@ async fn send(
     let waiting = async {
         let size = demand.request_bytes;
         let _memory = match memory {
-            Some(Err(bytes)) => Some(responses.acquire_for(source, bytes, size).await?),
+            Some(Err(bytes)) => Some(responses.acquire_for(writes, bytes, size).await?),
             memory => memory.and_then(Result::ok),
         };
         let permit = gate.acquire_for(source, demand.cost, size).await?;
