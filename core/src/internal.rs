@@ -15,7 +15,7 @@ pub use crate::request::footprint::Footprint;
 pub use crate::request::value_reads::ValueReads;
 pub use crate::space::SpaceMonitor;
 pub use crate::wal::salvage::{last_intact_index, owner_of};
-pub use crate::watch::deliver::{Pulled, ReplyBudget, WatchReply};
+pub use crate::watch::deliver::{Offer, Pulled, ReplyBudget, WatchReply};
 pub use crate::watch::large::LargeRevision;
 
 /// Everything that a node exchanges with its driver.

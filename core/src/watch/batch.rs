@@ -4,6 +4,7 @@ use quorate_proto::mvccpb;
 
 use super::RESPONSE_REVISIONS_MAX;
 use super::backlog::Span;
+use super::deliver::Offer;
 use crate::error::core_error::CoreError;
 
 /// The number of events at which a batch takes no further revision. Building, encoding and freeing
@@ -49,6 +50,13 @@ impl Batch {
             || (self.revisions < RESPONSE_REVISIONS_MAX
                 && self.events.len() < EVENTS_MAX
                 && self.bytes < self.bytes_max)
+    }
+
+    pub(super) fn offer(&self, may_fragment: bool) -> Offer<'_> {
+        Offer {
+            bytes: self.bytes,
+            shareable: (!may_fragment).then_some(&self.events),
+        }
     }
 
     pub(super) fn add(&mut self, main: i64, event: mvccpb::Event) {

@@ -16,9 +16,10 @@ use quorate_core::internal::Footprint;
 use quorate_net::rt::tunable;
 
 pub(crate) use self::charge::{Charge, UNCHARGED_BYTES_MAX};
-pub(crate) use self::gate::{Gate, Permit};
+pub(crate) use self::gate::{Gate, Permit, SharedBuffer};
 use self::policy::Rules;
 pub(crate) use self::probe::Link;
+pub(crate) use self::reclaim::BufferId;
 
 /// The cost of the proposals in flight, in bytes. The next client's write waits for at most this
 /// much to be replicated and applied.

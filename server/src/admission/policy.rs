@@ -180,7 +180,7 @@ impl<T> FairQueue<T> {
 
     pub(super) fn release(&mut self, source: Source, cost: u64) {
         self.used -= cost;
-        if self.rules.has_shares {
+        if self.rules.has_shares && cost > 0 {
             subtract(&mut self.by_client, source.client, cost);
             subtract(&mut self.by_connection, source, cost);
         }
@@ -266,7 +266,7 @@ impl<T> FairQueue<T> {
 
     /// The maximum shrinks from a third to a 128th as the client's other connections take more (a
     /// dynamic threshold, Choudhury and Hahne, 1998).
-    fn is_below_maximum(&self, source: Source) -> bool {
+    pub(super) fn is_below_maximum(&self, source: Source) -> bool {
         let held = self.by_connection.get(&source);
         let capacity = self.rules.capacity;
         held.is_none_or(|&it| {

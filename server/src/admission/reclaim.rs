@@ -1,7 +1,7 @@
 //! Chooses the holders that lose a resource while other requests wait for it. A connection
 //! that is reading loses nothing, however slow it is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::accounting::Source;
@@ -25,7 +25,12 @@ pub(super) struct Holding {
     pub(super) source: Source,
     pub(super) cost: u64,
     pub(super) holder: Holder,
+    /// The buffer that this holding shares with others.
+    pub(super) buffer: Option<BufferId>,
 }
+
+/// A digest that identifies the contents of a buffer.
+pub(crate) type BufferId = [u8; 32];
 
 /// The holdings by ID, and therefore in the order of their admission.
 pub(super) type Holdings = BTreeMap<u64, Holding>;
@@ -58,6 +63,16 @@ impl Timeouts {
             links[connection].elapsed() >= timeout
         });
         stalls.sort_unstable();
-        stalls.into_iter().map(|(_, _, id, _)| id).collect()
+        let stalled = stalls.into_iter().map(|(_, _, id, _)| id).collect();
+        without_buffers_in_use(stalled, holdings)
     }
+}
+
+/// Ending a stalled call frees nothing while another call is sending the same buffer.
+fn without_buffers_in_use(mut stalled: Vec<u64>, holdings: &Holdings) -> Vec<u64> {
+    let ids: BTreeSet<u64> = stalled.iter().copied().collect();
+    let active = holdings.iter().filter(|(id, _)| !ids.contains(id));
+    let in_use: BTreeSet<_> = active.filter_map(|(_, it)| it.buffer).collect();
+    stalled.retain(|id| holdings[id].buffer.is_none_or(|it| !in_use.contains(&it)));
+    stalled
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use quorate_core::error::RequestError;
-use quorate_core::internal::{CoreError, LargeRevision, Pulled, ReplyBudget, WatchReply};
+use quorate_core::internal::{CoreError, LargeRevision, Offer, Pulled, ReplyBudget, WatchReply};
 use quorate_core::mvcc::View;
 use quorate_core::types::Time;
 use quorate_core::watch::{Hub, HubConfig, StreamId};
@@ -23,6 +23,8 @@ pub(crate) struct Watches {
     hub: Hub,
     clock: Clock,
     view: View,
+    /// The streams that compress each message, and so cannot share encoded events.
+    compressed: BTreeSet<StreamId>,
     /// The wakers of streams that are waiting for their next response.
     wakers: BTreeMap<StreamId, Waker>,
     /// The connection of each stream that waits out an outage of this member, and the reverse.
@@ -50,6 +52,7 @@ impl Watches {
             hub: Hub::new(config),
             clock,
             view,
+            compressed: BTreeSet::new(),
             wakers: BTreeMap::new(),
             connections: BTreeMap::new(),
             by_connection: BTreeSet::new(),
@@ -89,6 +92,7 @@ impl Watches {
         if let Some(connection) = self.connections.remove(&id) {
             self.by_connection.remove(&(connection, id));
         }
+        self.compressed.remove(&id);
         self.hub.close(id);
         self.streams -= 1;
         self.publish_counts();
@@ -133,8 +137,18 @@ impl Watches {
         budget: ReplyBudget<'_>,
         waker: &Waker,
     ) -> Option<Pulled> {
+        let admit = &mut |mut offer: Offer<'_>| {
+            offer.shareable.take_if(|_| self.compressed.contains(&id));
+            (budget.admit)(offer)
+        };
+        let batch_bytes = budget.batch_bytes;
+        let budget = ReplyBudget { batch_bytes, admit };
         let pulled = self.hub.next_reply_within(id, &self.view, budget);
         self.after_pull(id, pulled, waker)
+    }
+
+    pub(crate) fn set_compressed(&mut self, id: StreamId) {
+        self.compressed.insert(id);
     }
 
     /// See [`Hub::finish_large`].

@@ -212,7 +212,7 @@ impl World {
     }
 
     fn pull_within(&mut self, stream: StreamId, batch_bytes: usize, is_admitted: bool) -> bool {
-        let admit = &mut |_| is_admitted;
+        let admit = &mut |_: deliver::Offer<'_>| is_admitted;
         let budget = deliver::ReplyBudget { batch_bytes, admit };
         let view = self.store.view();
         self.hub.set_client_waiting(stream, false);

@@ -304,7 +304,8 @@ fn large_revision_of_one_watcher_is_left_to_the_driver() {
         world.txn(&writes);
         world.advance();
         steps::take();
-        let (view, batch_bytes, admit) = (world.store.view(), usize::MAX, &mut |_| true);
+        let (view, batch_bytes) = (world.store.view(), usize::MAX);
+        let admit = &mut |_: deliver::Offer<'_>| true;
         let budget = deliver::ReplyBudget { batch_bytes, admit };
         let pulled = world.hub.next_reply_within(world.stream, &view, budget);
         let Some(deliver::Pulled::Large(large)) = pulled else {

@@ -251,7 +251,7 @@ fn a_response_without_memory_is_read_again_later() {
     world.request_progress();
     let mut sizes = Vec::new();
     for batch_bytes in [usize::MAX, 1] {
-        let admit = &mut |bytes| {
+        let admit = &mut |deliver::Offer { bytes, .. }: deliver::Offer<'_>| {
             sizes.push(bytes);
             false
         };

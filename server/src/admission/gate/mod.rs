@@ -1,5 +1,8 @@
 //! Shares a [`FairQueue`] among threads: an async, weighted, fair semaphore with revocable permits.
 
+mod buffers;
+
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,10 +13,12 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
+pub(crate) use self::buffers::SharedBuffer;
+use self::buffers::Sharers;
 use super::accounting::{self, Source};
 use super::holder::Holder;
 use super::policy::{Claim, FairQueue, Rules};
-use super::reclaim::{Holding, Holdings, Timeouts};
+use super::reclaim::{BufferId, Holding, Holdings, Timeouts};
 use crate::host;
 
 /// How often to look for stalled holders while requests wait.
@@ -42,6 +47,7 @@ struct State {
     queue: FairQueue<Waiter>,
     /// Empty unless the rules have timeouts.
     holdings: Holdings,
+    buffers: BTreeMap<BufferId, Sharers>,
     last_id: u64,
     is_sweeping: bool,
 }
@@ -67,6 +73,7 @@ impl Gate {
         let state = Mutex::new(State {
             queue: FairQueue::new(rules),
             holdings: Holdings::new(),
+            buffers: BTreeMap::new(),
             last_id: 0,
             is_sweeping: false,
         });
@@ -151,6 +158,7 @@ impl Gate {
                     source,
                     cost,
                     holder,
+                    buffer: None,
                 },
             );
         }
@@ -217,7 +225,7 @@ impl Gate {
             state.queue.delays_others_than(it.source)
                 || state.queue.siblings(it.source).any(is_alive)
         });
-        if helps && let Some(holding) = state.holdings.remove(&id) {
+        if helps && let Some(holding) = state.remove_holding(id) {
             holding.holder.reclaim();
             self.release(state, holding.source, holding.cost);
         }
@@ -233,8 +241,12 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = self.gate.lock();
         // A permit that was reclaimed has been released already.
-        if self.gate.0.rules.timeouts.is_none() || state.holdings.remove(&self.id).is_some() {
-            self.gate.release(state, self.source, self.cost);
+        let cost = match self.gate.0.rules.timeouts {
+            Some(_) => state.remove_holding(self.id).map(|it| it.cost),
+            None => Some(self.cost),
+        };
+        if let Some(cost) = cost {
+            self.gate.release(state, self.source, cost);
         }
     }
 }

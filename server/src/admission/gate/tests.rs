@@ -4,7 +4,7 @@ use futures_util::FutureExt as _;
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::admission::{Link, holder};
+use crate::admission::{Link, holder, shared};
 
 const SECOND: Duration = Duration::from_secs(1);
 const NEVER: Duration = Duration::from_secs(1_000_000);
@@ -139,4 +139,63 @@ async fn a_call_is_not_stalled_while_the_kernel_delivers_its_data() {
     drop(link);
     sleep(3 * SECOND).await;
     assert_eq!(ended(&calls).await, [true]);
+}
+
+const BUFFER: BufferId = [7; 32];
+
+fn source(connection: u64) -> Source {
+    Source {
+        client: 0,
+        connection,
+    }
+}
+
+#[test]
+fn a_shared_buffer_is_charged_once_until_its_last_call_ends() {
+    let gate = Gate::new(shared("units", 100));
+    let first = gate.charge(source(1), 10);
+    let buffer = first.share(BUFFER).unwrap();
+    let [second, third, last] = [2, 3, 4].map(|it| gate.join(source(it), BUFFER).unwrap());
+    assert!(Arc::ptr_eq(&buffer, &last.1));
+    for permit in [third.0, first, second.0, last.0] {
+        assert_eq!(gate.used(), 10);
+        drop(permit);
+    }
+    assert_eq!(gate.used(), 0);
+    assert!(gate.join(source(1), BUFFER).is_none());
+}
+
+#[test]
+fn sharing_evades_neither_the_capacity_nor_a_connections_maximum() {
+    let gate = Gate::new(shared("units", 100));
+    let first = gate.charge(source(1), 50);
+    assert!(first.share(BUFFER).is_some());
+    let second = gate.charge(source(2), 50);
+    assert!(second.share([8; 32]).is_none());
+    assert!(gate.join(source(2), BUFFER).is_none());
+    assert!(gate.join(source(3), BUFFER).is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_calls_that_share_a_buffer_are_ended_only_if_all_are_stalled() {
+    let gate = Gate::new(Rules::new(2).reclaimed_after("units", 2));
+    let reading = gate.charge(source(1), 1);
+    reading.share(BUFFER).unwrap();
+    let stall = |connection| {
+        let gate = gate.clone();
+        let call = holder::run(async move {
+            let _permit = gate.join(source(connection), BUFFER).unwrap();
+            let _wait = Holder::current().wait_for_peer();
+            sleep(NEVER).await;
+        });
+        tokio::spawn(call.map(drop))
+    };
+    let calls = [2, 3].map(stall);
+    let _rest = gate.charge(source(4), 1);
+    let _waiting = hold(&gate, 5, SECOND, true).await;
+    sleep(100 * SECOND).await;
+    assert_eq!(ended(&calls).await, [false, false]);
+    drop(reading);
+    sleep(SECOND).await;
+    assert_eq!(ended(&calls).await, [true, true]);
 }

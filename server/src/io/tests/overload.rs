@@ -12,6 +12,7 @@ use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request::RequestRange;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion::CreateRequest;
 use quorate_testkit::{requests, wait_until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::Code;
@@ -56,6 +57,15 @@ fn list() -> pb::RangeRequest {
         serializable: true,
         ..requests::range("k", "l")
     }
+}
+
+/// Returns a watch of the whole history that needs its own copy of each event.
+fn unshared_watch(key: &str, range_end: &str) -> pb::WatchRequest {
+    let mut request = requests::watch(key, range_end, 1);
+    if let Some(CreateRequest(create)) = &mut request.request_union {
+        create.fragment = true;
+    }
+    request
 }
 
 /// Waits until the per-client metric `name` is above zero.
@@ -107,7 +117,7 @@ async fn queued_writes_reject_only_their_own_connection() {
 #[tokio::test]
 async fn stalled_watchers_wait_for_memory_and_other_connections_do_not() {
     let (server, state) = start(4, 1_000_000, Limits::default());
-    let (noisy, request) = (connect(&server), requests::watch("k", "l", 1));
+    let (noisy, request) = (connect(&server), unshared_watch("k", "l"));
     let open = |_| call(noisy.clone(), "Watch/Watch", request.clone());
     let stalled = join_all((0..200).map(open)).await;
     wait_for_metric(&state, "quorate_client_delayed_per_second").await;
@@ -139,6 +149,59 @@ async fn stalled_watchers_wait_for_memory_and_other_connections_do_not() {
 }
 
 #[tokio::test]
+async fn watchers_share_the_memory_of_equal_events_only() {
+    let mut store = Store::new();
+    for value in [1, 2] {
+        let mut txn = store.begin();
+        txn.put(b"a", &vec![value; 200_000], LeaseId(0));
+        txn.put(b"b", &vec![value; 200_000], LeaseId(0));
+        txn.end();
+    }
+    let state = state_with_store(store.view(), Limits::default());
+    let server = EchoServer::with_state(1, Arc::clone(&state));
+    let _others = state.gates.events.charge(Source::default(), 20_000_000);
+    let mut client = WatchClient::new(connect_with_small_stream_windows(&server));
+    // Together, these have five distinct values.
+    let kinds = [
+        ("a", 2, false),
+        ("a", 3, false),
+        ("a", 3, true),
+        ("b", 3, false),
+    ];
+    let mut watches = Vec::new();
+    for (watch_id, (key, start_revision, prev_kv)) in (1..).zip(kinds.repeat(10)) {
+        let create = pb::WatchCreateRequest {
+            key: key.into(),
+            start_revision,
+            prev_kv,
+            watch_id,
+            ..Default::default()
+        };
+        let request_union = Some(CreateRequest(create.clone()));
+        let requests = futures_util::stream::iter([pb::WatchRequest { request_union }]);
+        watches.push((create, client.watch(requests).await.unwrap().into_inner()));
+    }
+    wait_until("the events", async || {
+        state.gates.events.used() > 21_000_000
+    })
+    .await;
+    assert!(state.gates.events.used() < 21_100_000);
+    for (create, mut watch) in watches {
+        assert!(watch.message().await.unwrap().unwrap().created);
+        let response = watch.message().await.unwrap().unwrap();
+        assert_eq!(response.watch_id, create.watch_id);
+        assert_eq!(response.events[0].prev_kv.is_some(), create.prev_kv);
+        let kv = response.events[0].kv.as_ref().unwrap();
+        assert_eq!(kv.key, create.key);
+        assert!(kv.value == vec![create.start_revision as u8 - 1; 200_000]);
+    }
+    wait_until("the release", async || {
+        state.gates.events.used() == 20_000_000
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn small_events_flow_on_a_connection_that_has_no_memory_left() {
     let mut store = Store::new();
     for (key, bytes) in [("large", 1_000_000), ("small", 1_000)] {
@@ -151,13 +214,7 @@ async fn small_events_flow_on_a_connection_that_has_no_memory_left() {
     let state = state_with_store(store.view(), Limits::default());
     let server = EchoServer::with_state(1, Arc::clone(&state));
     let channel = connect_with_small_stream_windows(&server);
-    let open = |_| {
-        call(
-            channel.clone(),
-            "Watch/Watch",
-            requests::watch("large", "", 1),
-        )
-    };
+    let open = |_| call(channel.clone(), "Watch/Watch", unshared_watch("large", ""));
     let _stalled = join_all((0..100).map(open)).await;
     wait_for_metric(&state, "quorate_client_delayed_per_second").await;
 

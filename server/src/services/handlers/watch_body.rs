@@ -12,7 +12,8 @@ use quorate_core::internal::Pulled;
 use quorate_core::watch::StreamId;
 use tonic::Status;
 
-use super::watch_encoding::{Chunks, append, encode, encode_large, is_inline};
+use super::watch_encoding::{Chunks, append, append_shared, encode, encode_large, is_inline};
+use super::watch_memory::EventMemory;
 use crate::admission::{Charge, UNCHARGED_BYTES_MAX};
 use crate::event_loop::EventLoop;
 use crate::services::pipeline::framing::trailers;
@@ -22,7 +23,7 @@ use crate::services::pipeline::leader_watch::ResponseStream;
 const FRAME_BYTES_MAX: usize = 128 << 10;
 
 /// A response, and the charge for its memory if it is large.
-pub(super) type ChargedResponse = (Pulled, Option<Charge>);
+pub(super) type ChargedResponse = (Pulled, Option<EventMemory>);
 
 /// The gRPC response body of a Watch call.
 pub(super) struct WatchBody {
@@ -47,6 +48,9 @@ impl WatchBody {
         responses: ResponseStream<ChargedResponse>,
         is_compressed: bool,
     ) -> Self {
+        if is_compressed {
+            event_loop.watches(|watches| watches.set_compressed(id));
+        }
         Self {
             event_loop,
             id,
@@ -103,11 +107,18 @@ impl WatchBody {
     /// Appends a response to `out` and returns its charge, or leaves it to another thread.
     fn accept(
         &mut self,
-        (pulled, charge): ChargedResponse,
+        (pulled, memory): ChargedResponse,
         out: &mut Vec<u8>,
     ) -> Result<Option<Charge>, Status> {
         let (event_loop, is_compressed) = (&self.event_loop, self.is_compressed);
+        let shared = memory.clone().and_then(|it| Some((it.shared?, it.charge)));
+        let charge = memory.map(|it| it.charge);
         self.encoding = Some(match pulled {
+            Pulled::Reply(reply) if let Some((buffer, charge)) = shared => {
+                let events = append_shared(reply.response, &buffer, out)?;
+                self.chunks.push_back(charge.attach(events));
+                return Ok(Some(charge));
+            }
             Pulled::Reply(reply) if is_inline(&reply.response, is_compressed) => {
                 return append(&reply.response, is_compressed, out).map(|()| charge);
             }

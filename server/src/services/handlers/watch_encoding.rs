@@ -15,8 +15,8 @@ use quorate_net::rt::tunable;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
-use crate::admission::Charge;
 use crate::admission::holder::Holder;
+use crate::admission::{Charge, SharedBuffer};
 use crate::event_loop::EventLoop;
 use crate::services::pipeline::budget::{self, CHUNK_BYTES, Reservation};
 use crate::services::pipeline::framing::prefix;
@@ -32,9 +32,13 @@ pub(super) type Chunks = VecDeque<Bytes>;
 pub(super) fn is_inline(response: &pb::WatchResponse, is_compressed: bool) -> bool {
     let bytes_max = match is_compressed {
         true => COMPRESSED_INLINE_BYTES_MAX,
-        false => tunable("inline watch response", INLINE_BYTES_MAX, 64),
+        false => inline_bytes_max(),
     };
     response.encoded_len() <= bytes_max
+}
+
+pub(super) fn inline_bytes_max() -> usize {
+    tunable("inline watch response", INLINE_BYTES_MAX, 64)
 }
 
 /// Encodes `response` on another thread.
@@ -146,4 +150,20 @@ pub(super) fn append(
         response.encode_raw(out);
     }
     Ok(())
+}
+
+/// Like [`append`] without compression, but returns the events, which end the message, from `buffer`.
+pub(super) fn append_shared(
+    mut response: pb::WatchResponse,
+    buffer: &SharedBuffer,
+    out: &mut Vec<u8>,
+) -> Result<Bytes, Status> {
+    let only_events = pb::WatchResponse {
+        events: std::mem::take(&mut response.events),
+        ..Default::default()
+    };
+    let events = buffer.get_or_init(|| only_events.encode_to_vec().into());
+    out.extend_from_slice(&prefix(response.encoded_len() + events.len())?);
+    response.encode_raw(out);
+    Ok(events.clone())
 }

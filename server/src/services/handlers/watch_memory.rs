@@ -2,20 +2,40 @@
 //!
 //! Small responses always flow, so a stalled stream cannot silence the other watches of its client.
 //! A large response that finds no memory is dropped, and built again when its turn comes.
+//! While memory is short, the streams that send the same events share one encoding of them.
 
 use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use quorate_core::internal::{Pulled, ReplyBudget};
+use quorate_core::internal::{Offer, Pulled, ReplyBudget};
+use quorate_proto::mvccpb;
+use sha2::{Digest as _, Sha256};
 use tonic::Status;
 
+use super::watch_encoding::inline_bytes_max;
+use crate::admission::accounting::current_source;
 use crate::admission::holder::Holder;
-use crate::admission::{Charge, Gate, UNCHARGED_BYTES_MAX};
+use crate::admission::{BufferId, Charge, Gate, Permit, SharedBuffer, UNCHARGED_BYTES_MAX};
 use crate::services::pipeline::budget::{Reservation, is_uncharged};
 
 /// The size of a batch of revisions while memory is short. Such a batch is usually not charged.
 const SMALL_BATCH_BYTES: usize = UNCHARGED_BYTES_MAX / 2;
+
+/// The memory of one large response.
+#[derive(Clone)]
+pub(super) struct EventMemory {
+    pub(super) charge: Charge,
+    /// The place for the encoded events, if the charge does not cover a private copy.
+    pub(super) shared: Option<SharedBuffer>,
+}
+
+impl EventMemory {
+    fn new(permit: Permit, shared: Option<SharedBuffer>) -> Self {
+        let charge = Charge::new(permit);
+        Self { charge, shared }
+    }
+}
 
 pub(super) struct WatchMemory {
     gate: Gate,
@@ -23,7 +43,7 @@ pub(super) struct WatchMemory {
     /// The memory that the stream has waited for.
     reserved: Option<Reservation>,
     /// The memory of the response whose fragments are being sent.
-    charge: Option<Charge>,
+    charge: Option<EventMemory>,
 }
 
 impl WatchMemory {
@@ -46,7 +66,7 @@ impl WatchMemory {
         &mut self,
         context: &mut Context<'_>,
         mut pull: impl FnMut(ReplyBudget<'_>, &Context<'_>) -> Option<Pulled>,
-    ) -> Poll<Result<(Pulled, Option<Charge>), Status>> {
+    ) -> Poll<Result<(Pulled, Option<EventMemory>), Status>> {
         loop {
             if let Some(waiting) = &mut self.waiting {
                 let reserved = ready!(waiting.poll_unpin(context));
@@ -57,7 +77,7 @@ impl WatchMemory {
                 true => usize::MAX,
                 false => SMALL_BATCH_BYTES,
             };
-            let admit = &mut |bytes| self.admit(bytes);
+            let admit = &mut |offer: Offer<'_>| self.admit(offer);
             if let Some(pulled) = pull(ReplyBudget { batch_bytes, admit }, context) {
                 // A permit that this response did not use must not wait for the client.
                 self.forget_wait();
@@ -73,18 +93,45 @@ impl WatchMemory {
         }
     }
 
-    /// Charges `bytes` of events to the client, or starts to wait for them.
-    fn admit(&mut self, bytes: usize) -> bool {
+    /// Charges the events to the client, or starts to wait for their memory.
+    fn admit(&mut self, Offer { bytes, shareable }: Offer<'_>) -> bool {
         let reserved = self.reserved.take();
         if is_uncharged(bytes) {
             return true;
         }
         Holder::current().set_repeatable();
-        let mut reservation = reserved.unwrap_or_else(|| Reservation::new(&self.gate));
-        match reservation.cover(bytes) {
-            Some(()) => self.charge = reservation.take_permit().map(Charge::new),
-            None => self.waiting = Some(reservation.wait().boxed()),
+        // Large batches rarely match, so sharing pays only once the batches are small.
+        let should_share = !self.gate.is_idle() && bytes <= inline_bytes_max();
+        let id = shareable.filter(|_| should_share).map(identify);
+        if let Some((permit, buffer)) = id.and_then(|id| self.gate.join(current_source(), id)) {
+            self.charge = Some(EventMemory::new(permit, Some(buffer)));
+            return true;
         }
-        self.waiting.is_none()
+        let mut reservation = reserved.unwrap_or_else(|| Reservation::new(&self.gate));
+        if reservation.cover(bytes).is_none() {
+            self.waiting = Some(reservation.wait().boxed());
+            return false;
+        }
+        self.charge = reservation.take_permit().map(|permit| {
+            let buffer = id.and_then(|id| permit.share(id));
+            EventMemory::new(permit, buffer)
+        });
+        true
     }
+}
+
+/// A key, a revision and a version determine a value, so the values need not be hashed. A deletion
+/// has version 0.
+fn identify(events: &[mvccpb::Event]) -> BufferId {
+    let mut digest = Sha256::new();
+    for kv in events.iter().flat_map(|it| [&it.kv, &it.prev_kv]) {
+        digest.update([u8::from(kv.is_some())]);
+        if let Some(kv) = kv {
+            digest.update(kv.mod_revision.to_le_bytes());
+            digest.update(kv.version.to_le_bytes());
+            digest.update(kv.key.len().to_le_bytes());
+            digest.update(&kv.key);
+        }
+    }
+    digest.finalize().into()
 }

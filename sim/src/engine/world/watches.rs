@@ -1,7 +1,7 @@
 //! Connects simulated watch clients (watchers) to members, and delivers and checks the watch
 //! responses.
 
-use quorate_core::internal::{Pulled, ReplyBudget, WatchReply};
+use quorate_core::internal::{Offer, Pulled, ReplyBudget, WatchReply};
 use quorate_core::types::MemberId;
 use quorate_core::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
@@ -100,7 +100,7 @@ impl World {
             let process = self.cx.machines.process_mut(member);
             let view = process.node.view();
             let mut is_denied = false;
-            let admit = &mut |_| {
+            let admit = &mut |_: Offer<'_>| {
                 is_denied = lacks_memory;
                 !is_denied
             };
