@@ -99,3 +99,16 @@ fn dropped_write_is_canceled_unless_it_was_detached() {
     assert!(matches!(inputs[0], Input::Canceled(it) if it == ticket));
     assert!(inputs[1..].iter().all(is_request));
 }
+
+#[tokio::test]
+async fn retained_history_is_needed_before_memory_is_full() {
+    let event_loop = event_loop();
+    let (state, memory) = (event_loop.state(), &event_loop.state().vitals.memory);
+    for (used, cached, needed) in [(80, 0, 0), (90, 10, 0), (90, 0, i64::MAX)] {
+        memory.set(used, 100, false);
+        memory
+            .cached_bytes
+            .store(cached, std::sync::atomic::Ordering::Relaxed);
+        assert_eq!(state.needed_history(), needed);
+    }
+}

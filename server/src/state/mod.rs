@@ -245,7 +245,7 @@ impl ServerState {
         let (size, room) = (self.size_bytes(), self.vitals.space.status().room_bytes);
         let is_short = !fits_quota(size, size / 3, self.limits.quota_bytes)
             || room.is_some_and(|it| it < size / 8)
-            || self.vitals.memory.is_full();
+            || self.vitals.memory.is_nearly_full();
         match is_short {
             true => i64::MAX,
             false => self.overdue_compaction.load(Ordering::Relaxed),

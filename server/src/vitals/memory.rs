@@ -24,6 +24,15 @@ impl Memory {
         self.is_full.load(Ordering::Relaxed)
     }
 
+    /// Whether the memory that no eviction can release is within an eighth of the threshold.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        let (cached, threshold) = (
+            self.cached_bytes.load(Ordering::Relaxed),
+            self.threshold_bytes(),
+        );
+        self.is_full() || self.used_bytes().saturating_sub(cached) > threshold - threshold / 8
+    }
+
     /// The memory usage that counts against the tightest cgroup limit or rlimit.
     pub(crate) fn used_bytes(&self) -> u64 {
         self.used_bytes.load(Ordering::Relaxed)
