@@ -231,7 +231,11 @@ impl Reader {
                     match sent {
                         Ok(true) => break,
                         Ok(false) => {}
-                        Err(_) => return self.check_canceled(&request, *window.start()),
+                        Err(_) => {
+                            let request = describe(&request);
+                            let evidence = format!("{request} was canceled with space left");
+                            fail("Canceled response", evidence);
+                        }
                     }
                 }
                 response
