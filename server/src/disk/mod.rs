@@ -498,6 +498,12 @@ impl MmapFile {
     fn extend(&mut self, length: u64) -> io::Result<()> {
         let zeros = self.length..length;
         let mode = self.write_mode;
+        if let Some(quota) = &self.quota
+            && mode == WriteMode::CopyOnWrite
+            && !zeros.is_empty()
+        {
+            quota.probe_for_segment(zeros.end - zeros.start);
+        }
         let extend = || mode.extend(&self.file, zeros.clone(), &self.activity);
         Quota::observe(self.quota.as_deref(), extend)?;
         self.length = length;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use rustix::fs::OFlags;
+use rustix::fs::{OFlags, Stat};
 
 use super::handles::Handles;
 use super::space;
@@ -59,6 +59,17 @@ impl Quota {
         result
     }
 
+    /// Looks for a limit before a sparse WAL segment of `bytes` is used. Such a segment reserves
+    /// nothing, so a write to it would be the first to fail, too late to free any space.
+    pub(super) fn probe_for_segment(&self, bytes: u64) {
+        // The rest of the active segment is sparse too.
+        let allocate = || platform::allocate(&self.scratch_file()?, 0, 2 * bytes);
+        let mut limit = lock(&self.limit);
+        if limit.is_none() && is_full(&allocate()) {
+            *limit = self.probe(true);
+        }
+    }
+
     /// Returns the space that is left under the limit, if there is one.
     pub(super) fn free_bytes(&self) -> Option<u64> {
         let (bytes, _) = (*lock(&self.limit))?;
@@ -95,7 +106,9 @@ impl Quota {
         if free > 0 && file.metadata().ok()?.len() == 0 {
             return has_failed.then(|| (used, Instant::now() + UNVERIFIED_LIFETIME));
         }
-        (free < wanted).then(|| (self.used_bytes() + free, Instant::now() + PROBE_INTERVAL))
+        // The holes in a sparse segment have yet to take their space.
+        let allocated = self.sum_files(|it| (it.st_size as u64).min(it.st_blocks as u64 * 512));
+        (free < wanted).then(|| (allocated + free, Instant::now() + PROBE_INTERVAL))
     }
 
     fn scratch_file(&self) -> io::Result<File> {
@@ -105,6 +118,10 @@ impl Quota {
     }
 
     fn used_bytes(&self) -> u64 {
+        self.sum_files(|it| it.st_size as u64)
+    }
+
+    fn sum_files(&self, size: fn(Stat) -> u64) -> u64 {
         let mut bytes = 0;
         for directory in &self.directories {
             for name in self
@@ -114,7 +131,7 @@ impl Quota {
                 .unwrap_or_default()
             {
                 let stat = self.handles.locate(directory.join(name)).stat();
-                bytes += stat.map_or(0, |it| it.st_size as u64);
+                bytes += stat.map_or(0, size);
             }
         }
         bytes
