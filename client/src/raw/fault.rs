@@ -45,6 +45,11 @@ impl Error {
             Self::GRpcStatus(status) if status.message() == errors::TOO_MANY_REQUESTS => {
                 Fault::Permanent
             }
+            Self::GRpcStatus(status)
+                if self.is_transient() && status.message().starts_with(errors::TIMEOUT) =>
+            {
+                Fault::TimedOut
+            }
             _ if self.is_transient() => Fault::Unavailable,
             _ => Fault::Permanent,
         }

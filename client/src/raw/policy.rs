@@ -62,6 +62,8 @@ pub(super) enum Fault {
     OutdatedToken,
     /// The member or the connection failed. If the call was sent, its outcome is unknown.
     Unavailable,
+    /// Like `Unavailable`, after the member has waited for its whole request timeout.
+    TimedOut,
     /// Any other member would return the same error.
     Permanent,
 }
@@ -71,7 +73,7 @@ impl Fault {
     pub(super) fn blames_endpoint(self) -> bool {
         matches!(
             self,
-            Self::Unreachable | Self::Tls | Self::Learner | Self::Unavailable
+            Self::Unreachable | Self::Tls | Self::Learner | Self::Unavailable | Self::TimedOut
         )
     }
 }
@@ -183,7 +185,7 @@ impl CallPolicy {
         let may_resend = match self.kind {
             CallKind::Idempotent => true,
             CallKind::AtMostOnce | CallKind::Local | CallKind::MultiStep => {
-                fault != Fault::Unavailable
+                !matches!(fault, Fault::Unavailable | Fault::TimedOut)
             }
             CallKind::SingleUse => false,
         };
@@ -201,6 +203,8 @@ impl CallPolicy {
         self.unusable[endpoint] = matches!(fault, Fault::Learner | Fault::Tls);
         let endpoints = self.unusable.len();
         let is_exhausted = match (self.persistence, self.kind) {
+            // The health check would have left this member by now, if another one could serve.
+            (Persistence::EachEndpoint, _) if was_sent && fault == Fault::TimedOut => true,
             (Persistence::EachEndpoint, CallKind::Idempotent) => self.failures >= endpoints,
             // One pass with probes, and one without.
             (Persistence::EachEndpoint, _) => endpoints == 1 || self.failures >= 2 * endpoints,
@@ -341,6 +345,17 @@ mod tests {
         }
         assert!(!call.needs_probe(None));
         assert_eq!(call.on_failure(0, Fault::Learner, true), Step::Fail);
+    }
+
+    #[test]
+    fn forwarded_request_waits_for_only_one_request_timeout() {
+        let mut call = CallPolicy::new(Idempotent, EachEndpoint, 3);
+        assert_eq!(call.on_failure(0, Fault::Unavailable, true), AT_ONCE);
+        assert_eq!(call.on_failure(1, Fault::TimedOut, true), Step::Fail);
+        let mut own = CallPolicy::new(Idempotent, UntilDeadline, 3);
+        assert_eq!(own.on_failure(0, Fault::TimedOut, true), AT_ONCE);
+        let mut write = CallPolicy::new(AtMostOnce, UntilDeadline, 3);
+        assert_eq!(write.on_failure(0, Fault::TimedOut, true), Step::Fail);
     }
 
     #[test]
