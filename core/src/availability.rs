@@ -5,7 +5,7 @@
 //! | Followers replace a dead leader without waiting for the timeout | `consensus/elections.rs` |
 //! | A write is proposed again after a leader change | `consensus/forwarding.rs` |
 //! | A member with a slow disk applies entries that a quorum has stored | `consensus/slow_disk.rs` |
-//! | Members compare their health, and leadership moves to a better one | `policy/health.rs` |
+//! | Members compare their health, and a leader that fails requests steps down | `policy/health/mod.rs` |
 //! | Early elections and transfers share one rate limit | `policy/move_limit.rs` |
 //!
 //! Clocks and failure detectors decide only when these mechanisms act. Each is safe at any time.
@@ -37,8 +37,7 @@ pub struct Availability {
     /// Whether a stalled or full disk keeps this member from applying entries while another voter's
     /// disk works.
     pub is_left_behind: bool,
-    /// Whether the member is giving up leadership because its links are slow. A write would wait
-    /// here and then cross such a link, possibly after its client has given up and written again.
+    /// Always `false`, because leadership does not move for slow links.
     pub is_yielding: bool,
 }
 

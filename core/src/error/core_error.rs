@@ -13,6 +13,9 @@ pub enum CoreError {
     /// on another member or after the repair. The key is omitted, because it may be secret.
     #[error("quorate: this member cannot read a value: {0}")]
     DamagedValue(Box<FileDamage>),
+    /// A write timed out while it waited for a leader. It can never be applied.
+    #[error("{}", RequestError::Timeout)]
+    NotProposed,
 }
 
 impl CoreError {
@@ -20,7 +23,7 @@ impl CoreError {
     pub fn code(&self) -> Code {
         match self {
             Self::Request(error) => error.code(),
-            Self::DamagedValue(_) => Code::Unavailable,
+            Self::DamagedValue(_) | Self::NotProposed => Code::Unavailable,
         }
     }
 
@@ -28,6 +31,7 @@ impl CoreError {
     pub fn into_client_error(self) -> RequestError {
         match self {
             Self::Request(error) => error,
+            Self::NotProposed => RequestError::Timeout,
             Self::DamagedValue(_) => RequestError::Other(self.to_string().into()),
         }
     }

@@ -92,6 +92,7 @@ bugs! {
     AlarmCleared = "alarm-cleared", None, "a member ends a NOSPACE alarm that only an operator may disarm";
     NeededAside = "needed-aside", None, "a member that is short of space stops storing entries, although the quorum needs it";
     OlderSnapshotDiscarded = "older-snapshot-discarded", None, "a member that crashed during a snapshot install discards the older snapshot of the next leader";
+    RenewalUnconfirmed = "renewal-unconfirmed", None, "a leader that has recently heard from a quorum renews a lease without asking it again";
 }
 
 impl Bug {

@@ -106,8 +106,6 @@ impl Node {
             },
             proposals_retried: cx.proposals.retried(),
             entries_applied_early: cx.consensus.entries_applied_early(),
-            is_yielding: status.condition == Condition::SlowLinks
-                && (cx.consensus.is_transferring() || cx.consensus.leader().is_none()),
             ..status
         }
     }
@@ -122,6 +120,8 @@ impl Node {
         adaptive.ticks_until_round = adaptive.ticks_per_round;
         let (me, members) = (cx.config.member, cx.state.membership.members());
         let lacks_receipts = cx.consensus.leader().is_some() && !adaptive.has_adaptive_leader(cx);
+        let is_disk_hung = cx.consensus.is_disk_hung();
+        let waits_for_disk = cx.consensus.waits_for_disk() || self.backlog.is_paused();
         let sample = LocalSample {
             now: cx.now,
             members: members.map(|it| (it.id, !it.is_learner)).collect(),
@@ -130,8 +130,8 @@ impl Node {
             term: cx.consensus.term(),
             last_index: cx.consensus.last_index(),
             disk_latency: cx.consensus.disk_latency(),
-            is_disk_stalled: cx.consensus.is_disk_hung()
-                && (cx.consensus.waits_for_disk() || lacks_receipts || self.backlog.is_paused()),
+            is_disk_stalled: is_disk_hung && (waits_for_disk || lacks_receipts),
+            waits_for_disk: is_disk_hung && waits_for_disk,
             space: self.space.report(cx),
             is_aside: self.space.status.state == SpaceState::Aside,
             is_ready: self.upkeep.is_published()

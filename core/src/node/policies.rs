@@ -77,11 +77,15 @@ impl Automation {
             .monitor
             .as_ref()
             .is_some_and(PolicyMonitor::has_disk_threshold);
-        let successor = health.successor(cx.now, |member, condition, index| {
-            cx.consensus.is_voter(member)
-                && cx.consensus.matched(member) >= Some(index.min(cx.consensus.last_index()))
-                && !(has_threshold && condition == Condition::SlowDisk)
-        });
+        let successor = health.successor(
+            cx.now,
+            cx.config.request_timeout,
+            |member, condition, index| {
+                cx.consensus.is_voter(member)
+                    && cx.consensus.matched(member) >= Some(index.min(cx.consensus.last_index()))
+                    && !(has_threshold && condition == Condition::SlowDisk)
+            },
+        );
         let Some((successor, condition)) = successor else {
             return false;
         };

@@ -347,28 +347,6 @@ impl Hub {
             .or(watcher.is_live().then_some(next_undispatched))
     }
 
-    /// Returns whether a stream watches a key `…/<lease ID>` from a start revision, as a client does
-    /// that waits for its predecessor in the queue of a lock or an election.
-    #[doc(hidden, alias = "unstable")]
-    pub fn may_await_lock(&self, id: StreamId) -> bool {
-        let keys = self
-            .streams
-            .get(&id)
-            .into_iter()
-            .flat_map(|it| it.watches.values());
-        let ends_in_id = |key: &[u8]| {
-            let digits = key
-                .iter()
-                .rev()
-                .take_while(|it| it.is_ascii_hexdigit())
-                .count();
-            (1..=16).contains(&digits) && key[..key.len() - digits].ends_with(b"/")
-        };
-        keys.map(|key| &self.watchers[key]).any(|it| {
-            it.has_start_revision && matches!(&it.keys, KeyRange::Key(key) if ends_in_id(key))
-        })
-    }
-
     /// Returns the last revision of which any row has been dispatched. A watcher must read the
     /// history up to this revision before it can become live.
     fn horizon(&self) -> i64 {

@@ -23,7 +23,6 @@ pub(crate) struct Watcher {
     pub(super) id: i64,
     pub(crate) keys: KeyRange,
     pub(super) source: Source,
-    pub(super) has_start_revision: bool,
     pub(super) fragment: bool,
     pub(super) progress_notify: bool,
     /// True if no event has been sent to this watcher since its stream's timer for progress
@@ -91,7 +90,6 @@ impl Watcher {
                 prev_kv: request.prev_kv,
                 reach: Reach::Uncompacted,
             },
-            has_start_revision: request.start_revision > 0,
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             idle: true,

@@ -32,6 +32,7 @@ fn leadership_moves_once_to_the_member_that_reaches_everyone() {
         if is_one_way {
             cluster.delays.remove(&(1, 2));
         }
+        cluster.run_for(7 * SECOND);
         let put = cluster.start_put(2, "key", "value");
         cluster.run_for(3 * SECOND);
         assert!(matches!(cluster.responses.get(&put), Some(Ok(_))));
@@ -45,43 +46,45 @@ fn leadership_moves_once_to_the_member_that_reaches_everyone() {
 }
 
 #[test]
-fn leadership_leaves_slow_links_unless_all_are_slow() {
+fn slow_links_are_reported_but_move_nothing() {
     let (mut cluster, delay) = (cluster(3), Duration::from_millis(150));
+    let term = cluster.status(1).term;
     for (a, b) in [(1, 2), (1, 3), (2, 3)] {
         cluster.set_link(a, b, delay);
     }
     cluster.run_for(60 * SECOND);
-    assert_eq!(
-        (cluster.leader(), cluster.condition(1)),
-        (1, Condition::Healthy)
-    );
+    assert_eq!(cluster.condition(1), Condition::Healthy);
     cluster.set_link(2, 3, Duration::ZERO);
-    cluster.run_until("a transfer", |it| it.nodes[&1].availability().is_yielding);
-    cluster.run_for(SECOND);
-    assert!(!cluster.nodes[&1].availability().is_yielding);
-    assert_eq!(cluster.condition(1), Condition::SlowLinks);
-    cluster.assert_serves_quickly(2);
-
-    cluster.heal_links();
-    cluster.assert_transfers(cluster.leader(), 1);
     cluster.run_for(60 * SECOND);
-    assert_eq!(cluster.leader(), 1, "an operator's choice stands");
+    assert_eq!(cluster.condition(1), Condition::SlowLinks);
+    assert_eq!(cluster.status(1).term, term);
 }
 
 #[test]
-fn slowness_that_follows_the_leader_moves_it_less_and_less() {
+fn outage_that_heals_link_by_link_loses_no_write() {
     let mut cluster = cluster(3);
     let term = cluster.status(1).term;
-    for _ in 0..200 {
-        let leader = cluster.wait_for_leader();
-        cluster.delays.clear();
-        for peer in 1..=3 {
-            cluster.set_link(leader, peer, TICK);
-        }
-        cluster.run_for(SECOND);
-    }
-    let moves = cluster.status(1).term.0 - term.0;
-    assert!((2..=9).contains(&moves), "{moves}");
+    cluster.set_link(1, 2, CUT);
+    cluster.set_link(3, 2, CUT);
+    let put = cluster.start_put(2, "key", "value");
+    cluster.run_for(2 * SECOND);
+    cluster.delays.retain(|link, _| link.0 != 3 && link.1 != 3);
+    let held = std::mem::take(&mut cluster.delayed);
+    cluster.run_for(3 * SECOND);
+    cluster.delayed.extend(held);
+    cluster.heal_links();
+    assert!(matches!(cluster.responses.get(&put), Some(Ok(_))));
+    assert_eq!(cluster.status(1).term, term);
+}
+
+#[test]
+fn member_that_applies_entries_past_a_stalled_disk_is_not_left_behind() {
+    let mut cluster = mixed_cluster(3, &[2]);
+    cluster.stalled_disks = vec![2];
+    cluster.start_put(1, "key", "value");
+    cluster.run_for(6 * SECOND);
+    assert_eq!(cluster.condition(2), Condition::DiskStalled);
+    assert!(!cluster.nodes[&2].availability().is_left_behind);
 }
 
 /// Cuts the leader's link to `follower` for `seconds`, whichever other member leads. Returns the
@@ -106,7 +109,7 @@ fn moves_back_off_while_a_fault_follows_the_leader_and_recover_afterward() {
     // The next moves come after 30, 60 and 120 s.
     assert_eq!(follow_leader_with_a_cut(&mut cluster, 2, 200), 3);
     cluster.run_for(480 * SECOND);
-    assert_eq!(follow_leader_with_a_cut(&mut cluster, 2, 40), 2);
+    assert_eq!(follow_leader_with_a_cut(&mut cluster, 2, 50), 2);
 }
 
 /// Makes both followers of `leader` suspect it, and returns whether that replaces it at once.
@@ -146,7 +149,7 @@ fn replacing_a_dead_leader_pauses_nothing() {
 #[test]
 fn leadership_leaves_a_hung_disk_even_while_moves_are_paused() {
     let mut cluster = cluster(3);
-    assert_eq!(follow_leader_with_a_cut(&mut cluster, 2, 5), 1);
+    assert_eq!(follow_leader_with_a_cut(&mut cluster, 2, 10), 1);
     cluster.stalled_disks = vec![3];
     cluster.assert_serves_quickly(3);
     cluster.run_for(5 * SECOND);
@@ -183,6 +186,6 @@ fn link_that_barely_works_does_not_attract_leadership() {
     let mut cluster = cluster(3);
     cluster.set_link(1, 2, CUT);
     cluster.set_link(3, 2, 4 * TICK);
-    cluster.run_for(10 * SECOND);
+    cluster.run_for(20 * SECOND);
     assert_eq!(cluster.leader(), 1);
 }

@@ -27,9 +27,6 @@ pub(crate) struct Watches {
     compressed: BTreeSet<StreamId>,
     /// The wakers of streams that are waiting for their next response.
     wakers: BTreeMap<StreamId, Waker>,
-    /// The connection of each stream that waits out an outage of this member, and the reverse.
-    connections: BTreeMap<StreamId, u64>,
-    by_connection: BTreeSet<(u64, StreamId)>,
     /// This event loop's watch gauges.
     gauges: Arc<WatchGauges>,
     streams: u64,
@@ -54,8 +51,6 @@ impl Watches {
             view,
             compressed: BTreeSet::new(),
             wakers: BTreeMap::new(),
-            connections: BTreeMap::new(),
-            by_connection: BTreeSet::new(),
             gauges,
             streams: 0,
             mailbox,
@@ -70,28 +65,9 @@ impl Watches {
         self.hub.open(self.clock.now())
     }
 
-    /// Opens a stream of `connection` that stays on this member during an outage.
-    pub(crate) fn open_for(&mut self, connection: u64) -> StreamId {
-        let id = self.open();
-        self.connections.insert(id, connection);
-        self.by_connection.insert((connection, id));
-        id
-    }
-
-    /// Returns whether a stream from [`Self::open_for`] may be waiting for a lock or an election.
-    pub(crate) fn may_await_lock(&self, connection: u64) -> bool {
-        let own = (connection, StreamId(0))..=(connection, StreamId(u64::MAX));
-        self.by_connection
-            .range(own)
-            .any(|(_, id)| self.hub.may_await_lock(*id))
-    }
-
     /// Closes a stream and cancels its watches.
     pub(crate) fn close(&mut self, id: StreamId) {
         self.wakers.remove(&id);
-        if let Some(connection) = self.connections.remove(&id) {
-            self.by_connection.remove(&(connection, id));
-        }
         self.compressed.remove(&id);
         self.hub.close(id);
         self.streams -= 1;

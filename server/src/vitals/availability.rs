@@ -22,8 +22,7 @@ impl SharedAvailability {
         self.latest.send_if_modified(|latest| {
             let before = std::mem::replace(latest, availability);
             let can_serve = availability.condition.can_serve();
-            self.diverts_calls
-                .store(!can_serve || availability.is_yielding, Relaxed);
+            self.diverts_calls.store(!can_serve, Relaxed);
             before.condition.can_serve() != can_serve
         });
     }

@@ -103,7 +103,6 @@ async fn isolated_member_diverts_clients_until_it_recovers() {
     let requiring_leader = with_metadata("hasleader", "true", stale_read.clone());
     assert_rejected(kv.range(as_go_client(requiring_leader)).await, DIVERTED);
     kv.range_stream(stale_read).await.unwrap();
-    assert_rejected(kv.range_stream(requests::get("k")).await, NO_LEADER);
     member
         .maintenance()
         .status(from_go(pb::StatusRequest {}))
@@ -127,103 +126,40 @@ async fn isolated_member_diverts_clients_until_it_recovers() {
 }
 
 #[tokio::test]
-async fn go_keep_alive_stream_moves_before_it_is_told_that_there_is_no_leader() {
+async fn calls_wait_for_a_leader_and_the_go_client_may_then_repeat_a_write() {
     let mut members = Cluster::temporary(2).started();
-    members[0].grant_lease(1).await;
-    let mut renewals = go_keep_alive(members[0].channel()).await;
     members[1].pause(true);
-    let error = loop {
-        if let Err(error) = renewals.message().await {
-            break error;
-        }
-    };
-    assert_rejected(Err::<(), _>(error), DIVERTED);
+    wait_until("there is no leader", async || {
+        members[0].status().await.leader == 0
+    })
+    .await;
+    let (mut lister, mut writer, mut go) = (members[0].kv(), members[0].kv(), members[0].kv());
+    let go_put = retry::wait_for("the member accepts the put", async || {
+        let error = go.put(from_go(requests::put("k", ""))).await.err();
+        error.filter(|it| it.message() != GO_CLIENT_RETRY)
+    });
+    let list = lister.range_stream(requests::get("k"));
+    let (list, put, go_error) = tokio::join!(list, writer.put(requests::put("k", "")), go_put);
+    let timeout = (Code::Unavailable, "etcdserver: request timed out");
+    assert_rejected(list, timeout);
+    assert_rejected(put, timeout);
+    assert_eq!(go_error.code(), Code::DeadlineExceeded);
 }
 
-/// Cuts off a member on which each client watches a key and renews a lease, and checks the errors
-/// that end the renewals. A client is a key, a start revision and the expected error.
-async fn assert_renewals_end(is_leader: bool, ttl: i64, cases: &[(&str, i64, (Code, &str))]) {
-    let mut members = Cluster::temporary(2).started();
-    let at = members.leader().await ^ usize::from(!is_leader);
-    let grant = pb::LeaseGrantRequest { id: 1, ttl };
-    members[at].lease().lease_grant(grant).await.unwrap();
-    let mut clients = Vec::new();
-    for &(key, start_revision, expected) in cases {
-        let channel = requests::channel(&members[at].client_address());
-        let mut watch = requests::open_watch(channel.clone(), key, start_revision).await;
-        assert!(watch.message().await.unwrap().unwrap().created);
-        let mut renewals = go_keep_alive(channel).await;
-        renewals.message().await.unwrap();
-        clients.push((watch, renewals, expected));
-    }
-    members[at ^ 1].pause(true);
-    for (_watch, mut renewals, expected) in clients {
-        let mut result = Ok(None);
+#[tokio::test]
+async fn go_session_moves_only_from_a_leader_that_etcd_would_let_renew() {
+    for (is_leader, expected) in [(true, DIVERTED), (false, NO_LEADER)] {
+        let mut members = Cluster::temporary(2).started();
+        let at = members.leader().await ^ usize::from(!is_leader);
+        members[at].grant_lease(1).await;
+        let mut renewals = go_keep_alive(members[at].channel()).await;
+        let mut result = renewals.message().await;
+        members[at ^ 1].pause(true);
         while result.is_ok() {
             result = renewals.message().await;
         }
         assert_rejected(result, expected);
     }
-}
-
-#[tokio::test]
-async fn renewals_of_a_lock_waiter_stay_with_its_watch() {
-    let cases = [
-        ("lock/1", 1, NO_LEADER),
-        ("lock/1", 0, DIVERTED),
-        ("app/config", 1, DIVERTED),
-    ];
-    assert_renewals_end(false, 60, &cases).await;
-}
-
-#[tokio::test]
-async fn renewals_of_a_lock_waiter_leave_a_former_leader_if_etcd_would_keep_the_lease() {
-    assert_renewals_end(true, 5, &[("lock/1", 1, DIVERTED)]).await;
-    assert_renewals_end(true, 2, &[("lock/1", 1, NO_LEADER)]).await;
-}
-
-/// Lets a lock waiter on the leader renew leases with these TTLs, or transfers leadership for
-/// `None`. Then ends the quorum, and checks the error that ends the renewals.
-async fn assert_waiter_ends_after(steps: &[Option<i64>], expected: (Code, &str)) {
-    let mut members = Cluster::temporary(2).started();
-    let at = members.leader().await;
-    let channel = requests::channel(&members[at].client_address());
-    let mut watch = requests::open_watch(channel.clone(), "lock/1", 1).await;
-    assert!(watch.message().await.unwrap().unwrap().created);
-    let (sender, receiver) = tokio::sync::mpsc::unbounded_channel();
-    let renew = |id| sender.send(pb::LeaseKeepAliveRequest { id }).unwrap();
-    let renewals = tokio_stream::wrappers::UnboundedReceiverStream::new(receiver);
-    let request = as_go_client(with_metadata("hasleader", "true", renewals));
-    let responses = LeaseClient::new(channel).lease_keep_alive(request).await;
-    let mut responses = responses.unwrap().into_inner();
-    for step in steps {
-        if let Some(ttl) = *step {
-            let grant = pb::LeaseGrantRequest { id: 0, ttl };
-            let lease = members[at].lease().lease_grant(grant).await.unwrap();
-            renew(lease.into_inner().id);
-            responses.message().await.unwrap();
-        } else {
-            let target_id = members[at ^ 1].id().await;
-            let transfer = pb::MoveLeaderRequest { target_id };
-            let mut maintenance = members[at].maintenance();
-            maintenance.move_leader(transfer).await.unwrap();
-        }
-    }
-    members[at ^ 1].kill();
-    renew(1);
-    assert_rejected(responses.message().await, expected);
-}
-
-#[tokio::test]
-async fn renewals_of_a_lock_waiter_leave_a_former_leader_for_the_longest_lease() {
-    assert_waiter_ends_after(&[Some(60), Some(2)], DIVERTED).await;
-}
-
-/// A leader that is cut off in one direction also learns of its successor.
-#[tokio::test]
-async fn renewals_of_a_lock_waiter_leave_a_former_leader_until_it_has_renewed_as_a_follower() {
-    assert_waiter_ends_after(&[Some(60), None], DIVERTED).await;
-    assert_waiter_ends_after(&[Some(60), None, Some(60)], NO_LEADER).await;
 }
 
 #[tokio::test]
@@ -298,17 +234,19 @@ async fn member_with_a_hung_disk_serves_writes_reads_watches_and_leases() {
 }
 
 #[tokio::test]
-async fn stalled_member_ends_a_watch_that_requires_a_leader_but_renews_leases() {
+async fn stalled_member_keeps_a_watch_that_requires_a_leader_and_renews_leases() {
     let disk = SlowDisk::build();
     let members = Cluster::temporary(3).map(|it| disk.attach(it)).started();
     let leader = members.leader().await;
     let (leader, member) = (&members[leader], &members[(leader + 1) % 3]);
     member.grant_lease(1).await;
     let mut watch = go_watch(member, true).await;
-    let _hung = disk.hang(member);
+    let hung = disk.hang(member);
     // A member does not apply a membership change before its own disk has it.
     leader.add_member(&Member::temporary(3), true).await;
-    assert_rejected(watch.message().await, NO_LEADER);
+    leader.put("k", "").await;
+    // This read fails after the request timeout, which is longer than a stream's wait for a leader.
+    member.kv().range(requests::get("k")).await.unwrap_err();
     let mut read = requests::get("k");
     read.serializable = true;
     let read = as_go_client(with_metadata("hasleader", "true", read));
@@ -317,6 +255,8 @@ async fn stalled_member_ends_a_watch_that_requires_a_leader_but_renews_leases() 
         go_keep_alive(member.channel()).await.message().await.ok()
     })
     .await;
+    drop(hung);
+    assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
 }
 
 #[tokio::test]

@@ -53,6 +53,8 @@ pub(crate) struct Summary {
     /// The gaps in coverage. Each string describes a fault, check or situation that at least one
     /// run had to reach, but that no run reached.
     pub(crate) unmet: Vec<String>,
+    /// Explains a requirement of the scenario that no longer applies.
+    waiver: Option<String>,
     /// Whether so few seeds ran that gaps in coverage are to be expected. If so, the gaps in
     /// `unmet` do not fail the batch.
     has_few_seeds: bool,
@@ -185,8 +187,9 @@ impl<'a> Report<'a> {
                     // Do not report a missing fault again by its kind.
                     others.faults.retain(|_| faults.is_empty());
                     let (facts, counts) = (&summary.facts, &summary.counts);
-                    let others = others.unmet(&ObservedCoverage { facts, counts });
-                    [faults, others].concat()
+                    let observed = ObservedCoverage { facts, counts };
+                    summary.waiver = others.waiver(&observed);
+                    [faults, others.unmet(&observed)].concat()
                 }
                 _ => Vec::new(),
             };
@@ -321,7 +324,8 @@ impl<'a> Report<'a> {
             }
             let (end, faults) = (start + summary.seeds, summary.fault_coverage.gaps());
             let is_minor = |gap| summary.has_few_seeds && !faults.contains(gap);
-            for gap in summary.unmet.iter().filter(|it| is_minor(*it) == is_rest) {
+            let gaps = summary.unmet.iter().filter(|it| is_minor(*it) == is_rest);
+            for gap in gaps.chain(summary.waiver.iter().filter(|_| !is_rest)) {
                 emit(format_args!("  {name}, seeds {start}..{end}: {gap}"));
             }
         }

@@ -74,3 +74,20 @@ fn injected_bugs_that_fail_a_client_are_caught() {
         assert!(text.lines().next().unwrap().contains(anomaly), "{text}");
     }
 }
+
+#[test]
+fn scenario_that_requires_a_move_for_latency_passes_with_a_notice() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("moves.toml");
+    for (fault, is_waived) in [("slow-links", true), ("wall-jump", false)] {
+        let text = format!(
+            "# Leadership must move.\nformat = 1\nname = \"moves\"\n[time]\nsafety = \"3s\"\n\
+            [[load]]\nkind = \"put\"\n[[fault]]\ndo = \"{fault}\"\nfrom = \"2s\"\n\
+            [expect]\nsometimes = [\"adaptive.move\"]\n"
+        );
+        std::fs::write(&path, text).unwrap();
+        let (_, text, _) = crate::simulator(&["run", path.to_str().unwrap(), "--seeds", "0..2"]);
+        assert_eq!(text.contains("is not required"), is_waived, "{text}");
+        assert_eq!(text.contains("was never reached"), !is_waived, "{text}");
+    }
+}

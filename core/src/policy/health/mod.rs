@@ -3,24 +3,24 @@
 //! Each member sends a [`Report`] to every peer, five times per election timeout. A report echoes
 //! the timestamp of the last one that came the other way, which shows whether the link works in
 //! both directions and gives its round-trip time. A member that stays clearly worse than a peer has
-//! a *handicap*. A leader with a handicap transfers leadership to that peer, as often as
-//! the [`MoveLimit`] allows.
+//! a *handicap*. A leader transfers leadership to that peer only if requests would otherwise keep
+//! failing, and as often as the [`MoveLimit`] allows. Latency is no reason, because each transfer
+//! restarts the TTL of every lease.
 //!
 //! Every comparison is relative, so a fault that all members share moves nothing. Periods are
 //! counted in reporting rounds, so a member that was paused does not blame its peers.
 
+mod report;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::move_limit::{Move, MoveLimit};
+pub(crate) use self::report::{Report, SpaceReport};
+use super::move_limit::MoveLimit;
 use crate::availability::Condition;
 use crate::member::quorum;
 use crate::types::{Index, MemberId, Term, Time};
 
-/// A disk or link with a lower latency is never slow.
-const SLOW_MIN: Duration = Duration::from_millis(100);
-/// A disk or link is slow only if a peer's is this many times faster.
-const SPEEDUP_MIN: u64 = 4;
 /// A member without a leader stops serving after this many election timeouts.
 const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
 /// A disk hangs once a write has taken this many election timeouts. With a lower limit, disks that
@@ -33,75 +33,6 @@ const RETRY_TIMEOUTS: u32 = 10;
 const ABANDONED_TIMEOUTS: u32 = 5;
 /// After a start, peers get this many election timeouts to connect.
 const STARTUP_TIMEOUTS: u32 = 5;
-
-/// A member's health. Times are in nanoseconds.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub(crate) struct Report {
-    /// The sender's clock.
-    #[prost(uint64, tag = "1")]
-    sent_at: u64,
-    /// The `sent_at` of the receiver's last report.
-    #[prost(uint64, optional, tag = "2")]
-    echo: Option<u64>,
-    /// The time since that report arrived.
-    #[prost(uint64, tag = "3")]
-    echo_age: u64,
-    /// The time between the sender's reports.
-    #[prost(uint64, tag = "4")]
-    interval: u64,
-    #[prost(uint64, tag = "5")]
-    voters: u64,
-    /// The voters that the sender exchanges reports with, including itself.
-    #[prost(uint64, tag = "6")]
-    reachable: u64,
-    /// The round-trip time to the nearest majority, or zero if it is unknown.
-    #[prost(uint64, tag = "7")]
-    quorum_round_trip: u64,
-    #[prost(uint64, tag = "8")]
-    disk_latency: u64,
-    /// Whether the sender could win an election quickly, and then serve.
-    #[prost(bool, tag = "9")]
-    can_lead: bool,
-    /// Tells a leader that does not know `latest_move` not to transfer leadership to the sender.
-    #[prost(bool, tag = "10")]
-    is_held_down: bool,
-    /// Like `reachable`, without the links that are close to timing out.
-    #[prost(uint64, tag = "11")]
-    solid: u64,
-    /// The term that the sender leads.
-    #[prost(uint64, optional, tag = "12")]
-    led_term: Option<u64>,
-    /// Whether the sender is the leader, and has [`Condition::QuorumHung`].
-    #[prost(bool, tag = "13")]
-    is_quorum_hung: bool,
-    /// The latest term that the sender's process has led.
-    #[prost(uint64, optional, tag = "14")]
-    last_led_term: Option<u64>,
-    #[prost(message, optional, tag = "15")]
-    latest_move: Option<Move>,
-    #[prost(message, optional, tag = "16")]
-    space: Option<SpaceReport>,
-}
-
-/// A member's disk space; see `node/space`.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub(crate) struct SpaceReport {
-    /// Whether the data must stop growing for this member.
-    #[prost(bool, tag = "1")]
-    pub(crate) is_full: bool,
-    /// Whether the member can store entries only in the space of its next checkpoint.
-    #[prost(bool, tag = "2")]
-    pub(crate) is_stuck: bool,
-    /// Whether the member's NOSPACE alarm is due to a shortage.
-    #[prost(bool, tag = "3")]
-    pub(crate) owns_alarm: bool,
-    /// The size of a leader's data.
-    #[prost(uint64, optional, tag = "4")]
-    pub(crate) data_bytes: Option<u64>,
-    /// Whether the member stores no entries, but has space for the leader's data.
-    #[prost(bool, tag = "5")]
-    pub(crate) wants_snapshot: bool,
-}
 
 /// A summary of the other members' reports about their disk space.
 #[derive(Clone, Copy, Debug, Default)]
@@ -126,6 +57,8 @@ pub(crate) struct LocalSample {
     pub(crate) last_index: Index,
     pub(crate) disk_latency: Duration,
     pub(crate) is_disk_stalled: bool,
+    /// Whether the stalled disk also keeps the member from applying committed entries.
+    pub(crate) waits_for_disk: bool,
     pub(crate) space: SpaceReport,
     /// Whether the member stores no entries, because it is full and its peers are not.
     pub(crate) is_aside: bool,
@@ -365,7 +298,6 @@ impl HealthMonitor {
             let wait = match handicap.condition {
                 Condition::DiskLow => self.interval,
                 Condition::PartialPartition => self.election,
-                Condition::SlowLinks => self.election * 3 / 2,
                 _ if self.is_disk_stalled => self.election,
                 _ => self.election * 3,
             };
@@ -388,13 +320,22 @@ impl HealthMonitor {
     pub(crate) fn successor(
         &self,
         now: Time,
+        request_timeout: Duration,
         is_eligible: impl Fn(MemberId, Condition, Index) -> bool,
     ) -> Option<(MemberId, Condition)> {
         if now < self.retry_at || !self.may_transfer(now) {
             return None;
         }
+        let fails_requests = |it: &Handicap| match it.condition {
+            _ if self.has_disk_fault() => true,
+            // After a short outage, TCP restores a member's links at different times. Until their
+            // timeout, the requests on the last link can still succeed, but not in a new term.
+            Condition::PartialPartition => it.duration >= request_timeout,
+            _ => false,
+        };
         let candidates = self
             .better_peers()
+            .filter(|(.., it)| fails_requests(it))
             .filter(|(id, _, it)| is_eligible(*id, it.condition, it.last_index));
         let best = candidates.min_by_key(|(_, it, _)| {
             let latency = it.quorum_round_trip.saturating_add(it.disk_latency);
@@ -411,7 +352,7 @@ impl HealthMonitor {
             .voters()
             .filter(|id| *id != self.me && self.is_up(*id));
         sample.is_aside
-            || sample.is_disk_stalled
+            || sample.waits_for_disk
                 && others.any(|id| self.peers.get(&id).is_none_or(has_working_disk))
     }
 
@@ -472,8 +413,11 @@ impl HealthMonitor {
     /// Whether this leader may transfer leadership by itself. The rate limit does not hold back a
     /// leader whose disk hangs or is full, because etcd replaces such a leader too.
     pub(crate) fn may_transfer(&self, now: Time) -> bool {
-        !self.moves.is_paused(now)
-            || self.is_disk_stalled
+        !self.moves.is_paused(now) || self.has_disk_fault()
+    }
+
+    fn has_disk_fault(&self) -> bool {
+        self.is_disk_stalled
             || self.own.space().is_full
             || is_hung(Duration::from_nanos(self.own.disk_latency), self.election)
     }
@@ -525,31 +469,6 @@ impl Peer {
 
     fn is_down(&self, election: Duration) -> bool {
         self.unanswered > self.timeout(election)
-    }
-}
-
-impl Report {
-    fn space(&self) -> SpaceReport {
-        self.space.unwrap_or_default()
-    }
-
-    /// Returns why `other` would be the better leader. Disk space and reaching every voter
-    /// matter most, and a slow disk least, because a member can bypass its disk.
-    fn handicap(&self, other: &Self) -> Option<Condition> {
-        let is_slower = |a: u64, b: u64| a >= nanos(SLOW_MIN) && a / SPEEDUP_MIN >= b;
-        if !other.can_lead || other.voters != self.voters || other.reachable < self.reachable {
-            None
-        } else if self.space().is_full != other.space().is_full {
-            self.space().is_full.then_some(Condition::DiskLow)
-        } else if other.solid > self.reachable {
-            Some(Condition::PartialPartition)
-        } else if is_slower(self.quorum_round_trip, other.quorum_round_trip) {
-            Some(Condition::SlowLinks)
-        } else if is_slower(other.quorum_round_trip, self.quorum_round_trip) {
-            None
-        } else {
-            is_slower(self.disk_latency, other.disk_latency).then_some(Condition::SlowDisk)
-        }
     }
 }
 

@@ -103,25 +103,3 @@ fn needs_quorum(rpc: Rpc, message: Bytes, is_blocked: bool) -> bool {
         _ => true,
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use quorate_core::availability::Availability;
-    use quorate_testkit::requests::as_go_client;
-
-    use super::*;
-
-    #[test]
-    fn leader_diverts_calls_while_it_yields_but_still_reports_that_it_serves() {
-        let state = crate::event_loop::tests::state(Default::default());
-        let go = as_go_client(tonic::Request::new(()));
-        for is_yielding in [false, true, false] {
-            let mut availability = Availability::default();
-            availability.is_yielding = is_yielding;
-            state.availability().publish(availability);
-            let library = Diverter::candidate(&state, Rpc::Put, go.metadata().as_ref());
-            assert_eq!(library.is_some(), is_yielding);
-            assert!(state.availability().can_serve());
-        }
-    }
-}

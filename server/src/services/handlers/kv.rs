@@ -31,7 +31,7 @@ use crate::services::pipeline::incremental::{self, LazyRangeResponse, ResponseKi
 use crate::services::pipeline::leader_watch::ResponseStream;
 use crate::services::pipeline::propose::{propose, propose_unless, read_index};
 use crate::services::pipeline::request_stats::{NO_KEY, note_request, note_response, note_txn};
-use crate::services::pipeline::{OrStatus as _, divert, large, quota, status, value_check};
+use crate::services::pipeline::{OrStatus as _, large, quota, status, value_check};
 use crate::state::ServerState;
 use crate::telemetry::prefixes::ReadSize;
 use crate::telemetry::spans::{StreamedRange, TraceContext};
@@ -72,12 +72,12 @@ impl kv_server::Kv for Api {
         let range = request.into_inner();
         request::check_range_stream(&range).or_status()?;
         if !range.serializable {
-            divert::unless_stuck(self.state(), read_index(&self.event_loop)).await?;
+            read_index(&self.event_loop).await?;
         }
         let may_read = |rules: &Rules, identity: &Identity| {
             rules.permit_range(identity, &range.key, &range.range_end)
         };
-        let permit = divert::unless_stuck(self.state(), caller.permit(may_read)).await?;
+        let permit = caller.permit(may_read).await?;
         let state = caller.state();
         let bytes = match is_compressed {
             true => 2 * state.limits.request_bytes_max,

@@ -15,7 +15,6 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
 use super::Api;
-use crate::admission::accounting;
 use crate::rpc::Rpc;
 use crate::services::pipeline::caller::Caller;
 use crate::services::pipeline::leader_watch::{OnOutage, ResponseStream};
@@ -66,9 +65,8 @@ impl lease_server::Lease for Api {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let on_outage = OnOutage::RequireLeader.if_requested(request.metadata().as_ref());
         let can_move = divert::reopens_streams(request.metadata().as_ref());
-        // etcd rejects a stream that arrives without a leader, so no lock keeps such a stream here.
-        let leader = self.state().leader();
-        let connection = leader.map(|_| accounting::current_source().connection);
+        // `KeepAliveOnce` requires no leader, and etcd rejects a stream that arrives without one.
+        let is_session = on_outage != OnOutage::Wait && self.state().leader().is_some();
         let caller = self.caller(&request);
         let trace = TraceContext::of(&request);
         let state = Arc::clone(self.state());
@@ -83,18 +81,14 @@ impl lease_server::Lease for Api {
             // was received.
             Ok(request.map(|request| ((request, state.header(0)), (state, requests))))
         });
-        let history = Arc::new(divert::RenewalHistory::new(self.state()));
         let renewals = pipelined(incoming, move |(request, header)| {
-            let (caller, trace, history) = (caller.clone(), trace.clone(), Arc::clone(&history));
+            let (caller, trace) = (caller.clone(), trace.clone());
             async move {
                 let _span = trace.begin(&request);
                 tokio::select! {
                     biased;
-                    renewed = renew_as(&caller, request.id, header) => renewed.map(|it| {
-                        history.record(caller.state(), it.ttl);
-                        Some(it)
-                    }),
-                    () = divert::renewal_stuck(&caller, connection, &history), if can_move => Ok(None),
+                    renewed = renew_as(&caller, request.id, header) => renewed.map(Some),
+                    () = divert::renewal_stuck(caller.state(), is_session), if can_move => Ok(None),
                     () = divert::login_missing(&caller), if can_move => Ok(None),
                 }
             }

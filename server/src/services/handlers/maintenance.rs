@@ -22,7 +22,7 @@ use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 use crate::services::pipeline::leader_watch::ResponseStream;
 use crate::services::pipeline::propose::propose;
-use crate::services::pipeline::{OrStatus as _, divert, status};
+use crate::services::pipeline::{OrStatus as _, status};
 use crate::state::ServerState;
 
 #[async_trait]
@@ -119,7 +119,7 @@ impl maintenance_server::Maintenance for Api {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        divert::unless_stuck(self.state(), self.authorize(&request, Rpc::Snapshot)).await?;
+        self.authorize(&request, Rpc::Snapshot).await?;
         snapshot::stream_snapshot(&self.event_loop).await
     }
 

@@ -28,7 +28,6 @@ use super::watch_body::{ChargedResponse, WatchBody};
 use super::watch_encoding::fill_header;
 use super::watch_memory::WatchMemory;
 use super::{Api, kv};
-use crate::admission::accounting;
 use crate::event_loop::EventLoop;
 use crate::services::pipeline::caller::Caller;
 use crate::services::pipeline::incremental;
@@ -52,10 +51,7 @@ impl watch_server::Watch for Api {
             pending: VecDeque::new(),
             active: BTreeMap::new(),
         };
-        let id = self.event_loop.watches(|watches| match on_outage {
-            OnOutage::Wait => watches.open_for(accounting::current_source().connection),
-            OnOutage::RequireLeader | OnOutage::RequireProgress => watches.open(),
-        });
+        let id = self.event_loop.watches(|watches| watches.open());
         let watches = WatchSession {
             id,
             requests: Some(request.into_inner()),

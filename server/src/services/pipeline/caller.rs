@@ -15,6 +15,7 @@ use quorate_core::types::{Index, LeaseId};
 use quorate_net::grpc::metadata;
 use tonic::Status;
 
+use super::divert::{Library, library};
 use super::{OrStatus as _, mismatch_error, request_stats, status};
 use crate::admission::accounting;
 use crate::auth::TokenLookup;
@@ -45,6 +46,7 @@ pub(crate) struct Caller {
     token: Option<HeaderValue>,
     /// The common name of the client's certificate.
     certificate: Option<Arc<str>>,
+    pub(super) is_etcd_go: bool,
 }
 
 /// Proof that a read was authorized. `revision` is the auth revision at the time of that check, or
@@ -69,6 +71,7 @@ impl Caller {
             event_loop: event_loop.clone(),
             token: token.cloned(),
             certificate: certificate_name(headers, extensions),
+            is_etcd_go: library(headers) == Some(Library::EtcdGo),
         }
     }
 
@@ -92,6 +95,7 @@ impl Caller {
             event_loop: event_loop.clone(),
             token: None,
             certificate: None,
+            is_etcd_go: false,
         }
     }
 

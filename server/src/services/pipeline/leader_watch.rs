@@ -6,13 +6,14 @@ use std::sync::Arc;
 use futures_util::stream::{self, Stream, StreamExt as _};
 use http::HeaderMap;
 use quorate_core::error::RequestError;
+use quorate_core::internal::SpaceState;
 use tonic::Status;
 
 use super::{admission, status};
 use crate::state::ServerState;
 
 /// The number of times that a stream checks for a leader during one `leader_loss` timeout.
-const CHECKS_PER_TIMEOUT: u32 = 6;
+const CHECKS_PER_TIMEOUT: u32 = 3;
 
 /// The response stream of a streaming RPC.
 pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -23,7 +24,7 @@ pub(crate) enum OnOutage {
     Wait,
     /// Fails with "no leader" within `limits.leader_loss` (three election timeouts), as in etcd.
     RequireLeader,
-    /// Also fails if the member has a leader, but has been unable to follow it for that long.
+    /// Also fails if the member has a leader, but has lacked the space to follow it for that long.
     RequireProgress,
 }
 
@@ -77,17 +78,28 @@ fn until<T: Send + 'static>(
 }
 
 /// Completes once this member has had no leader for most of `limits.leader_loss`. If the stream
-/// `needs_entries`, a leader counts only while the member can apply them.
+/// `needs_entries`, a leader counts only while the member has space for them.
 async fn leader_lost(state: &ServerState, needs_entries: bool) {
-    // etcd takes two to three election timeouts. A watch gains from the later half of that range,
-    // and a lease whose renewal waits for this error gains from the earlier half.
-    let misses_max = CHECKS_PER_TIMEOUT - u32::from(!needs_entries);
+    let interval = state.limits.leader_loss / CHECKS_PER_TIMEOUT;
+    let mut early_elections = state.availability().get().early_elections;
     let mut misses = 0;
-    while misses < misses_max {
-        tokio::time::sleep(state.limits.leader_loss / CHECKS_PER_TIMEOUT).await;
-        let is_stalled = needs_entries && state.availability().get().is_left_behind;
-        let has_leader = state.leader().is_some() && !is_stalled;
-        misses = if has_leader { 0 } else { misses + 1 };
+    while misses < CHECKS_PER_TIMEOUT {
+        tokio::time::sleep(interval).await;
+        let availability = state.availability().get();
+        let is_early = early_elections != availability.early_elections;
+        early_elections = availability.early_elections;
+        // etcd exits on a full disk, which ends its watches, but keeps them while a disk hangs.
+        let is_full =
+            availability.is_left_behind && state.vitals.space.status().state != SpaceState::Normal;
+        if state.leader().is_some() && !(needs_entries && is_full) {
+            misses = 0;
+            continue;
+        }
+        if is_early && misses == 0 {
+            // etcd keeps a dead leader for one to two election timeouts.
+            tokio::time::sleep(interval * 3 / 2).await;
+        }
+        misses += 1;
     }
 }
 
@@ -96,14 +108,18 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn renewals_end_before_watches_and_both_within_the_range_of_etcd() {
+    async fn an_early_election_does_not_end_a_stream_sooner_than_on_etcd() {
         let state = crate::event_loop::tests::state(Default::default());
         let mut status = (*state.status()).clone();
         status.leader = None;
         state.publish(status);
-        for (needs_entries, expected_ms) in [(false, 2500), (true, 3000)] {
+        for (early_elections, expected_ms) in [(0, 3000), (1, 4500)] {
             let start = tokio::time::Instant::now();
-            leader_lost(&state, needs_entries).await;
+            let mut availability = state.availability().get();
+            availability.early_elections = early_elections;
+            tokio::join!(leader_lost(&state, false), async {
+                state.availability().publish(availability);
+            });
             assert_eq!(start.elapsed().as_millis(), expected_ms);
         }
     }

@@ -95,7 +95,13 @@ pub(crate) async fn propose_with_ticket<R: FromApplied>(
     caller: &Caller,
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
 ) -> Result<R, Status> {
-    let applied = submit(ticket, caller, fill).await.or_status()?;
+    let applied = match submit(ticket, caller, fill).await {
+        // This is etcd's error, after which the Go client repeats even a write.
+        Err(CoreError::NotProposed) if caller.is_etcd_go => {
+            return Err(Status::deadline_exceeded("context deadline exceeded"));
+        }
+        applied => applied.or_status()?,
+    };
     R::from_applied(applied, caller.state()).ok_or_else(mismatch)
 }
 
@@ -126,7 +132,10 @@ async fn submit(
         response_bytes: budget::write_response_bytes(footprint),
     };
     let applied = send(event_loop, ticket, Request::Propose(entry), demand).await;
-    if matches!(applied, Err(CoreError::Request(RequestError::Timeout))) {
+    if matches!(
+        applied,
+        Err(CoreError::Request(RequestError::Timeout) | CoreError::NotProposed)
+    ) {
         state.metrics.proposals_failed.increment();
     }
     applied

@@ -64,8 +64,8 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["Hub::release_history"],
     ),
     (
-        "It only informs the diversion of lease renewals, which is the server's own code.",
-        &["Hub::may_await_lock"],
+        "It only guards against an operator's restore under a running member, on a real disk.",
+        &["wal::is_live_segment"],
     ),
     (
         "These only delay or reject a request before it reaches the node, in the server's own code.",

@@ -17,7 +17,6 @@ use super::{
 };
 use crate::services::handlers::{Api, kv};
 use crate::services::pipeline::caller::Caller;
-use crate::services::pipeline::divert;
 use crate::services::pipeline::leader_watch::{OnOutage, ResponseStream};
 
 #[async_trait]
@@ -194,8 +193,7 @@ impl Observer {
 
     async fn read(&mut self) -> Option<()> {
         let head = queue_head(&self.prefix);
-        let read = kv::range_as(&self.caller, head);
-        let found = divert::unless_stuck(self.caller.state(), read).await.ok()?;
+        let found = kv::range_as(&self.caller, head).await.ok()?;
         let header = found.header?;
         match found.kvs.into_iter().next() {
             Some(kv) => self.on_leader(header, kv),

@@ -10,7 +10,6 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::event::EventType;
 
-use crate::admission::accounting;
 use crate::event_loop::EventLoop;
 
 /// A watch stream with a single watch. Dropping it cancels the watch and closes the stream.
@@ -42,7 +41,7 @@ impl InternalWatch {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
         let id = event_loop.watches(|watches| {
-            let id = watches.open_for(accounting::current_source().connection);
+            let id = watches.open();
             watches.handle(id, request);
             id
         });

@@ -1,7 +1,6 @@
 //! An application's sessions: leases that its library keeps alive, and that compete for one lock.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -16,9 +15,6 @@ use tokio::time::{sleep, timeout};
 
 use super::{Application, Connection};
 use crate::contract::{MONITOR_DELAY, SESSION_EXPIRED, require};
-use crate::features::Route;
-use crate::machines::member_with_url;
-use crate::member::{Member, Role};
 use crate::workload::actor::{Actor, CALL_TIMEOUT, Deadline, now};
 use crate::world::{self, World};
 
@@ -56,7 +52,7 @@ async fn go_session(actor: &mut Actor, application: &Application, client: &go::C
     );
     if let Outcome::Answered(_) = call(actor, grant).await {
         application.lease.set(Some(id));
-        let renewed = Cell::new((sent, reaches_only_voters(client)));
+        let renewed = Cell::new(sent);
         let work = async {
             let lock = Request::Lock(LockRequest {
                 name: LOCK.into(),
@@ -82,9 +78,10 @@ async fn go_session(actor: &mut Actor, application: &Application, client: &go::C
         };
         tokio::select! {
             biased;
-            () = client.keep_alive(id, || renewed.set((now(), reaches_only_voters(client)))) => {
-                let (since, can_move) = renewed.get();
-                let cause = |world: &World| go_cause(world, application, since, can_move);
+            () = client.keep_alive(id, || renewed.set(now())) => {
+                // As on etcd, the stream stays with its member for most of this TTL.
+                let (since, caller) = (renewed.get(), application.caller.pinned());
+                let cause = |world: &World| caller.cause(world, Failure::Unavailable, since);
                 check_loss(application, since, cause, "its renewals ended").await;
             }
             () = work => {}
@@ -124,36 +121,6 @@ async fn check_failed_lock(
             .pinned()
             .check_error("lock", invoked, error);
     }
-}
-
-/// Returns whether the client has a connection to every voter, and to no other machine.
-fn reaches_only_voters(client: &go::Client) -> bool {
-    let connected = BTreeSet::from_iter(client.connected().filter_map(member_with_url));
-    world::with(|world| connected.into_iter().eq(world.machines_with(Role::Voter)))
-}
-
-/// Returns why a Go client could lose a lease after `since`. Its stream leaves an isolated member
-/// only if that member diverts it, and if it `can_move` to any other voter.
-fn go_cause(
-    world: &World,
-    application: &Application,
-    since: Duration,
-    can_move: bool,
-) -> Option<Condition> {
-    let caller = application.caller;
-    if caller.route != Route::All {
-        return caller.cause(world, Failure::Unavailable, since);
-    }
-    let is_slow =
-        |it: &Member| it.is_legacy || it.role != Role::Spare && it.responsive_since > since;
-    // A new stream needs a login, which is a write and can be lost with the leader.
-    if !can_move || world.features.auth || world.members.iter().any(is_slow) {
-        return caller.pinned().cause(world, Failure::Unavailable, since);
-    }
-    // A failover must leave a part of the TTL for the renewal.
-    let halfway = since + Duration::from_secs(GO_TTL as u64) / 2;
-    let failover = caller.cause(world, Failure::Unavailable, halfway);
-    caller.cause(world, Failure::LostLease, since).or(failover)
 }
 
 async fn rust_session(actor: &mut Actor, application: &Application, client: &Client) {

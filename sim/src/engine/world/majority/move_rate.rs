@@ -1,4 +1,4 @@
-//! Checks that leadership does not flap: automatic moves pause after a successful one.
+//! Checks that leadership does not flap: automatic moves need a cause, and pause after a successful one.
 
 use quorate_core::availability::Availability;
 use quorate_core::types::MemberId;
@@ -47,6 +47,15 @@ impl Majority {
         };
         let is_limited =
             after.early_elections > before.early_elections || transfers && !may_leave();
+        if let Some(episode) = self.episode.as_ref().filter(|_| transfers && is_limited) {
+            let is_justified = episode.justifies_move(cx);
+            cx.checks.expect("majority.stable", is_justified, || {
+                let (member, fault) = (show::member(member), episode.describe());
+                format!(
+                    "{member} transferred leadership before any request had to fail, and {fault}"
+                )
+            })?;
+        }
         if let Some(last) = &mut self.last_move
             && (last.leader, last.incarnation) == (member, incarnation)
         {

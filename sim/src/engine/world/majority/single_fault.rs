@@ -10,8 +10,8 @@
 //! | Any other fault of a follower | The others | None |
 //! | Leader killed | The others | One election, without a timeout |
 //! | Leader frozen, powered off or isolated | The others | [`FAILOVER_ELECTIONS`] |
-//! | One of the leader's links cut | All | The same, but only for that follower |
-//! | Leader's links slow | The others | Until another member leads |
+//! | One of the leader's links cut | All | The same plus a request timeout, only for that follower |
+//! | Leader's links slow | None, and leadership must stay | |
 //!
 //! After an automatic leadership move, the rate limit may prevent the next. A killed leader then
 //! has the bound of a frozen one, and a cut link has none.
@@ -77,6 +77,15 @@ impl Episode {
         self.member == member
     }
 
+    /// Whether requests can have failed long enough for leadership to move by itself.
+    pub(super) fn justifies_move(&self, cx: &Context) -> bool {
+        match self.failure {
+            Failure::SlowLinks => false,
+            Failure::Link(_) => cx.now_ns >= self.began_ns + cx.setup.request_timeout_ns() * 3 / 4,
+            _ => true,
+        }
+    }
+
     /// Returns the time from which `member` must serve at its usual latency.
     fn serves_from_ns(&self, member: MemberId) -> u64 {
         match self.failure {
@@ -125,12 +134,14 @@ impl Majority {
             return None;
         }
         let awaits_leader = member == leader && failure != Failure::Disk;
+        let failover_ns = FAILOVER_ELECTIONS * cx.setup.election_ns();
         let outage_ns = match failure {
             _ if !awaits_leader => 0,
             Failure::Killed => self.usual_latency_ns(),
             Failure::SlowLinks => NEVER_NS,
             Failure::Link(_) if may_be_paused => NEVER_NS,
-            _ => FAILOVER_ELECTIONS * cx.setup.election_ns(),
+            Failure::Link(_) => failover_ns + cx.setup.request_timeout_ns(),
+            _ => failover_ns,
         };
         Some(Episode {
             fault: (number, action.spec().name),
