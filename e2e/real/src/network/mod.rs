@@ -32,6 +32,9 @@ const IN_NAMESPACES_VAR: &str = "IN_OWN_NAMESPACES";
 /// The last octet of this process's IP address on the virtual network. The workload clients run in
 /// this process.
 const CLIENT_HOST: u8 = 254;
+/// The route between hosts. It fixes the congestion control, which a namespace otherwise inherits
+/// from the machine, and which decides when TCP retransmits after a fault.
+const ROUTE: &str = "10.77.0.0/24 congctl cubic";
 /// A shell script that tries the privileged operations needed to build the network.
 const CAPABILITY_PROBE: &str = "mount -t tmpfs tmpfs /run && ip link set lo up && ip tuntap add mode tap name probe && ip netns add inner \
                      && ip link set probe netns inner && ip netns exec inner true";
@@ -133,6 +136,7 @@ impl Network {
         run(&format!("ip link set clients address {mac}"))?;
         run(&format!("ip address add {address}/24 dev clients"))?;
         run("ip link set clients up")?;
+        run(&format!("ip route replace {ROUTE} dev clients"))?;
         network.attach(CLIENT_HOST, tap);
         Ok(network)
     }
@@ -173,6 +177,7 @@ impl Network {
         run(&format!("ip link set port{number} netns {name} name eth0"))?;
         run(&format!("ip -n {name} address add {address}/24 dev eth0"))?;
         run(&format!("ip -n {name} link set eth0 up"))?;
+        run(&format!("ip -n {name} route replace {ROUTE} dev eth0"))?;
         run(&format!("ip -n {name} link set lo up"))?;
         self.attach(number, tap);
         Ok(Host {
