@@ -21,7 +21,7 @@ clients=$target/go-client
     go_compile vet .
     go_compile test .
     go_compile build -buildvcs=false -o "$clients/3.7" .
-    go_compile build -buildvcs=false -o "$clients/3.5" -modfile go-3.5.mod .
+    go_compile build -buildvcs=false -o "$clients/3.5" -modfile go-3.5.mod -tags client35 .
 )
 "$bin/quorate-bench" availability --survival "$clients/3.5,$clients/3.7" --ours "$bin/quorate" --etcd "$ETCD" \
     --jobs "${JOBS:-8}" --output "$target/bench" "$@"

@@ -16,6 +16,8 @@ const (
 	// due, so the result does not depend on when in that cycle the fault starts.
 	shortLeases  = 3
 	leaseStagger = 600 * time.Millisecond
+	// Outlasts every fault, so that only the server can end the renewals.
+	longTTLSeconds = 90
 )
 
 var errRenewalsEnded = errors.New("the keep-alive channel closed")
@@ -30,6 +32,28 @@ func (c *client) startShortLeases() check {
 		checks = append(checks, c.startLease(fmt.Sprint(c.prefix, "lease", i)))
 	}
 	return all(checks...)
+}
+
+// startLeaderKeepAlive renews a long lease with WithRequireLeader. The library stops doing so for
+// good if the server ends the stream with "no leader".
+func (c *client) startLeaderKeepAlive() check {
+	id := must(c.Grant(c.Ctx(), longTTLSeconds)).ID
+	renewals := must(c.KeepAlive(clientv3.WithRequireLeader(c.Ctx()), id))
+	if <-renewals == nil {
+		succeed(errRenewalsEnded)
+	}
+	return func(context.Context) error {
+		for {
+			select {
+			case _, isOpen := <-renewals:
+				if !isOpen {
+					return errRenewalsEnded
+				}
+			default:
+				return nil
+			}
+		}
+	}
 }
 
 func (c *client) startLease(key string) check {

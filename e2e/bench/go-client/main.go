@@ -7,7 +7,10 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"log"
@@ -35,10 +38,22 @@ var (
 	endpointList = flag.String("endpoints", "", "comma-separated client URLs of all members")
 	password     = flag.String("password", "", "the password of root, if auth is enabled")
 	prefix       = flag.String("prefix", "", "a key prefix that no other process uses")
+	caFile       = flag.String("cacert", "", "the CA certificate, for mutual TLS")
+	certFile     = flag.String("cert", "", "the client's certificate, for mutual TLS")
+	keyFile      = flag.String("key", "", "the client's private key, for mutual TLS")
+	apiServer    = flag.Bool("api-server", false, "let the clients with one endpoint also act like kube-apiserver")
+	bulk         = flag.String("bulk", "", "a workload that saturates a link: fan-out or large-reads")
+	bulkMember   = flag.Int("bulk-member", 0, "the index of the member that serves -bulk")
 )
 
 // A check verifies after the fault that an item still works.
 type check func(context.Context) error
+
+// A loss is an error with a size, such as a number of failed requests. Other errors have size 1.
+type loss struct {
+	error
+	size int
+}
 
 // A client holds one of every item.
 type client struct {
@@ -56,6 +71,7 @@ type outcome struct {
 	AllEndpoints bool   `json:"all_endpoints"`
 	Item         string `json:"item"`
 	Error        string `json:"error,omitempty"`
+	Size         int    `json:"size,omitempty"`
 }
 
 func main() {
@@ -76,6 +92,21 @@ func main() {
 		group.Go(func() { c.start(endpoints, busyKey) })
 	}
 	group.Wait()
+	var pinned []*client
+	for _, c := range clients {
+		if !c.allEndpoints {
+			pinned = append(pinned, c)
+		}
+	}
+	if *bulk != "" {
+		pinned[*bulkMember].startBulk(*bulk, faultStarted, faultEnded)
+	}
+	if *apiServer {
+		for _, c := range pinned {
+			c.startAPIServer(busyKey, faultEnded)
+		}
+		pinned[0].checks["lease-expiry"] = pinned[0].startAbandonedLease(pinned)
+	}
 	fmt.Println("ready")
 
 	<-faultStarted.Done()
@@ -108,12 +139,30 @@ func (c *client) start(endpoints []string, busyKey string) {
 	}
 }
 
+// startAPIServer adds the items of a client that has only one endpoint, like kube-apiserver.
+func (c *client) startAPIServer(busyKey string, running context.Context) {
+	c.checks["leader-watch"] = c.startLeaderWatch(busyKey)
+	c.checks["leader-keep-alive"] = c.startLeaderKeepAlive()
+	c.checks["lists"] = c.startLists(running)
+	c.checks["transactions"] = c.startTransactions(running)
+}
+
 func (c *client) report(item string, err error) {
 	result := outcome{Version: version.Version, Member: c.member, AllEndpoints: c.allEndpoints, Item: item}
 	if err != nil {
-		result.Error = err.Error()
+		result.Error, result.Size = err.Error(), lossSize(err)
 	}
 	fmt.Println(string(must(json.Marshal(result))))
+}
+
+func lossSize(err error) int {
+	if err == nil {
+		return 0
+	}
+	if sized, isSized := errors.AsType[loss](err); isSized {
+		return sized.size
+	}
+	return 1
 }
 
 // all combines checks into one that runs them concurrently, and returns the first error.
@@ -147,6 +196,14 @@ func connect(endpoints []string) *clientv3.Client {
 	config := clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()}
 	if *password != "" {
 		config.Username, config.Password = "root", *password
+	}
+	if *caFile != "" {
+		roots := x509.NewCertPool()
+		if !roots.AppendCertsFromPEM(must(os.ReadFile(*caFile))) {
+			log.Fatalf("%s has no certificate; set -cacert to a PEM file", *caFile)
+		}
+		identity := must(tls.LoadX509KeyPair(*certFile, *keyFile))
+		config.TLS = &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{identity}}
 	}
 	return must(clientv3.New(config))
 }

@@ -16,7 +16,9 @@ const (
 	busyInterval = 500 * time.Millisecond
 	// Larger than a packet, so that the faults that drop large packets affect replication.
 	busyValueBytes = 2048
-	reopenDelay    = time.Second
+	// Enough for a run of several minutes.
+	busyResponsesMax = 1024
+	reopenDelay      = time.Second
 	// Longer than an election, and shorter than a fault.
 	silenceMax   = 6 * time.Second
 	pollInterval = 50 * time.Millisecond
@@ -44,19 +46,49 @@ func (c *client) startQuietWatch() check {
 		if _, err := c.put(ctx, key); err != nil {
 			return err
 		}
-		for {
-			select {
-			case response, isOpen := <-watch:
-				if !isOpen {
-					return errClosed
-				}
-				if response.Err() != nil || len(response.Events) > 0 {
-					return response.Err()
-				}
-			case <-ctx.Done():
-				return errors.New("the watch did not receive a new event")
+		return awaitEvent(ctx, watch, 0)
+	}
+}
+
+// awaitEvent waits for an event at or after the revision.
+func awaitEvent(ctx context.Context, watch clientv3.WatchChan, revision int64) error {
+	for {
+		select {
+		case response, isOpen := <-watch:
+			if !isOpen {
+				return errClosed
 			}
+			if err := response.Err(); err != nil {
+				return err
+			}
+			for _, event := range response.Events {
+				if event.Kv.ModRevision >= revision {
+					return nil
+				}
+			}
+		case <-ctx.Done():
+			return errors.New("the watch did not receive a new event")
 		}
+	}
+}
+
+// startLeaderWatch opens a watch that requires a leader, and never reopens it. It may be silent,
+// but must not end, because Kubernetes then lists the whole resource again.
+func (c *client) startLeaderWatch(busyKey string) check {
+	// The library drops a watch's final error unless the application is reading.
+	watch := make(chan clientv3.WatchResponse, busyResponsesMax)
+	go func(source clientv3.WatchChan) {
+		defer close(watch)
+		for response := range source {
+			watch <- response
+		}
+	}(c.Watch(clientv3.WithRequireLeader(c.Ctx()), busyKey))
+	return func(ctx context.Context) error {
+		revision, err := c.put(ctx, busyKey)
+		if err != nil {
+			return err
+		}
+		return awaitEvent(ctx, watch, revision)
 	}
 }
 
