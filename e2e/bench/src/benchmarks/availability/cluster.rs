@@ -52,7 +52,11 @@ impl Setup<'_> {
 
     fn configure(&self, directory: &Path, ca: Option<&CertificateAuthority>) -> Cluster {
         let members = (0..self.options.members(self.fault).into()).map(|number: usize| {
-            let other = self.options.mixed_with.as_deref().filter(|_| number == 0);
+            let other = match self.fault {
+                // The first member will lead, which makes the second one the faulty follower.
+                Fault::MigratedDiskStalls => self.options.etcd.as_deref().filter(|_| number != 1),
+                _ => self.options.mixed_with.as_deref().filter(|_| number == 0),
+            };
             let binary = other.unwrap_or(self.binary);
             let member = Member::new(binary, directory, &format!("m{number}"));
             match self.hosts.get(number) {
@@ -82,6 +86,12 @@ impl Setup<'_> {
         };
         let client = Client::new(config.clone()).context("client")?;
         wait_for_leader(cluster, &client).await?;
+        if self.fault == Fault::MigratedDiskStalls {
+            retry::until("moving leadership", async || {
+                let_first_member_lead(&client).await
+            })
+            .await?;
+        }
         if self.has_auth {
             let (_, channel) = client.channel().await.context("login")?;
             requests::enable_auth(channel.clone()).await;
@@ -124,6 +134,18 @@ pub(super) async fn wait_for_leader(
         }
     });
     found.await?
+}
+
+async fn let_first_member_lead(client: &Client) -> Result<(), String> {
+    let (leader, _) = find_leader(client).await?;
+    let member = |index: usize| client.with_endpoint(client.endpoints()[index].clone());
+    let (first, leader) = (
+        member(0).context("client")?,
+        member(leader).context("client")?,
+    );
+    let header = first.status().await.context("status")?.header;
+    let id = header.ok_or("the status has no header")?.member_id;
+    leader.move_leader(id).await.map(drop).context("transfer")
 }
 
 async fn find_leader(client: &Client) -> Result<(usize, u64), String> {

@@ -1,5 +1,7 @@
 //! The faults, and the members that each one affects.
 
+use std::time::Duration;
+
 use clap::ValueEnum;
 use serde::Serialize;
 
@@ -39,6 +41,45 @@ pub(super) enum Fault {
     DiskHungAndLearnerAdded,
     DiskHungAndLeaderKilled,
     QuorumLost,
+    #[value(name = "follower-outage-500ms")]
+    #[serde(rename = "follower-outage-500ms")]
+    FollowerOutage500ms,
+    #[value(name = "follower-outage-1500ms")]
+    #[serde(rename = "follower-outage-1500ms")]
+    FollowerOutage1500ms,
+    #[value(name = "follower-outage-2500ms")]
+    #[serde(rename = "follower-outage-2500ms")]
+    FollowerOutage2500ms,
+    #[value(name = "follower-outage-4s")]
+    #[serde(rename = "follower-outage-4s")]
+    FollowerOutage4s,
+    #[value(name = "follower-outage-6s")]
+    #[serde(rename = "follower-outage-6s")]
+    FollowerOutage6s,
+    #[value(name = "leader-outage-500ms")]
+    #[serde(rename = "leader-outage-500ms")]
+    LeaderOutage500ms,
+    #[value(name = "leader-outage-2500ms")]
+    #[serde(rename = "leader-outage-2500ms")]
+    LeaderOutage2500ms,
+    #[value(name = "leader-outage-6s")]
+    #[serde(rename = "leader-outage-6s")]
+    LeaderOutage6s,
+    LeaderKilledDuringPause,
+    MigratedDiskStalls,
+    FollowerOutageRecurs,
+    LeaderDiskSlowRecurs,
+    LeaderNetworkSlowRecurs,
+    ReaderLinkSlow,
+    WatcherLinkSlow,
+}
+
+/// The part of a run in which a fault is in effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Timing {
+    Sustained,
+    Brief { length: Duration },
+    Recurring { length: Duration, pause: Duration },
 }
 
 impl Fault {
@@ -76,6 +117,53 @@ impl Fault {
             Self::DiskHungAndLearnerAdded => "Follower's disk hangs, learner added",
             Self::DiskHungAndLeaderKilled => "Disk hangs and leader killed, of five",
             Self::QuorumLost => "Quorum lost",
+            Self::FollowerOutage500ms => "Follower cut off for 0.5 s",
+            Self::FollowerOutage1500ms => "Follower cut off for 1.5 s",
+            Self::FollowerOutage2500ms => "Follower cut off for 2.5 s",
+            Self::FollowerOutage4s => "Follower cut off for 4 s",
+            Self::FollowerOutage6s => "Follower cut off for 6 s",
+            Self::LeaderOutage500ms => "Leader cut off for 0.5 s",
+            Self::LeaderOutage2500ms => "Leader cut off for 2.5 s",
+            Self::LeaderOutage6s => "Leader cut off for 6 s",
+            Self::LeaderKilledDuringPause => "Leader killed, follower paused for 2.5 s",
+            Self::MigratedDiskStalls => "Disk of etcd's follower hangs for 6 s",
+            Self::FollowerOutageRecurs => "Follower cut off for 2.5 s of every 6 s",
+            Self::LeaderDiskSlowRecurs => "Leader's fsync slow for 5 s of every 7 s",
+            Self::LeaderNetworkSlowRecurs => "Leader's links delayed for 4 s of every 7 s",
+            Self::ReaderLinkSlow => "Large reads over 20 Mbit/s",
+            Self::WatcherLinkSlow => "Watch fan-out over 100 Mbit/s",
+        }
+    }
+
+    pub(super) fn timing(self) -> Timing {
+        let brief = |length_ms| Timing::Brief {
+            length: Duration::from_millis(length_ms),
+        };
+        let recurring = |length_ms, pause_ms| Timing::Recurring {
+            length: Duration::from_millis(length_ms),
+            pause: Duration::from_millis(pause_ms),
+        };
+        match self {
+            Self::FollowerOutage500ms | Self::LeaderOutage500ms => brief(500),
+            Self::FollowerOutage1500ms => brief(1500),
+            Self::FollowerOutage2500ms
+            | Self::LeaderOutage2500ms
+            | Self::LeaderKilledDuringPause => brief(2500),
+            Self::FollowerOutage4s => brief(4000),
+            Self::FollowerOutage6s | Self::LeaderOutage6s | Self::MigratedDiskStalls => brief(6000),
+            Self::FollowerOutageRecurs => recurring(2500, 3500),
+            Self::LeaderDiskSlowRecurs => recurring(5000, 2000),
+            Self::LeaderNetworkSlowRecurs => recurring(4000, 3000),
+            _ => Timing::Sustained,
+        }
+    }
+
+    /// Returns the Go client's workload that saturates the fault's slow link to the clients.
+    pub(super) fn bulk_workload(self) -> Option<&'static str> {
+        match self {
+            Self::ReaderLinkSlow => Some("large-reads"),
+            Self::WatcherLinkSlow => Some("fan-out"),
+            _ => None,
         }
     }
 
@@ -150,6 +238,19 @@ impl Fault {
                 | Self::FollowerNetworkSlow
                 | Self::DiskHungAndLearnerAdded
                 | Self::DiskHungAndLeaderKilled
+                | Self::FollowerOutage500ms
+                | Self::FollowerOutage1500ms
+                | Self::FollowerOutage2500ms
+                | Self::FollowerOutage4s
+                | Self::FollowerOutage6s
+                | Self::FollowerOutageRecurs
+                | Self::LeaderOutage500ms
+                | Self::LeaderOutage2500ms
+                | Self::LeaderOutage6s
+                | Self::LeaderKilledDuringPause
+                | Self::MigratedDiskStalls
+                | Self::ReaderLinkSlow
+                | Self::WatcherLinkSlow
         )
     }
 

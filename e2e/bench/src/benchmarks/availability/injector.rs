@@ -10,7 +10,8 @@ use quorate_testkit::{Cluster, Process, Signal, retry};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::fault::Fault;
+use super::client_link::ClientLink;
+use super::fault::{Fault, Timing};
 use crate::error::Context as _;
 
 // The `strace` actions for fsync.
@@ -35,6 +36,8 @@ pub(super) struct Injector<'a> {
     leader: usize,
     follower: usize,
     has_learner: bool,
+    is_in_effect: bool,
+    client_link: Option<ClientLink>,
     /// The `strace` processes that delay or fail fsync.
     tracers: Vec<Process>,
 }
@@ -55,11 +58,13 @@ impl<'a> Injector<'a> {
             admin,
             leader,
             has_learner: false,
+            is_in_effect: false,
+            client_link: None,
             tracers: Vec::new(),
         }
     }
 
-    /// Starts the fault. A periodic fault also needs [`Self::sustain`].
+    /// Starts the fault. A periodic, brief or recurring fault also needs [`Self::sustain`].
     pub(super) async fn inject(&mut self) -> Result<(), String> {
         let (hosts, leader, follower) = (self.hosts, self.leader, self.follower);
         let all = 0..self.cluster.len();
@@ -74,6 +79,7 @@ impl<'a> Injector<'a> {
         let lose = |member| on_links(member, |a, b| set_loss(a, b, LOSS_PPM));
         let lose_large = |member| on_links(member, |a, b| a.set_filter_to(b, Some(LARGE_PACKETS)));
         let block_port = Some(Filter::DropToPort(PEER_PORT));
+        self.is_in_effect = true;
         match self.fault {
             Fault::LeaderStopped => self.cluster[leader].signal(Signal::TERM),
             Fault::LeaderKilled => self.cluster[leader].signal(Signal::KILL),
@@ -84,10 +90,14 @@ impl<'a> Injector<'a> {
                 hosts[member].block_clients(true);
                 self.cluster[member].signal(Signal::KILL);
             }
-            Fault::LeaderDiskSlow => self.alter_fsync(leader, SLOW_FSYNC).await?,
+            Fault::LeaderDiskSlow | Fault::LeaderDiskSlowRecurs => {
+                self.alter_fsync(leader, SLOW_FSYNC).await?
+            }
             Fault::FollowerDiskSlow => self.alter_fsync(follower, SLOW_FSYNC).await?,
             Fault::LeaderDiskHung => self.alter_fsync(leader, HUNG_FSYNC).await?,
-            Fault::FollowerDiskHung => self.alter_fsync(follower, HUNG_FSYNC).await?,
+            Fault::FollowerDiskHung | Fault::MigratedDiskStalls => {
+                self.alter_fsync(follower, HUNG_FSYNC).await?
+            }
             Fault::LeaderFsyncFails => self.alter_fsync(leader, FAILED_FSYNC).await?,
             Fault::AllDisksSlow => {
                 for member in all {
@@ -102,12 +112,31 @@ impl<'a> Injector<'a> {
                 self.alter_fsync(follower, HUNG_FSYNC).await?;
                 self.cluster[leader].signal(Signal::KILL);
             }
-            Fault::LeaderNetworkSlow => delay(leader),
+            Fault::LeaderKilledDuringPause => {
+                self.cluster[follower].pause(true);
+                self.cluster[leader].signal(Signal::KILL);
+            }
+            Fault::ReaderLinkSlow => {
+                self.client_link = Some(ClientLink::new(&hosts[follower], 20)?)
+            }
+            Fault::WatcherLinkSlow => {
+                self.client_link = Some(ClientLink::new(&hosts[follower], 100)?)
+            }
+            Fault::LeaderNetworkSlow | Fault::LeaderNetworkSlowRecurs => delay(leader),
             Fault::FollowerNetworkSlow => delay(follower),
             Fault::AllLinksSlow => all.for_each(delay),
             Fault::OneLinkCut => self.on_one_link(Host::block_link_to),
-            Fault::LeaderIsolated => isolate(leader),
-            Fault::FollowerIsolated => isolate(follower),
+            Fault::LeaderIsolated
+            | Fault::LeaderOutage500ms
+            | Fault::LeaderOutage2500ms
+            | Fault::LeaderOutage6s => isolate(leader),
+            Fault::FollowerIsolated
+            | Fault::FollowerOutage500ms
+            | Fault::FollowerOutage1500ms
+            | Fault::FollowerOutage2500ms
+            | Fault::FollowerOutage4s
+            | Fault::FollowerOutage6s
+            | Fault::FollowerOutageRecurs => isolate(follower),
             Fault::QuorumLost => all.for_each(isolate),
             Fault::LeaderLosesPackets => lose(leader),
             Fault::FollowerLosesPackets => lose(follower),
@@ -125,9 +154,43 @@ impl<'a> Injector<'a> {
         Ok(())
     }
 
-    /// Keeps the fault in effect for `duration`.
+    /// Lets the fault run its course for `duration`.
     pub(super) async fn sustain(&mut self, duration: Duration) -> Result<(), String> {
-        timeout(duration, self.repeat()).await.unwrap_or(Ok(()))
+        timeout(duration, self.follow_timing())
+            .await
+            .unwrap_or(Ok(()))
+    }
+
+    /// Ends and repeats the fault on its schedule. Returns only on an error.
+    async fn follow_timing(&mut self) -> Result<(), String> {
+        match self.fault.timing() {
+            Timing::Sustained => self.repeat().await,
+            Timing::Brief { length } => {
+                self.heal_after(length).await?;
+                std::future::pending().await
+            }
+            Timing::Recurring { length, pause } => loop {
+                self.heal_after(length).await?;
+                sleep(pause).await;
+                self.inject().await?;
+            },
+        }
+    }
+
+    /// Ends the fault after `length`. Cut links return at half of that time, except for the one
+    /// between the leader and the follower. TCP's backoff has the same effect, but only by chance.
+    async fn heal_after(&mut self, length: Duration) -> Result<(), String> {
+        sleep(length / 2).await;
+        for (number, host) in self.hosts.iter().enumerate() {
+            if number != self.leader && number != self.follower {
+                for peer in self.hosts {
+                    host.unblock_link_to(peer);
+                    peer.unblock_link_to(host);
+                }
+            }
+        }
+        sleep(length / 2).await;
+        self.heal()
     }
 
     /// Runs the cycles of a periodic fault. Returns only on an error.
@@ -168,6 +231,10 @@ impl<'a> Injector<'a> {
 
     /// Ends the fault. Fails if a disk fault was not in effect until now.
     pub(super) fn heal(&mut self) -> Result<(), String> {
+        if !self.is_in_effect {
+            return Ok(());
+        }
+        self.is_in_effect = false;
         for mut tracer in std::mem::take(&mut self.tracers) {
             // A member exits after a failed fsync, and `strace` with it.
             let may_exit = self.fault == Fault::LeaderFsyncFails
@@ -177,8 +244,9 @@ impl<'a> Injector<'a> {
             }
         }
         self.restore_network();
-        if self.cluster[self.leader].is_paused() {
-            self.cluster[self.leader].pause(false);
+        self.client_link = None;
+        for member in self.cluster.iter_mut().filter(|it| it.is_paused()) {
+            member.pause(false);
         }
         if let Some(member) = self.stopped_member() {
             self.cluster[member].kill();
@@ -213,6 +281,7 @@ impl<'a> Injector<'a> {
             | Fault::LeaderKilled
             | Fault::LeaderHostDies
             | Fault::LeaderFsyncFails
+            | Fault::LeaderKilledDuringPause
             | Fault::DiskHungAndLeaderKilled => Some(self.leader),
             Fault::FollowerHostDies => Some(self.follower),
             _ => None,

@@ -5,6 +5,7 @@
 //! matrix instead. With `--overload`, it adds a noisy client.
 
 mod client;
+mod client_link;
 mod cluster;
 mod fault;
 mod injector;
@@ -22,13 +23,16 @@ use quorate_sim_real::network::{self, Host, Network};
 
 use self::client::Balancer;
 use self::cluster::Setup;
-use self::fault::Fault;
+use self::fault::{Fault, Timing};
 use self::overload::Overload;
 use self::report::{OURS, Row};
 use super::output::write_report;
 use super::threads::in_parallel;
 use crate::error::Context as _;
 use crate::flags::positive;
+
+/// A run outlasts a brief fault by this time, because a server may react after the fault's end.
+const AFTER_BRIEF_FAULT: Duration = Duration::from_secs(3);
 
 /// Options of the `availability` subcommand.
 #[derive(Args)]
@@ -85,7 +89,9 @@ pub(crate) struct Options {
     /// Alternately end and repeat the fault at this interval.
     #[arg(long, value_name = "MILLISECONDS", value_parser = positive::<u64>())]
     flap: Option<u64>,
-    /// Duration of the fault. The default is 8, with --survival 10, and for quorum-lost 15.
+    /// Duration of the fault. The default is 8, with --survival 10, and for quorum-lost 15. A slow
+    /// link to the clients lasts 20. A brief or recurring fault has its own schedule, and this is
+    /// the duration of its run: by default, 3 more than a brief fault, or three recurrences.
     #[arg(long, value_parser = positive::<u32>())]
     seconds: Option<u32>,
     /// Number of runs per fault and server, of which the median is reported. The default is 5. The
@@ -135,13 +141,25 @@ impl Options {
     }
 
     fn duration(&self, fault: Fault) -> Duration {
-        let default = match fault {
+        if let Some(seconds) = self.seconds {
+            return Duration::from_secs(seconds.into());
+        }
+        match fault.timing() {
+            Timing::Sustained => Duration::from_secs(self.sustained_seconds(fault)),
+            Timing::Brief { length } => length + AFTER_BRIEF_FAULT,
+            Timing::Recurring { length, pause } => 3 * length + 2 * pause,
+        }
+    }
+
+    fn sustained_seconds(&self, fault: Fault) -> u64 {
+        match fault {
             Fault::QuorumLost => 15,
+            // The link needs 17 s for the watchers' events.
+            Fault::ReaderLinkSlow | Fault::WatcherLinkSlow => 20,
             // Well past the short leases' TTL and the servers' request timeout of 7 s.
             _ if self.is_survival() => 10,
             _ => 8,
-        };
-        Duration::from_secs(self.seconds.unwrap_or(default).into())
+        }
     }
 
     fn directory(&self) -> PathBuf {
@@ -164,6 +182,9 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
             "full-load supports neither --secure nor --survival; select other faults with --only"
                 .into(),
         );
+    }
+    if faults.contains(&Fault::MigratedDiskStalls) && options.etcd.is_none() {
+        return Err("migrated-disk-stalls runs a mixed cluster; set --etcd".into());
     }
     network::enter().context("cannot create network namespaces")?;
     let network = Network::new()?;
@@ -268,6 +289,15 @@ mod tests {
         assert_eq!(count("availability"), 11);
         assert_eq!(count("availability --stability"), 3);
         assert_eq!(count("availability --overload"), 1);
-        assert_eq!(count("availability --etcd e --survival a,b"), 29);
+        assert_eq!(count("availability --etcd e --survival a,b"), 44);
+    }
+
+    #[test]
+    fn a_run_covers_the_schedule_of_its_fault() {
+        let options = Arguments::parse_from(["availability"]).options;
+        let duration_ms = |fault| options.duration(fault).as_millis();
+        assert_eq!(duration_ms(Fault::LeaderKilled), 8000);
+        assert_eq!(duration_ms(Fault::FollowerOutage500ms), 3500);
+        assert_eq!(duration_ms(Fault::FollowerOutageRecurs), 14_500);
     }
 }
