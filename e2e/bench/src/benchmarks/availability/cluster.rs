@@ -12,6 +12,8 @@ use super::Options;
 use super::fault::Fault;
 use crate::error::Context as _;
 
+pub(super) const CLIENT_CERTIFICATE: &str = "client";
+
 /// The cluster of one run.
 pub(super) struct Setup<'a> {
     pub(super) options: &'a Options,
@@ -20,6 +22,8 @@ pub(super) struct Setup<'a> {
     pub(super) hosts: &'a [Host],
     pub(super) fault: Fault,
     pub(super) has_auth: bool,
+    /// Enables mutual TLS. The clients use this CA's [`CLIENT_CERTIFICATE`].
+    pub(super) client_ca: Option<&'a CertificateAuthority>,
     /// Further flags of every member.
     pub(super) flags: &'a [String],
 }
@@ -35,13 +39,14 @@ impl Setup<'_> {
         let directory = TempDir::with_prefix_in("bench-availability-", &parent);
         let directory = directory.context(parent.display())?;
         let ca = self.options.secure.then(CertificateAuthority::new);
-        let mut cluster = self.configure(directory.path(), ca.as_ref());
+        let ca = self.client_ca.or(ca.as_ref());
+        let mut cluster = self.configure(directory.path(), ca);
         cluster.try_launch()?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
         let result = runtime.context("cannot start a runtime")?.block_on(async {
-            let config = self.connect(&mut cluster, ca.as_ref()).await?;
+            let config = self.connect(&mut cluster, ca).await?;
             trial(&mut cluster, config).await
         });
         for member in cluster.iter().filter(|_| self.options.logs) {
@@ -58,7 +63,12 @@ impl Setup<'_> {
                 _ => self.options.mixed_with.as_deref().filter(|_| number == 0),
             };
             let binary = other.unwrap_or(self.binary);
-            let member = Member::new(binary, directory, &format!("m{number}"));
+            let mut member = Member::new(binary, directory, &format!("m{number}"));
+            if let Some(ca) = self.client_ca {
+                member = member
+                    .with_client_cert_auth(ca)
+                    .with_args(&["--peer-client-cert-auth"]);
+            }
             match self.hosts.get(number) {
                 Some(host) => on_host(member, host, ca),
                 None => member,
@@ -78,7 +88,14 @@ impl Setup<'_> {
         let urls = cluster
             .iter()
             .map(|it| it.client_url.parse().context(&it.name));
-        let security = ca.map(|ca| Security::tls(&ca.trust())).transpose();
+        let tls = match self.client_ca {
+            Some(ca) => {
+                ca.issue(CLIENT_CERTIFICATE, "client", &[]);
+                Some(ca.identity(CLIENT_CERTIFICATE))
+            }
+            None => ca.map(CertificateAuthority::trust),
+        };
+        let security = tls.as_ref().map(Security::tls).transpose();
         let mut config = Config {
             endpoints: urls.collect::<Result<_, _>>()?,
             security: security.context("TLS")?.unwrap_or_default(),

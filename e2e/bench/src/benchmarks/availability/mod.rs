@@ -54,8 +54,8 @@ pub(crate) struct Options {
     /// changes.
     #[arg(long)]
     stability: bool,
-    /// Run the survival matrix with these builds of e2e/bench/go-client. Exit with 1 if a watch, a
-    /// lock, a lease or the order of writes survives a fault on etcd and not on Quorate.
+    /// Run the survival matrix with these builds of e2e/bench/go-client. Exit with 1 if a fault
+    /// costs a client more watches, locks, leases or requests on Quorate than on etcd.
     #[arg(
         long,
         value_name = "BINARY",
@@ -67,6 +67,9 @@ pub(crate) struct Options {
     /// Run the survival matrix only with a password, or only without.
     #[arg(long, value_name = "BOOL", requires = "survival")]
     with_password: Option<bool>,
+    /// Run the survival matrix only with mutual TLS, or only without.
+    #[arg(long, value_name = "BOOL", requires = "survival")]
+    with_mutual_tls: Option<bool>,
     /// Let a noisy client overload the leader in these ways, or in all of them. One cluster runs at
     /// a time, without a fault unless --only selects a process or disk fault.
     #[arg(
@@ -232,6 +235,7 @@ fn measure_requests(
             hosts,
             fault,
             has_auth: options.secure,
+            client_ca: None,
             flags: &[],
         };
         let figures = setup.run(async |cluster, config| trial::run(&setup, cluster, config).await);

@@ -95,6 +95,7 @@ fn measure(options: &Options, overload: Overload, fault: Fault) -> Result<Vec<Ro
                 hosts: &[],
                 fault,
                 has_auth: overload == Overload::Logins,
+                client_ca: None,
                 flags: &flags(overload, server),
             };
             let figures = setup

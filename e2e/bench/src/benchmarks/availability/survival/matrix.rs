@@ -1,9 +1,13 @@
 //! Compares the two servers' outcomes, and separates regressions from chance.
 //!
 //! Some outcomes are random on both servers, such as the member on which a client reopens a stream.
-//! So each cell has a score: the rounds in which more of its clients lost the item on Quorate,
-//! minus those in which more lost it on etcd. A regression needs a score of four fifths of the
-//! maximum number of rounds.
+//! So each cell has a score: the rounds in which its clients lost more on Quorate, minus those in
+//! which they lost more on etcd. A regression needs a score of four fifths of the maximum number of
+//! rounds.
+//!
+//! Measured losses, such as numbers of failed requests, rarely tie, so one of their many cells
+//! would reach that score by chance. Their medians must also differ by more than etcd's rounds
+//! differ from each other.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +16,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::super::fault::Fault;
+use crate::stats::median;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Server {
@@ -24,6 +29,7 @@ pub(super) enum Server {
 pub(super) struct Case {
     pub(super) fault: Fault,
     pub(super) password: bool,
+    pub(super) mutual_tls: bool,
 }
 
 /// A piece of client state. `e2e/bench/README.md` says when each one counts as surviving.
@@ -39,6 +45,14 @@ pub(super) enum Item {
     ElectionStandby,
     ShortLeases,
     Writes,
+    LeaderWatch,
+    LeaderKeepAlive,
+    Transactions,
+    Lists,
+    LeaseExpiry,
+    FanOut,
+    LargeReads,
+    WriteBehindReads,
 }
 
 /// The role, when the fault starts, of the member that holds a client's streams. Followers that the
@@ -60,6 +74,8 @@ pub(super) struct Outcome {
     pub(super) item: Item,
     /// `None` if the item survived.
     pub(super) error: Option<String>,
+    /// The size of the loss, which exceeds 1 only for a [measured](Item::is_measured) item.
+    pub(super) size: usize,
 }
 
 /// The unit of comparison: one item of the clients that differ at most in their version.
@@ -69,14 +85,14 @@ pub(super) struct Cell {
     pub(super) case: Case,
     pub(super) item: Item,
     pub(super) all_endpoints: bool,
-    /// `None` for the writes of clients with all endpoints, which go to every member.
+    /// `None` for items that use every member: lease expiry, and writes with all endpoints.
     pub(super) role: Option<Role>,
 }
 
 /// One server's results in a cell.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Losses {
-    /// The number of clients that lost the item, in each round.
+    /// The total size of the clients' losses, in each round.
     pub(super) lost: Vec<usize>,
     pub(super) errors: BTreeSet<String>,
 }
@@ -85,7 +101,7 @@ pub(super) struct Losses {
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Verdict {
     Worse,
-    /// Quorate did worse in some round, but too rarely to rule out chance.
+    /// Quorate did worse in some round, but too rarely or by too little to rule out chance.
     Unconfirmed,
     Better,
     Same,
@@ -113,16 +129,20 @@ impl Matrix {
 
     pub(super) fn add_round(&mut self, case: Case, quorate: &[Outcome], etcd: &[Outcome]) {
         for (server, outcomes) in [quorate, etcd].into_iter().enumerate() {
-            let mut errors = BTreeMap::<_, Vec<_>>::new();
+            let mut cells = BTreeMap::<_, Vec<_>>::new();
             for outcome in outcomes {
-                let errors = errors.entry(Cell::new(case, outcome)).or_default();
-                let describe = |error| format!("{error} (client {})", outcome.version);
-                errors.extend(outcome.error.as_ref().map(describe));
+                cells
+                    .entry(Cell::new(case, outcome))
+                    .or_default()
+                    .push(outcome);
             }
-            for (cell, errors) in errors {
+            for (cell, outcomes) in cells {
                 let losses = &mut self.cells.entry(cell).or_default()[server];
-                losses.lost.push(errors.len());
-                losses.errors.extend(errors);
+                losses.lost.push(outcomes.iter().map(|it| it.size).sum());
+                for outcome in outcomes {
+                    let describe = |error| format!("{error} (client {})", outcome.version);
+                    losses.errors.extend(outcome.error.as_ref().map(describe));
+                }
             }
         }
     }
@@ -142,7 +162,9 @@ impl Matrix {
         let row = |(cell, losses): (&Cell, &[Losses; 2])| Row {
             cell: cell.clone(),
             verdict: match cell.score(losses) {
-                score if score >= self.threshold() => Verdict::Worse,
+                score if score >= self.threshold() && !cell.is_within_spread(losses) => {
+                    Verdict::Worse
+                }
                 _ if cell.compare(losses).any(Ordering::is_gt) => Verdict::Unconfirmed,
                 0 => Verdict::Same,
                 _ => Verdict::Better,
@@ -158,9 +180,24 @@ impl Matrix {
     }
 }
 
+impl Case {
+    pub(super) fn credentials(self) -> &'static str {
+        match (self.password, self.mutual_tls) {
+            (false, false) => "no password",
+            (true, false) => "with password",
+            (false, true) => "mutual TLS",
+            (true, true) => "mutual TLS with password",
+        }
+    }
+}
+
 impl Cell {
     fn new(case: Case, outcome: &Outcome) -> Self {
-        let has_role = outcome.item != Item::Writes || !outcome.all_endpoints;
+        let has_role = match outcome.item {
+            Item::Writes => !outcome.all_endpoints,
+            Item::LeaseExpiry => false,
+            _ => true,
+        };
         Self {
             case,
             item: outcome.item,
@@ -180,12 +217,28 @@ impl Cell {
         rounds.map(move |(&ours, &theirs)| ours.min(limit).cmp(&theirs.min(limit)))
     }
 
+    /// Returns whether the variation among etcd's rounds explains a measured item's excess loss.
+    fn is_within_spread(&self, [quorate, etcd]: &[Losses; 2]) -> bool {
+        let typical = |losses: &Losses| median(losses.lost.iter().map(|&it| it as f64));
+        let highest = etcd.lost.iter().max().unwrap_or(&0);
+        let lowest = etcd.lost.iter().min().unwrap_or(&0);
+        self.item.is_measured() && typical(quorate) - typical(etcd) <= (highest - lowest) as f64
+    }
+
     fn score(&self, losses: &[Losses; 2]) -> isize {
         self.compare(losses).map(|it| it as isize).sum()
     }
 }
 
 impl Item {
+    /// Returns whether a loss is a number of requests, watchers or seconds.
+    pub(super) fn is_measured(self) -> bool {
+        matches!(
+            self,
+            Self::Transactions | Self::Lists | Self::LeaseExpiry | Self::FanOut | Self::LargeReads
+        )
+    }
+
     pub(super) fn title(self) -> &'static str {
         match self {
             Self::QuietWatch => "quiet watch",
@@ -197,6 +250,14 @@ impl Item {
             Self::ElectionStandby => "election standby",
             Self::ShortLeases => "short leases",
             Self::Writes => "write order",
+            Self::LeaderWatch => "leader watch",
+            Self::LeaderKeepAlive => "leader keep-alive",
+            Self::Transactions => "transactions",
+            Self::Lists => "lists",
+            Self::LeaseExpiry => "lease expiry",
+            Self::FanOut => "fan-out",
+            Self::LargeReads => "large reads",
+            Self::WriteBehindReads => "write behind reads",
         }
     }
 }
@@ -212,8 +273,7 @@ impl fmt::Display for Server {
 
 impl fmt::Display for Case {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let password = if self.password { "with" } else { "no" };
-        write!(out, "{}, {password} password", self.fault.title())
+        write!(out, "{}, {}", self.fault.title(), self.credentials())
     }
 }
 
@@ -221,20 +281,22 @@ impl fmt::Display for Case {
 mod tests {
     use super::*;
 
-    /// Plays rounds for as long as the matrix asks for them. Each round lists how many of two
-    /// followers' clients lose `item` on Quorate and on etcd.
+    /// Plays rounds for as long as the matrix asks for them. Each round lists how much of `item`
+    /// two followers' clients lose in total on Quorate and on etcd.
     fn play(item: Item, rounds: &[(usize, usize)]) -> Verdict {
         let case = Case {
             fault: Fault::LeaderKilled,
             password: false,
+            mutual_tls: false,
         };
-        let outcomes = |lost| {
-            [0, 1].map(|client| Outcome {
+        let outcomes = |lost: usize| {
+            [lost / 2, lost.div_ceil(2)].map(|size| Outcome {
                 version: "3.7".to_owned(),
                 all_endpoints: true,
                 role: Role::Follower,
                 item,
-                error: (client < lost).then(String::new),
+                error: (size > 0).then(String::new),
+                size,
             })
         };
         let mut matrix = Matrix::new(5);
@@ -264,6 +326,20 @@ mod tests {
         for rounds in [&[(1, 0), (0, 1)][..], &[(1, 0), (0, 0), (0, 0)]] {
             assert_eq!(play(Item::Lock, rounds), Verdict::Unconfirmed);
         }
+    }
+
+    #[test]
+    fn more_failed_requests_are_a_regression_even_if_etcd_fails_some() {
+        let rounds = [(31, 2), (28, 4), (90, 2), (30, 3)];
+        assert_eq!(play(Item::Lists, &rounds), Verdict::Worse);
+        assert_eq!(play(Item::Lists, &[(1, 0); 4]), Verdict::Worse);
+    }
+
+    #[test]
+    fn only_measured_items_get_the_benefit_of_the_spread() {
+        let rounds = [(1, 0), (2, 1), (1, 0), (2, 1)];
+        assert_eq!(play(Item::Transactions, &rounds), Verdict::Unconfirmed);
+        assert_eq!(play(Item::Lock, &rounds), Verdict::Worse);
     }
 
     #[test]

@@ -5,24 +5,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::matrix::{Cell, Losses, Outcome, Role, Row, Verdict};
 
 const SECTIONS: [(Verdict, &str); 3] = [
-    (Verdict::Worse, "Survives only on etcd"),
-    (Verdict::Better, "Survives only on Quorate"),
+    (Verdict::Worse, "Worse on Quorate"),
+    (Verdict::Better, "Better on Quorate"),
     (
         Verdict::Unconfirmed,
-        "Worse on Quorate in too few rounds to rule out chance",
+        "Worse on Quorate too rarely or by too little to rule out chance",
     ),
 ];
 
 const LEGEND: &str = "
-A cell is one item of the clients with the same fault, password, endpoints and member.
+A cell is one item of the clients with the same fault, credentials, endpoints and member.
 A fault is repeated only where Quorate did worse, so a result in its favor may be chance.
+Losses are totals over all rounds: of clients, of failed requests, or of seconds of late expiry.
 ";
 
 /// Describes one run in a line.
 pub(super) fn losses(outcomes: &[Outcome]) -> String {
     let mut counts = BTreeMap::<_, usize>::new();
     for outcome in outcomes.iter().filter(|it| it.error.is_some()) {
-        *counts.entry(outcome.item).or_default() += 1;
+        *counts.entry(outcome.item).or_default() += outcome.size;
     }
     let counts = counts
         .iter()
@@ -54,7 +55,8 @@ pub(super) fn summary(rows: &[Row]) -> String {
     text
 }
 
-/// Lists each fault's items, with one line for all items that affect the same clients.
+/// Lists each fault's items, with one line for all items that affect the same clients. A
+/// measured item has its own unit, and so its own line.
 fn table(rows: &[&Row], verdict: Verdict) -> String {
     let mut text = "| Fault | Items | Clients | Losses: Quorate / etcd | Example |\n".to_owned();
     text += "|---|---|---|--:|---|\n";
@@ -64,9 +66,13 @@ fn table(rows: &[&Row], verdict: Verdict) -> String {
         for item in items {
             let rows = rows.iter().copied().filter(|it| it.cell.item == item);
             let cells: Vec<_> = rows.clone().map(|it| &it.cell).collect();
-            lines.entry(clients(&cells)).or_default().extend(rows);
+            let measured = item.is_measured().then_some(item);
+            lines
+                .entry((clients(&cells), measured))
+                .or_default()
+                .extend(rows);
         }
-        for (clients, rows) in lines {
+        for ((clients, _), rows) in lines {
             let items: BTreeSet<_> = rows.iter().map(|it| it.cell.item).collect();
             let total = |server: fn(&Row) -> &Losses| -> usize {
                 rows.iter().flat_map(|it| &server(it).lost).sum()
@@ -104,17 +110,14 @@ fn clients(cells: &[&Cell]) -> String {
         true => "all endpoints",
         false => "one endpoint",
     });
-    let password = common(|it| match it.case.password {
-        true => "password",
-        false => "no password",
-    });
+    let credentials = common(|it| it.case.credentials());
     let role = common(|it| match it.role {
         Some(Role::Leader) => "on the leader",
         Some(Role::FaultyFollower) => "on the faulty follower",
         Some(Role::Follower) => "on a healthy follower",
         None => "",
     });
-    let parts = [role.filter(|it| !it.is_empty()), endpoints, password];
+    let parts = [role.filter(|it| !it.is_empty()), endpoints, credentials];
     match join(parts.into_iter().flatten(), ", ") {
         text if text.is_empty() => "various".to_owned(),
         text => text,

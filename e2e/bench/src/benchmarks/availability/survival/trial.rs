@@ -10,7 +10,7 @@ use quorate_testkit::{Cluster, Process, Signal, requests, retry};
 use serde::Deserialize;
 use tokio::time::sleep;
 
-use super::super::cluster::{Setup, wait_for_leader};
+use super::super::cluster::{CLIENT_CERTIFICATE, Setup, wait_for_leader};
 use super::super::fault::Fault;
 use super::super::injector::Injector;
 use super::matrix::{Item, Outcome, Role};
@@ -27,6 +27,7 @@ struct Line {
     all_endpoints: bool,
     item: Item,
     error: Option<String>,
+    size: Option<usize>,
 }
 
 /// The result of a run in which no member crashed.
@@ -42,19 +43,25 @@ pub(super) async fn run(
     config: Config,
 ) -> Result<Attempt, String> {
     let (options, fault) = (setup.options, setup.fault);
+    let admin = Client::new(config.clone()).context("client")?;
+    let (leader, _) = wait_for_leader(cluster, &admin).await?;
+    let flags = client_flags(setup, &config, (leader + 1) % cluster.len());
     let binaries = options.survival.iter().enumerate();
-    let clients = binaries.map(|(number, binary)| spawn(binary, number, cluster, &config));
+    let clients = binaries.map(|(number, binary)| spawn(binary, number, cluster, &flags));
     let mut clients = clients.collect::<Result<Vec<_>, _>>()?;
     for client in &mut clients {
         if let Err(error) = wait_until_ready(client).await {
             return Ok(Attempt::Disturbed(error));
         }
     }
-    let admin = Client::new(config).context("client")?;
     retry::until("compacting", async || compact(&admin).await).await?;
     sleep(AFTER_COMPACTION).await;
 
-    let (leader, _) = wait_for_leader(cluster, &admin).await?;
+    if wait_for_leader(cluster, &admin).await?.0 != leader {
+        return Ok(Attempt::Disturbed(
+            "the leader changed without a fault".to_owned(),
+        ));
+    }
     let mut injector = Injector::new(fault, cluster, setup.hosts, &admin, leader);
     injector.inject().await?;
     clients.iter_mut().for_each(|it| it.signal(Signal::USR1));
@@ -77,6 +84,7 @@ pub(super) async fn run(
                 all_endpoints: line.all_endpoints,
                 role,
                 item: line.item,
+                size: line.size.unwrap_or(line.error.is_some().into()),
                 error: line.error,
             });
         }
@@ -89,20 +97,37 @@ pub(super) async fn run(
     })
 }
 
+fn client_flags(setup: &Setup<'_>, config: &Config, faulty_follower: usize) -> Vec<String> {
+    let mut flags = Vec::new();
+    if let Some(user) = &config.user {
+        flags.push(format!("-password={}", user.password));
+    }
+    if let Some(ca) = setup.client_ca {
+        let identity = ca.identity(CLIENT_CERTIFICATE);
+        flags.push(format!("-cacert={}", identity.trusted_ca_file));
+        flags.push(format!("-cert={}", identity.cert_file));
+        flags.push(format!("-key={}", identity.key_file));
+        flags.push("-api-server".to_owned());
+    }
+    if let Some(workload) = setup.fault.bulk_workload() {
+        flags.push(format!("-bulk={workload}"));
+        flags.push(format!("-bulk-member={faulty_follower}"));
+    }
+    flags
+}
+
 fn spawn(
     binary: &Path,
     number: usize,
     cluster: &Cluster,
-    config: &Config,
+    flags: &[String],
 ) -> Result<Process, String> {
     let name = format!("client{number}");
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL"]).arg(binary);
     command.args(["-prefix", &name]);
     command.args(["-endpoints", &cluster.client_urls().join(",")]);
-    if let Some(user) = &config.user {
-        command.args(["-password", &user.password]);
-    }
+    command.args(flags);
     // The clients are mostly idle, and further threads would only spin.
     command.env("GOMAXPROCS", "1");
     Process::try_spawn(&mut command, &cluster[0].data_dir.with_file_name(name))
