@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum as _};
 use quorate_sim_real::network::{self, Host, Network};
+use rustix::process::{getpriority_process, setpriority_process};
 
 use self::client::Balancer;
 use self::cluster::Setup;
@@ -190,7 +191,10 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
         return Err("migrated-disk-stalls runs a mixed cluster; set --etcd".into());
     }
     network::enter().context("cannot create network namespaces")?;
-    let network = Network::new()?;
+    let network = match options.is_survival() {
+        true => start_prioritized_network()?,
+        false => Network::new()?,
+    };
     let members = faults.iter().map(|&it| options.members(it)).max();
     let members = members.expect("a fault is selected");
     let add_hosts = |_| (0..members).map(|_| network.add_host()).collect();
@@ -199,6 +203,17 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
         true => survival::run(options, &faults, &jobs?),
         false => measure_requests(options, &faults, &jobs?),
     }
+}
+
+/// Gives the switch's thread a higher priority, if this process may. That one thread serves all
+/// clusters, and with only a fair share of a busy CPU, it would delay all of their links.
+fn start_prioritized_network() -> Result<Network, String> {
+    // On Linux, each thread has its own nice value, which the threads that it starts inherit.
+    let nice = getpriority_process(None).context("cannot read the thread's priority")?;
+    let _ = setpriority_process(None, nice - 10);
+    let network = Network::new();
+    setpriority_process(None, nice).context("cannot restore the thread's priority")?;
+    network
 }
 
 /// Calls `work` for each case on the hosts of a free job. Returns the results in any order.
