@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the survival matrix: the watches, locks and leases of etcd's Go client that survive a fault on etcd must also
-# survive it on Quorate. The arguments go to `quorate-bench availability`, as in `--only leader-killed`.
+# Runs the survival matrix: no fault may cost etcd's Go client more watches, locks, leases or requests on Quorate than
+# on etcd. The arguments go to `quorate-bench availability`, as in `--only leader-killed`.
 # ETCD names etcd's binary, which is otherwise built. QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -11,6 +11,7 @@ require_go
 require_etcd
 debian_tool strace strace
 debian_tool ss iproute2
+debian_tool tc iproute2
 require_binaries quorate quorate-bench
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 clients=$target/go-client
@@ -24,4 +25,4 @@ clients=$target/go-client
     go_compile build -buildvcs=false -o "$clients/3.5" -modfile go-3.5.mod -tags client35 .
 )
 "$bin/quorate-bench" availability --survival "$clients/3.5,$clients/3.7" --ours "$bin/quorate" --etcd "$ETCD" \
-    --jobs "${JOBS:-8}" --output "$target/bench" "$@"
+    --jobs "${JOBS:-10}" --output "$target/bench" "$@"
