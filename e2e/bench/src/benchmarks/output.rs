@@ -17,6 +17,17 @@ pub(super) fn write_report<Row: serde::Serialize>(
     chart: Option<fn(&[Row], &Path) -> ChartResult>,
 ) -> Result<(), String> {
     println!("\n{table}");
+    write_files(output, name, table, rows, chart)
+}
+
+/// Writes the files of [`write_report`] without printing the table.
+pub(super) fn write_files<Row: serde::Serialize>(
+    output: &Path,
+    name: &str,
+    table: &str,
+    rows: &[Row],
+    chart: Option<fn(&[Row], &Path) -> ChartResult>,
+) -> Result<(), String> {
     let file = |extension| output.join(name).with_extension(extension);
     let json = serde_json::to_string_pretty(rows).context(name)?;
     std::fs::create_dir_all(output).context(output.display())?;

@@ -20,7 +20,7 @@ use self::trial::Attempt;
 use super::cluster::Setup;
 use super::fault::{Fault, Timing};
 use super::{Options, run_cases};
-use crate::benchmarks::output::write_report;
+use crate::benchmarks::output::{write_files, write_report};
 
 /// The delay between the jobs' first runs, so that their setups do not all need the CPU at once.
 const JOB_STAGGER: Duration = Duration::from_secs(1);
@@ -39,6 +39,14 @@ pub(super) fn run(options: &Options, faults: &[Fault], jobs: &[Vec<Host>]) -> Re
         errors.extend(run_round(options, &cases, jobs, &mut matrix)?);
         cases = matrix.undecided();
         cases.retain(|it| !errors.contains_key(it));
+        if !cases.is_empty() {
+            let (rows, count) = (matrix.rows(), cases.len());
+            let summary = format!(
+                "Incomplete: {count} cases are undecided.\n\n{}",
+                report::summary(&rows)
+            );
+            write_files(&options.output, "survival", &summary, &rows, None)?;
+        }
     }
     let rows = matrix.rows();
     let summary = report::summary(&rows);
