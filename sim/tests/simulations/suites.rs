@@ -77,8 +77,7 @@ fn injected_bugs_that_fail_a_client_are_caught() {
 
 #[test]
 fn scenario_that_requires_a_move_for_latency_passes_with_a_notice() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("moves.toml");
+    let path = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("moves.toml");
     for (fault, is_waived) in [("slow-links", true), ("wall-jump", false)] {
         let text = format!(
             "# Leadership must move.\nformat = 1\nname = \"moves\"\n[time]\nsafety = \"3s\"\n\
