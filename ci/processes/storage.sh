@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The storage tests on ext4, tmpfs and overlayfs, then members on mount points.
+# The storage tests on ext4, tmpfs and overlayfs, then members on mount points and under a btrfs quota.
 # Run it after `cargo test-slow`, whose binaries it reuses. Mounts are made in a private namespace.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -11,6 +11,7 @@ if [ "${1:-}" != --inside ]; then
     private=(unshare --mount)
     "${private[@]}" true 2>/dev/null || private+=(--user --map-root-user)
     "${private[@]}" mount -t tmpfs tmpfs /tmp 2>/dev/null || skip "no file system can be mounted here"
+    debian_tool mkfs.btrfs btrfs-progs
     unit_tests=$(test_binary server/src/lib.rs --lib)
     member_tests=$(test_binary server/tests/members/main.rs --test slow_members)
     scratch=$(mktemp -d)
@@ -97,6 +98,32 @@ mount_points() {
     umount --recursive "$root"
 }
 
+mount_btrfs() { truncate --size 2G "$1.img" && mkfs.btrfs -q "$1.img" >/dev/null && mount -o loop "$1.img" "$1"; }
+
+fill() { # prefix
+    for number in $(seq 300); do
+        head -c 1000000 /dev/urandom | ctl put "$1/$number" || return 0
+    done
+}
+
+# statfs does not report this quota, and a WAL segment on btrfs reserves no space.
+btrfs_quota() {
+    local volume=$scratch/btrfs/own writers=()
+    btrfs -q quota enable "$scratch/btrfs"
+    btrfs -q subvolume create "$volume"
+    btrfs -q qgroup limit 200M "$volume"
+    start --data-dir "$volume/data"
+    for writer in 1 2 3 4; do
+        fill "$writer" >/dev/null 2>"$scratch/errors-$writer" &
+        writers+=("$!")
+    done
+    wait "${writers[@]}"
+    grep -q "database space exceeded" "$scratch"/errors-* || fail "no put was rejected for space"
+    ! grep "Disk quota exceeded" "$scratch/log" || fail "the member found the quota too late"
+    ctl del 1/ --prefix >/dev/null || fail "a full member does not delete"
+    stop -TERM
+}
+
 for kind in ext4 tmpfs overlayfs; do
     echo "the storage tests on $kind"
     mkdir "$scratch/$kind"
@@ -109,3 +136,10 @@ for kind in ext4 tmpfs overlayfs; do
 done
 echo "directories that are mount points"
 mount_points
+echo "a btrfs quota"
+mkdir "$scratch/btrfs"
+if mount_btrfs "$scratch/btrfs" 2>"$scratch/log"; then
+    btrfs_quota
+else
+    report_skip "btrfs cannot be mounted here"
+fi

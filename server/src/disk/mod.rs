@@ -502,7 +502,7 @@ impl MmapFile {
             && mode == WriteMode::CopyOnWrite
             && !zeros.is_empty()
         {
-            quota.probe_for_segment(zeros.end - zeros.start);
+            quota.probe_for_segment();
         }
         let extend = || mode.extend(&self.file, zeros.clone(), &self.activity);
         Quota::observe(self.quota.as_deref(), extend)?;

@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -30,6 +31,8 @@ pub(super) struct Quota {
     pub(super) directories: Vec<PathBuf>,
     /// The limit in bytes, and when to probe again. A probe holds the lock.
     limit: Mutex<Option<(u64, Instant)>>,
+    /// The size of the files at which [`Self::probe_for_segment`] looks for a limit again.
+    next_probe_bytes: AtomicU64,
 }
 
 impl Quota {
@@ -38,6 +41,7 @@ impl Quota {
             handles: Arc::clone(handles),
             directories,
             limit: Mutex::default(),
+            next_probe_bytes: AtomicU64::new(0),
         }
     }
 
@@ -59,13 +63,23 @@ impl Quota {
         result
     }
 
-    /// Looks for a limit before a sparse WAL segment of `bytes` is used. Such a segment reserves
-    /// nothing, so a write to it would be the first to fail, too late to free any space.
-    pub(super) fn probe_for_segment(&self, bytes: u64) {
-        // The rest of the active segment is sparse too.
-        let allocate = || platform::allocate(&self.scratch_file()?, 0, 2 * bytes);
+    /// Looks for a limit before a sparse WAL segment is used. Such a segment reserves nothing, so
+    /// the plan for disk space must know the limit before a checkpoint can take that space.
+    pub(super) fn probe_for_segment(&self) {
         let mut limit = lock(&self.limit);
-        if limit.is_none() && is_full(&allocate()) {
+        let used = self.used_bytes();
+        if limit.is_some() || used < self.next_probe_bytes.load(Relaxed) {
+            return;
+        }
+        // btrfs is slow to release a trial's space, so only growth is a reason for another one.
+        let next = used + (used + AMPLE_BYTES) / 4;
+        self.next_probe_bytes.store(next, Relaxed);
+        let trial = self.scratch_file().and_then(|file| {
+            let reported = platform::volume_stats(&file).and_then(space::available);
+            let bytes = (2 * used + AMPLE_BYTES).min(reported.unwrap_or(0) / 2);
+            platform::allocate(&file, 0, bytes)
+        });
+        if is_full(&trial) {
             *limit = self.probe(true);
         }
     }
@@ -89,7 +103,7 @@ impl Quota {
         let file = self.scratch_file();
         // On btrfs, even an empty file counts against the quota.
         if is_full(&file) {
-            return Some((used, Instant::now() + PROBE_INTERVAL));
+            return Some((self.allocated_bytes(), Instant::now() + PROBE_INTERVAL));
         }
         let file = file.ok()?;
         let reported = platform::volume_stats(&file).and_then(space::available)?;
@@ -106,9 +120,12 @@ impl Quota {
         if free > 0 && file.metadata().ok()?.len() == 0 {
             return has_failed.then(|| (used, Instant::now() + UNVERIFIED_LIFETIME));
         }
-        // The holes in a sparse segment have yet to take their space.
-        let allocated = self.sum_files(|it| (it.st_size as u64).min(it.st_blocks as u64 * 512));
-        (free < wanted).then(|| (allocated + free, Instant::now() + PROBE_INTERVAL))
+        (free < wanted).then(|| {
+            (
+                self.allocated_bytes() + free,
+                Instant::now() + PROBE_INTERVAL,
+            )
+        })
     }
 
     fn scratch_file(&self) -> io::Result<File> {
@@ -119,6 +136,11 @@ impl Quota {
 
     fn used_bytes(&self) -> u64 {
         self.sum_files(|it| it.st_size as u64)
+    }
+
+    /// Excludes the holes in sparse segments, which have yet to take their space.
+    fn allocated_bytes(&self) -> u64 {
+        self.sum_files(|it| (it.st_size as u64).min(it.st_blocks as u64 * 512))
     }
 
     fn sum_files(&self, size: fn(Stat) -> u64) -> u64 {
