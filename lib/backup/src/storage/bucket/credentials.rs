@@ -16,11 +16,11 @@ use crate::storage::http::Failure;
 /// exception: they are not refreshed until half of their lifetime has passed.
 const REFRESH_MARGIN: SignedDuration = SignedDuration::from_mins(5);
 
-/// The timeout for refreshing credentials that are still valid. It limits how long the refresh can
-/// delay a request.
+/// The timeout for refreshing credentials that S3 may still accept. It limits how long the refresh
+/// can delay a request.
 const EARLY_REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The delay before retrying a failed refresh, if the current credentials are still valid.
+/// The delay before retrying such a refresh.
 const EARLY_REFRESH_PAUSE: SignedDuration = SignedDuration::from_secs(30);
 
 #[derive(Debug)]
@@ -37,13 +37,21 @@ pub(super) struct Cache {
     session: Mutex<Option<Session>>,
     /// Whether S3 has rejected `session` as expired.
     is_rejected: AtomicBool,
+    /// Whether S3 has denied access. The cause can be `session`, or a policy.
+    is_denied: AtomicBool,
 }
 
 #[derive(Debug)]
 struct Session {
     credentials: Credentials,
     refresh_at: Timestamp,
-    expires_at: Timestamp,
+}
+
+/// An operation repeats a denied request only once, because a policy would deny every attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DenialRetry {
+    Unused,
+    Used,
 }
 
 impl Provider {
@@ -52,10 +60,11 @@ impl Provider {
             issuer,
             session: Mutex::default(),
             is_rejected: AtomicBool::new(false),
+            is_denied: AtomicBool::new(false),
         }))
     }
 
-    /// Returns credentials that are valid at `now`, refreshing them if necessary.
+    /// Returns the credentials to use at `now`, refreshing them if necessary.
     pub(super) async fn get(&self, now: Timestamp) -> Result<Credentials, Failure> {
         match self {
             Self::Static(credentials) => Ok(credentials.clone()),
@@ -69,14 +78,23 @@ impl Provider {
         }
     }
 
-    /// If S3 rejected temporary credentials as expired, discards them and marks `failure` as
-    /// transient, so that the retry obtains new credentials. Does nothing for static keys.
-    pub(super) fn on_failure(&self, failure: &mut Failure) {
-        if let Self::Temporary(cache) = self
-            && matches!(&*failure.code, "ExpiredToken" | "TokenRefreshRequired")
-        {
-            cache.is_rejected.store(true, Ordering::Relaxed);
-            failure.is_transient = true;
+    /// If new temporary credentials could help, arranges for a refresh and marks `failure` as
+    /// transient. Does nothing for static keys.
+    pub(super) fn on_failure(&self, failure: &mut Failure, retries: &mut DenialRetry) {
+        let Self::Temporary(cache) = self else {
+            return;
+        };
+        match &*failure.code {
+            "ExpiredToken" | "TokenRefreshRequired" => {
+                cache.is_rejected.store(true, Ordering::Relaxed);
+                failure.is_transient = true;
+            }
+            "AccessDenied" | "InvalidAccessKeyId" if *retries == DenialRetry::Unused => {
+                *retries = DenialRetry::Used;
+                cache.is_denied.store(true, Ordering::Relaxed);
+                failure.is_transient = true;
+            }
+            _ => {}
         }
     }
 }
@@ -87,13 +105,14 @@ impl Cache {
         if self.is_rejected.swap(false, Ordering::Relaxed) {
             *cached = None;
         }
-        let Some(session) = cached.as_mut().filter(|session| now < session.expires_at) else {
+        let is_denied = self.is_denied.swap(false, Ordering::Relaxed);
+        let Some(session) = cached.as_mut() else {
             let session = self.start_session(now).await?;
             return Ok(cached.insert(session).credentials.clone());
         };
-        if now >= session.refresh_at {
-            // If the refresh fails, keep using the current credentials, which are still valid, so
-            // that an outage of the issuer does not stop backups.
+        if now >= session.refresh_at || is_denied {
+            // If the refresh fails, keep the current credentials until S3 rejects them. AWS accepts
+            // them past their expiration time while its metadata service is down.
             match timeout(EARLY_REFRESH_TIMEOUT, self.start_session(now)).await {
                 Ok(Ok(fresh)) => *session = fresh,
                 _ => session.refresh_at = now + EARLY_REFRESH_PAUSE,
@@ -104,11 +123,16 @@ impl Cache {
 
     async fn start_session(&self, now: Timestamp) -> Result<Session, Failure> {
         let (credentials, expires_at) = self.issuer.issue().await?;
-        let margin = REFRESH_MARGIN.min(expires_at.duration_since(now) / 2);
+        let lifetime = expires_at.duration_since(now);
+        let refresh_at = if lifetime.is_positive() {
+            expires_at - REFRESH_MARGIN.min(lifetime / 2)
+        } else {
+            // During an outage, the metadata service can also return expired credentials.
+            now + EARLY_REFRESH_PAUSE
+        };
         Ok(Session {
             credentials,
-            refresh_at: expires_at - margin,
-            expires_at,
+            refresh_at,
         })
     }
 }

@@ -24,7 +24,7 @@ use rusty_s3::actions::{ListObjectsV2, ListObjectsV2Response};
 use rusty_s3::{Bucket as Address, Credentials, S3Action};
 use tokio::time::Instant;
 
-use self::credentials::Provider;
+use self::credentials::{DenialRetry, Provider};
 use self::download::Download;
 use self::retry::RetryPolicy;
 use self::settings::Environment;
@@ -55,6 +55,7 @@ struct Inner {
 struct Retries<'a> {
     client: &'a Inner,
     failures: u32,
+    denial_retry: DenialRetry,
     /// The time that counts toward the retry deadline, excluding the current attempt.
     spent: Duration,
     attempt_started: Instant,
@@ -233,6 +234,7 @@ impl<'a> Retries<'a> {
         Self {
             client: &bucket.0,
             failures: 0,
+            denial_retry: DenialRetry::Unused,
             spent: Duration::ZERO,
             attempt_started: Instant::now(),
         }
@@ -241,7 +243,8 @@ impl<'a> Retries<'a> {
     /// Sleeps until the next attempt is due, or returns `failure` if it is permanent or the retries
     /// are exhausted.
     async fn back_off(&mut self, mut failure: Failure) -> Result<(), Failure> {
-        self.client.credentials.on_failure(&mut failure);
+        let credentials = &self.client.credentials;
+        credentials.on_failure(&mut failure, &mut self.denial_retry);
         if !failure.is_transient {
             return Err(failure);
         }

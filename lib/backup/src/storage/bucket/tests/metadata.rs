@@ -185,6 +185,8 @@ async fn pod_identity_signs_requests_and_is_refreshed_with_the_current_token() {
     assert_eq!(Vec::from_iter(tokens), ["first", "first", "rotated"]);
 
     std::fs::remove_file(&setup.token).unwrap();
-    let error = key_after(&setup.bucket, 200).await.unwrap_err();
+    assert_eq!(key_after(&setup.bucket, 200).await.as_deref(), Ok("key3"));
+    setup.s3.inject(Get, Error(400, "ExpiredToken"), 1);
+    let error = setup.bucket.read("object").await.unwrap_err().problem;
     assert!(error.contains(POD_TOKEN), "{error}");
 }

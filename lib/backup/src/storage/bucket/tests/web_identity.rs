@@ -78,15 +78,34 @@ async fn credentials_are_refreshed_before_expiry_with_the_current_token() {
 }
 
 #[tokio::test]
-async fn valid_credentials_are_used_during_an_sts_outage_and_expired_ones_are_not() {
+async fn credentials_are_used_during_an_outage_of_their_issuer_until_s3_rejects_them() {
     let setup = Setup::new().await;
     let bucket = setup.open(&[]).unwrap();
     assert_eq!(key_after(&bucket, 0).await.as_deref(), Ok("key1"));
-    setup.sts.inject(AssumeRole, Error(503, "Unavailable"), 2);
+    setup.sts.inject(AssumeRole, Error(403, "Disabled"), 3);
     assert_eq!(key_after(&bucket, 56).await.as_deref(), Ok("key1"));
-    let error = key_after(&bucket, 61).await.unwrap_err();
-    assert!(error.contains(ROLE) && error.contains("503"), "{error}");
-    assert_eq!(key_after(&bucket, 61).await.as_deref(), Ok("key2"));
+    assert_eq!(key_after(&bucket, 61).await.as_deref(), Ok("key1"));
+    setup.s3.inject(List, Error(400, "ExpiredToken"), 1);
+    let error = bucket.list("").await.unwrap_err().problem;
+    assert!(error.contains(ROLE) && error.contains("403"), "{error}");
+    assert_eq!(key_after(&bucket, 0).await.as_deref(), Ok("key2"));
+}
+
+#[tokio::test]
+async fn a_denied_request_is_repeated_once_with_new_credentials() {
+    let setup = Setup::new().await;
+    let bucket = setup.open(&[]).unwrap();
+    setup.s3.inject(List, Error(403, "AccessDenied"), 1);
+    assert_eq!(bucket.list("").await, Ok(Vec::new()));
+    let retry = &setup.s3.requests(List)[1];
+    assert!(retry.parameters["X-Amz-Credential"].starts_with("key2/"));
+
+    // A policy that denies one operation must not cost the credentials for all others.
+    setup.s3.inject(List, Error(403, "AccessDenied"), 2);
+    setup.sts.inject(AssumeRole, Error(503, "Unavailable"), 1);
+    let error = bucket.list("").await.unwrap_err().problem;
+    assert!(error.contains("AccessDenied"), "{error}");
+    assert_eq!(key_after(&bucket, 0).await.as_deref(), Ok("key2"));
 }
 
 #[tokio::test]
@@ -112,7 +131,7 @@ async fn transient_sts_failures_and_expired_sessions_are_retried() {
 async fn errors_name_the_role_or_the_token_file() {
     let setup = Setup::new().await;
     let bucket = setup.open(&[]).unwrap();
-    setup.sts.inject(AssumeRole, Error(403, "AccessDenied"), 1);
+    setup.sts.inject(AssumeRole, Error(403, "AccessDenied"), 2);
     let error = bucket.list("").await.unwrap_err().problem;
     assert!(error.contains(ROLE) && error.contains("AccessDenied"));
 
