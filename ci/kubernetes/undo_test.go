@@ -29,7 +29,7 @@ import (
 
 const (
 	namespaceKey  = "/registry/namespaces/kept"
-	namespaceKeys = "--match=*/kept/*," + namespaceKey
+	namespaceKeys = "--kubernetes-namespace=kept"
 )
 
 func TestUndo(t *testing.T) {

@@ -46,6 +46,7 @@ pub mod client;
 mod compat;
 #[doc(hidden)]
 pub mod diagnostics;
+mod export;
 mod forward_proxy;
 #[doc(hidden)]
 pub mod grpc;

@@ -121,6 +121,7 @@ mod tests {
             ("user --password add list", "user list | --password add"),
             ("lease nosuch grant", "lease | nosuch grant"),
             ("--hex help get", " | --hex help get"),
+            ("h get", " | help get"),
             ("-- get", " | -- get"),
         ] {
             assert_eq!(split(line).unwrap(), expected);

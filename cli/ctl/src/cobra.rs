@@ -51,6 +51,11 @@ pub(crate) fn take_command_path(
             break;
         };
         let word = &*texts[index];
+        // Released versions accept `h` for `help`, although `history` starts with it too.
+        if word == "h" && path.is_empty() {
+            words[index] = "help".into();
+            break;
+        }
         match find_subcommand(command, word) {
             Some(subcommand) => command = subcommand,
             // clap adds the `help` command later.

@@ -6,6 +6,7 @@ use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::mvccpb::KeyValue;
 
 /// A put or delete that applies only if the key is unchanged since it was read.
 #[derive(Clone, Debug)]
@@ -20,6 +21,11 @@ pub(crate) struct Write {
 }
 
 impl Write {
+    /// Returns whether `current`, the key's version if it exists, is the result of this write.
+    pub(crate) fn is_applied_to(&self, current: Option<&KeyValue>) -> bool {
+        current.map(|kv| (&kv.value, kv.lease)) == self.value.as_ref().zip(self.lease)
+    }
+
     fn comparison(&self) -> pb::Compare {
         pb::Compare {
             target: CompareTarget::Mod.into(),

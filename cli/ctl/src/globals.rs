@@ -327,8 +327,6 @@ pub(crate) struct Session {
     pub(crate) printer: Printer,
     /// The value of `--dial-timeout`.
     pub(crate) dial_timeout: Duration,
-    /// The value of `--command-timeout`.
-    pub(crate) command_timeout: Duration,
 }
 
 /// The clients of a command that must work when a login fails. Neither has connected yet.
@@ -429,7 +427,6 @@ impl Context {
             client: connect(config).await?,
             printer,
             dial_timeout: flags.dial_timeout,
-            command_timeout: flags.command_timeout,
         })
     }
 

@@ -73,6 +73,18 @@ pub(crate) fn continue_after(page: &pb::RangeResponse, request: &mut pb::RangeRe
     }
 }
 
+/// Returns the cluster's ID and current revision. The user must be allowed to read `key`.
+pub(crate) async fn read_header(
+    client: &Client,
+    key: &[u8],
+) -> Result<pb::ResponseHeader, ClientError> {
+    let request = pb::RangeRequest {
+        count_only: true,
+        ..key_request(range_start(key))
+    };
+    Ok(client.range(request).await?.header.unwrap_or_default())
+}
+
 /// Executes `requests` in one read-only transaction, and returns one response for each.
 pub(crate) async fn read_batch(
     client: &Client,

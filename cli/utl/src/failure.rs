@@ -1,5 +1,7 @@
 //! The error type of all commands, and its exit codes.
 
+use quorate_etcd_cli::cobra::Arguments;
+
 /// etcdutl's exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
@@ -37,5 +39,19 @@ impl Failure {
     pub(crate) fn unsupported_format(name: &str) -> Self {
         let message = format!("{name} not supported as output format");
         Self::new(Exit::BadFeature, message)
+    }
+}
+
+/// Fails if one of the text `flags` is set, because they apply only to another kind of `source`.
+pub(crate) fn reject_flags(
+    arguments: &Arguments,
+    flags: &[&str],
+    source: &str,
+) -> Result<(), Failure> {
+    match flags.iter().find(|flag| !arguments.text(flag).is_empty()) {
+        Some(flag) => Err(Failure::arguments(format!(
+            "--{flag} applies only to {source}"
+        ))),
+        None => Ok(()),
     }
 }

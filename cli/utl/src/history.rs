@@ -1,24 +1,23 @@
 //! `history`: lists the changes to a key or prefix with their revision, time, user and cause. It
-//! replays a backup or a data directory, and modifies neither. etcdutl has no such command.
+//! reads a backup, a snapshot file or a data directory, and modifies none. etcdutl has no such
+//! command.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_backup::Moment;
 use quorate_core::lease;
 use quorate_core::offline::{Backup, Replay};
 use quorate_core::types::{Index, Term};
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
-use quorate_etcd_cli::units::parse_duration;
+use quorate_etcd_cli::internal::ChangeList;
 
-use crate::changes::{Query, Report, Tracer, note};
-use crate::failure::Failure;
+use crate::changes::{Query, Tracer, note};
+use crate::failure::{Failure, reject_flags};
 use crate::key_argument::{self, PREFIX, QUOTED};
 use crate::output::Format;
 use crate::progress::{Progress, Unit};
-use crate::{backup, files, wal_replay};
+use crate::{backup, files, snapshot_file, wal_replay};
 
 pub(crate) const FLAGS: &[Flag] = &[
     Flag::switch(
@@ -27,6 +26,10 @@ pub(crate) const FLAGS: &[Flag] = &[
     ),
     backup::CLUSTER,
     Flag::switch("deletes-only", "List only deletions"),
+    Flag::text(
+        "kubernetes-namespace",
+        "With the API server's prefix, such as /registry/, select only this namespace's objects",
+    ),
     Flag::new(
         "match",
         Kind::List,
@@ -68,12 +71,18 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         Format::Fields => return Err(Failure::unsupported_format(format)),
     };
     let summarizes = query.keys.is_prefix && !query.with_values && !arguments.is_set("all");
-    let mut tracer = Tracer::new(query, Report::new(is_json, summarizes));
+    let mut tracer = Tracer::new(query, ChangeList::new(is_json, summarizes));
     let location = &arguments.positional[0];
     let traced = match find_member_directory(Path::new(location)) {
         Some(member) => {
             reject_flags(arguments, &["cluster", "since", "timeline"], "a backup")?;
             trace_member(&member, arguments, &mut tracer)
+        }
+        None if snapshot_file::is_given(arguments) => {
+            reject_flags(arguments, &["wal-dir"], "a data directory")?;
+            let flags = ["cluster", "since", "timeline"];
+            reject_flags(arguments, &flags, "an automatic backup")?;
+            tracer.trace_checkpoint(&snapshot_file::load(arguments)?, None)
         }
         None => {
             reject_flags(arguments, &["wal-dir"], "a data directory")?;
@@ -82,7 +91,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
     // The changes that precede a damaged file are still worth listing.
     if traced.is_ok() || tracer.has_searched() {
-        tracer.finish()?;
+        return traced.and(tracer.finish());
     }
     traced
 }
@@ -91,38 +100,21 @@ fn parse_query(arguments: &Arguments) -> Result<Query, Failure> {
     let mut keys = key_argument::parse(arguments)?;
     let patterns = arguments.list("match").into_iter();
     keys.patterns = patterns.map(String::into_bytes).collect();
-    if !keys.patterns.is_empty() && !keys.is_prefix {
-        return Err(Failure::arguments("--match requires --prefix"));
-    }
+    let namespace = arguments.text("kubernetes-namespace");
+    keys.namespace = (!namespace.is_empty()).then(|| namespace.to_owned());
+    keys.validate().map_err(Failure::arguments)?;
     let since = Some(arguments.text("since")).filter(|text| !text.is_empty());
+    let since = since.map(|text| backup::parse_time("--since", text));
     Ok(Query {
         keys,
         deletes_only: arguments.is_set("deletes-only"),
         with_values: arguments.is_set("values"),
-        since: since.map(parse_since).transpose()?,
+        since: since.transpose()?,
         since_revision: arguments
             .uint("since-revision")
             .try_into()
             .unwrap_or(i64::MAX),
     })
-}
-
-fn parse_since(text: &str) -> Result<Moment, Failure> {
-    match parse_duration(text).map(u64::try_from) {
-        Ok(Ok(nanos)) => Ok(Moment::now().before(Duration::from_nanos(nanos))),
-        _ => text.parse().map_err(|error| {
-            Failure::arguments(format!("--since {error}, or a duration, such as 2h"))
-        }),
-    }
-}
-
-fn reject_flags(arguments: &Arguments, flags: &[&str], source: &str) -> Result<(), Failure> {
-    match flags.iter().find(|flag| !arguments.text(flag).is_empty()) {
-        Some(flag) => Err(Failure::arguments(format!(
-            "--{flag} applies only to {source}"
-        ))),
-        None => Ok(()),
-    }
 }
 
 /// Returns the `member` directory if `location` is a data directory, or a copy of its `member`.

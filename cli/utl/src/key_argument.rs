@@ -28,15 +28,11 @@ pub(crate) fn parse(arguments: &Arguments) -> Result<KeyFilter, Failure> {
     } else {
         key.clone().into_bytes()
     };
-    let is_prefix = arguments.is_set("prefix");
-    if key.is_empty() && !is_prefix {
-        return Err(Failure::arguments(
-            "the key is empty; add --prefix to select all keys",
-        ));
-    }
-    Ok(KeyFilter {
+    let filter = KeyFilter {
         key,
-        is_prefix,
-        patterns: Vec::new(),
-    })
+        is_prefix: arguments.is_set("prefix"),
+        ..KeyFilter::default()
+    };
+    filter.validate().map_err(Failure::arguments)?;
+    Ok(filter)
 }

@@ -28,6 +28,7 @@ mod runtime;
 mod salvage;
 mod sizing;
 mod skip_entry;
+mod snapshot_file;
 mod status;
 mod wal_replay;
 
@@ -61,7 +62,7 @@ static CLI: CliSpec<Handler> = CliSpec {
                 &[
                     Command::<Handler>::new(
                         "export",
-                        " <directory | s3://bucket/prefix> <key> [flags]",
+                        " <directory | s3://bucket/prefix | snapshot> <key> [flags]",
                         "Writes keys as of a revision or time to a pipe, for `quoratectl undo`",
                         backup::export::run,
                     )
@@ -76,7 +77,7 @@ static CLI: CliSpec<Handler> = CliSpec {
                     .with_flags(backup::list::FLAGS),
                     Command::<Handler>::new(
                         "restore",
-                        " <directory | s3://bucket/prefix> --data-dir {output dir} [flags]",
+                        " <directory | s3://bucket/prefix | snapshot> --data-dir {output dir} [flags]",
                         "Restores a revision or a point in time to a new data directory",
                         backup::restore::run,
                     )
@@ -84,7 +85,7 @@ static CLI: CliSpec<Handler> = CliSpec {
                     .with_flags(backup::restore::FLAGS),
                     Command::<Handler>::new(
                         "verify",
-                        " <directory | s3://bucket/prefix> [flags]",
+                        " <directory | s3://bucket/prefix | snapshot> [flags]",
                         "Verifies a backup by restoring it to a temporary directory",
                         backup::verify::run,
                     )
@@ -116,7 +117,7 @@ static CLI: CliSpec<Handler> = CliSpec {
             .with_flags(hashkv::FLAGS),
             Command::<Handler>::new(
                 "history",
-                " <backup target | data dir> <key> [flags]",
+                " <backup target | snapshot | data dir> <key> [flags]",
                 "Lists who changed a key or prefix, and when (not in etcdutl)",
                 history::run,
             )

@@ -35,7 +35,7 @@ pub(crate) const DIGEST_BYTES: usize = 32;
 
 /// The length of a database file is always a multiple of this size. If a snapshot file's length
 /// leaves a remainder of 32 bytes, those last 32 bytes are its SHA-256 digest.
-const SECTOR_BYTES: usize = 512;
+pub(crate) const SECTOR_BYTES: usize = 512;
 
 /// The size of each read while computing the digest.
 const DIGEST_CHUNK_BYTES: usize = 256 << 10;
@@ -376,7 +376,9 @@ impl SnapshotFile {
         scope: &'scope Scope<'scope, 'env>,
     ) -> ReadMonitor<'scope, 'env> {
         let digest = self.digest.as_ref();
-        let check = |digest: &'env Vec<u8>| scope.spawn(move || self.check_digest(digest));
+        let check = |digest: &'env Vec<u8>| {
+            scope.spawn(move || check_digest(&self.file, self.database_bytes, digest))
+        };
         ReadMonitor {
             mapped: &self.mapped,
             unreleased_bytes: 0,
@@ -384,30 +386,34 @@ impl SnapshotFile {
             failure: None,
         }
     }
+}
 
-    /// Verifies the SHA-256 digest. Uses `read` calls instead of the memory map, so that hashing
-    /// does not add to resident memory.
-    fn check_digest(&self, expected: &[u8]) -> Result<(), Failure> {
-        let mut hasher = Sha256::new();
-        let mut chunk = vec![0; DIGEST_CHUNK_BYTES];
-        let mut offset = 0;
-        while offset < self.database_bytes {
-            let length = (self.database_bytes - offset).min(DIGEST_CHUNK_BYTES);
-            let read = self.file.read_exact_at(&mut chunk[..length], offset as u64);
-            read.map_err(Failure::general)?;
-            hasher.update(&chunk[..length]);
-            offset += length;
-        }
-        let found = hasher.finalize();
-        if expected != &found[..] {
-            return Err(Failure::general(format!(
-                "expected sha256 {}, got {}",
-                format_go_bytes(expected),
-                format_go_bytes(&found)
-            )));
-        }
-        Ok(())
+/// Verifies the SHA-256 digest of the first `database_bytes` of `file`. Uses `read` calls instead of
+/// the memory map, so that hashing does not add to resident memory.
+pub(crate) fn check_digest(
+    file: &File,
+    database_bytes: usize,
+    expected: &[u8],
+) -> Result<(), Failure> {
+    let mut hasher = Sha256::new();
+    let mut chunk = vec![0; DIGEST_CHUNK_BYTES];
+    let mut offset = 0;
+    while offset < database_bytes {
+        let length = (database_bytes - offset).min(DIGEST_CHUNK_BYTES);
+        let read = file.read_exact_at(&mut chunk[..length], offset as u64);
+        read.map_err(Failure::general)?;
+        hasher.update(&chunk[..length]);
+        offset += length;
     }
+    let found = hasher.finalize();
+    if expected != &found[..] {
+        return Err(Failure::general(format!(
+            "expected sha256 {}, got {}",
+            format_go_bytes(expected),
+            format_go_bytes(&found)
+        )));
+    }
+    Ok(())
 }
 
 /// Monitors a restore that reads a memory-mapped snapshot file. The monitor releases the file's

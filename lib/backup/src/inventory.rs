@@ -158,6 +158,14 @@ impl Inventory {
         Ok(plan)
     }
 
+    /// Returns whether `timeline` holds another Raft log than the newest timeline does, such as the
+    /// log from before a restore.
+    #[doc(hidden, alias = "unstable")]
+    pub fn is_superseded(&self, timeline: &Summary) -> bool {
+        let newest = self.eligible().pop();
+        newest.is_some_and(|newest| newest.lineage != timeline.original().lineage)
+    }
+
     /// Returns the timelines that a restore chooses from if `--timeline` is not set, oldest first.
     /// A timeline is the backup of one Raft log.
     ///

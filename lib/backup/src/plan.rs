@@ -54,6 +54,8 @@ pub struct Plan {
     /// The term of the entry before those that were last selected, according to their segment.
     /// Zero if unknown.
     pub(crate) previous_term: u64,
+    /// The imprecise timestamps of the segment that was last selected.
+    windows: Vec<UncertaintyWindow>,
     /// Whether the restore has already seen an entry that is newer than the requested restore time.
     is_past_point: bool,
     is_done: bool,
@@ -150,6 +152,7 @@ impl Plan {
             next: timeline.next.map(|next| next.images.first().cloned()),
             index: recipe.image.last(),
             previous_term: 0,
+            windows: Vec::new(),
             is_past_point: false,
             is_done: false,
             recipe,
@@ -187,7 +190,16 @@ impl Plan {
             }
         }
         self.index = segment.entries.last().map_or(self.index, |it| it.index);
+        self.windows = windows;
         Ok(segment)
+    }
+
+    /// Returns a lower bound on the time of an entry in the last selected segment, if the entry's
+    /// timestamp is imprecise.
+    #[doc(hidden, alias = "unstable")]
+    pub fn earliest_time_of(&self, index: u64) -> Option<Moment> {
+        let window = self.windows.iter().find(|it| it.contains(index))?;
+        Some(Moment(window.since))
     }
 
     /// Returns how many of the segment's leading entries had been acknowledged by `time`. The count

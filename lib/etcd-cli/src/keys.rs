@@ -1,9 +1,9 @@
-//! Selects keys by prefix and wildcard pattern, and formats keys for a terminal.
+//! Selects keys by prefix, wildcard pattern and Kubernetes namespace, and formats them for a terminal.
 
 use crate::go::quote::quote;
 
 /// The keys that a command line selects.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct KeyFilter {
     /// The key, or the prefix.
     pub key: Vec<u8>,
@@ -11,14 +11,58 @@ pub struct KeyFilter {
     pub is_prefix: bool,
     /// If there are any, a key must also match one of these. `*` matches any sequence of bytes.
     pub patterns: Vec<Vec<u8>>,
+    /// If set, a key must also belong to this Kubernetes namespace. `key` is then the API server's
+    /// `--etcd-prefix`.
+    pub namespace: Option<String>,
 }
 
 impl KeyFilter {
+    /// Checks that the flags which have set the fields fit together.
+    ///
+    /// # Errors
+    /// Returns a message that names the flags.
+    pub fn validate(&self) -> Result<(), &'static str> {
+        if self.namespace.as_deref() == Some("") {
+            Err("--kubernetes-namespace must not be empty")
+        } else if self.is_prefix {
+            Ok(())
+        } else if self.key.is_empty() {
+            Err("the key is empty; add --prefix to select all keys")
+        } else if !self.patterns.is_empty() {
+            Err("--match requires --prefix")
+        } else if self.namespace.is_some() {
+            Err("--kubernetes-namespace requires --prefix")
+        } else {
+            Ok(())
+        }
+    }
+
     /// Returns whether `key` is selected.
     pub fn contains(&self, key: &[u8]) -> bool {
         let is_in_range = key == self.key || self.is_prefix && key.starts_with(&self.key);
         let is_match = |pattern: &Vec<u8>| matches_pattern(pattern, key);
-        is_in_range && (self.patterns.is_empty() || self.patterns.iter().any(is_match))
+        let is_in_namespace =
+            |name: &String| namespace_of(&key[self.key.len()..]) == Some(name.as_bytes());
+        is_in_range
+            && (self.patterns.is_empty() || self.patterns.iter().any(is_match))
+            && self.namespace.as_ref().is_none_or(is_in_namespace)
+    }
+}
+
+/// Returns the namespace of the Kubernetes object at `path`, which follows the API server's prefix.
+/// A namespace belongs to itself. No wildcard can do this, because a resource may have the same
+/// name as a namespace.
+fn namespace_of(path: &[u8]) -> Option<&[u8]> {
+    let path = path.strip_prefix(b"/").unwrap_or(path);
+    let segments: Vec<&[u8]> = path.split(|byte| *byte == b'/').collect();
+    // Only the API group of a custom resource has a dot.
+    let is_group = segments[0].contains(&b'.');
+    match segments[..] {
+        [b"namespaces", name] => Some(name),
+        [_resource, namespace, _name] if !is_group => Some(namespace),
+        [b"services", _resource, namespace, _name] => Some(namespace),
+        [_group, _resource, namespace, _name] if is_group => Some(namespace),
+        _ => None,
     }
 }
 
@@ -68,6 +112,34 @@ mod tests {
         ] {
             let found = matches_pattern(pattern.as_bytes(), key.as_bytes());
             assert_eq!(found, expected, "{pattern} {key}");
+        }
+    }
+
+    #[test]
+    fn a_namespace_is_not_confused_with_a_resource_or_an_object_of_the_same_name() {
+        for prefix in ["/registry", "/registry/"] {
+            let filter = KeyFilter {
+                key: prefix.into(),
+                is_prefix: true,
+                namespace: Some("jobs".to_owned()),
+                ..KeyFilter::default()
+            };
+            for (path, expected) in [
+                ("namespaces/jobs", true),
+                ("jobs/jobs/nightly", true),
+                ("services/specs/jobs/web", true),
+                ("example.com/queues/jobs/main", true),
+                ("jobs/blog/nightly", false),
+                ("secrets/blog/jobs", false),
+                ("clusterroles/jobs", false),
+                ("example.com/jobs/cluster-scoped", false),
+                ("example.com/jobs/blog/nightly", false),
+                ("namespaces/jobs-2", false),
+                ("", false),
+            ] {
+                let key = format!("/registry/{path}");
+                assert_eq!(filter.contains(key.as_bytes()), expected, "{key}");
+            }
         }
     }
 

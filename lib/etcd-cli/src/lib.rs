@@ -32,6 +32,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
+mod changes;
 #[cfg_attr(doc, doc(hidden))]
 pub mod cobra;
 mod compat;
@@ -48,5 +49,6 @@ pub mod units;
 /// Internal: the items that only this workspace uses. They can change in any release.
 #[doc(hidden, alias = "unstable")]
 pub mod internal {
+    pub use crate::changes::{Cause, Change, ChangeList, ChangeTime, Origin};
     pub use crate::keys::{KeyFilter, escape_for_terminal};
 }

@@ -3,6 +3,7 @@
 
 mod alarm;
 mod auth;
+mod changes;
 pub(crate) mod check;
 mod compaction;
 mod completion;
@@ -12,6 +13,7 @@ mod downgrade;
 mod elect;
 mod endpoint;
 mod get;
+mod history;
 mod lease;
 mod lease_session;
 mod lock;
@@ -23,6 +25,7 @@ mod process_tree;
 mod put;
 mod quorateutl;
 mod role;
+mod selection;
 mod snapshot;
 mod top;
 mod tree;
@@ -113,6 +116,8 @@ pub(crate) enum Command {
     Tree(tree::Tree),
     /// Shows the busiest clients and key prefixes
     Top(HiddenArgs),
+    /// Lists the uncompacted changes to a key or prefix
+    History(history::History),
     /// Returns keys to an earlier revision or time, after showing a plan
     Undo(undo::Undo),
     /// Serves a web console for browsing keys and managing the cluster
@@ -155,6 +160,7 @@ impl Command {
             Self::Options(_) => options::run(&definition()),
             Self::Tree(tree) => tree.run(context).await,
             Self::Top(_) => top::run(context).await,
+            Self::History(history) => history.run(context).await,
             Self::Undo(undo) => undo.run(context).await,
             Self::Ui(ui) => ui.run(context).await,
             Self::Version => version::run(),

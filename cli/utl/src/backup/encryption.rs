@@ -101,3 +101,22 @@ pub(super) fn check_is_latest(
         _ => Ok(()),
     }
 }
+
+/// Fails if `cluster` only seems to be the target's only one, because the listing has ignored all
+/// objects of a newer cluster. A restore changes a cluster's ID, so `cluster` may be dead.
+pub(super) fn check_is_newest_cluster(
+    target: &BackupTarget,
+    cluster: &Inventory,
+) -> Result<(), Failure> {
+    let latest = cluster.timelines().iter().filter_map(Summary::latest);
+    let end = latest.map(|(_, time)| time).max().unwrap_or_default();
+    let id = cluster.cluster();
+    let mut ignored = target.ignored_clusters().into_iter();
+    match ignored.find(|(other, newest)| *other != id && *newest > end) {
+        Some((other, newest)) => Err(Failure::general(format!(
+            "the backup of cluster {id:x} ends at {end}, but the ignored objects of cluster \
+             {other:x} continue until {newest}; choose one with --cluster"
+        ))),
+        None => Ok(()),
+    }
+}

@@ -1,25 +1,29 @@
 //! `backup export`: writes the keys of an earlier state to stdout, where `quoratectl undo` reads
 //! them.
 //!
-//! The output is a `ResponseHeader` with the cluster ID and the revision, and then a `KeyValue` for
-//! each key, in key order. Each protobuf message follows its length, a big-endian 32-bit integer.
-//! The output is complete only if the exit code is 0.
+//! The output is an [`ExportHeader`], and then a `KeyValue` for each key, in key order. Each
+//! protobuf message follows its length, a big-endian 32-bit integer. The output is complete only if the exit code is 0.
 
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 
 use prost::Message;
+use quorate_backup::RestorePoint;
 use quorate_core::mvcc::View;
+use quorate_core::offline::Replay;
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::internal::KeyFilter;
+use quorate_net::internal::ExportHeader;
 use quorate_proto::etcdserverpb as pb;
 
 use super::rebuild::rebuild;
 use super::{
-    BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, plan, print_warnings, restore_point,
+    BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, coverage, load_snapshot_file,
+    named_timeline, plan, print_warnings, restore_point, timeline_of,
 };
 use crate::failure::Failure;
 use crate::key_argument::{self, PREFIX, QUOTED};
 use crate::output::write_error;
+use crate::snapshot_file;
 
 pub(crate) const FLAGS: &[Flag] = &[CLUSTER, PREFIX, QUOTED, REVISION, TIME, TIMELINE];
 
@@ -34,31 +38,82 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             "the output is binary; to see values, run `quorateutl history --values`",
         ));
     }
-    let (cluster_id, rebuilt) = block_on(async {
-        let source = BackupSource::open(arguments).await?;
-        let cluster = source.cluster(arguments)?;
-        let plan = plan(cluster, target, arguments)?;
-        super::encryption::check_is_latest(&source.storage, cluster, target, arguments)?;
-        let rebuilt = rebuild(&source.storage, plan, &std::env::temp_dir()).await?;
-        Ok((cluster.cluster(), rebuilt))
-    })?;
-    print_warnings(&rebuilt.warnings);
-    let header = pb::ResponseHeader {
-        cluster_id,
-        revision: rebuilt.replay.revision().0,
-        ..pb::ResponseHeader::default()
+    let (header, replay) = if snapshot_file::is_given(arguments) {
+        read_snapshot(arguments, target)?
+    } else {
+        block_on(read_backup(arguments, target))?
     };
     let mut out = BufWriter::new(io::stdout().lock());
     write_message(&mut out, &header)?;
-    write_keys(&mut out, &rebuilt.replay.view(), &filter)?;
+    write_keys(&mut out, &replay.view(), &filter, header.revision)?;
     out.flush().map_err(write_error)
 }
 
-fn write_keys(out: &mut impl Write, view: &View, filter: &KeyFilter) -> Result<(), Failure> {
+async fn read_backup(
+    arguments: &Arguments,
+    target: RestorePoint,
+) -> Result<(ExportHeader, Replay), Failure> {
+    let source = BackupSource::open_at(arguments, target).await?;
+    let cluster = source.cluster(arguments)?;
+    let plan = plan(cluster, target, arguments)?;
+    super::encryption::check_is_latest(&source.storage, cluster, target, arguments)?;
+    let timeline = timeline_of(cluster, &plan);
+    if named_timeline(arguments).is_none() && cluster.is_superseded(timeline) {
+        return Err(Failure::general(format!(
+            "the newest timeline does not have that state, or not yet. An earlier one has it, but \
+             a restore or a recovery may have discarded its writes. To use it anyway, add \
+             --timeline {}",
+            timeline.name()
+        )));
+    }
+    let rebuilt = rebuild(&source.storage, plan, &std::env::temp_dir()).await?;
+    coverage::check(timeline, target)?;
+    print_warnings(&rebuilt.warnings);
+    let header = ExportHeader {
+        cluster_id: cluster.cluster(),
+        revision: rebuilt.replay.revision().0,
+        last_revision: timeline.latest().map_or(0, |(revision, _)| revision),
+        member_ids: Vec::new(),
+    };
+    Ok((header, rebuilt.replay))
+}
+
+/// A snapshot also has the history that its cluster had not compacted.
+fn read_snapshot(
+    arguments: &Arguments,
+    target: RestorePoint,
+) -> Result<(ExportHeader, Replay), Failure> {
+    let replay = load_snapshot_file(arguments)?;
+    let (first, last) = (replay.compacted().0.max(1), replay.revision().0);
+    let revision = match target {
+        RestorePoint::Revision(revision) => revision,
+        _ => last,
+    };
+    if !(first..=last).contains(&revision) {
+        return Err(Failure::general(format!(
+            "the snapshot has only revisions {first} to {last}; omit --revision to use the last"
+        )));
+    }
+    let header = ExportHeader {
+        cluster_id: 0,
+        revision,
+        last_revision: last,
+        member_ids: replay.members().iter().map(|it| it.id.0).collect(),
+    };
+    Ok((header, replay))
+}
+
+fn write_keys(
+    out: &mut impl Write,
+    view: &View,
+    filter: &KeyFilter,
+    revision: i64,
+) -> Result<(), Failure> {
     let mut request = pb::RangeRequest {
         key: filter.key.clone().max(vec![0]).into(),
         range_end: vec![0].into(),
         limit: PAGE_KEYS,
+        revision,
         ..pb::RangeRequest::default()
     };
     loop {

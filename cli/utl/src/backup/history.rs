@@ -9,8 +9,8 @@ use quorate_core::offline::Replay;
 use quorate_etcd_cli::cobra::Arguments;
 
 use super::rebuild::{SegmentReader, load_snapshot};
-use super::{BackupSource, block_on, plan, print_warnings};
-use crate::changes::Tracer;
+use super::{BackupSource, block_on, coverage, named_timeline, plan, print_warnings};
+use crate::changes::{BackupEnd, EntryTime, Tracer};
 use crate::failure::Failure;
 use crate::progress::{Progress, Unit};
 
@@ -26,7 +26,15 @@ pub(crate) fn trace(arguments: &Arguments, tracer: &mut Tracer) -> Result<(), Fa
             .iter()
             .partition(|it| it.name() == newest.timeline);
         let chosen = chosen.first().expect("the plan uses one of the timelines");
-        if !others.is_empty() && arguments.text("timeline").is_empty() {
+        let is_named = named_timeline(arguments).is_some();
+        if let Some((_, time)) = chosen.latest() {
+            tracer.set_end(BackupEnd {
+                time,
+                timeline: chosen.name().to_owned(),
+                has_stopped: !is_named && coverage::has_stopped(chosen),
+            });
+        }
+        if !others.is_empty() && !is_named {
             let names: Vec<_> = others.iter().map(|it| it.name()).collect();
             let names = names.join(", ");
             warnings.push(format!("to search {names} too, use --timeline"));
@@ -40,6 +48,7 @@ pub(crate) fn trace(arguments: &Arguments, tracer: &mut Tracer) -> Result<(), Fa
         print_warnings(&warnings);
         let snapshots = &chosen.timeline.images;
         for (at, snapshot) in snapshots.iter().enumerate() {
+            tracer.skip_older(snapshot.revision, snapshot.time);
             let next = snapshots.get(at + 1);
             let is_needless = |next: &Object| {
                 next.revision == snapshot.revision || tracer.is_past(next.revision, Some(next.time))
@@ -90,7 +99,10 @@ async fn trace_until(
             replay
                 .apply(entry)
                 .map_err(|error| damaged(object, error))?;
-            let time = segment.time_of(entry.index).unwrap_or(object.time);
+            let time = EntryTime {
+                latest: segment.time_of(entry.index).unwrap_or(object.time),
+                earliest: plan.earliest_time_of(entry.index),
+            };
             tracer.trace_entry(&replay, entry, Some(time))?;
         }
         progress.add(object.bytes);

@@ -8,6 +8,7 @@
 //! - `restore` loads a snapshot, applies the later entries, and writes a new data directory.
 //! - `verify` restores into a temporary directory, and reads the result back.
 
+mod coverage;
 pub(crate) mod encryption;
 pub(crate) mod export;
 pub(crate) mod history;
@@ -17,11 +18,15 @@ pub(crate) mod restore;
 pub(crate) mod verify;
 
 use std::io::Write as _;
+use std::time::Duration;
 
-use quorate_backup::{BackupTarget, Inventory, Moment, Plan, RestorePoint};
+use quorate_backup::{BackupTarget, Inventory, Moment, Plan, RestorePoint, Summary};
+use quorate_core::offline::Replay;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
+use quorate_etcd_cli::units::parse_duration;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, reject_flags};
+use crate::snapshot_file;
 
 pub(crate) const CLUSTER: Flag = Flag::text(
     "cluster",
@@ -37,8 +42,8 @@ pub(crate) const REVISION: Flag = Flag::new(
 
 pub(crate) const TIME: Flag = Flag::text(
     "time",
-    "Restore the state as of this time, such as 2026-01-31T13:45:00Z (default: the latest state \
-     in the backup)",
+    "Restore the state as of this time, such as 2026-01-31T13:45:00Z, or this long ago, such as \
+     10m (default: the latest state in the backup)",
 );
 
 pub(crate) const TIMELINE: Flag = Flag::text(
@@ -56,6 +61,12 @@ struct BackupSource {
 
 impl BackupSource {
     async fn open(arguments: &Arguments) -> Result<Self, Failure> {
+        if snapshot_file::is_given(arguments) {
+            return Err(Failure::general(format!(
+                "{} is a file; to inspect a snapshot, run `quorateutl snapshot status`",
+                arguments.positional[0]
+            )));
+        }
         let storage = encryption::open_target(&arguments.positional[0], arguments)?;
         let clusters = Inventory::load_all(&storage).await;
         let clusters = clusters.map_err(Failure::general)?;
@@ -85,7 +96,10 @@ impl BackupSource {
             ids.join(", ")
         };
         match (arguments.text("cluster"), clusters.as_slice()) {
-            ("", [only]) => Ok(only),
+            ("", [only]) => {
+                encryption::check_is_newest_cluster(&self.storage, only)?;
+                Ok(only)
+            }
             ("", _) => Err(Failure::general(format!(
                 "the backup target holds several clusters; choose one with --cluster: {}",
                 ids()
@@ -108,10 +122,28 @@ impl BackupSource {
 /// Selects the full snapshot and the Raft log segments that a restore needs. `target` is the
 /// revision or time to restore to.
 fn plan(cluster: &Inventory, target: RestorePoint, arguments: &Arguments) -> Result<Plan, Failure> {
-    let timeline = Some(arguments.text("timeline")).filter(|name| !name.is_empty());
-    let mut plan = cluster.plan(target, timeline).map_err(Failure::general)?;
+    let plan = cluster.plan(target, named_timeline(arguments));
+    let mut plan = plan.map_err(Failure::general)?;
     encryption::warn_of_unencrypted(&mut plan, arguments);
     Ok(plan)
+}
+
+fn named_timeline(arguments: &Arguments) -> Option<&str> {
+    Some(arguments.text("timeline")).filter(|name| !name.is_empty())
+}
+
+/// Returns the timeline that `plan` reads.
+fn timeline_of<'a>(cluster: &'a Inventory, plan: &Plan) -> &'a Summary {
+    let mut timelines = cluster.timelines().iter();
+    let found = timelines.find(|it| it.name() == plan.timeline);
+    found.expect("the plan uses one of the timelines")
+}
+
+/// Loads a snapshot file in place of an automatic backup.
+fn load_snapshot_file(arguments: &Arguments) -> Result<Replay, Failure> {
+    let flags = ["cluster", "time", "timeline"];
+    reject_flags(arguments, &flags, "an automatic backup")?;
+    snapshot_file::load(arguments)
 }
 
 fn print_warnings(warnings: &[String]) {
@@ -127,9 +159,7 @@ fn restore_point(arguments: &Arguments) -> Result<RestorePoint, Failure> {
     match (revision, time) {
         (0, "") => Ok(RestorePoint::Newest),
         (0, time) => {
-            let moment: Moment = time
-                .parse()
-                .map_err(|error| Failure::arguments(format!("--time {error}")))?;
+            let moment = parse_time("--time", time)?;
             if moment > Moment::now() {
                 return Err(Failure::arguments(format!(
                     "--time {time} is in the future"
@@ -147,6 +177,16 @@ fn restore_point(arguments: &Arguments) -> Result<RestorePoint, Failure> {
         _ => Err(Failure::arguments(
             "--revision and --time cannot be used together",
         )),
+    }
+}
+
+/// Parses the value of `flag`, which is a timestamp or a duration before now.
+pub(crate) fn parse_time(flag: &str, text: &str) -> Result<Moment, Failure> {
+    match parse_duration(text).map(u64::try_from) {
+        Ok(Ok(nanos)) => Ok(Moment::now().before(Duration::from_nanos(nanos))),
+        _ => text.parse().map_err(|error| {
+            Failure::arguments(format!("{flag} {error}, or a duration, such as 2h"))
+        }),
     }
 }
 

@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::time::Instant;
 
-use quorate_backup::RestoredState;
-use quorate_core::offline::RestorePlan;
+use quorate_backup::{RestorePoint, RestoredState};
+use quorate_core::offline::{Replay, RestorePlan};
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::duration;
 use quorate_server::disk::MmapDisk;
@@ -13,14 +13,15 @@ use quorate_server::disk::MmapDisk;
 use super::encryption::check_is_latest;
 use super::rebuild::rebuild;
 use super::{
-    BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, plan, print_warnings, restore_point,
+    BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, coverage, load_snapshot_file, plan,
+    print_warnings, restore_point, timeline_of,
 };
 use crate::bump::{self, bumped_revision, check_bump};
 use crate::destination::Destination;
 use crate::failure::Failure;
-use crate::output;
 use crate::progress::{Progress, Unit};
 use crate::restore::{self, derive_ids_from_state, initial_members};
+use crate::{output, snapshot_file};
 
 pub(crate) const FLAGS: &[Flag] = &[
     bump::BUMP_REVISION,
@@ -47,25 +48,21 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let started = Instant::now();
     let data = destination.data.as_path();
     let restored = block_on(async {
-        let source = BackupSource::open(arguments).await?;
-        let cluster = source.cluster(arguments)?;
-        let plan = plan(cluster, target, arguments)?;
-        check_is_latest(&source.storage, cluster, target, arguments)?;
-        // Create the data directory only after the backup was found, so that a mistyped backup
-        // location leaves nothing behind.
+        let (replay, summary) = if snapshot_file::is_given(arguments) {
+            read_snapshot(arguments, target)?
+        } else {
+            read_backup(arguments, target, data).await?
+        };
         std::fs::create_dir_all(data).map_err(Failure::general)?;
-        let rebuilt = rebuild(&source.storage, plan, data).await?;
-        print_warnings(&rebuilt.warnings);
-        let bumped = bumped_revision(rebuilt.replay.revision(), arguments)?;
-        let summary = describe_state(&rebuilt);
+        let bumped = bumped_revision(replay.revision(), arguments)?;
         let mut plan = RestorePlan {
             members,
             own: identity,
             log: destination.wal_options(),
             bumped,
         };
-        derive_ids_from_state(&mut plan, rebuilt.replay.fingerprint(), arguments);
-        write_data_dir(rebuilt, data, &plan)?;
+        derive_ids_from_state(&mut plan, replay.fingerprint(), arguments);
+        write_data_dir(replay, data, &plan)?;
         Ok(summary)
     });
     let summary = restored.inspect_err(|_| destination.clean_up())?;
@@ -75,6 +72,43 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         data.display()
     ));
     Ok(())
+}
+
+/// Returns the state at `target`, and its description. Temporary files go in `data`.
+async fn read_backup(
+    arguments: &Arguments,
+    target: RestorePoint,
+    data: &Path,
+) -> Result<(Replay, String), Failure> {
+    let source = BackupSource::open_at(arguments, target).await?;
+    let cluster = source.cluster(arguments)?;
+    let plan = plan(cluster, target, arguments)?;
+    check_is_latest(&source.storage, cluster, target, arguments)?;
+    // Create the data directory only after the backup was found, so that a mistyped backup
+    // location leaves nothing behind.
+    std::fs::create_dir_all(data).map_err(Failure::general)?;
+    let timeline = timeline_of(cluster, &plan);
+    let rebuilt = rebuild(&source.storage, plan, data).await?;
+    coverage::check(timeline, target)?;
+    print_warnings(&rebuilt.warnings);
+    let summary = describe_state(&rebuilt);
+    Ok((rebuilt.replay, summary))
+}
+
+/// Returns the state in a snapshot file, and its description.
+pub(super) fn read_snapshot(
+    arguments: &Arguments,
+    target: RestorePoint,
+) -> Result<(Replay, String), Failure> {
+    snapshot_file::require_checksum(arguments)?;
+    let replay = load_snapshot_file(arguments)?;
+    let revision = replay.revision().0;
+    if target != RestorePoint::Newest && target != RestorePoint::Revision(revision) {
+        return Err(Failure::general(format!(
+            "a snapshot restores only its last revision, {revision}; omit --revision"
+        )));
+    }
+    Ok((replay, format!("revision {revision} from a snapshot file")))
 }
 
 /// Describes the restored revision and time, and the snapshot and log entries that were used.
@@ -88,13 +122,13 @@ pub(super) fn describe_state(rebuilt: &RestoredState) -> String {
 
 /// Writes the rebuilt state to the data directory `data`, reporting progress on stderr.
 pub(super) fn write_data_dir(
-    rebuilt: RestoredState,
+    replay: Replay,
     data: &Path,
     plan: &RestorePlan,
 ) -> Result<(), Failure> {
-    let bytes = rebuilt.replay.size_bytes();
+    let bytes = replay.size_bytes();
     let mut progress = Progress::begin("writing the data directory", Unit::Bytes, bytes);
     let disk = MmapDisk::open(data).map_err(Failure::general)?;
-    let written = rebuilt.replay.restore(disk, plan, &mut progress);
+    let written = replay.restore(disk, plan, &mut progress);
     written.map_err(Failure::general)
 }

@@ -8,7 +8,7 @@ use std::time::Instant;
 use quorate_backup::{Inventory, Kind as ObjectKind, RestorePoint, Segment, Summary};
 use quorate_core::checkpoint::{DATABASE, MemberRecord};
 use quorate_core::member::{cluster_id, member_id};
-use quorate_core::offline::{self, RestorePlan};
+use quorate_core::offline::{self, Replay, RestorePlan};
 use quorate_core::types::Revision;
 use quorate_core::wal::{self, Metadata};
 use quorate_etcd_cli::cobra::{Arguments, Flag};
@@ -16,14 +16,15 @@ use quorate_etcd_cli::go::duration;
 use quorate_etcd_cli::table::size;
 
 use super::rebuild::{rebuild, verify_snapshot};
-use super::restore::{describe_state, write_data_dir};
+use super::restore::{describe_state, read_snapshot, write_data_dir};
 use super::{
-    BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, print_warnings, restore_point,
+    BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, coverage, print_warnings,
+    restore_point, timeline_of,
 };
 use crate::destination::for_new_wal;
 use crate::failure::Failure;
 use crate::status::integrity_error;
-use crate::{files, hashkv, output};
+use crate::{files, hashkv, output, snapshot_file};
 
 pub(crate) const FLAGS: &[Flag] = &[
     Flag::switch(
@@ -45,57 +46,74 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let target = restore_point(arguments)?;
     let started = Instant::now();
     let scratch = ScratchDir::create(arguments.text("scratch-dir"))?;
-    block_on(async {
-        let source = BackupSource::open(arguments).await?;
-        let cluster = source.cluster(arguments)?;
-        if arguments.is_set("all") {
-            verify_all_objects(&source, cluster).await?;
-        }
-        let chosen = super::plan(cluster, target, arguments)?;
-        super::encryption::check_is_latest(&source.storage, cluster, target, arguments)?;
-        let timeline = chosen.timeline.clone();
-        let rebuilt = rebuild(&source.storage, chosen, scratch.path()).await?;
-        check_inventory(cluster, &timeline, target, arguments)?;
-        print_warnings(&rebuilt.warnings);
-        let summary = describe_state(&rebuilt);
-        let revision = rebuilt.replay.revision();
-        // A compaction caches the hash from before it ran, and a request for its revision returns
-        // that hash. Revision 0 hashes the data itself.
-        let expected = rebuilt.replay.view().compute_hash_kv(Revision(0));
-        let comparison = match rebuilt.replay.compacted() == revision {
-            true => ", until the next write".to_owned(),
-            false => format!(" --rev={}", revision.0),
-        };
-        let expected = expected.map_err(Failure::general)?;
-        let members = member_names(&rebuilt.replay.members());
-        write_data_dir(rebuilt, scratch.path(), &placeholder_cluster())?;
+    let (replay, heading) = if snapshot_file::is_given(arguments) {
+        let (replay, summary) = read_snapshot(arguments, target)?;
+        let heading = format!("The snapshot is valid.\nRestored: {summary}");
+        (replay, heading)
+    } else {
+        block_on(read_backup(arguments, target, scratch.path()))?
+    };
+    let revision = replay.revision();
+    // A compaction caches the hash from before it ran, and a request for its revision returns
+    // that hash. Revision 0 hashes the data itself.
+    let expected = replay.view().compute_hash_kv(Revision(0));
+    let comparison = match replay.compacted() == revision {
+        true => ", until the next write".to_owned(),
+        false => format!(" --rev={}", revision.0),
+    };
+    let expected = expected.map_err(Failure::general)?;
+    let members = member_names(&replay.members());
+    write_data_dir(replay, scratch.path(), &placeholder_cluster())?;
 
-        let path = scratch.path().join(DATABASE).display().to_string();
-        let database = files::read_database(&path, files::timeout(arguments))?;
-        let status = offline::status(database.clone()).map_err(integrity_error)?;
-        let found = hashkv::hash_database(database, Revision(0))?;
-        if (found.hash, found.hash_revision) != (expected.hash, revision) {
-            return Err(Failure::general(format!(
-                "verification failed: the restored database has the KV hash {} at revision {}, \
-                 expected {} at revision {}",
-                found.hash, found.hash_revision.0, expected.hash, revision.0
-            )));
-        }
-        output::write(&format!(
-            "The backup of cluster {:x} is valid.\n\
-             Restored: {summary}\n\
-             Timeline: {timeline}\n\
-             Contents: {} keys, {}, members {members}\n\
-             HashKV:   {} (compare with: quoratectl endpoint hashkv{comparison})\n\
-             Took:     {}\n",
-            cluster.cluster(),
-            status.keys,
-            size(status.bytes),
-            found.hash,
-            duration::format(started.elapsed()),
-        ));
-        Ok(())
-    })
+    let path = scratch.path().join(DATABASE).display().to_string();
+    let database = files::read_database(&path, files::timeout(arguments))?;
+    let status = offline::status(database.clone()).map_err(integrity_error)?;
+    let found = hashkv::hash_database(database, Revision(0))?;
+    if (found.hash, found.hash_revision) != (expected.hash, revision) {
+        return Err(Failure::general(format!(
+            "verification failed: the restored database has the KV hash {} at revision {}, \
+             expected {} at revision {}",
+            found.hash, found.hash_revision.0, expected.hash, revision.0
+        )));
+    }
+    output::write(&format!(
+        "{heading}\n\
+         Contents: {} keys, {}, members {members}\n\
+         HashKV:   {} (compare with: quoratectl endpoint hashkv{comparison})\n\
+         Took:     {}\n",
+        status.keys,
+        size(status.bytes),
+        found.hash,
+        duration::format(started.elapsed()),
+    ));
+    Ok(())
+}
+
+/// Returns the state at `target`, and the first lines of the report.
+async fn read_backup(
+    arguments: &Arguments,
+    target: RestorePoint,
+    scratch: &Path,
+) -> Result<(Replay, String), Failure> {
+    let source = BackupSource::open_at(arguments, target).await?;
+    let cluster = source.cluster(arguments)?;
+    if arguments.is_set("all") {
+        verify_all_objects(&source, cluster).await?;
+    }
+    let chosen = super::plan(cluster, target, arguments)?;
+    super::encryption::check_is_latest(&source.storage, cluster, target, arguments)?;
+    let timeline = timeline_of(cluster, &chosen);
+    let rebuilt = rebuild(&source.storage, chosen, scratch).await?;
+    coverage::check(timeline, target)?;
+    check_inventory(cluster, timeline.name(), target, arguments)?;
+    print_warnings(&rebuilt.warnings);
+    let heading = format!(
+        "The backup of cluster {:x} is valid.\nRestored: {}\nTimeline: {}",
+        cluster.cluster(),
+        describe_state(&rebuilt),
+        timeline.name(),
+    );
+    Ok((rebuilt.replay, heading))
 }
 
 /// Checks the rest of the backup, which the restore did not need, for these problems:

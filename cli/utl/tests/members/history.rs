@@ -9,7 +9,7 @@ use quorate_testkit::{Member, Signal, assert_contains, requests, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::undo::{add_user, compact, ctl, fill, put_with_lease, quoratectl, revision};
+use crate::undo::{add_user, compact, ctl, etcd, fill, put_with_lease, quoratectl, revision};
 use crate::{quorateutl, restore_member, run_failing, run_ok};
 
 const SNAPSHOT_UPLOADED: &str = "uploaded a full snapshot to the backup target";
@@ -121,6 +121,8 @@ async fn a_backup_shows_who_changed_a_key_and_when() {
     for line in &mut lines {
         let time: Moment = line["time"].take().as_str().unwrap().parse().unwrap();
         assert!(started <= time && time <= Moment::now());
+        // A stall of the machine makes a time imprecise.
+        line.as_object_mut().unwrap().remove("earliestTime");
     }
     let expected = json!([
         {"type": "summary", "revision": 7, "lastRevision": 7, "time": null, "user": "\x1b[2Jeve",
@@ -174,6 +176,68 @@ async fn every_change_is_listed_once_across_snapshots_and_a_gap() {
     assert_eq!(rows(target, "key")[1..], expected[1..]);
 }
 
+#[tokio::test]
+async fn changes_from_before_the_backup_are_not_listed_as_recent() {
+    let (target, mut member) = (&TempDir::new().unwrap(), Member::single().started());
+    let last = member.put("key", "").await;
+    member.terminate();
+    let member = backed_up(member, target);
+    let error = run_failing(target, &["history", ".", "key", "--since=1h"], 1);
+    assert_contains(&error, "no times for the changes before");
+
+    // A quiet cluster's next snapshot has the same revision.
+    let since = Moment::now();
+    let cluster = target.path().read_dir().unwrap().next().unwrap().unwrap();
+    let entries = cluster.path().read_dir().unwrap();
+    let timeline = entries.map(|it| it.unwrap().path()).min().unwrap();
+    let index = member.status().await.raft_applied_index;
+    let path = snapshot_path(timeline.to_str().unwrap(), index, last, Moment(since.0 + 1));
+    ctl(&member, &format!("snapshot save {path}"), 0);
+    wait_for_backup(target, member.put("key", "").await).await;
+    let listed = rows(target, &format!("key --since {since}"));
+    assert_eq!(listed, ["3 - put put key"]);
+}
+
+#[test]
+fn a_backup_that_has_stopped_does_not_report_that_nothing_has_changed() {
+    let target = "tests/data/backup-0.1.0/place";
+    for flags in ["--since=1h", "--deletes-only"] {
+        let error = run_failing(target, &["history", ".", "none", flags], 1);
+        assert_contains(&error, "the backup ends at 2026-12-26T11:44:59.241Z");
+    }
+    let timeline = "--timeline=20261226T114450.732Z-8e9e05c52164694d";
+    assert_eq!(history(target, &format!("none {timeline}")), "");
+}
+
+#[tokio::test]
+async fn an_expiry_has_no_user_and_a_write_before_a_crash_has_no_exact_time() {
+    let target = &TempDir::new().unwrap();
+    let mut member = backed_up(Member::single(), target);
+    let root = add_user(&member, "root", "root");
+    put_with_lease(&member, "leased", 7).await;
+    ctl(&member, "auth enable", 0);
+    // An expiry puts the same entry in the Raft log.
+    ctl(&member, &format!("{root} lease revoke 7"), 0);
+    ctl(&member, &format!("{root} auth disable"), 0);
+    wait_for_backup(target, 3).await;
+    assert_eq!(json_lines(target, "leased")[1]["user"], Value::Null);
+
+    // The restarted member cannot tell when a write was made that it has not uploaded.
+    member.terminate();
+    let backup_flags = std::mem::take(&mut member.args);
+    member.start();
+    let revision = member.put("key", "").await;
+    let written = Moment::now();
+    member.kill();
+    member.args = backup_flags;
+    member.start();
+    wait_for_backup(target, revision).await;
+    let line = &json_lines(target, "key")[0];
+    let [earliest, latest] = ["earliestTime", "time"].map(|it| line[it].as_str().unwrap());
+    assert!(earliest.parse::<Moment>().unwrap() <= written);
+    assert_contains(&history(target, "key"), &format!("{earliest}..{latest}"));
+}
+
 async fn check_data_directory(mut member: Member) {
     make_changes(&member).await;
     // etcd does not exit with status 0.
@@ -193,9 +257,7 @@ async fn a_complete_wal_shows_every_change_without_times() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn history_reads_a_data_directory_of_etcd() {
-    let mut member = Member::single();
-    member.binary = std::env::var("ETCD").unwrap().into();
-    check_data_directory(member.started()).await;
+    check_data_directory(etcd().started()).await;
 }
 
 #[tokio::test]

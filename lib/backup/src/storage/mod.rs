@@ -137,6 +137,12 @@ impl BackupTarget {
         self.encryption.newest_undecryptable(cluster)
     }
 
+    /// Returns each cluster of which a listing has ignored objects, with the time of the newest.
+    #[doc(hidden, alias = "unstable")]
+    pub fn ignored_clusters(&self) -> Vec<(u64, Moment)> {
+        self.encryption.ignored_clusters()
+    }
+
     /// Lists the backups of one cluster, or of all clusters if `cluster` is `None`.
     ///
     /// # Errors

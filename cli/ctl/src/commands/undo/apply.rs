@@ -13,22 +13,17 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::internal::errors;
-use quorate_proto::mvccpb::KeyValue;
 use tonic::Code;
 
 use super::deletions::Deletions;
 use super::error::{UndoError, has_message};
-use super::plan::{Action, Plan, Policy};
+use super::plan::{Action, Plan, PlannedKey};
 use super::report::{Report, Totals};
-use super::scan::read_header;
+use super::space::Space;
 use crate::conditional::{self, Write};
-use crate::failure::{Failure, print_stderr};
-use crate::range::key_request;
+use crate::failure::print_stderr;
+use crate::range::{key_request, read_header};
 
-/// The limits of the writes in flight: enough to share an fsync, and few enough to leave capacity
-/// for other clients.
-const WINDOW_KEYS: usize = 128;
-const WINDOW_BYTES: usize = 1 << 20;
 /// Consecutive retries without progress. Together, they outlast an election.
 const RETRIES_MAX: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -45,7 +40,7 @@ pub(super) struct Applier<'c> {
     client: &'c Client,
     /// `None` once no key remains to be created.
     deletions: Option<Deletions<'c>>,
-    policy: Policy,
+    space: Space<'c>,
     report: &'c Report<'c>,
     totals: Totals,
     last_progress: Instant,
@@ -55,61 +50,40 @@ impl<'c> Applier<'c> {
     pub(super) fn new(
         client: &'c Client,
         deletions: Deletions<'c>,
-        policy: Policy,
+        space: Space<'c>,
         report: &'c Report<'c>,
     ) -> Self {
         Self {
             client,
             deletions: Some(deletions),
-            policy,
+            space,
             report,
             totals: Totals::default(),
             last_progress: Instant::now(),
         }
     }
 
-    /// Writes the plan and reports the result. Fails unless every planned write was applied.
-    pub(super) async fn run(mut self, mut plan: Plan) -> Result<(), Failure> {
-        self.totals.planned = plan.write_count();
-        let result = self.write_plan(&mut plan).await;
-        let (written, planned) = (self.totals.written, self.totals.planned);
-        let mut state = format!("At least {written} of {planned} keys were written.");
-        if !matches!(result, Err(UndoError::PlanCompacted(_))) {
-            let since = plan.unchanged_since;
-            state =
-                format!("{state} To resume, run the command again with --unchanged-since={since}.");
-        }
-        let result = result.and_then(|()| self.report.result(&self.totals));
-        result.map_err(|error| error.failure(&state))?;
-        match self.totals.skipped {
-            0 => Ok(()),
-            count => Err(Failure::general(format!(
-                "{count} of the planned writes were skipped; the output lists their keys"
-            ))),
-        }
+    pub(super) fn totals(&self) -> Totals {
+        self.totals
     }
 
-    async fn write_plan(&mut self, plan: &mut Plan) -> Result<(), UndoError> {
-        for (action, keys) in plan.keys.iter_mut().filter(|(action, _)| action.is_write()) {
-            if *action == Action::Delete {
+    /// Writes or skips each key of the plan, and reports the result.
+    pub(super) async fn run(&mut self, plan: &mut Plan) -> Result<(), UndoError> {
+        self.totals.planned = plan.write_count();
+        for (action, keys) in plan.writes() {
+            if action.is_delete() {
                 // The watch would otherwise collect these deletions too.
                 self.deletions = None;
             }
-            let mut keys = keys.read()?.peekable();
-            while keys.peek().is_some() {
-                let (mut window, mut bytes) = (Vec::new(), 0);
-                while window.len() < WINDOW_KEYS
-                    && bytes < WINDOW_BYTES
-                    && let Some(kv) = keys.next().transpose()?
-                {
-                    bytes += kv.key.len() + kv.value.len();
-                    window.push(to_write(*action, kv));
-                }
-                self.write_with_retries(window).await?;
+            for window in keys.read_windows()? {
+                let window = window?;
+                self.space.admit(&window).await?;
+                let writes = window.iter().map(PlannedKey::to_write);
+                self.write_with_retries(writes.collect()).await?;
                 self.report_progress();
             }
         }
-        Ok(())
+        self.report.result(&self.totals)
     }
 
     async fn write_with_retries(&mut self, mut window: Vec<Write>) -> Result<(), UndoError> {
@@ -145,20 +119,14 @@ impl<'c> Applier<'c> {
 
     async fn write(&self, write: &Write) -> Result<Outcome, UndoError> {
         let is_lease_gone = |error: &ClientError| has_message(error, errors::LEASE_NOT_FOUND);
-        let mut write = write.clone();
-        let mut result = conditional::commit(self.client, slice::from_ref(&write)).await;
-        if self.policy.make_permanent && result.as_ref().is_err_and(is_lease_gone) {
-            write.lease = Some(0);
-            result = conditional::commit(self.client, slice::from_ref(&write)).await;
-        }
-        match result {
+        match conditional::commit(self.client, slice::from_ref(write)).await {
             Ok(Some(_)) => Ok(Outcome::Written),
-            Ok(None) if self.is_applied(&write).await? => Ok(Outcome::Written),
+            Ok(None) if self.is_applied(write).await? => Ok(Outcome::Written),
             Ok(None) => Ok(Outcome::Skipped(Action::SkipChanged)),
             Err(error) if is_lease_gone(&error) => Ok(Outcome::Skipped(Action::SkipLeaseGone)),
             Err(error) if is_too_large(&error) => Ok(Outcome::Skipped(Action::SkipTooLarge)),
             Err(error) if has_message(&error, errors::PERMISSION_DENIED) => {
-                Err(UndoError::Denied(write.key))
+                Err(UndoError::Denied(write.key.clone()))
             }
             Err(error) => Err(error.into()),
         }
@@ -168,8 +136,7 @@ impl<'c> Applier<'c> {
     /// out has taken effect.
     async fn is_applied(&self, write: &Write) -> Result<bool, ClientError> {
         let response = self.client.range(key_request(write.key.clone())).await?;
-        let current = response.kvs.first().map(|kv| (&kv.value, kv.lease));
-        Ok(current == write.value.as_ref().zip(write.lease))
+        Ok(write.is_applied_to(response.kvs.first()))
     }
 
     /// Removes the keys that were created and deleted again after the plan.
@@ -198,16 +165,6 @@ impl<'c> Applier<'c> {
             let (written, planned) = (self.totals.written, self.totals.planned);
             print_stderr(format_args!("writing: {written} of {planned} keys"));
         }
-    }
-}
-
-fn to_write(action: Action, kv: KeyValue) -> Write {
-    let keeps_lease = action != Action::MakePermanent;
-    Write {
-        key: kv.key,
-        seen: kv.mod_revision,
-        value: (action != Action::Delete).then_some(kv.value),
-        lease: Some(if keeps_lease { kv.lease } else { 0 }),
     }
 }
 

@@ -1,24 +1,39 @@
-//! Reads an earlier state from a backup, through a pipe from `quorateutl backup export`.
+//! Reads an earlier state from a backup or a snapshot file, through a pipe from `quorateutl backup
+//! export`.
 
 use std::io;
+use std::path::Path;
 use std::process::Stdio;
 
 use clap::Args;
 use prost::Message;
 use quorate_etcd_cli::go::quote::quote;
 use quorate_etcd_cli::internal::KeyFilter;
-use quorate_proto::etcdserverpb as pb;
+use quorate_net::client::Client;
+use quorate_net::internal::ExportHeader;
 use quorate_proto::mvccpb::KeyValue;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
-use tokio::process::{Child, ChildStdout, Command};
+use tokio::process::{Child, ChildStderr, ChildStdout, Command};
+use tokio::task::JoinHandle;
 
 use super::error::UndoError;
+use super::plan::Source;
 use crate::commands::quorateutl;
+use crate::failure::print_stderr;
+use crate::range::read_header;
+
+/// The flags of `quorateutl` that have another name in `undo`.
+const RENAMED_FLAGS: [(&str, &str); 3] = [
+    ("--cluster", "--backup-cluster"),
+    ("--revision", "--rev"),
+    ("--timeline", "--backup-timeline"),
+];
 
 // The flags that select a backup. (A doc comment would replace the help text of `undo`.)
 #[derive(Debug, Args)]
 pub(super) struct BackupFlags {
-    /// Backup target (a directory or s3://bucket/prefix) to read for --time or a compacted revision
+    /// Snapshot file or backup target (a directory or s3://bucket/prefix) to read, unless the
+    /// cluster still has --rev
     #[arg(long, value_name = "TARGET")]
     backup: Option<String>,
     /// Read the backup of this cluster ID, in hexadecimal (default: the running cluster's)
@@ -33,6 +48,9 @@ pub(super) struct BackupFlags {
     /// Also use the unencrypted objects of an encrypted backup, which could be forged
     #[arg(long)]
     allow_unencrypted: bool,
+    /// Use a snapshot file that is not from this cluster's history
+    #[arg(long)]
+    allow_other_cluster: bool,
 }
 
 impl BackupFlags {
@@ -40,9 +58,21 @@ impl BackupFlags {
         self.backup.is_some()
     }
 
+    pub(super) fn is_snapshot(&self) -> bool {
+        self.backup
+            .as_ref()
+            .is_some_and(|it| Path::new(it).is_file())
+    }
+
     /// Returns whether the operator has chosen a backup that may be of another cluster.
     pub(super) fn is_explicit(&self) -> bool {
-        self.backup_cluster.is_some() || self.backup_timeline.is_some()
+        self.backup_cluster.is_some() || self.backup_timeline.is_some() || self.allow_other_cluster
+    }
+
+    /// Returns the path if it names neither a file, a directory nor a bucket.
+    pub(super) fn missing_path(&self) -> Option<&str> {
+        let location = self.backup.as_deref();
+        location.filter(|it| !it.contains("://") && !Path::new(it).exists())
     }
 }
 
@@ -51,7 +81,10 @@ pub(super) struct Export<'c> {
     process: Child,
     output: BufReader<ChildStdout>,
     filter: &'c KeyFilter,
-    revision: i64,
+    source: Source,
+    header: ExportHeader,
+    /// Copies the tool's messages to stderr.
+    messages: Option<JoinHandle<()>>,
 }
 
 impl<'c> Export<'c> {
@@ -63,7 +96,10 @@ impl<'c> Export<'c> {
         point: &str,
         filter: &'c KeyFilter,
     ) -> Result<Self, UndoError> {
-        let own_cluster = format!("{own_cluster:x}");
+        let (source, own_cluster) = match flags.is_snapshot() {
+            true => (Source::Snapshot, String::new()),
+            false => (Source::Backup, format!("{own_cluster:x}")),
+        };
         let cluster = flags.backup_cluster.as_ref().unwrap_or(&own_cluster);
         let timeline = flags.backup_timeline.as_deref().unwrap_or_default();
         let key_file = flags.backup_key_file.as_deref().unwrap_or_default();
@@ -80,29 +116,56 @@ impl<'c> Export<'c> {
                 .arg(quote(&filter.key))
                 .stdin(Stdio::null())
                 .stdout(Stdio::piped())
+                .stderr(Stdio::piped())
                 .kill_on_drop(true)
                 .spawn()
         });
         let mut process = process.map_err(UndoError::Backup)?;
         let mut output = BufReader::new(process.stdout.take().expect("stdout is a pipe"));
-        let header: Option<pb::ResponseHeader> = read(&mut output).await.map_err(read_error)?;
-        let Some(header) = header else {
-            return Err(UndoError::Backup(format!(
-                "quorateutl could not read the backup of cluster {cluster}. If it is the wrong \
-                 backup, select another with --backup-cluster and --backup-timeline"
-            )));
+        let stderr = process.stderr.take().expect("stderr is a pipe");
+        let messages = tokio::spawn(forward_messages(stderr));
+        let Some(header) = read(&mut output).await.map_err(read_error)? else {
+            let _ = messages.await;
+            return Err(UndoError::Backup(match source {
+                Source::Snapshot => "quorateutl could not read the snapshot".to_owned(),
+                _ => format!("quorateutl could not read the backup of cluster {cluster}"),
+            }));
         };
         Ok(Self {
             process,
             output,
             filter,
-            revision: header.revision,
+            source,
+            header,
+            messages: Some(messages),
         })
     }
 
     /// Returns the revision of the exported state.
     pub(super) fn revision(&self) -> i64 {
-        self.revision
+        self.header.revision
+    }
+
+    pub(super) fn source(&self) -> Source {
+        self.source
+    }
+
+    /// Fails if the cluster's revision or members show that it has another history.
+    pub(super) async fn check_origin(&self, client: &Client) -> Result<(), UndoError> {
+        let other = |evidence: &str| Err(UndoError::OtherHistory(self.source, evidence.to_owned()));
+        let cluster = read_header(client, &self.filter.key).await?;
+        if self.header.revision.max(self.header.last_revision) > cluster.revision {
+            return other("its revision is higher than this cluster's");
+        }
+        let known = &self.header.member_ids;
+        if known.is_empty() || known.contains(&cluster.member_id) {
+            return Ok(());
+        }
+        let members = client.member_list(false).await?.members;
+        if members.iter().any(|member| known.contains(&member.id)) {
+            return Ok(());
+        }
+        other("the two have no member in common")
     }
 
     /// Returns the next selected key with its value.
@@ -115,11 +178,31 @@ impl<'c> Export<'c> {
                 return Ok(Some(kv));
             }
         }
+        if let Some(messages) = self.messages.take() {
+            let _ = messages.await;
+        }
         // After a truncated export, the remaining keys would look new, and could be deleted.
         match self.process.wait().await.map_err(read_error)? {
             status if status.success() => Ok(None),
             status => Err(read_error(io::Error::other(status.to_string()))),
         }
+    }
+}
+
+/// Prints the messages of `quorateutl` with the flag names of `undo`.
+async fn forward_messages(stderr: ChildStderr) {
+    let mut lines = BufReader::new(stderr).split(b'\n');
+    while let Ok(Some(line)) = lines.next_segment().await {
+        let line = String::from_utf8_lossy(&line);
+        print_stderr(Vec::from_iter(line.split(' ').map(rename_flag)).join(" "));
+    }
+}
+
+fn rename_flag(word: &str) -> String {
+    let name = word.trim_end_matches([',', ':', ';', '.']);
+    match RENAMED_FLAGS.iter().find(|(old, _)| *old == name) {
+        Some((old, new)) => word.replacen(old, new, 1),
+        None => word.to_owned(),
     }
 }
 

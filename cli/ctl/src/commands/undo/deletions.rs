@@ -7,38 +7,37 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use quorate_etcd_cli::internal::KeyFilter;
-use quorate_net::client::{Client, ClientError, Watches};
+use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
-use tokio::time::timeout;
+use quorate_proto::mvccpb::Event;
 
 use super::error::UndoError;
-use super::scan::range_of;
+use super::scan::Scan;
+use crate::commands::changes::Changes;
+use crate::commands::selection::range_of;
 
-/// The interval between progress requests. etcd ignores them while a watch is behind.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
+/// The time that a gRPC proxy gets for each response with past events. etcd sends those on a timer
+/// of 100 ms.
+const PROXY_WAIT: Duration = Duration::from_millis(500);
 
 /// The selected keys that were deleted after a revision. Only other clients' deletions take memory.
 pub(super) struct Deletions<'c> {
-    watches: Watches<'c>,
+    changes: Changes<'c>,
     filter: &'c KeyFilter,
-    timeout: Duration,
     since: i64,
-    /// The revision up to which `keys` is complete.
-    reached: i64,
     keys: HashSet<Vec<u8>>,
 }
 
 impl<'c> Deletions<'c> {
-    /// Starts a watch after revision `since`. Once it exists, a compaction no longer affects it.
+    /// Finds the deletions after revision `since` up to `current`, and watches for later ones.
     pub(super) async fn watch(
         client: &'c Client,
         filter: &'c KeyFilter,
         since: i64,
-        timeout: Duration,
+        current: i64,
     ) -> Result<Self, UndoError> {
         let range = range_of(filter);
-        let mut watches = client.watches().waiting_for_leader();
         let request = pb::WatchCreateRequest {
             key: range.key,
             range_end: range.range_end,
@@ -46,16 +45,23 @@ impl<'c> Deletions<'c> {
             filters: vec![FilterType::Noput.into()],
             ..pb::WatchCreateRequest::default()
         };
-        watches.add(request).await;
         let mut deletions = Self {
-            watches,
+            changes: Changes::watch(client, request).await?,
             filter,
-            timeout,
             since,
-            reached: since,
             keys: HashSet::new(),
         };
-        deletions.receive(false).await?;
+        deletions.catch_up(current).await?;
+        if deletions.changes.is_through_proxy() && since < current {
+            while let Some(events) = deletions.changes.receive(PROXY_WAIT).await? {
+                deletions.add(events);
+            }
+            let compared = deletions.compare_listings(client).await;
+            compared.map_err(|error| match error {
+                UndoError::Compacted => UndoError::PlanCompacted(current),
+                error => error,
+            })?;
+        }
         Ok(deletions)
     }
 
@@ -68,43 +74,33 @@ impl<'c> Deletions<'c> {
         self.keys.contains(key)
     }
 
-    /// Waits until all deletions up to `revision` are known.
+    /// Waits until all deletions up to `revision` are known, or through a gRPC proxy, all that have
+    /// arrived.
     pub(super) async fn catch_up(&mut self, revision: i64) -> Result<(), UndoError> {
-        while self.reached < revision {
-            self.receive(true).await?;
+        while let Some(events) = self.changes.next_until(revision).await? {
+            self.add(events);
         }
         Ok(())
     }
 
-    /// Processes one response of the watch.
-    async fn receive(&mut self, requests_progress: bool) -> Result<(), UndoError> {
-        let watches = &mut self.watches;
-        let next = async {
-            loop {
-                if requests_progress {
-                    watches.request_progress().await;
-                }
-                if let Ok(next) = timeout(PROGRESS_INTERVAL, watches.next_or_created()).await {
-                    return next;
-                }
+    fn add(&mut self, events: Vec<Event>) {
+        let keys = events.into_iter().filter_map(|event| Some(event.kv?.key));
+        let selected = keys.filter(|key| self.filter.contains(key));
+        self.keys.extend(selected.map(|key| key.to_vec()));
+    }
+
+    /// Adds the keys that existed at `since` and are gone. Unlike a proxy's watch, this cannot be
+    /// late.
+    async fn compare_listings(&mut self, client: &Client) -> Result<(), UndoError> {
+        let mut earlier = Scan::new(client, self.filter, self.since);
+        let mut now = Scan::new(client, self.filter, 0);
+        let mut existing = now.next_key().await?;
+        while let Some(key) = earlier.next_key().await? {
+            while existing.as_ref().is_some_and(|existing| *existing < key) {
+                existing = now.next_key().await?;
             }
-        };
-        let next = timeout(self.timeout, next).await;
-        let (_, response) = next.unwrap_or(Err(ClientError::Deadline))?;
-        if response.compact_revision > 0 {
-            return Err(UndoError::PlanCompacted(self.since));
-        }
-        if response.canceled {
-            return Err(UndoError::WatchCanceled(response.cancel_reason));
-        }
-        if response.events.is_empty() && !response.created {
-            let progress = response.header.unwrap_or_default().revision;
-            self.reached = self.reached.max(progress);
-        }
-        for kv in response.events.into_iter().filter_map(|event| event.kv) {
-            self.reached = self.reached.max(kv.mod_revision);
-            if self.filter.contains(&kv.key) {
-                self.keys.insert(kv.key.to_vec());
+            if existing.as_ref() != Some(&key) {
+                self.keys.insert(key.to_vec());
             }
         }
         Ok(())

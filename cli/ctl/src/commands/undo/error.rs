@@ -8,6 +8,9 @@ use quorate_etcd_cli::internal::escape_for_terminal;
 use quorate_net::client::ClientError;
 use quorate_proto::internal::errors;
 
+use super::plan::Source;
+use super::space::Budget;
+use crate::commands::changes::ChangesError;
 use crate::failure::{Failure, describe_cause};
 
 /// An error in making or applying a plan.
@@ -16,18 +19,21 @@ pub(super) enum UndoError {
     Cluster(ClientError),
     /// The cluster no longer has the revision to return to.
     Compacted,
-    /// The cluster no longer has the changes that followed the plan's revision.
+    /// A compaction at this revision has removed changes that followed the plan.
     PlanCompacted(i64),
     FutureRevision {
         revision: i64,
         current: i64,
     },
-    WatchCanceled(String),
+    Watch(ChangesError),
     /// The user may not write this key.
     Denied(Bytes),
-    /// The backup contradicts the cluster, about this key or about the current revision.
-    OtherHistory(Option<Bytes>),
+    /// The backup or snapshot contradicts the cluster, as the text explains.
+    OtherHistory(Source, String),
+    /// The plan exceeds this budget, or a member has rejected a write for lack of space.
+    NoSpace(Option<Budget>),
     Backup(String),
+    PlanFile(String),
     Spool(io::Error),
     Output(Failure),
 }
@@ -52,29 +58,34 @@ impl UndoError {
             }
             Self::Cluster(error) => describe_cause(&error),
             Self::Compacted => {
-                "the revision has been compacted; pass --backup to read it from a backup".to_owned()
+                "the revision has been compacted; pass --backup to read it from a backup or a snapshot".to_owned()
             }
             Self::PlanCompacted(revision) => format!(
-                "the changes after revision {revision} have been compacted, so the plan cannot be \
-                 checked against them; make a new plan, without --unchanged-since"
+                "the changes up to revision {revision} have been compacted, so the keys cannot be \
+                 checked against them; apply a saved plan with --plan, or make a new plan, \
+                 without --unchanged-since"
             ),
             Self::FutureRevision { revision, current } => {
                 format!("revision {revision} is in the future; the cluster is at {current}")
             }
-            Self::WatchCanceled(reason) => format!("cannot watch the keys: {reason}"),
+            Self::Watch(error) => error.to_string(),
             Self::Denied(key) => format!(
                 "permission to write {} was denied; use another user, or narrow the prefix",
                 escape_for_terminal(&key)
             ),
-            Self::OtherHistory(key) => format!(
-                "the backup is from another cluster with the same ID: {}. To use it anyway, name \
-                 its timeline from `quorateutl backup list` with --backup-timeline",
-                match key {
-                    Some(key) => format!("the two disagree about {}", escape_for_terminal(&key)),
-                    None => "its revision is higher than this cluster's".to_owned(),
-                }
+            Self::OtherHistory(Source::Snapshot, evidence) => format!(
+                "the snapshot is from another cluster, or from before a restore: {evidence}. To \
+                 use it anyway, add --allow-other-cluster"
             ),
-            Self::Backup(message) => message,
+            Self::OtherHistory(_, evidence) => format!(
+                "the backup is from another cluster with the same ID: {evidence}. To use it \
+                 anyway, name its timeline from `quorateutl backup list` with --backup-timeline"
+            ),
+            Self::NoSpace(Some(budget)) => format!("the plan does not fit: it needs {budget}"),
+            Self::NoSpace(None) => {
+                format!("{}; `quoratectl check health` names the limit", errors::NO_SPACE)
+            }
+            Self::Backup(message) | Self::PlanFile(message) => message,
             Self::Spool(error) => format!(
                 "cannot keep the plan in {}: {}; set TMPDIR to a directory with free space",
                 std::env::temp_dir().display(),
@@ -89,8 +100,20 @@ impl From<ClientError> for UndoError {
     fn from(error: ClientError) -> Self {
         if has_message(&error, errors::COMPACTED) {
             Self::Compacted
+        } else if has_message(&error, errors::NO_SPACE) {
+            Self::NoSpace(None)
         } else {
             Self::Cluster(error)
+        }
+    }
+}
+
+impl From<ChangesError> for UndoError {
+    fn from(error: ChangesError) -> Self {
+        match error {
+            ChangesError::Cluster(error) => Self::Cluster(error),
+            ChangesError::Compacted(revision) => Self::PlanCompacted(revision),
+            ChangesError::Canceled(_) | ChangesError::Stalled(_) => Self::Watch(error),
         }
     }
 }

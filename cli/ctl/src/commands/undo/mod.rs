@@ -1,9 +1,10 @@
 //! The `undo` command, which returns keys of a running cluster to an earlier revision or time.
 //!
-//! `plan` joins the keys of the earlier state with the current ones, and stores the differences in
-//! temporary files. The earlier state comes from the cluster (`scan`) or from a `backup`. Once the
-//! operator has confirmed, `apply` writes the plan with compare-and-swap transactions. The command
-//! uses only etcd's public API, and keeps no state between runs.
+//! The `planner` joins the keys of the earlier state with the current ones, and stores the
+//! differences in temporary files. The earlier state comes from the cluster (`scan`) or from a
+//! `backup`. A `plan` can also be kept in a `plan_file`, and `resume` compares it with the cluster
+//! again. If it fits the cluster's `space` and the operator confirms it, `apply` writes it with
+//! compare-and-swap transactions. The writes use only etcd's public API.
 
 mod apply;
 mod backup;
@@ -11,44 +12,47 @@ mod deletions;
 mod error;
 mod leases;
 mod plan;
+mod plan_file;
+mod planner;
 mod report;
+mod resume;
 mod scan;
+mod space;
 mod spool;
 
-use std::ffi::OsString;
 use std::io::Write as _;
-use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate_etcd_cli::internal::KeyFilter;
+use quorate_net::client::Client;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use self::apply::Applier;
 use self::backup::{BackupFlags, Export};
 use self::deletions::Deletions;
 use self::error::UndoError;
-use self::plan::{Past, Plan, Planner, Policy};
-use self::report::Report;
-use self::scan::{Scan, read_header};
-use crate::failure::Failure;
-use crate::globals::{CallTimeout, Context, Session, parse_int_flag};
+use self::plan::Plan;
+use self::planner::{Past, Planner, Policy};
+use self::report::{Report, Totals};
+use self::scan::Scan;
+use self::space::Space;
+use super::selection::Selection;
+use crate::failure::{Failure, print_stderr};
+use crate::globals::{CallTimeout, Context, parse_int_flag};
+use crate::range::read_header;
+
+const NOTHING_WRITTEN: &str = "Nothing was written.";
 
 /// Flags of `undo`.
 #[derive(Debug, Args)]
 pub(crate) struct Undo {
-    /// <key>
-    args: Vec<OsString>,
-    /// Undo the changes to all keys with this prefix
-    #[arg(long)]
-    prefix: bool,
-    /// With --prefix, select only keys that match one of these comma-separated patterns; * matches
-    /// anything
-    #[arg(long = "match", value_name = "PATTERN", value_delimiter = ',')]
-    patterns: Vec<OsString>,
-    /// Revision to return to, which is the last one before the mistake
+    #[command(flatten)]
+    selection: Selection,
+    /// Revision to return to, which is the last one before the mistake (default: a snapshot file's)
     #[arg(long, value_parser = parse_int_flag)]
     rev: Option<i64>,
-    /// Time to return to, such as 2026-01-31T13:45:00Z; requires --backup
+    /// Time to return to, such as 2026-01-31T13:45:00Z, or 10m for that long ago; requires --backup
     #[arg(long)]
     time: Option<String>,
     #[command(flatten)]
@@ -64,79 +68,118 @@ pub(crate) struct Undo {
     /// Show the plan and exit
     #[arg(long)]
     dry_run: bool,
+    /// Show the plan, save it with its values in this new file, and exit
+    #[arg(long, value_name = "FILE")]
+    save_plan: Option<PathBuf>,
+    /// Apply or resume the plan in this file, even after a compaction
+    #[arg(long, value_name = "FILE")]
+    plan: Option<PathBuf>,
     /// Apply the plan without asking for confirmation
     #[arg(long)]
     yes: bool,
 }
 
 impl Undo {
-    /// Shows the plan, and applies it if it is confirmed.
+    /// Shows the plan, and applies it if it fits and is confirmed.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let filter = self.validate().map_err(Failure::arguments)?;
+        let unwritten = |error: UndoError| error.failure(NOTHING_WRITTEN);
+        let (saved, filter) = match &self.plan {
+            Some(path) => {
+                self.validate_with_saved_plan()
+                    .map_err(Failure::arguments)?;
+                let saved = plan_file::load(path).map_err(unwritten)?;
+                let filter = saved.subject.filter();
+                (Some(saved), filter)
+            }
+            None => {
+                let filter = self.selection.filter("undo")?;
+                self.validate().map_err(Failure::arguments)?;
+                (None, filter)
+            }
+        };
         let session = context.open(CallTimeout::FromFlag).await?;
-        let report = Report::new(&session.printer, self.list)?;
-        let planned = self.plan(&session, &filter).await;
-        let (mut plan, deletions) = planned.map_err(|it| it.failure("Nothing was written."))?;
-        let shown = report.plan(&mut plan, &filter);
-        shown.map_err(|it| it.failure("Nothing was written."))?;
-        if self.dry_run || plan.write_count() == 0 {
+        let client = &session.client;
+        let report = Report::new(&session.printer, self.list, saved.is_some())?;
+        let planned = match saved {
+            Some(saved) => resume::remaining(client, &filter, saved).await,
+            None => self.make_plan(client, &filter).await,
+        };
+        let (mut plan, deletions) = planned.map_err(unwritten)?;
+        let space = Space::measure(client, &mut plan).await.map_err(unwritten)?;
+        report.plan(&mut plan, &space).map_err(unwritten)?;
+        if let Some(path) = &self.save_plan {
+            plan_file::save(&mut plan, path).map_err(unwritten)?;
+            print_stderr(describe_saved(path, space.check().is_ok()));
             return Ok(());
+        }
+        if let Err(error) = space.check() {
+            let steps = space_remedy(self.plan.as_deref());
+            return Err(error.failure(&format!("{NOTHING_WRITTEN} {steps}")));
+        }
+        if self.dry_run {
+            return Ok(());
+        }
+        if plan.write_count() == 0 {
+            return check_complete(plan.missed_count);
         }
         if !self.yes && !is_confirmed().await? {
             return Err(Failure::general(
                 "undo canceled; nothing was written. To confirm without a prompt, pass --yes",
             ));
         }
-        let applier = Applier::new(&session.client, deletions, self.policy, &report);
-        applier.run(plan).await
+        let mut applier = Applier::new(client, deletions, space, &report);
+        match applier.run(&mut plan).await {
+            Ok(()) => check_complete(plan.missed_count + applier.totals().skipped),
+            Err(error) => Err(self.interrupted(error, applier.totals(), &mut plan)),
+        }
     }
 
-    /// Checks the flags, and returns the keys that they select.
-    fn validate(&self) -> Result<KeyFilter, &'static str> {
-        let [key] = &self.args[..] else {
-            return Err("undo takes one argument, the key or prefix");
+    fn validate(&self) -> Result<(), String> {
+        let (backup, has_point) = (&self.backup, self.rev.is_some() || self.time.is_some());
+        let mut revisions = self.rev.iter().chain(&self.unchanged_since);
+        if let Some(path) = backup.missing_path().filter(|_| !has_point) {
+            return Err(format!("--backup {path}: no such file or directory"));
+        }
+        if let Some(path) = self.save_plan.as_ref().filter(|path| path.exists()) {
+            return Err(format!("--save-plan {}: the file exists", path.display()));
+        }
+        let problem = if self.rev.is_some() && self.time.is_some() {
+            "undo takes either --rev or --time"
+        } else if !has_point && !backup.is_snapshot() {
+            "undo needs either --rev or --time, or a snapshot file as --backup; `quoratectl \
+             history` shows the revisions"
+        } else if revisions.any(|revision| *revision < 1) {
+            "a revision must be at least 1"
+        } else if self.time.as_deref() == Some("") {
+            "--time must not be empty"
+        } else if self.time.is_some() && !backup.is_given() {
+            "--time requires --backup, because a cluster records no times"
+        } else if backup.is_explicit() && !backup.is_given() {
+            "--backup-cluster, --backup-timeline and --allow-other-cluster require --backup"
+        } else if self.save_plan.is_some() && self.yes {
+            "--save-plan writes no key, so omit --yes; then apply the file with --plan"
+        } else {
+            return Ok(());
         };
-        if key.is_empty() && !self.prefix {
-            return Err("the key is empty; add --prefix to select all keys");
+        Err(problem.to_owned())
+    }
+
+    fn validate_with_saved_plan(&self) -> Result<(), &'static str> {
+        let has_point = self.rev.is_some() || self.time.is_some() || self.unchanged_since.is_some();
+        let has_source = self.backup.is_given() || self.backup.is_explicit();
+        let has_choice = self.selection.is_given() || self.policy.is_given();
+        if has_point || has_source || has_choice || self.save_plan.is_some() {
+            return Err("--plan takes no key, and only the flags --list, --dry-run and --yes");
         }
-        if !self.patterns.is_empty() && !self.prefix {
-            return Err("--match requires --prefix");
-        }
-        if self.rev.is_some() == self.time.is_some() {
-            return Err("undo needs either --rev or --time; `quorateutl history` shows both");
-        }
-        if self
-            .rev
-            .iter()
-            .chain(&self.unchanged_since)
-            .any(|it| *it < 1)
-        {
-            return Err("a revision must be at least 1");
-        }
-        if self.time.as_deref() == Some("") {
-            return Err("--time must not be empty");
-        }
-        if self.time.is_some() && !self.backup.is_given() {
-            return Err("--time requires --backup, because a cluster records no times");
-        }
-        if self.backup.is_explicit() && !self.backup.is_given() {
-            return Err("--backup-cluster and --backup-timeline require --backup");
-        }
-        let patterns = self.patterns.iter().map(|it| it.as_bytes().to_vec());
-        Ok(KeyFilter {
-            key: key.as_bytes().to_vec(),
-            is_prefix: self.prefix,
-            patterns: patterns.collect(),
-        })
+        Ok(())
     }
 
     /// Makes the plan, and starts to watch for the deletions that would invalidate parts of it.
-    async fn plan<'c>(
+    async fn make_plan<'c>(
         &self,
-        session: &'c Session,
+        client: &'c Client,
         filter: &'c KeyFilter,
     ) -> Result<(Plan, Deletions<'c>), UndoError> {
-        let client = &session.client;
         let header = read_header(client, &filter.key).await?;
         let (current, is_explicit) = (header.revision, self.backup.is_explicit());
         let unchanged_since = self.unchanged_since.unwrap_or(current);
@@ -146,11 +189,10 @@ impl Undo {
         if revision > current {
             return Err(UndoError::FutureRevision { revision, current });
         }
-        let timeout = session.command_timeout;
-        let mut deletions = Deletions::watch(client, filter, unchanged_since, timeout).await?;
-        deletions.catch_up(current).await?;
+        let deletions = Deletions::watch(client, filter, unchanged_since, current).await?;
         let planner = Planner {
             client,
+            cluster_id: header.cluster_id,
             filter,
             policy: self.policy,
             deletions: &deletions,
@@ -158,7 +200,7 @@ impl Undo {
         };
         if let Some(revision) = own_revision {
             let scan = Scan::new(client, filter, revision);
-            match planner.plan(Past::Cluster(scan)).await {
+            match planner.plan(Past::Cluster(Box::new(scan))).await {
                 Err(UndoError::Compacted) if self.backup.is_given() => {}
                 planned => return Ok((planned?, deletions)),
             }
@@ -168,12 +210,75 @@ impl Undo {
             None => format!("--revision={}", self.rev.unwrap_or_default()),
         };
         let export = Export::start(&self.backup, header.cluster_id, &point, filter).await?;
-        if export.revision() > current && !is_explicit {
-            return Err(UndoError::OtherHistory(None));
+        if !is_explicit {
+            export.check_origin(client).await?;
         }
-        let plan = planner.plan(Past::Backup(export)).await?;
+        let plan = planner.plan(Past::Backup(Box::new(export))).await?;
         Ok((plan, deletions))
     }
+
+    /// Keeps the plan of a run that has stopped, because its source may be compacted at any time.
+    fn interrupted(&self, error: UndoError, totals: Totals, plan: &mut Plan) -> Failure {
+        let since = plan.subject.unchanged_since;
+        let path = self.plan.clone();
+        let path = path.or_else(|| plan_file::save_temporarily(plan).ok());
+        let steps = match (&error, path) {
+            (UndoError::NoSpace(_), path) => space_remedy(path.as_deref()),
+            (_, Some(path)) => format!(
+                "To resume, even after a compaction, run `quoratectl undo --plan {}`.",
+                path.display()
+            ),
+            (_, None) => {
+                format!("To resume, run the command again with --unchanged-since={since}.")
+            }
+        };
+        let (written, planned) = (totals.written, totals.planned);
+        error.failure(&format!(
+            "At least {written} of {planned} keys were written. {steps}"
+        ))
+    }
+}
+
+fn check_complete(skipped: u64) -> Result<(), Failure> {
+    match skipped {
+        0 => Ok(()),
+        count => Err(Failure::general(format!(
+            "{count} of the planned writes were skipped; the output lists their keys"
+        ))),
+    }
+}
+
+fn describe_saved(path: &Path, fits: bool) -> String {
+    let saved = format!("The plan and its values are in {}.", path.display());
+    if fits {
+        format!(
+            "{saved} To apply it, run `quoratectl undo --plan {}`.",
+            path.display()
+        )
+    } else {
+        format!("{saved} It does not fit yet. {}", space_remedy(Some(path)))
+    }
+}
+
+/// Returns the steps that make space. A compaction destroys the source, so it must not come first.
+fn space_remedy(saved: Option<&Path>) -> String {
+    let (keep, file) = match saved {
+        Some(path) => (format!("Keep {}", path.display()), path),
+        None => {
+            let save =
+                "Save the plan: repeat this command with --save-plan FILE, and without --yes";
+            (save.to_owned(), Path::new("FILE"))
+        }
+    };
+    format!(
+        "Make space in this order:\n  \
+         1. {keep}.\n     \
+         If you may need the keys that the plan skips, also run `quoratectl snapshot save`.\n  \
+         2. Raise the limit, or run `quoratectl compaction --physical` with the current revision,\n     \
+         and then `quoratectl defrag --cluster`.\n  \
+         3. Run `quoratectl undo --plan {}`.",
+        file.display()
+    )
 }
 
 /// Prompts on stderr, which keeps stdout valid JSON.

@@ -1,226 +1,186 @@
-//! Makes the plan: a merge join of the earlier and the current keys, and a decision for each key
-//! that differs. Planning never writes to the cluster.
+//! The plan: the keys that differ from the earlier state, each with its action.
+//!
+//! The plan is a contract. A key is written exactly as it is listed, or skipped and reported.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
-use clap::Args;
+use prost::{Enumeration, Message};
 use quorate_etcd_cli::internal::KeyFilter;
-use quorate_net::client::Client;
 use quorate_proto::mvccpb::KeyValue;
 use serde::Serialize;
 
-use super::backup::Export;
-use super::deletions::Deletions;
 use super::error::UndoError;
-use super::leases::Leases;
-use super::scan::Scan;
 use super::spool::Spool;
+use crate::conditional::Write;
 
-// The changes that are allowed besides restoring deleted keys. (A doc comment would replace the
-// help text of `undo`.)
-#[derive(Clone, Copy, Debug, Args)]
-pub(super) struct Policy {
-    /// Also revert keys that were modified
-    #[arg(long)]
-    overwrite: bool,
-    /// Also delete keys that were created
-    #[arg(long)]
-    delete_new: bool,
-    /// Write keys whose lease is gone without a lease, instead of skipping them
-    #[arg(long)]
-    pub(super) make_permanent: bool,
-}
-
-/// The treatment of a key that differs from the earlier state, in the order of application.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+/// The treatment of a key, in the order of application. Plan files store the numbers of the writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Action {
-    Restore,
-    MakePermanent,
-    Revert,
-    Delete,
-    SkipModified,
-    SkipNew,
-    SkipLeaseGone,
-    SkipChanged,
+    Restore = 1,
+    MakePermanent = 2,
+    Revert = 3,
+    /// Restores or reverts a key that had a lease or has one now.
+    WriteLeased = 4,
+    Delete = 5,
+    DeleteLeased = 6,
+    SkipModified = 100,
+    SkipNew = 101,
+    SkipLeased = 102,
+    SkipLeaseGone = 103,
+    SkipChanged = 104,
     /// Occurs only while the plan is applied, because a server does not publish its limit.
-    SkipTooLarge,
+    SkipTooLarge = 105,
 }
 
 impl Action {
     pub(super) fn is_write(self) -> bool {
-        matches!(
-            self,
-            Self::Restore | Self::MakePermanent | Self::Revert | Self::Delete
-        )
+        self < Self::SkipModified
+    }
+
+    pub(super) fn is_delete(self) -> bool {
+        matches!(self, Self::Delete | Self::DeleteLeased)
+    }
+}
+
+/// The place from which the earlier state was read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub(super) enum Source {
+    Cluster = 1,
+    Backup = 2,
+    Snapshot = 3,
+}
+
+/// The question that a plan answers.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Subject {
+    #[prost(uint64, tag = "1")]
+    pub(super) cluster_id: u64,
+    /// The selected key or prefix.
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) key: Vec<u8>,
+    #[prost(bool, tag = "3")]
+    pub(super) is_prefix: bool,
+    /// The revision to return to.
+    #[prost(int64, tag = "4")]
+    pub(super) revision: i64,
+    #[prost(enumeration = "Source", tag = "5")]
+    pub(super) source: i32,
+    /// Keys that changed after this revision are not written.
+    #[prost(int64, tag = "6")]
+    pub(super) unchanged_since: i64,
+}
+
+impl Subject {
+    /// Returns a filter that includes all planned keys.
+    pub(super) fn filter(&self) -> KeyFilter {
+        KeyFilter {
+            key: self.key.clone(),
+            is_prefix: self.is_prefix,
+            ..KeyFilter::default()
+        }
+    }
+}
+
+/// One key of a plan.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct PlannedKey {
+    #[prost(enumeration = "Action", tag = "1")]
+    pub(super) action: i32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(super) key: Bytes,
+    /// The earlier value. Empty for a skipped key.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(super) value: Bytes,
+    /// The earlier lease.
+    #[prost(int64, tag = "4")]
+    pub(super) lease: i64,
+    /// The version that the plan replaces, or `None` if the key was absent.
+    #[prost(message, optional, tag = "5")]
+    pub(super) seen: Option<Version>,
+}
+
+/// Identifies a version of a key, even in a cluster that was restored and reuses its revisions.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Version {
+    #[prost(int64, tag = "1")]
+    mod_revision: i64,
+    #[prost(int64, tag = "2")]
+    lease: i64,
+    #[prost(bytes = "vec", tag = "3")]
+    value_sha256: Vec<u8>,
+}
+
+impl Version {
+    pub(super) fn of(kv: &KeyValue) -> Self {
+        Self {
+            mod_revision: kv.mod_revision,
+            lease: kv.lease,
+            value_sha256: digest(&SHA256, &kv.value).as_ref().to_vec(),
+        }
+    }
+}
+
+impl PlannedKey {
+    /// Returns the lease to list with the key: the earlier one, or else the current one.
+    pub(super) fn listed_lease(&self) -> i64 {
+        match (self.lease, &self.seen) {
+            (0, Some(seen)) => seen.lease,
+            (lease, _) => lease,
+        }
+    }
+
+    pub(super) fn to_write(&self) -> Write {
+        let action = self.action();
+        let keeps_lease = action != Action::MakePermanent;
+        Write {
+            key: self.key.clone(),
+            seen: self.seen.as_ref().map_or(0, |seen| seen.mod_revision),
+            value: (!action.is_delete()).then(|| self.value.clone()),
+            lease: Some(if keeps_lease { self.lease } else { 0 }),
+        }
     }
 }
 
 /// The keys that differ from the earlier state.
 pub(super) struct Plan {
-    /// The revision to return to.
-    pub(super) revision: i64,
-    pub(super) is_from_backup: bool,
-    /// Keys that changed after this revision are not written.
-    pub(super) unchanged_since: i64,
-    /// Each key has its earlier value and lease, but its current `mod_revision`.
+    pub(super) subject: Subject,
     pub(super) keys: BTreeMap<Action, Spool>,
+    /// The number of skipped keys that the operator expects to be written.
+    pub(super) missed_count: u64,
 }
 
 impl Plan {
+    pub(super) fn new(subject: Subject) -> Self {
+        Self {
+            subject,
+            keys: BTreeMap::new(),
+            missed_count: 0,
+        }
+    }
+
     pub(super) fn write_count(&self) -> u64 {
         let writes = self.keys.iter().filter(|(action, _)| action.is_write());
         writes.map(|(_, keys)| keys.count()).sum()
     }
 
-    fn add(&mut self, action: Action, versions: Versions) -> Result<(), UndoError> {
-        let past = versions.past.unwrap_or_default();
-        let kv = KeyValue {
-            key: versions.key,
-            value: if action.is_write() {
-                past.value
-            } else {
-                Bytes::new()
-            },
-            lease: past.lease,
-            mod_revision: versions.current.map_or(0, |it| it.mod_revision),
-            ..KeyValue::default()
-        };
+    /// Returns the keys to write, grouped by action.
+    pub(super) fn writes(&mut self) -> impl Iterator<Item = (Action, &mut Spool)> {
+        let all = self.keys.iter_mut().map(|(action, keys)| (*action, keys));
+        all.filter(|(action, _)| action.is_write())
+    }
+
+    pub(super) fn add(&mut self, action: Action, mut key: PlannedKey) -> Result<(), UndoError> {
+        key.set_action(action);
+        if !action.is_write() {
+            key.value = Bytes::new();
+        }
         match self.keys.entry(action) {
-            Entry::Occupied(keys) => keys.into_mut().push(&kv),
-            Entry::Vacant(keys) => keys.insert(Spool::new()?).push(&kv),
+            Entry::Occupied(keys) => keys.into_mut().push(&key),
+            Entry::Vacant(keys) => keys.insert(Spool::new()?).push(&key),
         }
-    }
-}
-
-/// The source of the earlier state.
-pub(super) enum Past<'c> {
-    Cluster(Scan<'c>),
-    Backup(Export<'c>),
-}
-
-impl Past<'_> {
-    fn revision(&self) -> i64 {
-        match self {
-            Self::Cluster(scan) => scan.revision(),
-            Self::Backup(export) => export.revision(),
-        }
-    }
-
-    async fn next(&mut self) -> Result<Option<KeyValue>, UndoError> {
-        match self {
-            Self::Cluster(scan) => Ok(scan.next().await?),
-            Self::Backup(export) => export.next().await,
-        }
-    }
-}
-
-/// The inputs of a plan, other than the earlier state.
-pub(super) struct Planner<'a, 'c> {
-    pub(super) client: &'c Client,
-    pub(super) filter: &'c KeyFilter,
-    pub(super) policy: Policy,
-    pub(super) deletions: &'a Deletions<'c>,
-    /// Whether to reject an earlier state that cannot have led to the current one.
-    pub(super) checks_history: bool,
-}
-
-impl Planner<'_, '_> {
-    pub(super) async fn plan(&self, mut source: Past<'_>) -> Result<Plan, UndoError> {
-        let mut plan = Plan {
-            revision: source.revision(),
-            is_from_backup: matches!(source, Past::Backup(_)),
-            unchanged_since: self.deletions.since(),
-            keys: BTreeMap::new(),
-        };
-        let mut scan = Scan::new(self.client, self.filter, 0);
-        let mut leases = Leases::default();
-        let (mut past, mut current) = (source.next().await?, scan.next().await?);
-        while let Some(versions) = Versions::take_first(&mut past, &mut current) {
-            if versions.past.is_some() {
-                past = source.next().await?;
-            }
-            if versions.current.is_some() {
-                current = scan.next().await?;
-            }
-            if plan.is_from_backup && self.checks_history && versions.conflict_at(plan.revision) {
-                return Err(UndoError::OtherHistory(Some(versions.key)));
-            }
-            let is_lease_gone = leases.is_gone(self.client, versions.detached_lease());
-            let is_lease_gone = is_lease_gone.await?;
-            let has_changed = match &versions.current {
-                Some(current) => current.mod_revision > plan.unchanged_since,
-                None => self.deletions.contains(&versions.key),
-            };
-            if let Some(action) = versions.decide(self.policy, has_changed, is_lease_gone) {
-                plan.add(action, versions)?;
-            }
-        }
-        Ok(plan)
-    }
-}
-
-/// The earlier and the current version of one key. At least one of them exists.
-struct Versions {
-    key: Bytes,
-    past: Option<KeyValue>,
-    current: Option<KeyValue>,
-}
-
-impl Versions {
-    /// Takes the versions of the lower key.
-    fn take_first(past: &mut Option<KeyValue>, current: &mut Option<KeyValue>) -> Option<Self> {
-        let key = past
-            .iter()
-            .chain(&*current)
-            .map(|kv| &kv.key)
-            .min()?
-            .clone();
-        Some(Self {
-            past: past.take_if(|kv| kv.key == key),
-            current: current.take_if(|kv| kv.key == key),
-            key,
-        })
-    }
-
-    /// Returns the key's earlier lease, or 0 if it had none or still has the same one.
-    fn detached_lease(&self) -> i64 {
-        let [past, current] = [&self.past, &self.current].map(|it| it.as_ref().map(|kv| kv.lease));
-        past.filter(|_| past != current).unwrap_or(0)
-    }
-
-    /// Returns whether the current version proves that `past` was not the state at `revision`.
-    fn conflict_at(&self, revision: i64) -> bool {
-        match (&self.past, &self.current) {
-            (past, Some(current)) if current.mod_revision <= revision => {
-                past.as_ref() != Some(current)
-            }
-            (past, Some(current)) if current.create_revision <= revision => {
-                past.as_ref().map(|it| it.create_revision) != Some(current.create_revision)
-            }
-            _ => false,
-        }
-    }
-
-    /// Returns `None` if the key needs no change, for example after an earlier run.
-    fn decide(&self, policy: Policy, has_changed: bool, is_lease_gone: bool) -> Option<Action> {
-        Some(match (&self.past, &self.current) {
-            (Some(past), Some(current))
-                if past.value == current.value
-                    && (past.lease == current.lease || is_lease_gone) =>
-            {
-                return None;
-            }
-            (Some(_), Some(_)) if !policy.overwrite => Action::SkipModified,
-            (None, _) if !policy.delete_new => Action::SkipNew,
-            _ if has_changed => Action::SkipChanged,
-            (None, _) => Action::Delete,
-            _ if is_lease_gone && policy.make_permanent => Action::MakePermanent,
-            _ if is_lease_gone => Action::SkipLeaseGone,
-            (Some(_), None) => Action::Restore,
-            (Some(_), Some(_)) => Action::Revert,
-        })
     }
 }

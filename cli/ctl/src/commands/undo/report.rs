@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quorate_etcd_cli::internal::{KeyFilter, escape_for_terminal};
+use quorate_etcd_cli::internal::escape_for_terminal;
+use quorate_etcd_cli::table::size;
 use serde::Serialize;
 
 use super::error::UndoError;
-use super::plan::{Action, Plan};
+use super::plan::{Action, Plan, Source};
+use super::space::Space;
 use crate::conditional::Write;
 use crate::console::keys::format_lease_id;
-use crate::failure::Failure;
+use crate::failure::{Failure, print_stderr};
 use crate::output::{self, Format, Printer};
 
 /// The number of keys that the text shows for each action, without `--list`.
@@ -38,6 +40,7 @@ enum Line {
         source: &'static str,
         unchanged_since: i64,
         counts: BTreeMap<Action, u64>,
+        bytes: u64,
     },
     Planned(Key),
     Skipped(Key),
@@ -65,10 +68,16 @@ pub(super) struct Report<'p> {
     printer: &'p Printer,
     /// The number of keys to list for each action.
     keys_max: usize,
+    /// Whether the plan comes from a file.
+    is_saved: bool,
 }
 
 impl<'p> Report<'p> {
-    pub(super) fn new(printer: &'p Printer, lists_all: bool) -> Result<Self, Failure> {
+    pub(super) fn new(
+        printer: &'p Printer,
+        lists_all: bool,
+        is_saved: bool,
+    ) -> Result<Self, Failure> {
         let keys_max = match printer.format {
             Format::Simple if !lists_all => SHOWN_KEYS,
             Format::Simple | Format::Json => usize::MAX,
@@ -76,15 +85,20 @@ impl<'p> Report<'p> {
                 return Err(Failure::feature("undo prints only simple or json output"));
             }
         };
-        Ok(Self { printer, keys_max })
+        Ok(Self {
+            printer,
+            keys_max,
+            is_saved,
+        })
     }
 
-    pub(super) fn plan(&self, plan: &mut Plan, filter: &KeyFilter) -> Result<(), UndoError> {
-        let (revision, unchanged_since) = (plan.revision, plan.unchanged_since);
-        let source = if plan.is_from_backup {
-            "backup"
-        } else {
-            "cluster"
+    pub(super) fn plan(&self, plan: &mut Plan, space: &Space<'_>) -> Result<(), UndoError> {
+        let subject = &plan.subject;
+        let (revision, unchanged_since) = (subject.revision, subject.unchanged_since);
+        let source = match subject.source() {
+            Source::Cluster => "cluster",
+            Source::Backup => "backup",
+            Source::Snapshot => "snapshot",
         };
         let counts = plan
             .keys
@@ -95,9 +109,10 @@ impl<'p> Report<'p> {
             source,
             unchanged_since,
             counts: counts.collect(),
+            bytes: space.needed_bytes,
         };
-        let kind = if filter.is_prefix { "prefix" } else { "key" };
-        let key = escape_for_terminal(&filter.key);
+        let kind = if subject.is_prefix { "prefix" } else { "key" };
+        let key = escape_for_terminal(&subject.key);
         self.print(&line, || {
             format!(
                 "Plan: return the {kind} {key} to revision {revision}, read from the {source}.\n"
@@ -105,25 +120,49 @@ impl<'p> Report<'p> {
         })?;
         for (action, keys) in &mut plan.keys {
             self.text(&format!("{}: {}\n", heading(*action), keys.count()))?;
-            for kv in keys.read()?.take(self.keys_max) {
-                let kv = kv?;
-                let line = Line::Planned(Key::new(*action, &kv.key, kv.lease));
-                self.print(&line, || format!("  {}\n", describe(&kv.key, kv.lease)))?;
+            for planned in keys.read()?.take(self.keys_max) {
+                let planned = planned?;
+                let (key, lease) = (&planned.key, planned.listed_lease());
+                let line = Line::Planned(Key::new(*action, key, lease));
+                self.print(&line, || format!("  {}\n", describe(key, lease)))?;
             }
             if let more @ 1.. = keys.count().saturating_sub(self.keys_max as u64) {
                 self.text(&format!("  and {more} more (--list shows all)\n"))?;
             }
         }
-        self.text(&match plan.write_count() {
-            0 if plan.keys.is_empty() => "Nothing to write: no key differs. Check --prefix, and \
-                                          that the revision is from before the mistake.\n"
-                .to_owned(),
-            0 => "Nothing to write.\n".to_owned(),
-            count => format!(
+        let count = plan.write_count();
+        if count == 0 {
+            return self.text(match (plan.keys.is_empty(), self.is_saved) {
+                (false, _) => "Nothing to write.\n",
+                (true, true) => "Nothing to write: every key is as planned.\n",
+                (true, false) => {
+                    "Nothing to write: no key differs. Check --prefix, and that the revision is \
+                     from before the mistake.\n"
+                }
+            });
+        }
+        self.text(&match self.is_saved {
+            true => format!("Keys to write: {count}.\n"),
+            false => format!(
                 "Keys to write: {count}. To apply or resume this plan later, add \
                  --unchanged-since={unchanged_since}.\n"
             ),
-        })
+        })?;
+        self.space(space)
+    }
+
+    fn space(&self, space: &Space<'_>) -> Result<(), UndoError> {
+        for budget in &space.budgets {
+            self.text(&format!("The plan needs {budget}.\n"))?;
+        }
+        if !space.is_quota_known() {
+            print_stderr(format_args!(
+                "Warning: the plan needs about {}. The storage quota is unknown, because neither \
+                 the member's status nor its /metrics has it for this user.",
+                size(space.needed_bytes)
+            ));
+        }
+        Ok(())
     }
 
     /// Reports a planned write that was not applied.
@@ -158,9 +197,12 @@ fn heading(action: Action) -> &'static str {
         Action::Restore => "Restore deleted keys",
         Action::MakePermanent => "Write without a lease, because the lease is gone",
         Action::Revert => "Revert modified keys",
+        Action::WriteLeased => "Write keys with a lease, which may be locks or elections",
         Action::Delete => "Delete new keys",
+        Action::DeleteLeased => "Delete new keys with a lease, which may be locks or elections",
         Action::SkipModified => "Skip, modified (--overwrite reverts)",
         Action::SkipNew => "Skip, new (--delete-new deletes)",
+        Action::SkipLeased => "Skip, has a lease like a lock or an election (--with-leases writes)",
         Action::SkipLeaseGone => "Skip, lease is gone (--make-permanent writes without it)",
         Action::SkipChanged => "Skip, changed after the plan",
         Action::SkipTooLarge => {

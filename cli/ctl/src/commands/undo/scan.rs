@@ -12,7 +12,8 @@ use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
-use crate::range::{continue_after, key_request, prefix_request, range_start};
+use crate::commands::selection::range_of;
+use crate::range::{continue_after, key_request};
 
 /// The number of keys that one request lists. Typical keys then take about a megabyte.
 const LISTED_KEYS: i64 = 10_000;
@@ -53,12 +54,19 @@ impl<'c> Scan<'c> {
 
     /// Returns the next key with its value.
     pub(super) async fn next(&mut self) -> Result<Option<KeyValue>, ClientError> {
+        while self.page.is_empty()
+            && let Some(key) = self.next_key().await?
+        {
+            self.read_page(key).await?;
+        }
+        Ok(self.page.pop_front())
+    }
+
+    /// Returns the next key whose value has not been read.
+    pub(super) async fn next_key(&mut self) -> Result<Option<Bytes>, ClientError> {
         loop {
-            if let Some(kv) = self.page.pop_front() {
-                return Ok(Some(kv));
-            }
             match self.listed.pop_front() {
-                Some(key) if self.filter.contains(&key) => self.read_page(key).await?,
+                Some(key) if self.filter.contains(&key) => return Ok(Some(key)),
                 Some(_) => {}
                 None => match self.next_listing.take() {
                     Some(request) => self.list(request).await?,
@@ -102,25 +110,4 @@ impl<'c> Scan<'c> {
         self.page_keys = fitting.min(2 * self.page_keys).clamp(1, PAGE_KEYS_MAX);
         Ok(())
     }
-}
-
-/// Returns a request for the range that contains the selected keys.
-pub(super) fn range_of(filter: &KeyFilter) -> pb::RangeRequest {
-    if filter.is_prefix {
-        prefix_request(&filter.key)
-    } else {
-        key_request(filter.key.clone())
-    }
-}
-
-/// Returns the cluster's ID and current revision. The user must be allowed to read `key`.
-pub(super) async fn read_header(
-    client: &Client,
-    key: &[u8],
-) -> Result<pb::ResponseHeader, ClientError> {
-    let request = pb::RangeRequest {
-        count_only: true,
-        ..key_request(range_start(key))
-    };
-    Ok(client.range(request).await?.header.unwrap_or_default())
 }

@@ -11,7 +11,13 @@ use tempfile::TempDir;
 
 use super::{compact, ctl, fill, quoratectl, state};
 use crate::history::{backed_up, wait_for_backup};
-use crate::{quorateutl, run_ok};
+use crate::{quorateutl, restore_member, run_failing, run_ok};
+
+const KEY: &str = concat!(
+    "--backup-key-file=",
+    env!("CARGO_MANIFEST_DIR"),
+    "/tests/data/backup-format-2/new-key.txt"
+);
 
 #[tokio::test]
 async fn a_compacted_state_returns_by_revision_or_time() {
@@ -60,13 +66,64 @@ async fn a_compacted_state_returns_by_revision_or_time() {
 }
 
 #[tokio::test]
+async fn a_time_that_the_backup_has_not_reached_is_awaited_or_refused() {
+    let target = TempDir::new().unwrap();
+    let mut member = backed_up(Member::single(), &target);
+    let undo = format!("undo / --prefix --backup {}", target.path().display());
+    let undo = format!("{undo} --delete-new --yes --time 0s");
+    member.put("/recent", "").await;
+    assert_contains(&ctl(&member, &undo, 0), "no key differs");
+
+    member.terminate();
+    member.args.clear();
+    member.start();
+    member.put("/unsaved", "").await;
+    let output = ctl(&member, &undo, 1);
+    assert_contains(&output, " or --rev 2");
+    assert!(member.has_key("/unsaved").await);
+}
+
+#[tokio::test]
+async fn the_timeline_from_before_a_restore_is_used_only_on_request() {
+    let target = TempDir::new().unwrap();
+    let mut member = backed_up(Member::single(), &target);
+    let path = target.path().to_str().unwrap();
+    member.put("/a", "base").await;
+    wait_for_backup(&target, member.put("/a", "abandoned").await).await;
+    member.terminate();
+    member.wipe().unwrap();
+    let restore = ["backup", "restore", path, "--revision=2"];
+    restore_member(&restore, std::slice::from_ref(&member), 0);
+    member.start();
+    member.wait_for_log("uploaded a full snapshot");
+    member.terminate();
+    member.args.clear();
+    member.start();
+    member.put("/a", "current").await;
+    ctl(&member, "del /a", 0);
+    compact(&member).await;
+
+    let undo = format!("undo /a --rev 3 --yes --backup {path}");
+    let output = ctl(&member, &undo, 1);
+    assert!(!member.has_key("/a").await);
+    let flag = output.lines().find_map(|it| it.split_once("anyway, add "));
+    ctl(&member, &format!("{undo} {}", flag.unwrap().1), 0);
+    assert_eq!(member.get("/a").await.unwrap(), "abandoned");
+}
+
+#[tokio::test]
+async fn a_key_does_not_select_a_dead_cluster_next_to_a_newer_unencrypted_one() {
+    let target = TempDir::new().unwrap();
+    backed_up(Member::single().with_args(&[KEY]), &target).terminate();
+    let _successor = backed_up(Member::single(), &target);
+    let error = run_failing(&target, &["backup", "verify", ".", KEY], 1);
+    assert_contains(&error, "choose one with --cluster");
+}
+
+#[tokio::test]
 async fn an_encrypted_backup_needs_its_key() {
     let (target, mut member) = (TempDir::new().unwrap(), Member::single());
-    let key = concat!(
-        "--backup-key-file=",
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/data/backup-format-2/new-key.txt"
-    );
+    let key = KEY;
     member.args.push(key.to_owned());
     let (member, path) = (&backed_up(member, &target), target.path().to_str().unwrap());
     let good = fill(member, "/app/", 3).await;

@@ -30,12 +30,13 @@ pub(super) async fn check_resume_after_denial(member: &Member) {
     assert_contains(&output, "permission to write /auth/00150 was denied");
     assert_contains(&output, "At least 150 of 200 keys were written.");
     let resume = format!("--unchanged-since={}", good + 1);
-    assert_contains(&output, &format!("again with {resume}."));
+    let saved = output.split_once("undo --plan ").unwrap().1;
+    let saved = saved.split_once('`').unwrap().0.to_owned();
 
     // A second run must neither revert nor restore what clients have done with the first 150 keys.
     ctl(member, &format!("{root} del /auth/00001"), 0);
     ctl(member, &format!("{root} put /auth/00002 later"), 0);
-    let output = ctl(member, &format!("{root} {undo} --overwrite {resume}"), 0);
+    let output = ctl(member, &format!("{root} {undo} --overwrite {resume}"), 1);
     assert_contains(&output, "after the plan: 2\n  /auth/00001\n  /auth/00002\n");
     assert_contains(&output, "Wrote 50 of 50 keys.");
     ctl(member, &format!("{root} auth disable"), 0);
@@ -45,6 +46,10 @@ pub(super) async fn check_resume_after_denial(member: &Member) {
     compact(member).await;
     let output = ctl(member, &format!("{undo} {resume}"), 1);
     assert_contains(&output, "make a new plan");
+    let output = ctl(member, &format!("undo --plan {saved} --dry-run"), 0);
+    assert_contains(&output, "after the plan: 1\n  /auth/00002\n");
+    assert_contains(&output, "are compacted. If a key of the plan was created");
+    std::fs::remove_file(saved).unwrap();
 }
 
 #[tokio::test]

@@ -3,6 +3,9 @@
 
 mod backups;
 mod faults;
+mod model;
+mod plans;
+mod snapshots;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -11,13 +14,15 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_testkit::requests::{self, physical_compaction};
-use quorate_testkit::{Member, assert_contains, quorate};
+use quorate_testkit::{Member, Process, assert_contains, free_address, quorate, wait_until};
 use serde_json::{Value, json};
 
 /// Returns a `quoratectl` command for `endpoints`. The arguments are separated by spaces.
 pub(crate) fn quoratectl(endpoints: &str, arguments: &str) -> Command {
     let mut command = Command::new(quorate().with_file_name("quoratectl"));
     command.args(["--endpoints", endpoints]);
+    // An interrupted run leaves its plan there.
+    command.env("TMPDIR", env!("CARGO_TARGET_TMPDIR"));
     command.args(arguments.split(' ')).stdin(Stdio::null());
     command
 }
@@ -25,10 +30,38 @@ pub(crate) fn quoratectl(endpoints: &str, arguments: &str) -> Command {
 /// Runs `quoratectl`, asserts that it exits with `code`, and returns its stdout and stderr.
 #[track_caller]
 pub(crate) fn ctl(member: &Member, arguments: &str, code: i32) -> String {
-    let output = quoratectl(&member.client_url, arguments).output().unwrap();
+    ctl_at(&member.client_url, arguments, code)
+}
+
+#[track_caller]
+fn ctl_at(endpoints: &str, arguments: &str, code: i32) -> String {
+    let output = quoratectl(endpoints, arguments).output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert_eq!(output.status.code(), Some(code), "{arguments}: {text}");
     text
+}
+
+pub(crate) fn etcd() -> Member {
+    let mut member = Member::single();
+    member.binary = std::env::var("ETCD").unwrap().into();
+    member
+}
+
+/// Starts the gRPC proxy of the member's binary, and returns its address.
+async fn grpc_proxy(member: &Member) -> (String, Process) {
+    let address = free_address();
+    let mut command = Command::new(&member.binary);
+    command.args(["grpc-proxy", "start", "--listen-addr", &address]);
+    let proxy = Process::spawn(command.args(["--endpoints", &member.client_address()]));
+    let is_serving = || {
+        quoratectl(&address, "get any")
+            .output()
+            .unwrap()
+            .status
+            .success()
+    };
+    wait_until("the proxy", async || is_serving()).await;
+    (address, proxy)
 }
 
 /// Adds a user, and returns the flag that logs in as that user.
@@ -124,10 +157,14 @@ async fn check_default_and_full_undo(member: &Member) {
     let broken = member.put("/app/new", "new").await;
     expected.remove("/other");
 
-    let undo = format!("undo /app/ --prefix --rev {good}");
+    let undo = format!("undo /app/ --prefix --rev {good} --with-leases");
     let plan = ctl(member, &format!("{undo} --dry-run --yes"), 0);
-    assert_contains(&plan, "Restore deleted keys: 301\n  /app/00000\n");
-    assert_contains(&plan, "  /app/00009\n  and 291 more");
+    assert_contains(&plan, "Restore deleted keys: 300\n  /app/00000\n");
+    assert_contains(&plan, "  /app/00009\n  and 290 more");
+    assert_contains(
+        &plan,
+        "elections: 1\n  /app/leased (lease 0000000000000007)\n",
+    );
     assert_contains(&plan, "(--overwrite reverts): 1\n  /app/modified\n");
     assert_contains(&plan, "(--delete-new deletes): 1\n  /app/new\n");
     assert_contains(&ctl(member, &format!("{undo} --list"), 1), "/app/00299");
@@ -163,6 +200,7 @@ async fn check_changes_after_the_plan(member: &Member) {
     member.put("/race/new", "wrong").await;
 
     let undo = format!("undo /race/ --prefix --rev {good} --overwrite --delete-new");
+    let undo = format!("{undo} --with-leases --make-permanent");
     let prompt = Prompt::new(&member.client_url, &undo);
     for name in ["recreated", "twice", "modified", "new"] {
         member.put(&format!("/race/{name}"), "later").await;
@@ -197,6 +235,24 @@ async fn check_gone_leases(member: &Member) {
     ctl(member, &undo, 0);
     assert_eq!(state(member).await["/lock"], ("leased".into(), 0));
     assert_contains(&ctl(member, &undo, 0), "no key differs");
+}
+
+async fn check_locks(member: &Member) {
+    put_with_lease(member, "/locks/released", 10).await;
+    let good = member.put("/locks/taken-over", "old").await;
+    ctl(member, "del /locks/ --prefix", 0);
+    put_with_lease(member, "/locks/held", 11).await;
+    put_with_lease(member, "/locks/taken-over", 12).await;
+    let before = state(member).await;
+    let undo = format!("undo /locks/ --prefix --rev {good} --overwrite --delete-new --yes");
+    assert_contains(&ctl(member, &undo, 0), "(--with-leases writes): 3\n");
+    assert_eq!(state(member).await, before);
+
+    ctl(member, &format!("{undo} --with-leases"), 0);
+    let after = state(member).await;
+    assert_eq!(after["/locks/released"], ("leased".into(), 10));
+    assert_eq!(after["/locks/taken-over"], ("old".into(), 0));
+    assert!(!after.contains_key("/locks/held"));
 }
 
 /// The flags of a member for [`check_request_limits`].
@@ -236,6 +292,11 @@ async fn a_key_whose_lease_is_gone_returns_only_on_request() {
 }
 
 #[tokio::test]
+async fn a_key_with_a_lease_is_written_only_on_request() {
+    check_locks(&Member::single().started()).await;
+}
+
+#[tokio::test]
 async fn only_a_key_beyond_the_request_limit_is_skipped() {
     check_request_limits(&Member::single().with_args(&LOW_LIMITS).started()).await;
 }
@@ -243,15 +304,11 @@ async fn only_a_key_beyond_the_request_limit_is_skipped() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn undo_works_on_etcd() {
-    let etcd = || {
-        let mut member = Member::single();
-        member.binary = std::env::var("ETCD").unwrap().into();
-        member
-    };
     let member = etcd().started();
     check_default_and_full_undo(&member).await;
     check_changes_after_the_plan(&member).await;
     check_gone_leases(&member).await;
+    check_locks(&member).await;
     faults::check_resume_after_denial(&member).await;
     check_request_limits(&etcd().with_args(&LOW_LIMITS).started()).await;
 }
@@ -266,6 +323,20 @@ async fn patterns_select_keys_across_several_listings() {
     let expected = "keys: 4\n  /00009\n  /09999\n  /10000\n  /10009\nKeys to write";
     assert_contains(&ctl(member, &undo, 0), expected);
     assert_eq!(state(member).await.len(), 10_050 - 30 + 4);
+}
+
+#[tokio::test]
+async fn a_kubernetes_namespace_returns_without_a_resource_of_the_same_name() {
+    let member = &Member::single().started();
+    member.put("/registry/namespaces/jobs", "").await;
+    member.put("/registry/pods/jobs/web", "").await;
+    let expected = state(member).await;
+    let good = member.put("/registry/jobs/blog/nightly", "").await;
+    ctl(member, "del / --prefix", 0);
+    let selection = "/registry/ --prefix --kubernetes-namespace jobs";
+    assert!(!ctl(member, &format!("history {selection}"), 0).contains("nightly"));
+    ctl(member, &format!("undo {selection} --rev {good} --yes"), 0);
+    assert_eq!(state(member).await, expected);
 }
 
 #[tokio::test]
@@ -286,7 +357,7 @@ async fn keys_are_escaped_in_text_and_exact_in_json() {
         Value::Array(lines.collect()),
         json!([
             {"type": "plan", "revision": 2, "source": "cluster", "unchangedSince": 3,
-                "counts": {"restore": 1}},
+                "counts": {"restore": 1}, "bytes": 76},
             {"type": "planned", "action": "restore", "key": "LxtbMkr/"},
             {"type": "result", "planned": 1, "written": 1, "skipped": 0},
         ])
@@ -307,6 +378,21 @@ fn invalid_arguments_are_rejected() {
         ("a --time noon --backup x", 1, "not a valid timestamp"),
         ("a --rev 9", 1, "revision 9 is in the future"),
         ("a --rev 1 --unchanged-since 9", 1, "in the future"),
+        ("a --backup missing.db", 128, "no such file"),
+        (
+            "a --rev 1 --kubernetes-namespace a",
+            128,
+            "requires --prefix",
+        ),
+        ("a --plan x", 128, "takes no key"),
+        ("--plan missing", 1, "cannot read the plan missing"),
+        (
+            "--plan Cargo.toml",
+            1,
+            "not from this version's --save-plan",
+        ),
+        ("a --rev 1 --save-plan Cargo.toml", 128, "the file exists"),
+        ("a --rev 1 --save-plan x --yes", 128, "omit --yes"),
         ("a --rev 1 -w table", 4, "only simple or json"),
     ] {
         assert_contains(&ctl(member, &format!("undo {arguments}"), code), message);

@@ -151,6 +151,13 @@ impl Encryption {
         report.newest_undecryptable.get(&cluster).copied()
     }
 
+    pub(super) fn ignored_clusters(&self) -> Vec<(u64, Moment)> {
+        let report = self.lock_report();
+        let unencrypted = report.newest_unencrypted.iter();
+        let ignored = unencrypted.chain(&report.newest_undecryptable);
+        ignored.map(|(cluster, time)| (*cluster, *time)).collect()
+    }
+
     fn key_to_read(&self, path: &str) -> Result<Option<Arc<Key>>, BackupTargetError> {
         if label::key_id(path).is_some() {
             let index = self.key_index(path).ok_or_else(|| self.missing_key(path))?;

@@ -3,43 +3,12 @@
 //! A group holds revisions with the same user, cause and kinds of change. Kubernetes, for example,
 //! deletes a namespace with one transaction per object.
 
-use std::time::Duration;
-
-use bytes::Bytes;
-use quorate_backup::Moment;
+use super::{Change, Origin};
 
 /// The smallest number of changes that are summarized.
 const BULK_CHANGES: usize = 10;
 /// A longer pause starts a new group. A backup's timestamps are accurate to one second.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
-
-/// The type of the request that made a change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Cause {
-    Put,
-    Delete,
-    Transaction,
-    /// The revocation or expiry of this lease, which the Raft log does not distinguish.
-    LeaseRevocation(i64),
-}
-
-/// The known facts about the request that made a change.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Origin {
-    pub(super) time: Option<Moment>,
-    pub(super) user: Option<String>,
-    pub(super) cause: Option<Cause>,
-}
-
-/// A put or deletion of one key.
-#[derive(Debug)]
-pub(super) struct Change {
-    pub(super) revision: i64,
-    pub(super) key: Vec<u8>,
-    pub(super) is_delete: bool,
-    /// The value that was written or deleted, if it was requested and is known.
-    pub(super) value: Option<Bytes>,
-}
+const PAUSE_MAX_MS: i64 = 2000;
 
 /// One or more consecutive changes.
 #[derive(Debug)]
@@ -54,7 +23,7 @@ pub(super) struct Group {
     pub(super) prefix: Vec<u8>,
     /// All changes, unless the group [is a bulk change](Self::is_bulk).
     pub(super) changes: Vec<(Origin, Change)>,
-    last_time: Option<Moment>,
+    last_time_ms: Option<i64>,
 }
 
 impl Group {
@@ -67,7 +36,7 @@ impl Group {
             deletes: usize::from(change.is_delete),
             prefix: change.key.clone(),
             changes: vec![(origin.clone(), change)],
-            last_time: origin.time,
+            last_time_ms: origin.time_ms(),
         }
     }
 
@@ -76,7 +45,8 @@ impl Group {
     }
 
     fn append(&mut self, next: Self) {
-        (self.last_revision, self.last_time) = (next.last_revision, next.last_time);
+        self.last_revision = next.last_revision;
+        self.last_time_ms = next.last_time_ms;
         self.puts += next.puts;
         self.deletes += next.deletes;
         let pairs = self.prefix.iter().zip(&next.prefix);
@@ -94,12 +64,12 @@ impl Group {
         // A request that deletes many keys keeps its own line, which shows the revision to undo.
         let is_bulk_delete =
             |it: &Self| it.first_revision == it.last_revision && it.deletes >= BULK_CHANGES;
-        let times = self.last_time.zip(next.origin.time);
+        let times = self.last_time_ms.zip(next.origin.time_ms());
         self.origin.user == next.origin.user
             && kinds(self) == kinds(next)
             && !is_bulk_delete(self)
             && !is_bulk_delete(next)
-            && times.is_none_or(|(last, next)| next.since(last) <= PAUSE_MAX)
+            && times.is_none_or(|(last, next)| next.saturating_sub(last) <= PAUSE_MAX_MS)
     }
 }
 
@@ -148,13 +118,17 @@ impl Grouper {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::changes::{Cause, ChangeTime};
 
     /// Groups revisions, given as (user, second, deleted keys), and returns the group sizes.
     fn sizes(revisions: &[(&str, i64, usize)]) -> Vec<usize> {
         let (mut grouper, mut groups) = (Grouper::default(), Vec::new());
         for (revision, (user, second, keys)) in (2..).zip(revisions) {
             let origin = Origin {
-                time: Some(Moment(second * 1000)),
+                time: Some(ChangeTime {
+                    millis: second * 1000,
+                    ..ChangeTime::default()
+                }),
                 user: Some((*user).to_owned()),
                 cause: Some(Cause::Transaction),
             };

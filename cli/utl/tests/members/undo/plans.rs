@@ -1,0 +1,128 @@
+//! Saves plans, and keeps them within the cluster's quotas.
+
+use std::os::unix::fs::PermissionsExt as _;
+
+use quorate_testkit::{Member, assert_contains};
+use tempfile::TempDir;
+
+use super::{Prompt, compact, ctl, etcd, fill, put_with_lease, revision, state};
+
+const QUOTA: [&str; 1] = ["--quota-backend-bytes=4000000"];
+
+/// Writes `count` values of 20 kB, and returns the last revision.
+async fn fill_large(member: &Member, prefix: &str, count: usize) -> i64 {
+    for number in 0..count {
+        let key = format!("{prefix}{number}");
+        member.put(&key, "x".repeat(20_000)).await;
+    }
+    // etcd measures its file when it commits its batch, which a hash forces.
+    member.hash_kv(0).await;
+    revision(member).await
+}
+
+/// Follows the advice for a plan that does not fit next to the history that it comes from.
+async fn check_remedy(member: &Member, limit: &str) {
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("plan").display().to_string();
+    let good = fill_large(member, "/app/", 110).await;
+    let expected = state(member).await;
+    ctl(member, "del /app/ --prefix", 0);
+    let undo = format!("undo /app/ --prefix --rev {good}");
+    for flag in ["--dry-run", "--yes"] {
+        let output = ctl(member, &format!("{undo} {flag}"), 1);
+        assert_contains(&output, "does not fit: it needs about 2.");
+        assert_contains(&output, limit);
+        assert_contains(&output, "1. Save the plan");
+    }
+    assert_eq!(revision(member).await, good + 1);
+
+    let output = ctl(member, &format!("{undo} --save-plan {file}"), 0);
+    assert_contains(&output, "It does not fit yet.");
+    let mode = std::fs::metadata(&file).unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o600);
+    compact(member).await;
+    member.defragment().await;
+    let output = ctl(member, &format!("undo --plan {file} --yes"), 0);
+    assert_contains(&output, "Wrote 110 of 110 keys.");
+    assert_eq!(state(member).await, expected);
+    assert_eq!(member.alarms().await, []);
+    let output = ctl(member, &format!("undo --plan {file} --yes"), 0);
+    assert_contains(&output, "every key is as planned");
+}
+
+#[tokio::test]
+async fn a_plan_over_the_storage_quota_is_refused_and_survives_the_compaction() {
+    let member = Member::single().with_args(&QUOTA).started();
+    check_remedy(&member, "the storage quota").await;
+}
+
+#[tokio::test]
+async fn a_plan_over_a_prefix_quota_is_refused_and_survives_the_compaction() {
+    let member = Member::single().with_flag("--prefix-quota-bytes", "/app/=4000000");
+    check_remedy(&member.started(), "the quota of /app/").await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn a_plan_over_the_quota_of_etcd_is_refused_and_survives_the_compaction() {
+    check_remedy(&etcd().with_args(&QUOTA).started(), "the storage quota").await;
+}
+
+#[tokio::test]
+async fn a_plan_is_kept_if_another_client_takes_its_space_at_the_prompt() {
+    let member = &Member::single().with_args(&QUOTA).started();
+    let good = fill_large(member, "/app/", 50).await;
+    ctl(member, "del /app/ --prefix", 0);
+    let undo = format!("undo /app/ --prefix --rev {good}");
+    let prompt = Prompt::new(&member.client_url, &undo);
+    fill_large(member, "other/", 120).await;
+    let output = prompt.reply("yes", 1);
+    assert_contains(&output, "At least 0 of 50 keys were written.");
+    assert_eq!(member.alarms().await, []);
+
+    compact(member).await;
+    let resume = output.rsplit_once("`quoratectl ").unwrap().1;
+    let resume = resume.split_once('`').unwrap().0;
+    ctl(member, &format!("{resume} --yes"), 0);
+    assert_eq!(state(member).await.len(), 50);
+    std::fs::remove_file(resume.rsplit_once(' ').unwrap().1).unwrap();
+}
+
+#[tokio::test]
+async fn a_saved_plan_is_written_as_listed_or_reported() {
+    let (member, directory) = (&Member::single().started(), TempDir::new().unwrap());
+    let file = directory.path().join("plan").display().to_string();
+    put_with_lease(member, "/leader", 7).await;
+    member.put("/unlisted", "").await;
+    let good = fill(member, "/app/", 3).await;
+    ctl(member, "del /app/ --prefix", 0);
+    ctl(member, "del /leader", 0);
+    let undo = format!("undo / --prefix --rev {good} --with-leases --make-permanent");
+    ctl(member, &format!("{undo} --save-plan {file}"), 0);
+
+    ctl(member, "lease revoke 7", 0);
+    ctl(member, "del /unlisted", 0);
+    member.put("/app/00000", "later").await;
+    member.put("/app/00001", "later").await;
+    ctl(member, "del /app/00001", 0);
+    let apply = format!("undo --plan {file} --yes");
+    let output = ctl(member, &apply, 1);
+    assert_contains(&output, "3 of the planned writes were skipped");
+    let expected = "/app/00000\nlater\n/app/00002\nv\n";
+    assert_eq!(ctl(member, "get / --prefix", 0), expected);
+
+    let other = Member::single().started();
+    assert_contains(&ctl(&other, &apply, 1), "the plan is for cluster");
+}
+
+#[tokio::test]
+async fn a_script_fails_if_a_reviewed_key_has_changed() {
+    let member = &Member::single().started();
+    let good = member.put("/a", "good").await;
+    ctl(member, "del /a", 0);
+    let undo = format!("undo /a --rev {good} --unchanged-since {}", good + 1);
+    assert_contains(&ctl(member, &format!("{undo} --dry-run"), 0), "Restore");
+    member.put("/a", "later").await;
+    assert_contains(&ctl(member, &format!("{undo} --yes"), 1), "were skipped");
+    assert_eq!(member.get("/a").await.unwrap(), "later");
+}
