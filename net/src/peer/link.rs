@@ -142,31 +142,28 @@ impl Link {
         }
     }
 
-    /// Queues a message on the first available route, in this order:
+    /// Queues a message on its stream, or else on the pipeline, which sends it in an HTTP POST.
     ///
-    /// - The msgapp stream, which carries only `MsgApp` messages.
-    /// - The general message stream.
-    /// - The pipeline, which sends each message in an HTTP POST.
+    /// An append never falls back to the general stream, as it does in etcd. A fault that has stalled
+    /// the appends, such as the loss of large packets, would then stop the heartbeats too.
     ///
     /// Returns the chosen route, or `None` if the message was dropped.
-    pub(super) fn offer(&self, mut message: Message) -> Option<Route> {
+    pub(super) fn offer(&self, message: Message) -> Option<Route> {
         if message.r#type == i32::from(MessageType::MsgSnap) {
             // A snapshot message must travel with its data, through `Transport::send_snapshot`.
             return self.record_drop("a snapshot cannot be sent as a message");
         }
         let is_append = message.r#type == i32::from(MessageType::MsgApp);
-        let streams: &[Stream] = if is_append {
-            &Stream::ALL
+        let stream = if is_append {
+            Stream::MsgApp
         } else {
-            &[Stream::Message]
+            Stream::Message
         };
-        for stream in streams {
-            match self.send_queue(*stream).offer(message) {
-                OfferResult::Queued => return Some(Route::Stream(*stream)),
-                OfferResult::Full => return self.record_drop("sending buffer is full"),
-                OfferResult::Detached(returned) => message = returned,
-            }
-        }
+        let message = match self.send_queue(stream).offer(message) {
+            OfferResult::Queued => return Some(Route::Stream(stream)),
+            OfferResult::Full => return self.record_drop("sending buffer is full"),
+            OfferResult::Detached(returned) => returned,
+        };
         if self.pipeline.offer(message) {
             return Some(Route::Pipeline);
         }

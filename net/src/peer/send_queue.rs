@@ -6,8 +6,7 @@
 //! write.
 //!
 //! If the queue is full, a new message is dropped, and the caller reports the peer as unreachable.
-//! If no stream is attached, the caller gets the message back, and tries the second stream to that
-//! peer or a POST request.
+//! If no stream is attached, the caller gets the message back, and sends it in a POST request.
 //!
 //! Only the most recently attached stream drains a queue. An older stream ends when it is next
 //! polled. When a stream breaks, its unsent messages are discarded and the loss is reported once.

@@ -8,7 +8,7 @@ use quorate_net::peer::{PeerEvent, TransportConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::member::{CLUSTER, Member, config, heartbeat};
+use super::member::{CLUSTER, Member, TEST_TIMEOUT, append, config, heartbeat};
 
 /// Makes `member` and `peer` each other's peers, sends a message from `peer`, and waits until
 /// `member` receives it. Panics if `member` is first told that it was removed from the cluster.
@@ -99,4 +99,21 @@ async fn silent_peer_becomes_inactive() {
         status.received_failures >= 2 && status.active_since.is_none()
     })
     .await;
+}
+
+#[tokio::test]
+async fn an_append_does_not_use_the_stream_that_carries_the_heartbeats() {
+    let (one, two) = (Member::start(1).await, MemberId(2));
+    let fake_peer = one.set_fake_peer(two).await;
+    let mut heartbeats = TcpStream::connect(one.address).await.unwrap();
+    let request = "GET /raft/stream/message/2 HTTP/1.1\r\nHost: one\r\nX-Raft-To: 1\r\n\
+        X-Server-From: 2\r\nX-Server-Version: 3.7.0\r\nX-Etcd-Cluster-ID: c1\r\n\r\n";
+    heartbeats.write_all(request.as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    heartbeats.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+
+    one.send(two, [append(1, b"entry")]);
+    let posted = async { while next_request(&fake_peer).await.0 != "POST /raft" {} };
+    tokio::time::timeout(TEST_TIMEOUT, posted).await.unwrap();
 }
