@@ -142,6 +142,8 @@ async fn calls_wait_for_a_leader_and_the_go_client_may_then_repeat_a_write() {
     let (list, put, go_error) = tokio::join!(list, writer.put(requests::put("k", "")), go_put);
     let timeout = (Code::Unavailable, "etcdserver: request timed out");
     assert_rejected(list, timeout);
+    let metrics = http::get(&members[0].client_address(), "/metrics").text;
+    assert_contains(&metrics, "etcd_server_slow_read_indexes_total 2\n");
     assert_rejected(put, timeout);
     assert_eq!(go_error.code(), Code::DeadlineExceeded);
 }

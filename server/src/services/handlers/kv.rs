@@ -29,7 +29,9 @@ use crate::services::pipeline::budget::{self, Form, Lane, Reservation};
 use crate::services::pipeline::caller::Caller;
 use crate::services::pipeline::incremental::{self, LazyRangeResponse, ResponseKind};
 use crate::services::pipeline::leader_watch::ResponseStream;
-use crate::services::pipeline::propose::{propose, propose_unless, read_index};
+use crate::services::pipeline::propose::{
+    propose, propose_unless, read_index, read_index_for_stream,
+};
 use crate::services::pipeline::request_stats::{NO_KEY, note_request, note_response, note_txn};
 use crate::services::pipeline::{OrStatus as _, large, quota, status, value_check};
 use crate::state::ServerState;
@@ -72,7 +74,7 @@ impl kv_server::Kv for Api {
         let range = request.into_inner();
         request::check_range_stream(&range).or_status()?;
         if !range.serializable {
-            read_index(&self.event_loop).await?;
+            read_index_for_stream(&self.event_loop).await?;
         }
         let may_read = |rules: &Rules, identity: &Identity| {
             rules.permit_range(identity, &range.key, &range.range_end)

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::caller::Caller;
-use super::{OrStatus as _, budget, mismatch, status};
+use super::{OrStatus as _, budget, mismatch, mismatch_error};
 use crate::admission::accounting::current_source;
 use crate::admission::{Gate, proposal_cost};
 use crate::event_loop::EventLoop;
@@ -264,6 +264,19 @@ fn encode(
 
 /// Waits until the local store reflects everything that was committed before this call (ReadIndex).
 pub(crate) async fn read_index(event_loop: &EventLoop) -> Result<(), Status> {
+    try_read_index(event_loop).await.or_status()
+}
+
+/// Like [`read_index`], for a call that no client retries. etcd fails a waiting read after one to
+/// two request timeouts, so one would fail more of these calls than etcd does.
+pub(crate) async fn read_index_for_stream(event_loop: &EventLoop) -> Result<(), Status> {
+    match try_read_index(event_loop).await {
+        Err(CoreError::Request(RequestError::Timeout)) => read_index(event_loop).await,
+        result => result.or_status(),
+    }
+}
+
+async fn try_read_index(event_loop: &EventLoop) -> Result<(), CoreError> {
     let state = event_loop.state();
     if state.skips_read_index.load(Ordering::Acquire) {
         return Ok(());
@@ -283,7 +296,7 @@ pub(crate) async fn read_index(event_loop: &EventLoop) -> Result<(), Status> {
     .await
     {
         Ok(Response::ReadReady) => Ok(()),
-        Ok(_) => Err(mismatch()),
+        Ok(_) => Err(mismatch_error().into()),
         Err(error) => {
             let metrics = &state.metrics;
             let counter = match error {
@@ -291,7 +304,7 @@ pub(crate) async fn read_index(event_loop: &EventLoop) -> Result<(), Status> {
                 _ => &metrics.read_indexes_failed,
             };
             counter.increment();
-            Err(status(&error))
+            Err(error)
         }
     }
 }
