@@ -156,6 +156,11 @@ impl Tracer {
         let lines = self.list.finish();
         self.print(&lines)?;
         self.check_end();
+        if self.first.is_none() && self.query.since.is_none() && self.query.since_revision > 0 {
+            let revision = self.query.since_revision;
+            self.gaps
+                .push(format!("the source ends before revision {revision}"));
+        }
         let until = self.end.map(|end| format!(", until {}", end.time));
         let until = until.unwrap_or_default();
         let searched = match self.first {

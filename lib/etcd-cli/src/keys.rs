@@ -42,10 +42,16 @@ impl KeyFilter {
         let is_in_range = key == self.key || self.is_prefix && key.starts_with(&self.key);
         let is_match = |pattern: &Vec<u8>| matches_pattern(pattern, key);
         let is_in_namespace =
-            |name: &String| namespace_of(&key[self.key.len()..]) == Some(name.as_bytes());
+            |name: &String| namespace_of(self.kubernetes_path(key)) == Some(name.as_bytes());
         is_in_range
             && (self.patterns.is_empty() || self.patterns.iter().any(is_match))
             && self.namespace.as_ref().is_none_or(is_in_namespace)
+    }
+
+    /// Removes the API server's prefix. Under the default one, `self.key` may be more specific.
+    fn kubernetes_path<'k>(&self, key: &'k [u8]) -> &'k [u8] {
+        let in_default = key.strip_prefix(b"/registry/");
+        in_default.unwrap_or(&key[self.key.len()..])
     }
 }
 
@@ -117,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_namespace_is_not_confused_with_a_resource_or_an_object_of_the_same_name() {
-        for prefix in ["/registry", "/registry/"] {
+        for prefix in ["/", "/registry/", "/other", "/other/"] {
             let filter = KeyFilter {
                 key: prefix.into(),
                 is_prefix: true,
@@ -137,7 +143,12 @@ mod tests {
                 ("namespaces/jobs-2", false),
                 ("", false),
             ] {
-                let key = format!("/registry/{path}");
+                let root = if prefix.contains("other") {
+                    "/other"
+                } else {
+                    "/registry"
+                };
+                let key = format!("{root}/{path}");
                 assert_eq!(filter.contains(key.as_bytes()), expected, "{key}");
             }
         }

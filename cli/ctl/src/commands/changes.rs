@@ -43,7 +43,7 @@ pub(super) struct Changes<'c> {
     key: Bytes,
     /// The revision up to which all events have been returned.
     reached: i64,
-    is_through_proxy: bool,
+    lacks_progress: bool,
 }
 
 impl<'c> Changes<'c> {
@@ -57,7 +57,7 @@ impl<'c> Changes<'c> {
             watches: client.watches().waiting_for_leader(),
             key: request.key.clone(),
             reached: request.start_revision - 1,
-            is_through_proxy: is_proxy(client).await,
+            lacks_progress: lacks_progress(client).await,
         };
         changes.watches.add(request).await;
         let started = Instant::now();
@@ -69,12 +69,12 @@ impl<'c> Changes<'c> {
     }
 
     /// Returns whether [`Self::next_until`] may end before it has returned all events.
-    pub(super) fn is_through_proxy(&self) -> bool {
-        self.is_through_proxy
+    pub(super) fn lacks_progress(&self) -> bool {
+        self.lacks_progress
     }
 
-    /// Returns further events, or `None` once all up to `revision` have been returned. Through a
-    /// gRPC proxy, it returns `None` as soon as no event is waiting.
+    /// Returns further events, or `None` once all up to `revision` have been returned. If the
+    /// endpoint [lacks progress responses](Self::lacks_progress), it returns `None` as soon as no event is waiting.
     pub(super) async fn next_until(
         &mut self,
         revision: i64,
@@ -82,7 +82,7 @@ impl<'c> Changes<'c> {
         let started = Instant::now();
         let mut probes = 0;
         while self.reached < revision {
-            if self.is_through_proxy {
+            if self.lacks_progress {
                 return self.receive(Duration::ZERO).await;
             }
             self.watches.request_progress().await;
@@ -132,7 +132,7 @@ impl<'c> Changes<'c> {
         let header = read_header(self.client, &self.key).await;
         header.map_err(ChangesError::Cluster)?;
         // The client may have moved to another of its endpoints.
-        self.is_through_proxy = is_proxy(self.client).await;
+        self.lacks_progress = lacks_progress(self.client).await;
         if silent_since.elapsed() > SILENCE_MAX {
             return Err(ChangesError::Stalled(self.reached));
         }
@@ -140,9 +140,17 @@ impl<'c> Changes<'c> {
     }
 }
 
-async fn is_proxy(client: &Client) -> bool {
-    let list = client.member_list(false).await;
+/// Returns whether the endpoint is a gRPC proxy, or an etcd that reports progress too early.
+async fn lacks_progress(client: &Client) -> bool {
+    let (list, status) = tokio::join!(client.member_list(false), client.status());
     list.is_ok_and(|list| is_proxy_list(&list))
+        || status.is_ok_and(|status| reports_progress_early(&status.version))
+}
+
+fn reports_progress_early(version: &str) -> bool {
+    let numbers = version.split(['.', '-']).map_while(|it| it.parse().ok());
+    let numbers: Vec<u32> = numbers.collect();
+    matches!(numbers[..], [3, ..=3, ..] | [3, 4, ..=30] | [3, 5, ..=12])
 }
 
 impl fmt::Display for ChangesError {
@@ -162,5 +170,18 @@ impl fmt::Display for ChangesError {
                  {revision} in ten minutes; start at a later revision"
             ),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_is_trusted_from_the_releases_that_fixed_it() {
+        let early = ["3.3.27", "3.4.30", "3.5.0-beta.4", "3.5.12"];
+        assert!(early.into_iter().all(reports_progress_early));
+        let fixed = ["3.4.31", "3.5.13", "3.6.0", "3.7.4", ""];
+        assert!(!fixed.into_iter().any(reports_progress_early));
     }
 }

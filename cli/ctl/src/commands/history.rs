@@ -19,8 +19,9 @@ use crate::range::read_header;
 /// Revision 1 is the empty store.
 const FIRST_CHANGE: i64 = 2;
 
-const THROUGH_PROXY: &str = "a gRPC proxy cannot tell when it has sent all changes; use a member's \
-    endpoint, or run `quoratectl snapshot save FILE` and `quorateutl history FILE KEY`";
+const LACKS_PROGRESS: &str = "a gRPC proxy, or an etcd before 3.4.31 or 3.5.13, cannot tell when it \
+    has sent all changes; use a newer member's endpoint, or run `quoratectl snapshot save FILE` and \
+    `quorateutl history FILE KEY`";
 
 /// Flags of `history`.
 #[derive(Debug, Args)]
@@ -90,8 +91,8 @@ impl History {
                 Err(error) => error,
                 Ok(mut changes) => loop {
                     let events = changes.next_until(last).await;
-                    if changes.is_through_proxy() {
-                        return Err(Failure::general(THROUGH_PROXY));
+                    if changes.lacks_progress() {
+                        return Err(Failure::general(LACKS_PROGRESS));
                     }
                     match events {
                         Ok(Some(events)) => self.print(events, filter, last, list)?,

@@ -68,6 +68,8 @@ pub struct ChangeList {
     /// `None` if every change gets its own line.
     grouper: Option<Grouper>,
     is_empty: bool,
+    /// Whether a line stands for several revisions, and may hide the start of a mistake.
+    has_range: bool,
     /// The lines that have not been returned yet.
     output: String,
 }
@@ -79,6 +81,7 @@ impl ChangeList {
             is_json,
             grouper: summarizes.then(Grouper::default),
             is_empty: true,
+            has_range: false,
             output: String::new(),
         }
     }
@@ -113,6 +116,8 @@ impl ChangeList {
     pub fn advice(&self) -> &'static str {
         if self.is_empty {
             "No change was found; check the key and --prefix."
+        } else if self.has_range {
+            "To undo revision N, pass N-1 to `quoratectl undo --rev`. To find N in a range, add --all."
         } else {
             "To undo revision N, pass N-1 to `quoratectl undo --rev`."
         }
@@ -126,6 +131,7 @@ impl ChangeList {
             return;
         }
         let (first, last) = (group.first_revision, group.last_revision);
+        self.has_range |= first != last;
         if self.is_json {
             let fields = json!({
                 "type": "summary",

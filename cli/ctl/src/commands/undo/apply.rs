@@ -40,7 +40,7 @@ pub(super) struct Applier<'c> {
     client: &'c Client,
     /// `None` once no key remains to be created.
     deletions: Option<Deletions<'c>>,
-    space: Space<'c>,
+    space: Space,
     report: &'c Report<'c>,
     totals: Totals,
     last_progress: Instant,
@@ -50,7 +50,7 @@ impl<'c> Applier<'c> {
     pub(super) fn new(
         client: &'c Client,
         deletions: Deletions<'c>,
-        space: Space<'c>,
+        space: Space,
         report: &'c Report<'c>,
     ) -> Self {
         Self {

@@ -32,8 +32,8 @@ const RENAMED_FLAGS: [(&str, &str); 3] = [
 // The flags that select a backup. (A doc comment would replace the help text of `undo`.)
 #[derive(Debug, Args)]
 pub(super) struct BackupFlags {
-    /// Snapshot file or backup target (a directory or s3://bucket/prefix) to read, unless the
-    /// cluster still has --rev
+    /// Snapshot file to read, or backup target (a directory or s3://bucket/prefix) for --time or a
+    /// compacted revision
     #[arg(long, value_name = "TARGET")]
     backup: Option<String>,
     /// Read the backup of this cluster ID, in hexadecimal (default: the running cluster's)

@@ -17,9 +17,9 @@ use super::scan::Scan;
 use crate::commands::changes::Changes;
 use crate::commands::selection::range_of;
 
-/// The time that a gRPC proxy gets for each response with past events. etcd sends those on a timer
-/// of 100 ms.
-const PROXY_WAIT: Duration = Duration::from_millis(500);
+/// The wait for each response with past events, if no progress response ends them. etcd sends them on
+/// a timer of 100 ms.
+const REPLAY_WAIT: Duration = Duration::from_millis(500);
 
 /// The selected keys that were deleted after a revision. Only other clients' deletions take memory.
 pub(super) struct Deletions<'c> {
@@ -52,8 +52,8 @@ impl<'c> Deletions<'c> {
             keys: HashSet::new(),
         };
         deletions.catch_up(current).await?;
-        if deletions.changes.is_through_proxy() && since < current {
-            while let Some(events) = deletions.changes.receive(PROXY_WAIT).await? {
+        if deletions.changes.lacks_progress() && since < current {
+            while let Some(events) = deletions.changes.receive(REPLAY_WAIT).await? {
                 deletions.add(events);
             }
             let compared = deletions.compare_listings(client).await;
@@ -74,8 +74,8 @@ impl<'c> Deletions<'c> {
         self.keys.contains(key)
     }
 
-    /// Waits until all deletions up to `revision` are known, or through a gRPC proxy, all that have
-    /// arrived.
+    /// Waits until all deletions up to `revision` are known, or without progress responses, all
+    /// that have arrived.
     pub(super) async fn catch_up(&mut self, revision: i64) -> Result<(), UndoError> {
         while let Some(events) = self.changes.next_until(revision).await? {
             self.add(events);
@@ -89,8 +89,7 @@ impl<'c> Deletions<'c> {
         self.keys.extend(selected.map(|key| key.to_vec()));
     }
 
-    /// Adds the keys that existed at `since` and are gone. Unlike a proxy's watch, this cannot be
-    /// late.
+    /// Adds the keys that existed at `since` and are gone. Unlike the watch, this cannot be late.
     async fn compare_listings(&mut self, client: &Client) -> Result<(), UndoError> {
         let mut earlier = Scan::new(client, self.filter, self.since);
         let mut now = Scan::new(client, self.filter, 0);

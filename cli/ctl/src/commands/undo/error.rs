@@ -5,13 +5,14 @@ use std::io;
 use bytes::Bytes;
 use quorate_etcd_cli::go::os_error;
 use quorate_etcd_cli::internal::escape_for_terminal;
+use quorate_etcd_cli::table::size;
 use quorate_net::client::ClientError;
 use quorate_proto::internal::errors;
 
 use super::plan::Source;
 use super::space::Budget;
 use crate::commands::changes::ChangesError;
-use crate::failure::{Failure, describe_cause};
+use crate::failure::{Failure, describe_cause, print_stderr};
 
 /// An error in making or applying a plan.
 #[derive(Debug)]
@@ -32,6 +33,8 @@ pub(super) enum UndoError {
     OtherHistory(Source, String),
     /// The plan exceeds this budget, or a member has rejected a write for lack of space.
     NoSpace(Option<Budget>),
+    /// No member reports its quota, and the plan needs this many bytes.
+    UnknownQuota(u64),
     Backup(String),
     PlanFile(String),
     Spool(io::Error),
@@ -48,7 +51,11 @@ impl UndoError {
     /// Returns the command's failure. `state` tells the operator what has been written.
     pub(super) fn failure(self, state: &str) -> Failure {
         let message = match self {
-            Self::Output(failure) => return failure,
+            Self::Output(failure) => {
+                // A closed stdout has no message of its own.
+                print_stderr(state);
+                return failure;
+            }
             Self::Cluster(error) if error.is_transient() => format!(
                 "the cluster is unavailable: {}; run `quoratectl check health`",
                 describe_cause(&error)
@@ -85,6 +92,12 @@ impl UndoError {
             Self::NoSpace(None) => {
                 format!("{}; `quoratectl check health` names the limit", errors::NO_SPACE)
             }
+            Self::UnknownQuota(bytes) => format!(
+                "the plan needs about {}, but no member reports its storage quota. etcd 3.5 has it \
+                 only in /metrics, and later versions give a status only to root. Check the space \
+                 yourself, and add --ignore-quotas",
+                size(bytes)
+            ),
             Self::Backup(message) | Self::PlanFile(message) => message,
             Self::Spool(error) => format!(
                 "cannot keep the plan in {}: {}; set TMPDIR to a directory with free space",

@@ -8,6 +8,7 @@
 
 mod apply;
 mod backup;
+mod capacity;
 mod deletions;
 mod error;
 mod leases;
@@ -34,7 +35,7 @@ use self::deletions::Deletions;
 use self::error::UndoError;
 use self::plan::Plan;
 use self::planner::{Past, Planner, Policy};
-use self::report::{Report, Totals};
+use self::report::{Question, Report, Totals};
 use self::scan::Scan;
 use self::space::Space;
 use super::selection::Selection;
@@ -74,6 +75,9 @@ pub(crate) struct Undo {
     /// Apply or resume the plan in this file, even after a compaction
     #[arg(long, value_name = "FILE")]
     plan: Option<PathBuf>,
+    /// Write even if the plan may not fit, which can stop the writes of all clients
+    #[arg(long)]
+    ignore_quotas: bool,
     /// Apply the plan without asking for confirmation
     #[arg(long)]
     yes: bool,
@@ -99,22 +103,29 @@ impl Undo {
         };
         let session = context.open(CallTimeout::FromFlag).await?;
         let client = &session.client;
-        let report = Report::new(&session.printer, self.list, saved.is_some())?;
+        let report = Report::new(&session.printer, self.list, self.question())?;
         let planned = match saved {
             Some(saved) => resume::remaining(client, &filter, saved).await,
             None => self.make_plan(client, &filter).await,
         };
         let (mut plan, deletions) = planned.map_err(unwritten)?;
-        let space = Space::measure(client, &mut plan).await.map_err(unwritten)?;
+        let mut space = Space::measure(client, &mut plan).await.map_err(unwritten)?;
         report.plan(&mut plan, &space).map_err(unwritten)?;
+        if self.ignore_quotas {
+            space.ignore_limits();
+        }
         if let Some(path) = &self.save_plan {
             plan_file::save(&mut plan, path).map_err(unwritten)?;
-            print_stderr(describe_saved(path, space.check().is_ok()));
-            return Ok(());
+            let fits = !matches!(space.check(), Err(UndoError::NoSpace(_)));
+            print_stderr(describe_saved(path, fits));
+            return check_complete(plan.missed_count);
         }
-        if let Err(error) = space.check() {
-            let steps = space_remedy(self.plan.as_deref());
-            return Err(error.failure(&format!("{NOTHING_WRITTEN} {steps}")));
+        match space.check() {
+            Err(error @ UndoError::NoSpace(_)) => {
+                let steps = space_remedy(self.plan.as_deref());
+                return Err(error.failure(&format!("{NOTHING_WRITTEN} {steps}")));
+            }
+            checked => checked.map_err(unwritten)?,
         }
         if self.dry_run {
             return Ok(());
@@ -131,6 +142,14 @@ impl Undo {
         match applier.run(&mut plan).await {
             Ok(()) => check_complete(plan.missed_count + applier.totals().skipped),
             Err(error) => Err(self.interrupted(error, applier.totals(), &mut plan)),
+        }
+    }
+
+    fn question(&self) -> Question {
+        match (&self.plan, &self.time) {
+            (Some(_), _) => Question::SavedPlan,
+            (None, Some(_)) => Question::Time,
+            (None, None) => Question::Revision,
         }
     }
 
@@ -169,7 +188,7 @@ impl Undo {
         let has_source = self.backup.is_given() || self.backup.is_explicit();
         let has_choice = self.selection.is_given() || self.policy.is_given();
         if has_point || has_source || has_choice || self.save_plan.is_some() {
-            return Err("--plan takes no key, and only the flags --list, --dry-run and --yes");
+            return Err("--plan takes no key, and no flag that chooses the keys or their state");
         }
         Ok(())
     }
@@ -198,7 +217,8 @@ impl Undo {
             deletions: &deletions,
             checks_history: !is_explicit,
         };
-        if let Some(revision) = own_revision {
+        // A snapshot may be from before a restore, after which the cluster reuses its revisions.
+        if let Some(revision) = own_revision.filter(|_| !self.backup.is_snapshot()) {
             let scan = Scan::new(client, filter, revision);
             match planner.plan(Past::Cluster(Box::new(scan))).await {
                 Err(UndoError::Compacted) if self.backup.is_given() => {}
@@ -219,7 +239,10 @@ impl Undo {
 
     /// Keeps the plan of a run that has stopped, because its source may be compacted at any time.
     fn interrupted(&self, error: UndoError, totals: Totals, plan: &mut Plan) -> Failure {
-        let since = plan.subject.unchanged_since;
+        if totals.written + totals.skipped == totals.planned {
+            return error.failure("All keys were written or skipped.");
+        }
+        let repetition = self.question().repetition(&plan.subject);
         let path = self.plan.clone();
         let path = path.or_else(|| plan_file::save_temporarily(plan).ok());
         let steps = match (&error, path) {
@@ -228,9 +251,7 @@ impl Undo {
                 "To resume, even after a compaction, run `quoratectl undo --plan {}`.",
                 path.display()
             ),
-            (_, None) => {
-                format!("To resume, run the command again with --unchanged-since={since}.")
-            }
+            (_, None) => format!("To resume, {repetition}, and run the command again."),
         };
         let (written, planned) = (totals.written, totals.planned);
         error.failure(&format!(
@@ -262,23 +283,27 @@ fn describe_saved(path: &Path, fits: bool) -> String {
 
 /// Returns the steps that make space. A compaction destroys the source, so it must not come first.
 fn space_remedy(saved: Option<&Path>) -> String {
-    let (keep, file) = match saved {
-        Some(path) => (format!("Keep {}", path.display()), path),
+    let (save, file) = match saved {
+        Some(path) => (format!("Keep {}.", path.display()), path),
         None => {
             let save =
-                "Save the plan: repeat this command with --save-plan FILE, and without --yes";
+                "Save the plan: repeat this command with --save-plan FILE in place of --yes.";
             (save.to_owned(), Path::new("FILE"))
         }
     };
-    format!(
-        "Make space in this order:\n  \
-         1. {keep}.\n     \
-         If you may need the keys that the plan skips, also run `quoratectl snapshot save`.\n  \
-         2. Raise the limit, or run `quoratectl compaction --physical` with the current revision,\n     \
-         and then `quoratectl defrag --cluster`.\n  \
-         3. Run `quoratectl undo --plan {}`.",
-        file.display()
-    )
+    let steps = [
+        save,
+        "Run `quoratectl snapshot save`, because a compaction removes the history of all keys."
+            .to_owned(),
+        "Raise the limit on every member. Or run `quoratectl compaction --physical` with the \
+         current revision, and `quoratectl defrag --cluster`."
+            .to_owned(),
+        "If NOSPACE is raised, run `quoratectl alarm disarm`.".to_owned(),
+        format!("Run `quoratectl undo --plan {}`.", file.display()),
+    ];
+    let lines = (1..).zip(steps);
+    let lines = lines.map(|(number, step): (u32, String)| format!("\n  {number}. {step}"));
+    format!("Make space in this order:{}", lines.collect::<String>())
 }
 
 /// Prompts on stderr, which keeps stdout valid JSON.

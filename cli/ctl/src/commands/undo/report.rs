@@ -5,15 +5,14 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate_etcd_cli::internal::escape_for_terminal;
-use quorate_etcd_cli::table::size;
 use serde::Serialize;
 
 use super::error::UndoError;
-use super::plan::{Action, Plan, Source};
+use super::plan::{Action, Plan, Source, Subject};
 use super::space::Space;
 use crate::conditional::Write;
 use crate::console::keys::format_lease_id;
-use crate::failure::{Failure, print_stderr};
+use crate::failure::Failure;
 use crate::output::{self, Format, Printer};
 
 /// The number of keys that the text shows for each action, without `--list`.
@@ -63,20 +62,39 @@ impl Key {
     }
 }
 
+/// The flag that says which state to return to. It decides how a run can be repeated.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Question {
+    Revision,
+    /// A relative time means another revision in each run.
+    Time,
+    SavedPlan,
+}
+
+impl Question {
+    /// Returns the change to the command line that makes it repeat the plan for `subject`.
+    pub(super) fn repetition(self, subject: &Subject) -> String {
+        let add = format!("add --unchanged-since={}", subject.unchanged_since);
+        match self {
+            Self::Time => format!("replace --time with --rev={}, and {add}", subject.revision),
+            Self::Revision | Self::SavedPlan => add,
+        }
+    }
+}
+
 /// The output of one run.
 pub(super) struct Report<'p> {
     printer: &'p Printer,
     /// The number of keys to list for each action.
     keys_max: usize,
-    /// Whether the plan comes from a file.
-    is_saved: bool,
+    question: Question,
 }
 
 impl<'p> Report<'p> {
     pub(super) fn new(
         printer: &'p Printer,
         lists_all: bool,
-        is_saved: bool,
+        question: Question,
     ) -> Result<Self, Failure> {
         let keys_max = match printer.format {
             Format::Simple if !lists_all => SHOWN_KEYS,
@@ -88,11 +106,11 @@ impl<'p> Report<'p> {
         Ok(Self {
             printer,
             keys_max,
-            is_saved,
+            question,
         })
     }
 
-    pub(super) fn plan(&self, plan: &mut Plan, space: &Space<'_>) -> Result<(), UndoError> {
+    pub(super) fn plan(&self, plan: &mut Plan, space: &Space) -> Result<(), UndoError> {
         let subject = &plan.subject;
         let (revision, unchanged_since) = (subject.revision, subject.unchanged_since);
         let source = match subject.source() {
@@ -130,9 +148,9 @@ impl<'p> Report<'p> {
                 self.text(&format!("  and {more} more (--list shows all)\n"))?;
             }
         }
-        let count = plan.write_count();
+        let (count, is_saved) = (plan.write_count(), self.question == Question::SavedPlan);
         if count == 0 {
-            return self.text(match (plan.keys.is_empty(), self.is_saved) {
+            return self.text(match (plan.keys.is_empty(), is_saved) {
                 (false, _) => "Nothing to write.\n",
                 (true, true) => "Nothing to write: every key is as planned.\n",
                 (true, false) => {
@@ -141,26 +159,17 @@ impl<'p> Report<'p> {
                 }
             });
         }
-        self.text(&match self.is_saved {
+        let repetition = self.question.repetition(&plan.subject);
+        self.text(&match is_saved {
             true => format!("Keys to write: {count}.\n"),
-            false => format!(
-                "Keys to write: {count}. To apply or resume this plan later, add \
-                 --unchanged-since={unchanged_since}.\n"
-            ),
+            false => {
+                format!(
+                    "Keys to write: {count}. To apply or resume this plan later, {repetition}.\n"
+                )
+            }
         })?;
-        self.space(space)
-    }
-
-    fn space(&self, space: &Space<'_>) -> Result<(), UndoError> {
         for budget in &space.budgets {
             self.text(&format!("The plan needs {budget}.\n"))?;
-        }
-        if !space.is_quota_known() {
-            print_stderr(format_args!(
-                "Warning: the plan needs about {}. The storage quota is unknown, because neither \
-                 the member's status nor its /metrics has it for this user.",
-                size(space.needed_bytes)
-            ));
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use quorate_testkit::{Member, assert_contains};
+use quorate_testkit::{Cluster, Member, assert_contains};
 use tempfile::TempDir;
 
 use super::{Prompt, compact, ctl, etcd, fill, put_with_lease, revision, state};
@@ -69,6 +69,19 @@ async fn a_plan_over_the_quota_of_etcd_is_refused_and_survives_the_compaction() 
 }
 
 #[tokio::test]
+async fn the_member_with_the_smallest_quota_decides_unless_the_operator_overrides_it() {
+    let mut members = Cluster::temporary(3);
+    members[2].args.push(QUOTA[0].to_owned());
+    let members = members.started();
+    let good = fill_large(&members[0], "/app/", 110).await;
+    ctl(&members[0], "del /app/ --prefix", 0);
+    assert!(!members[2].has_key("/app/0").await);
+    let undo = format!("undo /app/ --prefix --rev {good} --dry-run");
+    assert_contains(&ctl(&members[0], &undo, 1), "does not fit");
+    ctl(&members[0], &format!("{undo} --ignore-quotas"), 0);
+}
+
+#[tokio::test]
 async fn a_plan_is_kept_if_another_client_takes_its_space_at_the_prompt() {
     let member = &Member::single().with_args(&QUOTA).started();
     let good = fill_large(member, "/app/", 50).await;
@@ -124,5 +137,8 @@ async fn a_script_fails_if_a_reviewed_key_has_changed() {
     assert_contains(&ctl(member, &format!("{undo} --dry-run"), 0), "Restore");
     member.put("/a", "later").await;
     assert_contains(&ctl(member, &format!("{undo} --yes"), 1), "were skipped");
+    let directory = TempDir::new().unwrap();
+    let save = format!("{undo} --save-plan {}/plan", directory.path().display());
+    assert_contains(&ctl(member, &save, 1), "were skipped");
     assert_eq!(member.get("/a").await.unwrap(), "later");
 }

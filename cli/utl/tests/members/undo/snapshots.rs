@@ -36,7 +36,7 @@ async fn check_snapshot(member: &Member) {
     let output = ctl_at(&proxy, &format!("{undo} {}", good + 1), 1);
     assert_contains(&output, "after the plan: 1\n  /app/00299\n");
     assert_contains(&output, "Wrote 200 of 200 keys.");
-    assert_contains(&ctl_at(&proxy, "history /app/", 1), "a member's endpoint");
+    assert_contains(&ctl_at(&proxy, "history /app/", 1), "member's endpoint");
 }
 
 async fn check_history(member: &Member) {
@@ -89,8 +89,9 @@ async fn a_snapshot_answers_only_for_its_own_revisions_and_cluster() {
     let last = member.put("/a", "newer").await;
     let file = save(member, &directory);
     ctl(member, "del /a", 0);
-    compact(member).await;
     assert_contains(&run_ok(".", &["history", &file, "/a", "--values"]), "older");
+    let error = run_failing(".", &["history", &file, "/a", "--since-revision=6"], 1);
+    assert_contains(&error, "ends before revision 6");
 
     let undo = format!("undo /a --backup {file} --yes");
     for revision in [2, last + 1] {

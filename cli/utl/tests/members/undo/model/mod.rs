@@ -321,7 +321,11 @@ impl World {
         ctl(&self.member, &format!("snapshot save {snapshot}"), 0);
         self.execute_all(self.case.mistake.clone()).await;
 
-        let source = format!("--rev {good_revision} --backup {snapshot}");
+        let is_compacted = |it: &Operation| matches!(it, Operation::Compact);
+        let source = match self.case.mistake.iter().any(is_compacted) {
+            true => format!("--backup {snapshot}"),
+            false => format!("--rev {good_revision}"),
+        };
         let undo = format!("undo /app/ --prefix {source} --save-plan {file} -w json");
         let undo = [&[undo.as_str()], &self.case.flags[..]].concat().join(" ");
         let listed = listed_writes(&ctl(&self.member, &undo, 0));
