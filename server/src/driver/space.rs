@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use quorate_core::disk::DiskError;
 use quorate_core::internal::interface::{Input, SpaceCommand};
-use quorate_core::internal::{Shortage, SpaceMonitor, SpaceStatus};
+use quorate_core::internal::{Shortage, SpaceMonitor, SpaceState, SpaceStatus};
 use quorate_net::peer::Transport;
 use tracing::{info, warn};
 
@@ -103,6 +103,15 @@ pub(super) fn publish(status: SpaceStatus, published: &mut SpaceStatus, state: &
         return;
     }
     state.vitals.space.publish(status);
+    let has_stopped =
+        |it: SpaceStatus| it.state == SpaceState::LastResort && it.allowance_bytes == 0;
+    if has_stopped(status) && !has_stopped(before) {
+        warn!(
+            remedy = "return the volume's space; or stop the writers and restart this member, \
+                      which then uses the space that it keeps for a checkpoint",
+            "storing no more entries, so deletes and compactions wait too"
+        );
+    }
     let rejects_writes = status.rejects_writes;
     match status.shortage {
         _ if (status.shortage, rejects_writes) == (before.shortage, before.rejects_writes) => {}

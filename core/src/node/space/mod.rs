@@ -248,7 +248,9 @@ impl Node {
             leader_data: peers.leader_data_bytes,
             writing: checkpoints.writing_bytes(),
             shrinkage: checkpoints.shrinkage(self.space.planner.space.checkpoint, data),
-            serves_snapshot: self.snapshots.has_sent(checkpoints.durable_index()),
+            serves_snapshot: self
+                .snapshots
+                .is_serving(checkpoints.durable_index(), self.cx.now),
             rejected: self.space.rejected_bytes,
         }
     }
