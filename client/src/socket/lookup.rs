@@ -6,9 +6,14 @@
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use tokio::sync::SetOnce;
+
+/// The time after which a lookup may hang, and a caller starts another. It doubles up to the maximum.
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// Returns the addresses of `host:port`.
 pub async fn lookup_host(address: &str) -> io::Result<Vec<SocketAddr>> {
@@ -20,10 +25,18 @@ pub async fn lookup_host(address: &str) -> io::Result<Vec<SocketAddr>> {
     LOOKUPS.run(address.to_owned(), resolve).await
 }
 
-/// The lookups in progress. Callers share the lookup of one name, so a silent name server costs one
-/// thread per name. A lookup that outlasts its caller's timeout also serves that caller's retry.
+/// The lookups in progress. Callers share the lookups of one name, and all get the first result. A
+/// silent name server thus costs few threads, and a lookup that outlasts its caller's timeout also
+/// serves that caller's retry.
 #[derive(Debug)]
-pub struct Lookups<K, T>(Mutex<BTreeMap<K, SharedResult<T>>>);
+pub struct Lookups<K, T>(Mutex<BTreeMap<K, Pending<T>>>);
+
+#[derive(Debug)]
+struct Pending<T> {
+    result: SharedResult<T>,
+    retry_at: Instant,
+    retry_delay: Duration,
+}
 
 type SharedResult<T> = Arc<SetOnce<io::Result<T>>>;
 
@@ -33,9 +46,14 @@ impl<K: Clone + Ord + Send, T: Clone + Send + Sync> Lookups<K, T> {
         Self(Mutex::new(BTreeMap::new()))
     }
 
-    /// Waits for the lookup of `name`. Calls `resolve` on a new thread unless one is in progress.
+    /// Waits for the lookup of `name`. Calls `resolve` on a new thread unless a recent one is in
+    /// progress.
     pub async fn run(&'static self, name: K, resolve: fn(&K) -> io::Result<T>) -> io::Result<T> {
-        match self.join_or_start(name, resolve)?.wait().await {
+        match self
+            .join_or_start(name, resolve, Instant::now())?
+            .wait()
+            .await
+        {
             Ok(found) => Ok(found.clone()),
             Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
         }
@@ -45,31 +63,42 @@ impl<K: Clone + Ord + Send, T: Clone + Send + Sync> Lookups<K, T> {
         &'static self,
         name: K,
         resolve: fn(&K) -> io::Result<T>,
+        now: Instant,
     ) -> io::Result<SharedResult<T>> {
-        let mut pending = self.lock();
-        if let Some(result) = pending.get(&name) {
-            return Ok(Arc::clone(result));
-        }
-        let result = pending.entry(name.clone());
+        let mut lookups = self.lock();
+        let (result, retry_delay) = match lookups.get(&name) {
+            Some(pending) if now < pending.retry_at => return Ok(Arc::clone(&pending.result)),
+            Some(pending) => {
+                let delay = RETRY_DELAY_MAX.min(2 * pending.retry_delay);
+                (Arc::clone(&pending.result), delay)
+            }
+            None => (SharedResult::default(), RETRY_DELAY_MIN),
+        };
+        let (key, shared) = (name.clone(), Arc::clone(&result));
         thread::Builder::new().name("dns".into()).spawn(move || {
             let found = resolve(&name);
-            let result = self.lock().remove(&name);
-            if let Some(result) = result {
-                // Only this thread sets the result.
-                let _ = result.set(found);
+            let mut lookups = self.lock();
+            // If another thread was first, the entry for this name may belong to a later lookup.
+            if shared.set(found).is_ok() {
+                lookups.remove(&name);
             }
         })?;
-        Ok(Arc::clone(result.or_default()))
+        let pending = Pending {
+            result: Arc::clone(&result),
+            retry_at: now + retry_delay,
+            retry_delay,
+        };
+        lookups.insert(key, pending);
+        Ok(result)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<K, SharedResult<T>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<K, Pending<T>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
     use std::sync::Barrier;
 
     use futures_util::FutureExt as _;
@@ -80,6 +109,7 @@ mod tests {
     fn an_abandoned_lookup_outlives_its_runtime_and_serves_a_retry() {
         static LOOKUPS: Lookups<&str, u32> = Lookups::empty();
         static NAME_SERVER: Barrier = Barrier::new(2);
+        let started = Instant::now();
         let runtime = || tokio::runtime::Builder::new_current_thread().build();
         runtime().unwrap().block_on(async {
             let first = LOOKUPS.run("name", |_| {
@@ -89,12 +119,25 @@ mod tests {
             assert!(first.now_or_never().is_none());
         });
         runtime().unwrap().block_on(async {
-            let mut retry = pin!(LOOKUPS.run("name", |_| Ok(2)));
-            assert!(retry.as_mut().now_or_never().is_none());
+            let retry = LOOKUPS.join_or_start("name", |_| Ok(2), started).unwrap();
+            assert!(retry.get().is_none());
             NAME_SERVER.wait();
-            assert_eq!(retry.await.unwrap(), 1);
+            assert!(matches!(retry.wait().await, Ok(1)));
             let later = LOOKUPS.run("name", |_| Ok(3)).await;
             assert_eq!(later.unwrap(), 3, "a finished lookup is not cached");
         });
+    }
+
+    #[tokio::test]
+    async fn a_lookup_that_hangs_does_not_block_later_ones() {
+        static LOOKUPS: Lookups<&str, u32> = Lookups::empty();
+        let hang = |_: &&str| loop {
+            thread::park();
+        };
+        let started = Instant::now();
+        let first = LOOKUPS.join_or_start("name", hang, started).unwrap();
+        let retry = LOOKUPS.join_or_start("name", |_| Ok(2), started + RETRY_DELAY_MIN);
+        assert!(matches!(retry.unwrap().wait().await, Ok(2)));
+        assert!(matches!(first.wait().await, Ok(2)));
     }
 }
