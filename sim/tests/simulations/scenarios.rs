@@ -69,3 +69,18 @@ fn assert_one_seed_passes(scenario: &Scenario) {
         panic!("{failure}\ncargo run --release -p quorate-sim -- repro {seed} {file}");
     }
 }
+
+#[test]
+fn pinned_seeds_still_need_their_exemptions() {
+    for (name, exemption) in [
+        ("slow-reader-outlasts-the-faults", "a slow client reads"),
+        (
+            "stalled-leader-without-a-log-cache",
+            "more than the log cache",
+        ),
+    ] {
+        let path = format!("scenarios/{name}.toml");
+        let (code, text, _) = crate::simulator(&["run", &path, "--verbose"]);
+        assert!(code == Some(0) && text.contains(exemption), "{text}");
+    }
+}
