@@ -34,8 +34,8 @@ const READS_IN_FLIGHT: usize = 16_384;
 /// The memory for unsent responses to reads, and separately for unsent watch events, so that a
 /// long list does not pause its client's watches.
 const RESPONSE_BYTES: usize = 128 << 20;
-/// Each can need a file as large as the data. With two, one slow client delays no other backup.
-const SNAPSHOTS: usize = 2;
+/// A slow client keeps its slot. The plan for disk space bounds the files that buffer them.
+const SNAPSHOTS: usize = 8;
 const HANDSHAKES: usize = 3 * 1024;
 const WAITING_PASSWORDS: u64 = 16_384;
 const WAITING_QUOTA_BYTES: u64 = 256 << 20;
@@ -77,11 +77,18 @@ impl Gates {
             proposals: queued(Rules::new(window)),
             read_indexes: queued(Rules::new(reads)),
             workers: queued(Rules::new(io_threads)),
-            responses: queued(shared("response memory", response_bytes)),
+            responses: queued(memory("response memory", response_bytes)),
             // A rejection would end a watch for good, and each stream waits only once.
-            events: Gate::new(shared("watch memory", response_bytes)),
+            events: Gate::new(memory("watch memory", response_bytes)),
             snapshots: Gate::new(Rules::new(SNAPSHOTS).reclaimed_after("snapshots", 10)),
         }
+    }
+}
+
+fn memory(resource: &'static str, bytes: usize) -> Rules {
+    Rules {
+        headroom: bytes as u64,
+        ..shared(resource, bytes)
     }
 }
 

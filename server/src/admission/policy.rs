@@ -17,6 +17,8 @@ const CONTENDED_WEIGHT: u64 = 3;
 const CONTENDED_REQUESTS: u32 = 32;
 /// Otherwise it delays nobody, and takes this fraction of its cost, which keeps a long link busy.
 const UNCONTENDED_DIVISOR: u64 = 4;
+/// A request can use the headroom if it costs at most this fraction of it: 2 MiB of 128.
+const ORDINARY_DIVISOR: u64 = 64;
 
 /// The size and the kind of a resource.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +27,8 @@ pub(super) struct Rules {
     pub(crate) capacity: u64,
     /// Whether each connection has a minimum and a maximum share. See [`FairQueue::has_room`].
     pub(crate) has_shares: bool,
+    /// The cost beyond the capacity for connections that hold nothing, so that slow ones delay no other.
+    pub(crate) headroom: u64,
     pub(crate) timeouts: Option<Timeouts>,
     /// The cost above which a request is large. See [`CONTENDED_WEIGHT`].
     pub(crate) large_cost: u64,
@@ -41,6 +45,7 @@ impl Rules {
         Self {
             capacity: capacity as u64,
             has_shares: false,
+            headroom: 0,
             timeouts: None,
             large_cost: u64::MAX,
             queue_size: u64::MAX,
@@ -145,10 +150,21 @@ impl<T> FairQueue<T> {
         flows.filter_map(|it| Some(&it.1.queue.values().next()?.1))
     }
 
-    /// Returns whether another connection waits although it is below its maximum share.
+    /// Returns whether another connection waits although it is below its maximum share. One whose
+    /// next request can use the headroom waits only for its own client to read.
     pub(super) fn delays_others_than(&self, holder: Source) -> bool {
         let mut sources = self.waiting.keys().flat_map(|it| self.candidates(it));
-        sources.any(|source| source != holder)
+        sources.any(|source| {
+            let first = self.first_request(source);
+            source != holder && first.is_some_and(|(_, cost)| !self.fits_headroom(cost))
+        })
+    }
+
+    /// Returns the ID and the cost of the oldest waiting request of a waiting connection.
+    fn first_request(&self, source: Source) -> Option<(u64, u64)> {
+        let requests = &self.waiting.flows[&source.client].queue.flows[&source.connection].queue;
+        let (id, (claim, _)) = requests.first_key_value()?;
+        Some((*id, claim.cost))
     }
 
     /// Iterates over the waiting connections of `client` that are below their maximum share.
@@ -239,10 +255,15 @@ impl<T> FairQueue<T> {
             return None;
         }
         let (source, id, cost) = self.waiting.keys().find_map(|client| {
-            let source = self.candidates(client).next()?;
-            let requests = &self.waiting.flows[&client].queue.flows[&source.connection].queue;
-            let (&id, &(Claim { cost, .. }, _)) = requests.first_key_value()?;
-            self.has_room(source, cost).then_some((source, id, cost))
+            // A connection that holds nothing does not wait for the turn of a slow one.
+            let mut candidates = self.candidates(client);
+            let first = candidates.next()?;
+            let idle = candidates.filter(|it| !self.by_connection.contains_key(it));
+            let idle = idle.take(usize::from(self.fits_headroom(0)));
+            std::iter::once(first).chain(idle).find_map(|source| {
+                let (id, cost) = self.first_request(source)?;
+                self.has_room(source, cost).then_some((source, id, cost))
+            })
         })?;
         let connections = &mut self.waiting.flows.get_mut(&source.client)?.queue;
         connections.advance(source.connection, cost);
@@ -254,14 +275,26 @@ impl<T> FairQueue<T> {
 
     /// With shares, even a full resource admits one request for each client, and a quarter of an
     /// equal share for each connection. Small requests thus neither wait for large ones nor end them.
+    /// While the headroom lasts, it also admits one ordinary request for each connection.
     fn has_room(&self, source: Source, cost: u64) -> bool {
         if !self.is_full() {
             return self.is_below_maximum(source);
         }
         let minimum = self.rules.capacity / 4 / (self.by_connection.len() as u64 + 1);
         let held = self.by_connection.get(&source).unwrap_or(&0);
-        self.rules.has_shares
-            && (held + cost <= minimum || !self.by_client.contains_key(&source.client))
+        let is_guaranteed = held + cost <= minimum
+            || !self.by_client.contains_key(&source.client)
+            || *held == 0 && self.fits_headroom(cost);
+        self.rules.has_shares && is_guaranteed
+    }
+
+    fn fits_headroom(&self, cost: u64) -> bool {
+        let Rules {
+            capacity, headroom, ..
+        } = self.rules;
+        headroom > 0
+            && cost <= headroom / ORDINARY_DIVISOR
+            && self.used + cost <= capacity + headroom
     }
 
     /// The maximum shrinks from a third to a 128th as the client's other connections take more (a
@@ -410,6 +443,29 @@ mod tests {
             queue.release(claim.source, claim.cost);
         }
         served
+    }
+
+    #[test]
+    fn slow_connections_delay_no_other_until_the_headroom_is_used_up() {
+        let mut queue = queue(640, true, u64::MAX);
+        queue.rules.headroom = 640;
+        let source = |connection| claim(1, connection, 10).source;
+        for connection in 0..100 {
+            assert!(queue.try_admit(source(connection), 10).is_some());
+        }
+        for connection in 0..100 {
+            assert!(queue.try_admit(source(connection), 10).is_none());
+            queue.enqueue(claim(1, connection, 10), ()).unwrap();
+        }
+        assert!(!queue.delays_others_than(source(0)));
+        queue.release(source(50), 10);
+        assert_eq!(queue.admit_next().unwrap().0.source, source(50));
+        assert!(queue.admit_next().is_none());
+
+        let more = (100..).map_while(|connection| queue.try_admit(source(connection), 10));
+        assert_eq!(more.count(), 28);
+        queue.enqueue(claim(1, 200, 10), ()).unwrap();
+        assert!(queue.delays_others_than(source(0)));
     }
 
     fn hold_all(queue: &mut FairQueue<()>, client: u64, connection: u64) -> usize {

@@ -17,6 +17,7 @@
 
 pub(crate) mod mailbox;
 mod requests;
+mod retention;
 pub(crate) mod scheduler;
 mod session;
 mod socket;
@@ -229,8 +230,8 @@ impl EventLoop {
         loop {
             self.wait().await;
             self.local().dispatch_delivery(&mut delivery, &mut wakers);
-            let needed = || self.state().needed_history();
-            self.local().watches.borrow_mut().release_history(needed);
+            let watches = &self.local().watches;
+            watches.borrow_mut().release_history(self.state());
             // Let the tasks that were just woken run first, so that their requests and socket
             // writes are part of the batches below.
             scheduler::yield_to_ready().await;

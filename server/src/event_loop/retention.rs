@@ -1,0 +1,35 @@
+//! Bounds the history that slow watches retain. A watch that keeps falling behind would otherwise
+//! hold the history of all keys, up to the quota.
+
+/// The data may grow by this much while compactions wait, or by a quarter if that is more.
+const GROWTH_BYTES_MIN: u64 = 128 << 20;
+
+/// The growth of the data while compactions wait for one event loop's watches.
+#[derive(Debug, Default)]
+pub(super) struct Retention {
+    /// The size of the data when the wait began.
+    initial_bytes: Option<u64>,
+}
+
+impl Retention {
+    /// Records that a compaction waits, and returns whether it has cost too much.
+    pub(super) fn is_excessive(&mut self, size_bytes: u64) -> bool {
+        let initial = *self.initial_bytes.get_or_insert(size_bytes);
+        size_bytes.saturating_sub(initial) > GROWTH_BYTES_MIN.max(initial / 4)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_allowed_growth_depends_on_the_size_at_the_first_wait() {
+        for (initial, growth) in [(1 << 20, 128 << 20), (4 << 30, 1 << 30)] {
+            let mut retention = Retention::default();
+            let sizes = [initial, initial / 2, initial + growth, initial + growth + 1];
+            let excessive = sizes.map(|size| retention.is_excessive(size));
+            assert_eq!(excessive, [false, false, false, true]);
+        }
+    }
+}
