@@ -413,8 +413,9 @@ impl Cluster {
         let is_lost = self.lost_snapshots > 0;
         self.lost_snapshots -= u64::from(is_lost);
         let done = !is_lost && self.nodes.contains_key(&to.0) && !self.partitioned.contains(&to.0);
-        if done && self.ignores_snapshots_until < message.snapshot.as_ref().unwrap().metadata.index
-        {
+        if message.snapshot.as_ref().unwrap().metadata.index <= self.ignores_snapshots_until {
+            self.discarded_snapshots += 1;
+        } else if done {
             let metadata = &message.snapshot.as_ref().unwrap().metadata;
             assert!(
                 metadata.term <= message.term,

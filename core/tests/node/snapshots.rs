@@ -231,7 +231,7 @@ fn leader_replaces_a_checkpoint_that_a_follower_keeps_discarding() {
     cluster.put_keys(1, "newer");
     cluster.restart(follower);
     cluster.catch_up(follower);
-    assert_eq!(cluster.snapshots.len(), 4, "{:?}", cluster.snapshots);
+    assert_eq!(cluster.discarded_snapshots, 3, "{:?}", cluster.snapshots);
 }
 
 #[test]

@@ -227,11 +227,18 @@ impl EventLoop {
     pub(crate) async fn tick_forever(self) {
         let mut delivery = Delivery::default();
         let mut wakers = Vec::new();
+        let mut retention = retention::Retention::default();
         loop {
             self.wait().await;
             self.local().dispatch_delivery(&mut delivery, &mut wakers);
-            let watches = &self.local().watches;
-            watches.borrow_mut().release_history(self.state());
+            // This is called only while a compaction waits, so the record is otherwise reset.
+            let mut previous = mem::take(&mut retention);
+            let needed = || {
+                let needed = previous.needed_history(self.state());
+                retention = previous;
+                needed
+            };
+            self.local().watches.borrow_mut().release_history(needed);
             // Let the tasks that were just woken run first, so that their requests and socket
             // writes are part of the batches below.
             scheduler::yield_to_ready().await;

@@ -1,6 +1,10 @@
 //! Bounds the history that slow watches retain. A watch that keeps falling behind would otherwise
 //! hold the history of all keys, up to the quota.
 
+use tracing::warn;
+
+use crate::state::ServerState;
+
 /// The data may grow by this much while compactions wait, or by a quarter if that is more.
 const GROWTH_BYTES_MIN: u64 = 128 << 20;
 
@@ -12,8 +16,17 @@ pub(super) struct Retention {
 }
 
 impl Retention {
-    /// Records that a compaction waits, and returns whether it has cost too much.
-    pub(super) fn is_excessive(&mut self, size_bytes: u64) -> bool {
+    /// Records that a compaction waits, and returns the revision up to which it must not.
+    pub(super) fn needed_history(&mut self, state: &ServerState) -> i64 {
+        if !self.is_excessive(state.size_bytes()) {
+            return state.needed_history();
+        }
+        warn!("the data has grown too much while a compaction waited for slow watchers");
+        self.initial_bytes = None;
+        i64::MAX
+    }
+
+    fn is_excessive(&mut self, size_bytes: u64) -> bool {
         let initial = *self.initial_bytes.get_or_insert(size_bytes);
         size_bytes.saturating_sub(initial) > GROWTH_BYTES_MIN.max(initial / 4)
     }

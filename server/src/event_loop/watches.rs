@@ -12,12 +12,10 @@ use quorate_core::mvcc::View;
 use quorate_core::types::Time;
 use quorate_core::watch::{Hub, HubConfig, StreamId};
 use quorate_proto::etcdserverpb as pb;
-use tracing::warn;
 
 use super::mailbox::Mailbox;
-use super::retention::Retention;
 use crate::host::clock::Clock;
-use crate::state::{ServerState, WatchGauges};
+use crate::state::WatchGauges;
 
 /// The watch streams of one event loop.
 #[derive(Debug)]
@@ -25,7 +23,6 @@ pub(crate) struct Watches {
     hub: Hub,
     clock: Clock,
     view: View,
-    retention: Retention,
     /// The streams that compress each message, and so cannot share encoded events.
     compressed: BTreeSet<StreamId>,
     /// The wakers of streams that are waiting for their next response.
@@ -52,7 +49,6 @@ impl Watches {
             hub: Hub::new(config),
             clock,
             view,
-            retention: Retention::default(),
             compressed: BTreeSet::new(),
             wakers: BTreeMap::new(),
             gauges,
@@ -142,18 +138,9 @@ impl Watches {
         self.hub.set_client_waiting(id, is_waiting);
     }
 
-    /// Lets a compaction that waits for unsent events proceed, if the member needs that.
-    pub(crate) fn release_history(&mut self, state: &ServerState) {
-        // The hub calls back only while a compaction waits, so the record is otherwise reset.
-        let mut retention = std::mem::take(&mut self.retention);
-        self.hub.release_history(&self.view, || {
-            if retention.is_excessive(state.size_bytes()) {
-                warn!("slow watchers have delayed a compaction for too much data; canceling them");
-                return i64::MAX;
-            }
-            self.retention = retention;
-            state.needed_history()
-        });
+    /// See [`Hub::release_history`].
+    pub(crate) fn release_history(&mut self, needed: impl FnOnce() -> i64) {
+        self.hub.release_history(&self.view, needed);
     }
 
     fn after_pull<T>(&mut self, id: StreamId, response: Option<T>, waker: &Waker) -> Option<T> {

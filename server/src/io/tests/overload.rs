@@ -228,7 +228,7 @@ async fn small_events_flow_on_a_connection_that_has_no_memory_left() {
 async fn a_write_waits_for_the_memory_of_its_response_before_it_is_proposed() {
     let (server, state) = start(1, 100_000, Limits::default());
     let address = quorate_net::rt::Remote::Network(server.address);
-    let unread = [(); 200].map(|()| state.gates.responses.charge(source_at(address), 1 << 20));
+    let unread = [(); 300].map(|()| state.gates.responses.charge(source_at(address), 1 << 20));
     let mut client = KvClient::new(connect(&server));
     let returning = pb::PutRequest {
         prev_kv: true,
@@ -365,6 +365,11 @@ async fn a_stalled_json_reader_yields_its_memory() {
     let mut status = [0; 12];
     paused.read_exact(&mut status).await.unwrap();
     assert_eq!(&status, b"HTTP/1.1 200");
+
+    let responses = &state.gates.responses;
+    let has_headroom = || responses.used() < 256 << 20;
+    let charge = || has_headroom().then(|| responses.charge(Source::default(), 1 << 17));
+    let _headroom = Vec::from_iter(std::iter::from_fn(charge));
 
     let one = pb::RangeRequest { limit: 1, ..list() };
     KvClient::new(connect(&server)).range(one).await.unwrap();
