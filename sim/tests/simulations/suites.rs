@@ -75,6 +75,17 @@ fn injected_bugs_that_fail_a_client_are_caught() {
     }
 }
 
+#[cfg(feature = "museum")]
+#[test]
+fn member_that_discards_an_older_snapshot_stalls_the_majority() {
+    let out = env!("CARGO_TARGET_TMPDIR");
+    let options = ["--bug", "older-snapshot-discarded", "--no-shrink"];
+    let run = ["run", "--seed", "4921", "--out", out];
+    let (_, text, _) = crate::simulator(&[&run[..], &options].concat());
+    assert!(text.contains("Stalled majority"), "{text}");
+    simulate("run --seed 4921");
+}
+
 #[test]
 fn scenario_that_requires_a_move_for_latency_passes_with_a_notice() {
     let path = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("moves.toml");
@@ -85,7 +96,7 @@ fn scenario_that_requires_a_move_for_latency_passes_with_a_notice() {
             [expect]\nsometimes = [\"adaptive.move\"]\n"
         );
         std::fs::write(&path, text).unwrap();
-        let (_, text, _) = crate::simulator(&["run", path.to_str().unwrap(), "--seeds", "0..2"]);
+        let (_, text, _) = crate::simulator(&["run", path.to_str().unwrap(), "--seeds", "0..20"]);
         assert_eq!(text.contains("is not required"), is_waived, "{text}");
         assert_eq!(text.contains("was never reached"), !is_waived, "{text}");
     }
