@@ -52,6 +52,8 @@ async fn grpc_proxy(member: &Member) -> (String, Process) {
     let address = free_address();
     let mut command = Command::new(&member.binary);
     command.args(["grpc-proxy", "start", "--listen-addr", &address]);
+    // etcd 3.5's proxy dials its advertised address, and exits if that fails.
+    command.args(["--advertise-client-url", &address]);
     let proxy = Process::spawn(command.args(["--endpoints", &member.client_address()]));
     let is_serving = || {
         quoratectl(&address, "get any")
