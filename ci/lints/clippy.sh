@@ -9,8 +9,10 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 cargo clippy --version >/dev/null 2>&1 || rustup component add clippy
 lint=(cargo clippy --keep-going)
-# --all-targets would leave out the slow suites.
-"${lint[@]}" --all-targets --test '*' --features quorate-sim/museum,quorate-sim-threads/interleave -- -D warnings
+features=quorate-sim/museum,quorate-sim-threads/interleave
+"${lint[@]}" --all-targets --features "$features" -- -D warnings
+# --all-targets leaves out the slow suites, and overrides --test.
+"${lint[@]}" --test 'slow_*' --test simulations --features "$features" -- -D warnings
 # A test target selects the same features of the dependencies as above.
 MADSIM_WRAPPER=1 RUSTC_WRAPPER=$PWD/ci/lints/clippy.sh \
     "${lint[@]}" --bin quorate-sim-shell --bin quorate-sim --test tidy -- -D warnings
