@@ -255,7 +255,7 @@ impl<T> FairQueue<T> {
             return None;
         }
         let (source, id, cost) = self.waiting.keys().find_map(|client| {
-            // A connection that holds nothing does not wait for the turn of a slow one.
+            // While any headroom is left, one connection that holds nothing can overtake a slow one.
             let mut candidates = self.candidates(client);
             let first = candidates.next()?;
             let idle = candidates.filter(|it| !self.by_connection.contains_key(it));
