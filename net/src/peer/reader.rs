@@ -182,9 +182,13 @@ impl Reader {
     /// `READ_BATCH_BYTES`.
     async fn fill(&self, body: &mut Incoming, buffer: &mut BytesMut) -> Result<(), String> {
         let before = buffer.len();
-        let mut next = timeout(self.shared.config.read_timeout, body.frame())
-            .await
-            .map_err(|_| "timed out waiting for a heartbeat from the peer".to_owned())?;
+        let read_timeout = self.shared.config.read_timeout;
+        let Ok(mut next) = timeout(read_timeout, body.frame()).await else {
+            // The peer has probably given up on the other direction too, and its FIN is lost. If
+            // this stream returned first, the proposals that wait for a leader would vanish there.
+            self.outbound.close_if_older_than(read_timeout);
+            return Err("timed out waiting for a heartbeat from the peer".to_owned());
+        };
         loop {
             let frame: Frame<Bytes> = match next {
                 None => return Err("the peer closed the stream".to_owned()),

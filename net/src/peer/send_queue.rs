@@ -19,6 +19,7 @@ use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use hyper::body::Frame;
@@ -52,6 +53,8 @@ struct State {
     attached: u64,
     /// The ID that `attach` assigned most recently.
     last_attachment: u64,
+    /// The time of that call.
+    attached_at: Option<Instant>,
     /// The waker of the task that writes this queue's messages to the currently attached stream.
     waker: Option<Waker>,
 }
@@ -127,6 +130,14 @@ impl SendQueue {
         self.wake();
     }
 
+    /// Like [`Self::close`], unless the peer has opened the stream within the last `age`.
+    pub(crate) fn close_if_older_than(&self, age: Duration) {
+        let attached_at = self.lock().attached_at;
+        if attached_at.is_some_and(|it| it.elapsed() > age) {
+            self.close();
+        }
+    }
+
     /// Attaches a newly opened stream to this queue, in place of any previous stream. Returns the
     /// HTTP response body that sends the queued messages. Discards any messages that the previous
     /// stream had not sent.
@@ -135,6 +146,7 @@ impl SendQueue {
             let mut state = self.lock();
             state.last_attachment += 1;
             state.attached = state.last_attachment;
+            state.attached_at = Some(Instant::now());
             state.clear();
             state.last_attachment
         };

@@ -8,7 +8,7 @@ use quorate_net::peer::{PeerEvent, TransportConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::member::{CLUSTER, Member, TEST_TIMEOUT, append, config, heartbeat};
+use super::member::{CLUSTER, Member, TEST_TIMEOUT, append, config, heartbeat, next_request};
 
 /// Makes `member` and `peer` each other's peers, sends a message from `peer`, and waits until
 /// `member` receives it. Panics if `member` is first told that it was removed from the cluster.
@@ -23,16 +23,6 @@ async fn expect_message_from(member: &mut Member, peer: &Member) {
             PeerEvent::Removed { by } => panic!("unexpected removal reported by {by:?}"),
         }
     }
-}
-
-/// Accepts the next request, and returns its method and path together with the connection.
-async fn next_request(listener: &TcpListener) -> (String, TcpStream) {
-    let (mut stream, _) = listener.accept().await.unwrap();
-    let mut request = vec![0; 4096];
-    let read = stream.read(&mut request).await.unwrap();
-    let request = String::from_utf8_lossy(&request[..read]);
-    let line = request.split(" HTTP").next().unwrap_or_default();
-    (line.to_owned(), stream)
 }
 
 #[tokio::test]
@@ -102,16 +92,53 @@ async fn silent_peer_becomes_inactive() {
 }
 
 #[tokio::test]
+async fn silent_stream_also_ends_the_stream_in_the_other_direction() {
+    let config = TransportConfig {
+        read_timeout: Duration::from_millis(50),
+        ..config()
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let one = Member::serve(MemberId(1), CLUSTER, listener, config);
+    let fake_peer = one.set_fake_peer(MemberId(2)).await;
+    let mut outbound = open_message_stream_as_member_2(&one).await;
+    let accept_silently = async {
+        let mut open = Vec::new();
+        loop {
+            let (_, mut stream) = next_request(&fake_peer).await;
+            let response = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+            // The member may already have closed the connection.
+            let _ = stream.write_all(response).await;
+            open.push(stream);
+        }
+    };
+    let read_last_chunk = async {
+        let mut received = Vec::new();
+        while !received.ends_with(b"\r\n0\r\n\r\n") {
+            assert_ne!(outbound.read_buf(&mut received).await.unwrap(), 0);
+        }
+    };
+    tokio::select! {
+        () = accept_silently => {}
+        ended = tokio::time::timeout(TEST_TIMEOUT, read_last_chunk) => ended.unwrap(),
+    }
+}
+
+async fn open_message_stream_as_member_2(one: &Member) -> TcpStream {
+    let mut stream = TcpStream::connect(one.address).await.unwrap();
+    let request = "GET /raft/stream/message/2 HTTP/1.1\r\nHost: one\r\nX-Raft-To: 1\r\n\
+        X-Server-From: 2\r\nX-Server-Version: 3.7.0\r\nX-Etcd-Cluster-ID: c1\r\n\r\n";
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+    stream
+}
+
+#[tokio::test]
 async fn an_append_does_not_use_the_stream_that_carries_the_heartbeats() {
     let (one, two) = (Member::start(1).await, MemberId(2));
     let fake_peer = one.set_fake_peer(two).await;
-    let mut heartbeats = TcpStream::connect(one.address).await.unwrap();
-    let request = "GET /raft/stream/message/2 HTTP/1.1\r\nHost: one\r\nX-Raft-To: 1\r\n\
-        X-Server-From: 2\r\nX-Server-Version: 3.7.0\r\nX-Etcd-Cluster-ID: c1\r\n\r\n";
-    heartbeats.write_all(request.as_bytes()).await.unwrap();
-    let mut status = [0; 12];
-    heartbeats.read_exact(&mut status).await.unwrap();
-    assert_eq!(&status, b"HTTP/1.1 200");
+    let _heartbeats = open_message_stream_as_member_2(&one).await;
 
     one.send(two, [append(1, b"entry")]);
     let posted = async { while next_request(&fake_peer).await.0 != "POST /raft" {} };
