@@ -130,6 +130,7 @@ impl Node {
             term: cx.consensus.term(),
             last_index: cx.consensus.last_index(),
             disk_latency: cx.consensus.disk_latency(),
+            disk_stall: cx.consensus.disk_stall(),
             is_disk_stalled: is_disk_hung && (waits_for_disk || lacks_receipts),
             waits_for_disk: is_disk_hung && waits_for_disk,
             space: self.space.report(cx),

@@ -157,6 +157,34 @@ fn leadership_leaves_a_hung_disk_even_while_moves_are_paused() {
 }
 
 #[test]
+fn leadership_leaves_a_hung_disk_once_etcd_would_have_elected_another_leader() {
+    let mut cluster = cluster(3);
+    cluster.stalled_disks = vec![1];
+    cluster.start_put(1, "key", "value");
+    cluster.run_for(SECOND + 4 * TICK);
+    assert_eq!(cluster.leader(), 1);
+    cluster.run_for(SECOND);
+    assert_ne!(cluster.leader(), 1);
+}
+
+#[test]
+fn a_write_that_waits_behind_another_slow_fsync_moves_nothing() {
+    let mut cluster = cluster(3);
+    cluster.stalled_disks = vec![1];
+    cluster.start_put(1, "first", "value");
+    cluster.run_for(TICK);
+    let (_, first) = cluster.pending_writes.pop().unwrap();
+    cluster.pending_writes.clear();
+    cluster.start_put(1, "second", "value");
+    cluster.run_for(SECOND - 2 * TICK);
+    cluster.handle(1, Input::Written(first));
+    cluster.run_for(SECOND - TICK);
+    cluster.resume_disks();
+    cluster.run_for(3 * SECOND);
+    assert_eq!(cluster.leader(), 1);
+}
+
+#[test]
 fn leader_that_cannot_apply_entries_is_replaced_no_later_than_on_etcd() {
     let mut cluster = cluster(3);
     cluster.stall_leader();

@@ -56,6 +56,8 @@ pub(crate) struct LocalSample {
     pub(crate) term: Term,
     pub(crate) last_index: Index,
     pub(crate) disk_latency: Duration,
+    /// For how long the current fsync has run.
+    pub(crate) disk_stall: Duration,
     pub(crate) is_disk_stalled: bool,
     /// Whether the stalled disk also keeps the member from applying committed entries.
     pub(crate) waits_for_disk: bool,
@@ -101,6 +103,7 @@ pub(crate) struct HealthMonitor {
     uptime: Duration,
     leaderless: Duration,
     is_disk_stalled: bool,
+    disk_stall: Duration,
     retry_at: Time,
     moves: MoveLimit,
 }
@@ -117,6 +120,7 @@ impl HealthMonitor {
             uptime: Duration::ZERO,
             leaderless: Duration::ZERO,
             is_disk_stalled: false,
+            disk_stall: Duration::ZERO,
             retry_at: Time(0),
             moves: MoveLimit::new(election),
         }
@@ -193,6 +197,7 @@ impl HealthMonitor {
         self.settle_move(sample.now, sample.term, is_settled);
         self.own = self.measure(sample);
         self.is_disk_stalled = sample.is_disk_stalled;
+        self.disk_stall = sample.disk_stall;
         for peer in self.peers.values_mut() {
             let condition = self.own.handicap(&peer.report);
             let condition = condition.filter(|_| !peer.is_down(self.election));
@@ -298,7 +303,7 @@ impl HealthMonitor {
             let wait = match handicap.condition {
                 Condition::DiskLow => self.interval,
                 Condition::PartialPartition => self.election,
-                _ if self.is_disk_stalled => self.election,
+                _ if self.is_disk_stalled || self.is_disk_overdue() => self.election,
                 _ => self.election * 3,
             };
             (handicap.duration >= wait).then_some((*id, &peer.report, handicap))
@@ -417,9 +422,14 @@ impl HealthMonitor {
     }
 
     fn has_disk_fault(&self) -> bool {
-        self.is_disk_stalled
-            || self.own.space().is_full
-            || is_hung(Duration::from_nanos(self.own.disk_latency), self.election)
+        self.is_disk_stalled || self.own.space().is_full || self.is_disk_overdue()
+    }
+
+    /// Whether one fsync has run for so long that etcd's followers would most likely have campaigned.
+    /// A move restarts every lease, so an earlier or a later one keeps leases alive for longer than
+    /// on etcd.
+    fn is_disk_overdue(&self) -> bool {
+        self.disk_stall >= self.election * 3 / 2
     }
 
     /// Records that this member has started a transfer or an early election to replace `leader`.
