@@ -88,18 +88,22 @@ impl Worker for Consensus {
         self.clock.instant(deadline)
     }
 
+    fn items_awaited(&self) -> usize {
+        self.batcher.missing()
+    }
+
     fn work(&mut self, inputs: &mut Vec<Input>) {
         let now = self.clock.now();
         let work = &self.state.metrics.work;
         work.consensus_batch.observe_units(inputs.len() as u64);
         let is_timer_due = inputs.is_empty() || self.node.deadline() <= now;
-        self.batch_proposals(now, inputs);
+        self.batch_requests(now, inputs);
         if is_timer_due || !inputs.is_empty() {
             self.step(now, is_timer_due, inputs);
         }
-        // Check again whether any proposals that were held back for batching can be released. The
-        // inputs above may have completed enough in-flight proposals to allow that.
-        self.batch_proposals(now, inputs);
+        // Check again whether the held batch can be released. The inputs above may have completed
+        // the other requests in flight.
+        self.batch_requests(now, inputs);
         if !inputs.is_empty() {
             self.step(now, false, inputs);
         }
@@ -148,8 +152,8 @@ impl Consensus {
         }
     }
 
-    fn batch_proposals(&mut self, now: Time, inputs: &mut Vec<Input>) {
-        let in_flight = ProposalBatcher::in_flight(&self.published);
+    fn batch_requests(&mut self, now: Time, inputs: &mut Vec<Input>) {
+        let in_flight = ProposalBatcher::requests_in_flight(&self.node);
         self.batcher.batch(now, in_flight, inputs);
     }
 

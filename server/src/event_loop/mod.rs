@@ -39,6 +39,7 @@ use fragile::Fragile;
 use quorate_core::error::RequestError;
 use quorate_core::internal::CoreError;
 use quorate_core::internal::interface::{Input, Request, RequestIds, Response};
+use quorate_core::node::ProposalBatcher;
 use quorate_core::types::{Ticket, Time};
 use quorate_core::watch::HubConfig;
 use quorate_net::peer::Transport;
@@ -395,7 +396,12 @@ impl LoopState {
     fn send_requests(&self) {
         self.scheduled.set(false);
         let mut requests = self.requests.borrow_mut();
-        self.inbox.append(requests.outbox());
+        let outbox = requests.outbox();
+        if outbox.iter().all(ProposalBatcher::may_hold) {
+            self.inbox.append_deferrable(outbox);
+        } else {
+            self.inbox.append(outbox);
+        }
     }
 
     fn write_sockets(&self) {

@@ -64,6 +64,12 @@ pub(crate) trait Worker: MaybeSend + 'static {
         None
     }
 
+    /// Returns how many items the worker awaits until its deadline. Fewer do not wake it, if they
+    /// come from [`Queue::append_deferrable`].
+    fn items_awaited(&self) -> usize {
+        0
+    }
+
     /// Processes and drains `batch`, which is empty if the worker was woken by its deadline.
     fn work(&mut self, batch: &mut Vec<Self::Item>);
 
@@ -86,14 +92,22 @@ where
 }
 
 /// Like [`Queue::take`], for a worker that is a task.
-async fn next_batch<T>(queue: &Queue<T>, batch: &mut Vec<T>, deadline: Option<Instant>) -> bool {
+async fn next_batch<T>(
+    queue: &Queue<T>,
+    batch: &mut Vec<T>,
+    deadline: Option<Instant>,
+    awaited: usize,
+) -> bool {
     let Some(deadline) = deadline else {
         return queue.take_async(batch).await;
     };
     tokio::select! {
         biased;
-        is_open = queue.take_async(batch) => is_open,
-        () = tokio::time::sleep_until(deadline.into()) => true,
+        is_open = queue.take_awaited(batch, awaited) => is_open,
+        () = tokio::time::sleep_until(deadline.into()) => {
+            queue.take_now(batch);
+            true
+        }
     }
 }
 

@@ -31,7 +31,10 @@ struct QueueState<T> {
 #[derive(Clone, Copy, Debug)]
 enum Consumer {
     Thread,
-    Task,
+    /// A task, and the number of deferrable items that wakes it.
+    Task {
+        awaited: usize,
+    },
 }
 
 impl<T> Default for Queue<T> {
@@ -65,6 +68,19 @@ impl<T> Queue<T> {
         let mut state = self.lock();
         state.items.append(batch);
         self.wake(state);
+    }
+
+    /// Like [`Queue::append`], but lets the consumer sleep until it has the items that it awaits.
+    pub(crate) fn append_deferrable(&self, batch: &mut Vec<T>) {
+        if batch.is_empty() {
+            return;
+        }
+        let mut state = self.lock();
+        state.items.append(batch);
+        match state.asleep {
+            Some(Consumer::Task { awaited }) if state.items.len() < awaited => {}
+            _ => self.wake(state),
+        }
     }
 
     /// Returns the number of queued items, for metrics.
@@ -106,6 +122,12 @@ impl<T> Queue<T> {
 
     /// Like [`Queue::take`], for a consumer that is a task. Canceling the wait loses no item.
     pub(crate) async fn take_async(&self, into: &mut Vec<T>) -> bool {
+        self.take_awaited(into, 0).await
+    }
+
+    /// Like [`Queue::take_async`], but fewer than `awaited` deferrable items do not end the wait.
+    /// The caller needs a timeout, after which it must call [`Queue::take_now`].
+    pub(super) async fn take_awaited(&self, into: &mut Vec<T>, awaited: usize) -> bool {
         assert!(into.is_empty(), "the previous batch must have been drained");
         loop {
             {
@@ -115,10 +137,15 @@ impl<T> Queue<T> {
                     return !into.is_empty();
                 }
                 race!(LostWakeup => state = { drop(state); self.lock() });
-                state.asleep = Some(Consumer::Task);
+                state.asleep = Some(Consumer::Task { awaited });
             }
             self.wakes_task.notified().await;
         }
+    }
+
+    /// Moves any queued items into `into`, without waiting.
+    pub(super) fn take_now(&self, into: &mut Vec<T>) {
+        into.append(&mut self.lock().items);
     }
 
     fn wait<'a>(&self, state: Guard<'a, T>, until: Option<Instant>) -> Guard<'a, T> {
@@ -142,7 +169,7 @@ impl<T> Queue<T> {
         drop(state);
         match asleep {
             Some(Consumer::Thread) => self.wakes_thread.notify_one(),
-            Some(Consumer::Task) => self.wakes_task.notify_one(),
+            Some(Consumer::Task { .. }) => self.wakes_task.notify_one(),
             None => {}
         }
     }
@@ -150,10 +177,27 @@ impl<T> Queue<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
     use std::sync::Arc;
     use std::time::Duration;
 
+    use futures_util::FutureExt as _;
+
     use super::*;
+
+    #[test]
+    fn deferrable_items_wake_a_task_only_once_it_has_all_that_it_awaits() {
+        let is_woken_by = |append: fn(&Queue<u8>, &mut Vec<u8>), mut items| {
+            let (queue, mut taken) = (Queue::default(), Vec::new());
+            let mut taking = pin!(queue.take_awaited(&mut taken, 3));
+            assert!(taking.as_mut().now_or_never().is_none());
+            append(&queue, &mut items);
+            taking.now_or_never().is_some()
+        };
+        assert!(!is_woken_by(Queue::append_deferrable, vec![1, 2]));
+        assert!(is_woken_by(Queue::append_deferrable, vec![1, 2, 3]));
+        assert!(is_woken_by(Queue::append, vec![1]));
+    }
 
     #[test]
     fn items_of_one_producer_keep_their_order() {

@@ -120,7 +120,8 @@ pub(crate) async fn run_worker<W: Worker>(_name: &str, queue: Arc<Queue<W::Item>
     let task = spawn(async move {
         loop {
             let is_open = if queue.is_empty() && !worker.is_due() {
-                next_batch(&queue, &mut batch, worker.deadline()).await
+                let awaited = worker.worker.items_awaited();
+                next_batch(&queue, &mut batch, worker.deadline(), awaited).await
             } else {
                 // A busy worker must not keep the other tasks from their sockets.
                 tokio::task::yield_now().await;

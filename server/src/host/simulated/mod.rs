@@ -85,7 +85,14 @@ pub(crate) fn start_worker<W: Worker>(
     let task = spawn_thread(async move {
         worker.on_start();
         let mut batch = Vec::new();
-        while next_batch(&queue, &mut batch, worker.deadline()).await {
+        while next_batch(
+            &queue,
+            &mut batch,
+            worker.deadline(),
+            worker.items_awaited(),
+        )
+        .await
+        {
             if !batch.is_empty() {
                 simulate_work_time(&name).await;
             }
