@@ -22,6 +22,7 @@ use super::endpoint::{Connector, Endpoint, HttpClient};
 use super::identity::{Refusal, TokenDigest, X_CLUSTER_ID, X_TOKEN_DIGEST, hex, parse_hex};
 use super::json::{self, Versions};
 use super::limits::{IO_TIMEOUT, LEASE_RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX};
+use super::renewals;
 
 pub(crate) const PROTOBUF: &str = "application/protobuf";
 pub(crate) const JSON: &str = "application/json";
@@ -213,6 +214,20 @@ impl PeerClient {
             return Err(CallError::malformed("lease: renew id mismatch"));
         }
         Ok(response.ttl)
+    }
+
+    /// Renews leases, and returns their TTLs in seconds, or 0 for one that was not renewed.
+    pub(super) async fn lease_renew_batch(
+        &self,
+        endpoint: &Endpoint,
+        leases: &[LeaseId],
+    ) -> Result<Vec<i64>, CallError> {
+        let body = Full::from(renewals::encode(leases.iter().map(|it| it.0)));
+        let uri = endpoint.uri(renewals::BATCH_PATH);
+        let request = request(Method::POST, uri, HeaderMap::new(), body);
+        let response = call(&self.http, request, RESPONSE_BYTES_MAX).await?.ok()?;
+        let ttls = renewals::decode(&response.body).filter(|it| it.len() == leases.len());
+        ttls.ok_or_else(|| CallError::malformed("the TTLs do not match the batch of leases"))
     }
 
     /// Returns the remaining TTL of a lease, and its attached keys if `keys` is set.

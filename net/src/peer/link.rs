@@ -19,6 +19,7 @@ use super::duplicate::DuplicateDetector;
 use super::limits::{FORWARDED_MAX, PIPELINE_WORKERS, RENEWALS_MAX};
 use super::picker::EndpointPicker;
 use super::pipeline::{self, Pipeline};
+use super::renewals::RenewalBatches;
 use super::runtimes::AbortOnDrop;
 use super::send_queue::{OfferResult, SendQueue};
 use super::status::{PeerStatus, Status};
@@ -39,6 +40,7 @@ pub(super) struct Link {
     /// Limits the concurrent lease renewals that are forwarded to this peer. Each peer has its own
     /// permits, so that an unresponsive former leader cannot delay calls to its successor.
     pub(super) renewal_permits: Arc<Semaphore>,
+    pub(super) renewal_batches: Arc<RenewalBatches>,
     /// Limits the other forwarded requests separately, so that they cannot delay lease renewals.
     pub(super) request_permits: Arc<Semaphore>,
     /// Detects that two different processes are connecting with this peer's member ID.
@@ -89,6 +91,12 @@ impl Link {
         }
         let probe = probe::run(Arc::clone(shared), Arc::clone(&picker), Arc::clone(&status));
         tasks.push(shared.runtimes.requests.spawn(probe).abort_handle());
+        let renewal_permits = Arc::new(Semaphore::new(tunable("renewals", RENEWALS_MAX, 1)));
+        let renewal_batches = RenewalBatches::new(
+            shared.client.clone(),
+            Arc::clone(&picker),
+            Arc::clone(&renewal_permits),
+        );
         Self {
             urls,
             picker,
@@ -96,7 +104,8 @@ impl Link {
             msgapp,
             message,
             pipeline,
-            renewal_permits: Arc::new(Semaphore::new(tunable("renewals", RENEWALS_MAX, 1))),
+            renewal_permits,
+            renewal_batches: Arc::new(renewal_batches),
             request_permits: Arc::new(Semaphore::new(FORWARDED_MAX)),
             duplicates: Mutex::default(),
             _tasks: AbortOnDrop(tasks),

@@ -32,6 +32,7 @@ mod picker;
 mod pipeline;
 mod probe;
 mod reader;
+mod renewals;
 pub(crate) mod runtimes;
 mod security;
 mod send_queue;

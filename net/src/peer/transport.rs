@@ -356,6 +356,13 @@ impl Transport {
 
     /// Forwards a lease renewal to the leader and returns the TTL in seconds.
     pub async fn lease_renew(&self, leader: MemberId, id: LeaseId) -> Result<i64, CallError> {
+        let batches = match self.lock().members.get(&leader) {
+            Some(link) => Arc::clone(&link.renewal_batches),
+            None => return Err(CallError::UnknownMember),
+        };
+        if let Some(ttl) = batches.renew(id).await {
+            return Ok(ttl);
+        }
         let call = move |client: PeerClient, endpoint| async move {
             client.lease_renew(&endpoint, id).await
         };

@@ -234,7 +234,9 @@ async fn etcd_leader_replicates_over_both_streams() {
             let mut leases = LeaseClient::connect(client_url).await.unwrap();
             let grant = pb::LeaseGrantRequest { ttl: 60, id: 0 };
             let lease = LeaseId(leases.lease_grant(grant).await.unwrap().into_inner().id);
-            assert_eq!(transport.lease_renew(etcd_id, lease).await.unwrap(), 60);
+            // These two start as a batch, which etcd does not know.
+            let renew = || transport.lease_renew(etcd_id, lease);
+            assert_eq!(tokio::try_join!(renew(), renew()).unwrap(), (60, 60));
             let response = transport.lease_time_to_live(etcd_id, lease, true).await;
             assert_eq!(response.unwrap().granted_ttl, 60);
             let unknown = transport.lease_renew(etcd_id, LeaseId(1)).await;

@@ -1,14 +1,17 @@
 //! Tests that forwarded requests do not wait for an unrelated peer, URL or caller.
 
 use futures_util::FutureExt as _;
-use quorate_core::MemberId;
+use futures_util::future::join_all;
 use quorate_core::internal::interface::Peer;
+use quorate_core::{LeaseId, MemberId};
+use quorate_net::peer::CallError;
 use quorate_net::peer::limits::RENEWALS_MAX;
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use super::fixed_node::LEASE;
-use super::member::{Member, TEST_TIMEOUT, pair};
+use super::fixed_node::{LEASE, LEASE_STUCK};
+use super::member::{Member, TEST_TIMEOUT, next_request, pair};
 
 /// Starts more calls to `busy` than there are permits and stops polling them. Then calls `leader`.
 async fn call_behind_stalled_calls(follower: &Member, busy: MemberId, leader: MemberId) {
@@ -39,6 +42,57 @@ async fn frozen_peer_does_not_block_calls_to_another() {
 async fn stalled_caller_does_not_block_other_callers() {
     let (leader, follower) = pair().await;
     call_behind_stalled_calls(&follower, leader.id, leader.id).await;
+}
+
+#[tokio::test]
+async fn simultaneous_renewals_share_a_request_until_the_leader_refuses_one() {
+    let (follower, leader) = (Member::start(1).await, MemberId(2));
+    let fake_leader = follower.set_fake_peer(leader).await;
+    let renew_two = || {
+        let renew = |id| follower.transport.lease_renew(leader, LeaseId(id));
+        timeout(TEST_TIMEOUT, join_all([renew(7), renew(8)]))
+    };
+    let respond = async |path: &str, response: &[u8]| loop {
+        let (request_line, mut stream) = next_request(&fake_leader).await;
+        if request_line.starts_with("POST /leases") {
+            assert_eq!(request_line, format!("POST {path}"));
+            stream.write_all(response).await.unwrap();
+            break stream;
+        }
+    };
+    let head = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 16\r\n\r\n";
+    let both = [&head[..], &30_i64.to_be_bytes(), &40_i64.to_be_bytes()].concat();
+    let (ttls, _) = tokio::join!(renew_two(), respond("/leases/batch", &both));
+    assert!(matches!(ttls.unwrap()[..], [Ok(30), Ok(40)]));
+
+    let missing = b"HTTP/1.1 404 Not Found\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+    for paths in [
+        &["/leases/batch", "/leases", "/leases"][..],
+        &["/leases"; 2],
+    ] {
+        let respond_to_all = async {
+            let mut streams = Vec::new();
+            for path in paths {
+                streams.push(respond(path, missing).await);
+            }
+            streams
+        };
+        let (ttls, _) = tokio::join!(renew_two(), respond_to_all);
+        assert!(matches!(ttls.unwrap()[0], Err(CallError::NotFound(_))));
+    }
+}
+
+#[tokio::test]
+async fn stuck_or_unknown_lease_does_not_affect_the_others_in_its_batch() {
+    let (leader, follower) = pair().await;
+    let renew = |id| follower.transport.lease_renew(leader.id, id);
+    tokio::select! {
+        biased;
+        _ = renew(LEASE_STUCK) => panic!("the others waited for the stuck lease"),
+        results = join_all([renew(LeaseId(1)), renew(LEASE)]) => {
+            assert!(matches!(results[..], [Err(CallError::NotFound(_)), Ok(60)]));
+        }
+    }
 }
 
 #[tokio::test]

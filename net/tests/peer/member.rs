@@ -11,7 +11,8 @@ use quorate_net::peer::{
     Endpoint, Identity, PeerClient, PeerEvent, PeerStatus, Service, Transport, TransportConfig,
 };
 use quorate_proto::raftpb::{Entry, Message, MessageType};
-use tokio::net::TcpListener;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -196,4 +197,14 @@ pub(crate) fn heartbeat(commit: u64) -> Message {
         commit,
         ..Message::default()
     }
+}
+
+/// Accepts the next request, and returns its method and path together with the connection.
+pub(crate) async fn next_request(listener: &TcpListener) -> (String, TcpStream) {
+    let (mut stream, _) = listener.accept().await.unwrap();
+    let mut request = vec![0; 4096];
+    let read = stream.read(&mut request).await.unwrap();
+    let request = String::from_utf8_lossy(&request[..read]);
+    let line = request.split(" HTTP").next().unwrap_or_default();
+    (line.to_owned(), stream)
 }

@@ -1,8 +1,10 @@
 //! Handlers for the lease requests that followers forward to the leader.
 
-use std::future::Future;
+use std::future::{Future, ready};
 
 use bytes::Bytes;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use hyper::body::Body;
@@ -15,6 +17,7 @@ use super::responses::{error_response, full_response};
 use super::{LocalNode, PeerBody, Service};
 use crate::peer::client::{CollectError, PROTOBUF, collect};
 use crate::peer::limits::{LEASE_APPLY_TIMEOUT, LEASE_REQUEST_BYTES_MAX};
+use crate::peer::renewals;
 
 impl<N: LocalNode> Service<N> {
     pub(super) async fn lease<B>(&self, parts: &Parts, body: B) -> Response<PeerBody>
@@ -34,6 +37,9 @@ impl<N: LocalNode> Service<N> {
                 return error_response(StatusCode::BAD_REQUEST, "error reading body");
             }
         };
+        if parts.uri.path() == renewals::BATCH_PATH {
+            return self.lease_renew_batch(&body).await;
+        }
         let is_renewal = parts.uri.path() == "/leases";
         let result = if is_renewal {
             self.lease_renew(body).await
@@ -70,6 +76,28 @@ impl<N: LocalNode> Service<N> {
             ttl,
         }
         .encode_to_vec())
+    }
+
+    /// Responds as soon as the first renewal succeeds, with all that have by then. One quorum round
+    /// serves them all, but an unknown lease fails sooner, and an expired one waits for its
+    /// revocation.
+    async fn lease_renew_batch(&self, body: &[u8]) -> Response<PeerBody> {
+        let Some(leases) = renewals::decode(body) else {
+            return error_response(StatusCode::BAD_REQUEST, "error unmarshalling request");
+        };
+        let mut ttls = vec![0; leases.len()];
+        let renew = |(position, id): (usize, i64)| {
+            let renewal = self.node.lease_renew(LeaseId(id));
+            renewal.map(move |result| Some((position, result.ok().filter(|ttl| *ttl > 0)?)))
+        };
+        let pending: FuturesUnordered<_> = leases.into_iter().enumerate().map(renew).collect();
+        let mut done = pending.filter_map(ready).ready_chunks(ttls.len().max(1));
+        let done = timeout(LEASE_APPLY_TIMEOUT, done.next()).await;
+        for (position, ttl) in done.ok().flatten().unwrap_or_default() {
+            ttls[position] = ttl;
+        }
+        let body = renewals::encode(ttls);
+        full_response(StatusCode::OK, "application/octet-stream", body)
     }
 
     async fn lease_time_to_live(&self, body: Bytes) -> Result<Vec<u8>, LeaseError> {

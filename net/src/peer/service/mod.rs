@@ -7,6 +7,7 @@
 //! GET  /raft/probing            health probe
 //! GET  /members, /members/hashkv, /version, /downgrade/enabled    queries
 //! POST /leases, /leases/internal, /members/promote/ID             forwarded client requests
+//! POST /leases/batch            renews several leases; Quorate only
 //! POST /members/rejoin          asks for a place in the cluster; Quorate only
 //! POST /members/value           requests a copy of a damaged value; Quorate only
 //! ```
@@ -47,6 +48,7 @@ use super::identity::X_CLUSTER_ID;
 use super::json::Versions;
 use super::limits::CONNECTIONS_MAX;
 use super::probe;
+use super::renewals::BATCH_PATH;
 use super::security::PeerTls;
 use super::send_queue::SendQueueBody;
 use super::snapshot::IncomingSnapshot;
@@ -240,7 +242,7 @@ impl<N: LocalNode> Service<N> {
             VALUE_PATH => self.copy_value(&parts, body).await,
             "/version" => require_method(&Method::GET, &parts).unwrap_or_else(|| self.version()),
             "/downgrade/enabled" => self.downgrade_enabled(&parts).await,
-            "/leases" | "/leases/internal" => self.lease(&parts, body).await,
+            "/leases" | "/leases/internal" | BATCH_PATH => self.lease(&parts, body).await,
             _ if path.starts_with(PROMOTE_PATH) => self.promote(&parts).await,
             _ if path.starts_with("/raft/stream/") => self.stream(&parts),
             _ => error_response(StatusCode::NOT_FOUND, "404 page not found"),
