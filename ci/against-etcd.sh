@@ -3,7 +3,7 @@
 #
 #   differential   sends OPERATIONS random operations to both, and compares the responses
 #   encodings      sends REQUESTS unusually encoded requests to both, and to a mixed cluster
-#   benchmarks     runs short versions of the sustained, overload, Kubernetes and scaling benchmarks
+#   benchmarks     runs short versions of the sustained, Go client, overload, Kubernetes and scaling benchmarks
 #
 # SEED selects the requests. ETCD names etcd's binary, which is otherwise built. QUORATE_BIN names
 # a directory of built binaries.
@@ -47,10 +47,15 @@ encodings() {
 }
 
 benchmarks() {
-    local output
+    local output go_client
+    go_client=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/go-client/3.7")
     output=$("$bin/quorate-bench" compare --ours "$bin/quorate" --etcd "$ETCD" --sustained --members 3 \
         --keys 1000 --seconds 2 --rounds 1 2>&1) || { echo "$output" && return 1; }
     grep 'compacted to revision [1-9]' <<<"$output"
+    require_go
+    (cd e2e/bench/go-client && go_compile build -buildvcs=false -o "$go_client" .)
+    "$bin/quorate-bench" compare --ours "$bin/quorate" --etcd "$ETCD" --go-client "$go_client" --members 3 \
+        --mutual-tls --seconds 1 --rounds 1
     "$bin/quorate-bench" availability --ours "$bin/quorate" --overload --rounds 1 --seconds 2
     "$bin/quorate-bench" kubernetes --ours "$bin/quorate" --etcd "$ETCD" --short
     output=$("$bin/quorate-bench" scaling --ours "$bin/quorate" --etcd "$ETCD" --scale 0.01 2>&1) ||

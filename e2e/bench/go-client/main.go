@@ -3,6 +3,8 @@
 //
 // It prints "ready" once all state is in place. SIGUSR1 announces the start of the fault, and
 // SIGUSR2 the cluster's recovery. It then prints one JSON outcome per client and item, and exits.
+//
+// With -load, it measures throughput and latency instead, for `quorate-bench compare --go-client`.
 package main
 
 import (
@@ -44,6 +46,10 @@ var (
 	apiServer    = flag.Bool("api-server", false, "let the clients with one endpoint also act like kube-apiserver")
 	bulk         = flag.String("bulk", "", "a workload that saturates a link: fan-out or large-reads")
 	bulkMember   = flag.Int("bulk-member", 0, "the index of the member that serves -bulk")
+	load         = flag.String("load", "", "a workload to measure: get, put, read-modify-write or renewal")
+	connections  = flag.Int("connections", 1, "the clients of -load, each with a connection to every endpoint")
+	workers      = flag.Int("workers", 1, "the requests that -load keeps in flight")
+	loadDuration = flag.Duration("duration", time.Second, "the duration of -load")
 )
 
 // A check verifies after the fault that an item still works.
@@ -80,6 +86,10 @@ func main() {
 		log.Fatal("set -endpoints and -prefix")
 	}
 	endpoints := strings.Split(*endpointList, ",")
+	if *load != "" {
+		runLoad(endpoints)
+		return
+	}
 	faultStarted, faultEnded := notified(syscall.SIGUSR1), notified(syscall.SIGUSR2)
 
 	busyKey := *prefix + "/busy"

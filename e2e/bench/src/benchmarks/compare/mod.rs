@@ -4,16 +4,17 @@
 //! Each measurement is repeated in rounds that alternate between the servers, so noise on the
 //! machine affects both. The median round is reported.
 //!
-//! There are two load generators. `load` uses a minimal HTTP/2 client that needs very little CPU,
-//! so it shows the server's limits. `tonic_client` shows what a typical application gets on the
-//! same cores, with and without TLS.
+//! `load` uses a minimal HTTP/2 client that needs very little CPU, so it shows the server's limits.
+//! `go_client` and `tonic_client` show what a Go or Rust application gets on the same cores.
 
 mod everyday;
+mod go_client;
 pub(crate) mod greedy;
 mod handshakes;
 pub(crate) mod load;
 
 mod report;
+mod stub_server;
 mod sustained;
 mod tonic_client;
 pub(crate) mod upkeep;
@@ -54,6 +55,8 @@ pub(crate) struct Options {
     everyday: bool,
     #[command(flatten)]
     selection: sustained::Selection,
+    #[command(flatten)]
+    go_client: go_client::Selection,
     /// Duration of one round.
     #[arg(long, default_value_t = 4, default_value_if("sustained", "true", "30"))]
     seconds: u64,
@@ -88,6 +91,9 @@ impl Figures {
 
 /// Runs all workloads and writes the report.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
+    if let Some(binary) = &options.go_client.go_client {
+        return go_client::run(options, binary).await.map(|()| true);
+    }
     let mut run = Comparison::start(options, options.members)?;
     if options.everyday {
         everyday::measure(&mut run).await?;
@@ -242,16 +248,7 @@ impl<'a> Comparison<'a> {
 
     /// Appends the throughput, latency and CPU rows of one workload.
     fn push_rows(&mut self, label: &str, rounds: &[Vec<Figures>; 2]) {
-        let mut push = |name: &str, unit, figure: fn(&Figures) -> f64, more_is_better| {
-            let rounds = rounds.each_ref().map(|it| it.iter().map(figure).collect());
-            let row = Row::from_rounds(format!("{label}{name}"), unit, rounds, more_is_better);
-            eprintln!("{row}");
-            self.rows.push(row);
-        };
-        push("", "1/s", |it| it.per_second, true);
-        push(": p50 latency", "ms", |it| it.p50_ms, false);
-        push(": p99 latency", "ms", |it| it.p99_ms, false);
-        push(": server CPU", "us/op", |it| it.cpu_us, false);
+        self.rows.extend(report::rows(label, rounds));
     }
 
     /// Measures the resident memory of each server's first member.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use plotters::prelude::*;
 
+use super::Figures;
 use crate::benchmarks::output::{self, ChartResult};
 use crate::stats::median;
 
@@ -73,6 +74,22 @@ impl fmt::Display for Row {
         }
         write!(f, " |")
     }
+}
+
+/// Returns the throughput, latency and CPU rows of one workload, and prints them as progress.
+pub(super) fn rows(label: &str, rounds: &[Vec<Figures>; 2]) -> [Row; 4] {
+    let row = |name: &str, unit, figure: fn(&Figures) -> f64, more_is_better| {
+        let rounds = rounds.each_ref().map(|it| it.iter().map(figure).collect());
+        let row = Row::from_rounds(format!("{label}{name}"), unit, rounds, more_is_better);
+        eprintln!("{row}");
+        row
+    };
+    [
+        row("", "1/s", |it| it.per_second, true),
+        row(": p50 latency", "ms", |it| it.p50_ms, false),
+        row(": p99 latency", "ms", |it| it.p99_ms, false),
+        row(": server CPU", "us/op", |it| it.cpu_us, false),
+    ]
 }
 
 /// Prints the table, and writes `<name>.md`, `<name>.json` and `<name>.svg` to the `output`
