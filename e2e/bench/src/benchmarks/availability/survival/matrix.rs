@@ -18,6 +18,10 @@ use serde::{Deserialize, Serialize};
 use super::super::fault::Fault;
 use crate::stats::median;
 
+/// The most that one leader change delays the expiry of the Go client's abandoned lease: its TTL of
+/// 10 s, the election timeout that a new leader adds, and the expiry scan.
+const LEASE_RESTART_SECONDS: usize = 12;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Server {
     Quorate,
@@ -94,6 +98,9 @@ pub(super) struct Cell {
 pub(super) struct Losses {
     /// The total size of the clients' losses, in each round.
     pub(super) lost: Vec<usize>,
+    /// The largest loss of one client in one round.
+    #[serde(skip)]
+    largest: usize,
     pub(super) errors: BTreeSet<String>,
 }
 
@@ -101,6 +108,8 @@ pub(super) struct Losses {
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Verdict {
     Worse,
+    /// Quorate did worse, as the price of a leadership move. See [`Matrix::is_price_of_a_move`].
+    Exempt,
     /// Quorate did worse in some round, but too rarely or by too little to rule out chance.
     Unconfirmed,
     Better,
@@ -140,6 +149,7 @@ impl Matrix {
                 let losses = &mut self.cells.entry(cell).or_default()[server];
                 losses.lost.push(outcomes.iter().map(|it| it.size).sum());
                 for outcome in outcomes {
+                    losses.largest = losses.largest.max(outcome.size);
                     let describe = |error| format!("{error} (client {})", outcome.version);
                     losses.errors.extend(outcome.error.as_ref().map(describe));
                 }
@@ -163,7 +173,10 @@ impl Matrix {
             cell: cell.clone(),
             verdict: match cell.score(losses) {
                 score if score >= self.threshold() && !cell.is_within_spread(losses) => {
-                    Verdict::Worse
+                    match self.is_price_of_a_move(cell, &losses[0]) {
+                        true => Verdict::Exempt,
+                        false => Verdict::Worse,
+                    }
                 }
                 _ if cell.compare(losses).any(Ordering::is_gt) => Verdict::Unconfirmed,
                 0 => Verdict::Same,
@@ -173,6 +186,24 @@ impl Matrix {
             etcd: losses[1].clone(),
         };
         self.cells.iter().map(row).collect()
+    }
+
+    /// Returns whether `cell` is a late lease expiry that a move away from a cut link explains.
+    ///
+    /// etcd keeps its leader, and fails the requests behind that link for as long as it is cut.
+    /// Quorate moves leadership, which restarts every lease. The exemption covers one restart, and
+    /// holds only if the move made fewer transactions fail behind the link, over all rounds.
+    fn is_price_of_a_move(&self, cell: &Cell, quorate: &Losses) -> bool {
+        let behind_the_link = Cell {
+            item: Item::Transactions,
+            role: Some(Role::FaultyFollower),
+            ..cell.clone()
+        };
+        let total = |losses: &Losses| losses.lost.iter().sum::<usize>();
+        let fails_less = |[quorate, etcd]: &[Losses; 2]| total(quorate) < total(etcd);
+        (cell.case.fault, cell.item) == (Fault::OneLinkCut, Item::LeaseExpiry)
+            && quorate.largest <= LEASE_RESTART_SECONDS
+            && self.cells.get(&behind_the_link).is_some_and(fails_less)
     }
 
     fn threshold(&self) -> isize {
@@ -340,6 +371,37 @@ mod tests {
         let rounds = [(1, 0), (2, 1), (1, 0), (2, 1)];
         assert_eq!(play(Item::Transactions, &rounds), Verdict::Unconfirmed);
         assert_eq!(play(Item::Lock, &rounds), Verdict::Worse);
+    }
+
+    #[test]
+    fn a_late_expiry_is_exempt_only_as_the_price_of_leaving_a_cut_link() {
+        let verdict = |fault, seconds_late, failed_transactions| {
+            let outcomes = |sizes: [usize; 2]| {
+                let items = [Item::LeaseExpiry, Item::Transactions].into_iter();
+                let outcomes = items.zip(sizes).map(|(item, size)| Outcome {
+                    version: "3.7".to_owned(),
+                    all_endpoints: false,
+                    role: Role::FaultyFollower,
+                    item,
+                    error: (size > 0).then(String::new),
+                    size,
+                });
+                outcomes.collect::<Vec<_>>()
+            };
+            let case = Case {
+                fault,
+                password: false,
+                mutual_tls: true,
+            };
+            let quorate = outcomes([seconds_late, failed_transactions]);
+            let mut matrix = Matrix::new(1);
+            matrix.add_round(case, &quorate, &outcomes([0, 14]));
+            matrix.rows().pop().unwrap().verdict
+        };
+        assert_eq!(verdict(Fault::OneLinkCut, 10, 6), Verdict::Exempt);
+        assert_eq!(verdict(Fault::OneLinkCut, 20, 6), Verdict::Worse);
+        assert_eq!(verdict(Fault::OneLinkCut, 10, 14), Verdict::Worse);
+        assert_eq!(verdict(Fault::OneLinkFlaps, 10, 6), Verdict::Worse);
     }
 
     #[test]

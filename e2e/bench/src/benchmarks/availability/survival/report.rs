@@ -4,8 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::matrix::{Cell, Losses, Outcome, Role, Row, Verdict};
 
-const SECTIONS: [(Verdict, &str); 3] = [
+const SECTIONS: [(Verdict, &str); 4] = [
     (Verdict::Worse, "Worse on Quorate"),
+    (
+        Verdict::Exempt,
+        "Exempt: leases restart once when leadership leaves a cut link",
+    ),
     (Verdict::Better, "Better on Quorate"),
     (
         Verdict::Unconfirmed,
