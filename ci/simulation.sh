@@ -24,7 +24,7 @@ jq -c 'select(.cause)' "$new" | while read -r cause; do
     folder=$(dirname "$(jq -r .smallest <<<"$cause")")
     jq --arg commit "$commit" '{commit: $commit, failures, repro}' <<<"$cause" >"$folder/origin.json"
     # Rerun with the arguments of the reproduce command; xargs undoes their shell quoting.
-    jq -r '.repro | sub("^.*? -- "; "")' <<<"$cause" | xargs "$sim" >"$folder/trace.txt" || true
+    jq -r '.repro | sub("^.*? repro "; "repro ")' <<<"$cause" | xargs "$sim" >"$folder/trace.txt" || true
 done
 
 summary=$(dirname "$0")/lib/summary.sh

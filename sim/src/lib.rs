@@ -99,15 +99,16 @@ pub use self::search::parallel;
 /// diagnosis.
 #[cfg_attr(doc, doc(hidden, alias = "unstable"))]
 pub mod internal {
-    pub use crate::case::{options, plan};
+    pub use crate::case::{deployment, options, plan};
     pub use crate::check::outcome::{Checked, DiagnosedViolation, Diagnosis};
     pub use crate::check::symptoms::Symptom;
     pub use crate::engine::run;
     pub use crate::engine::world::workload::generator;
-    pub use crate::report::page;
+    pub use crate::report::{comparison, page};
     pub use crate::runtime::record::notes::Note;
     pub use crate::scenario::availability::Availability;
     pub use crate::scenario::coverage::{ArmedFault, FaultCoverage};
+    pub use crate::scenario::variants::Variant;
     pub use crate::scenario::write::write as write_scenario;
     #[cfg(feature = "museum")]
     pub use crate::search::museum;

@@ -71,6 +71,13 @@ impl FaultSchedule {
         }
     }
 
+    /// Adds a fault that was not planned.
+    #[doc(hidden, alias = "unstable")]
+    pub fn add(&mut self, fault: Fault) {
+        self.faults.push(fault);
+        self.states.push(FaultState::default());
+    }
+
     /// Returns the fault at index `number` in the scenario's list of faults.
     #[doc(hidden)]
     pub fn planned(&self, number: usize) -> &Fault {

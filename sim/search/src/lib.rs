@@ -8,6 +8,7 @@
 mod arguments;
 mod corpus;
 mod cpu_timer;
+mod details;
 mod driver;
 #[doc(hidden, alias = "unstable")]
 pub mod junit;
@@ -19,6 +20,8 @@ mod stuck;
 pub use arguments::{parse_duration, parse_seeds};
 pub use corpus::Corpus;
 pub use cpu_timer::CpuTimer;
+#[doc(hidden, alias = "unstable")]
+pub use details::Details;
 pub use driver::{Search, Totals};
 pub use minimize::{Minimized, Trial, chunks, minimize};
 pub use report::{NOT_ANALYZED, Report};

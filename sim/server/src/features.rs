@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use quorate_core::policy::Policies;
-use quorate_sim::internal::plan::{Action, Direction, Fault, RotTarget, Shape, Target, Trigger};
+use quorate_sim::internal::plan::{
+    Action, Direction, Extent, Fault, RotTarget, Shape, Target, Trigger,
+};
 use quorate_sim::load::SessionWork;
 use quorate_sim::random::{Purpose, Stream};
 
@@ -249,6 +251,7 @@ fn add_production_conditions(rng: &mut Stream, options: &Options, features: &mut
 fn plan_low_memory(rng: &mut Stream, features: &mut Features) {
     let other = rng.below(features.plan.len().max(1) as u64) as usize;
     if let Some(Fault {
+        extent: Extent::Target,
         from: Trigger::At(at_ns),
         target,
         ..
@@ -281,6 +284,7 @@ fn add_fault(features: &mut Features, action: Action, target: Target, at_ms: u64
         id: format!("{}-{}", action.name(), features.plan.len()),
         action,
         target,
+        extent: Extent::Target,
         from: Trigger::At(at_ms * MILLISECOND),
         until: Trigger::At(length_ms * MILLISECOND),
     });

@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_server::simulated::Tuning;
+use quorate_sim::internal::deployment::Deployment;
 use quorate_sim::internal::options::{Case, Options as CoreOptions};
 use quorate_sim::internal::plan::{Action, Fault};
 use quorate_sim::load::{Group, Work};
@@ -152,7 +153,9 @@ pub(crate) fn approximations(scenario: &Scenario, seed: u64) -> BTreeSet<&'stati
 }
 
 fn check_options(requested: &CoreOptions) -> Result<(), String> {
-    let reason = if requested.network.overtake_ppm > 0 {
+    let reason = if requested.deployment != Deployment::default() {
+        "the shell tier has no regions, [[traffic]] or production base"
+    } else if requested.network.overtake_ppm > 0 {
         "the shell tier uses TCP, which does not reorder messages"
     } else if requested.clocks.rate_ppm > 0 || requested.clocks.forget {
         "all members share one clock in the shell tier"

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_sim::internal::plan::{Action, Fault, Field, Trigger, engine_only};
+use quorate_sim::internal::plan::{Action, Extent, Fault, Field, Trigger, engine_only};
 
 /// The events that can trigger a fault.
 const EVENTS: [&str; 5] = [
@@ -20,6 +20,8 @@ const EVENTS: [&str; 5] = [
 /// Returns the reason why `fault` cannot be applied, or `None` if it can.
 pub(crate) fn obstacle(fault: &Fault) -> Option<&'static str> {
     match fault.action {
+        _ if fault.extent != Extent::Target => Some("it hits several members at once"),
+        Action::Stop => Some("only `rolling-restart` stops members gracefully here"),
         engine_only!() if !matches!(fault.action, Action::LowMemory { .. }) => {
             Some("only the core simulator implements it")
         }

@@ -147,8 +147,11 @@ pub(crate) fn find_one(path: Option<&str>) -> Result<CaseSource, ScenarioError> 
         return Ok(CaseSource::Suite(Suite::Random));
     };
     let mut found = scenario::find(path)?;
+    let message = match found.iter().all(|it| it.variant().is_some()) {
+        true => format!("choose a variant, from {path}@1 to {path}@{}", found.len()),
+        false => "expected exactly one scenario".to_owned(),
+    };
     let only = found.pop().filter(|_| found.is_empty());
-    let only =
-        only.ok_or_else(|| ScenarioError::for_file(path, "expected exactly one scenario"))?;
+    let only = only.ok_or_else(|| ScenarioError::for_file(path, message))?;
     Ok(CaseSource::Scenario(Box::new(only)))
 }

@@ -33,6 +33,8 @@ pub(super) fn root(out: &Option<PathBuf>) -> PathBuf {
     match out {
         Some(out) => out.clone(),
         None if Path::new("target").is_dir() => PathBuf::from("target/quorate-sim"),
+        // The simulator's own binary can have the usual name.
+        None if Path::new("quorate-sim").is_file() => PathBuf::from("quorate-sim-results"),
         None => PathBuf::from("quorate-sim"),
     }
 }
@@ -79,11 +81,16 @@ pub(super) fn write_initial_report(
         fs::create_dir_all(&directory)?;
         let details = preamble(attribution.as_ref()) + &text::first_look(failure, &record);
         let schedule = explain(source, seed);
-        let shrink = source.command(&format!("shrink {seed}"));
+        let (purpose, subcommand) = match failure.is_missed_bound() {
+            true => ("To step through the outage", "debug"),
+            false => (
+                "To minimize this run and find the faults that it needs",
+                "shrink",
+            ),
+        };
+        let next = source.command(&format!("{subcommand} {seed}"));
         let report = format!(
-            "{headline}\n\n{details}\n{schedule}\n\
-             To minimize this run and find the faults that it needs:\n{shrink}\n\n\
-             To reproduce:\n{command}\n"
+            "{headline}\n\n{details}\n{schedule}\n{purpose}:\n{next}\n\nTo reproduce:\n{command}\n"
         );
         fs::write(directory.join(REPORT), report)?;
         let html = HtmlReport {

@@ -1,6 +1,8 @@
 //! Turns a seed into a test case, by using a random configuration, the fixed benchmark
 //! configuration or a scenario file. Also formats the commands that reproduce a run.
 
+use std::env;
+
 use quorate_sim::internal::options::{Branch, Case, Options, Suite};
 use quorate_sim::internal::run::{SeedReport, run_at_most, run_scenario};
 use quorate_sim::scenario::Scenario;
@@ -130,7 +132,7 @@ impl CaseSource {
 
     /// Returns the shell command that reproduces `seed` of the scenario in `file`.
     pub(crate) fn repro_file(seed: u64, file: &str) -> String {
-        cargo_run(&format!("repro {seed} {}", shell_quote(file)))
+        simulator_command(&format!("repro {seed} {}", shell_quote(file)))
     }
 
     /// Returns the shell command that runs `subcommand` on this scenario or configuration.
@@ -141,19 +143,35 @@ impl CaseSource {
                 .command(&format!("{subcommand} --branch {branches}"));
         }
         match self {
-            Self::Scenario(it) => cargo_run(&format!("{subcommand} {}", shell_quote(&it.file))),
-            _ => cargo_run(&format!("{subcommand}{}", self.argument())),
+            Self::Scenario(it) => {
+                simulator_command(&format!("{subcommand} {}", shell_quote(&it.file)))
+            }
+            _ => simulator_command(&format!("{subcommand}{}", self.argument())),
         }
     }
 }
 
-/// Returns the shell command that runs the simulator with `arguments`, and with the same Cargo
-/// features and injected bug as the current process.
-pub(crate) fn cargo_run(arguments: &str) -> String {
-    let features = cfg!(feature = "museum").then_some(" --features museum");
-    let (features, bug) = (features.unwrap_or_default(), bug_argument());
-    let build = quorate_sim::version::current();
-    format!("cargo run --release -p quorate-sim{features} -- {arguments}{bug} --found-with {build}")
+/// Returns the shell command that runs the simulator with `arguments`. It starts the simulator as
+/// the current process was started, with the same Cargo features and injected bug.
+pub(crate) fn simulator_command(arguments: &str) -> String {
+    let program = match env::var("CARGO_PKG_NAME").as_deref() {
+        // Cargo sets this variable for the binaries that it runs.
+        Ok(env!("CARGO_PKG_NAME")) => {
+            let features = cfg!(feature = "museum").then_some(" --features museum");
+            format!(
+                "cargo run --release -p quorate-sim{} --",
+                features.unwrap_or_default()
+            )
+        }
+        _ => {
+            let path = env::args_os()
+                .next()
+                .unwrap_or_else(|| "quorate-sim".into());
+            shell_quote(&path.to_string_lossy())
+        }
+    };
+    let (bug, build) = (bug_argument(), quorate_sim::version::current());
+    format!("{program} {arguments}{bug} --found-with {build}")
 }
 
 /// Returns the `--inject-bug` argument for the currently injected bug, with a leading space. Empty

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use quorate_sim::crash_points::SWEEPS;
 
-use super::case_source::cargo_run;
+use super::case_source::simulator_command;
 use super::output::verdict;
 use super::{emit, exit_code};
 
@@ -28,7 +28,7 @@ impl CrashPoints {
             eprintln!("testing: {}", sweep.name);
             results.push(sweep.run(self.every, self.jobs));
         }
-        let command = cargo_run(&format!("crash-points --every {}", self.every));
+        let command = simulator_command(&format!("crash-points --every {}", self.every));
         let headline = results.iter().find_map(|swept| swept.headline(&command));
         if let Some(headline) = &headline {
             emit(format_args!("{headline}\n"));

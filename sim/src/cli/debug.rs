@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use quorate_sim::debug::Session;
 
 use super::arguments::SeedArguments;
+use super::case_source::CaseSource;
 use super::{CommandResult, emit};
 
 #[derive(Debug, clap::Args)]
@@ -19,8 +20,11 @@ impl Debug {
     /// invalid command exits with code 2.
     pub(super) fn run(&self) -> CommandResult {
         let (source, seed) = self.run.resolve()?;
-        source.warn(seed..=seed, false);
-        let mut session = Session::start(source.case(seed));
+        source.warn(seed..=seed, true);
+        let mut session = match &source {
+            CaseSource::Scenario(scenario) => Session::start_scenario(scenario, seed),
+            _ => Session::start(source.case(seed)),
+        };
         let verdict = match session.failure() {
             Some(failure) => format!(
                 "failed: {} ({}). Type `why` for the evidence",

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use serde_json::json;
 
 use super::arguments::RunArguments;
-use super::case_source::{bug_argument, cargo_run};
+use super::case_source::{bug_argument, simulator_command};
 use super::output::{count, emit, verdict};
 use super::{CommandResult, exit_code};
 
@@ -118,7 +118,7 @@ fn first_difference(seed: u64, argument: &str) -> io::Result<String> {
 /// Returns the shell command that repeats the determinism check for this seed.
 fn repro_command(difference: &Difference) -> String {
     let Difference { seed, argument, .. } = difference;
-    cargo_run(&format!("check-determinism{argument} --seed {seed}"))
+    simulator_command(&format!("check-determinism{argument} --seed {seed}"))
 }
 
 fn print_result(arguments: &RunArguments, runs: u64, differing: &[Difference]) {

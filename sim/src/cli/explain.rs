@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use quorate_sim::internal::cause::{fault_label, seconds};
+use quorate_sim::internal::deployment::{Deployment, TrafficWork};
 use quorate_sim::internal::options::{Case, Options};
 use quorate_sim::internal::plan::{Fault, Target, Trigger};
 use quorate_sim::load::{self, Group, WatchStart, Work};
@@ -50,6 +51,7 @@ pub(crate) fn explain(source: &CaseSource, seed: u64) -> String {
             text += &format!("  policy    {action} after {after:?}\n");
         }
     }
+    text += &describe_deployment(&options.deployment);
     for group in &options.load.groups {
         text += &format!("  workload  {}\n", describe_group(group));
     }
@@ -134,6 +136,44 @@ fn settings(options: &Options) -> [(&'static str, String); 6] {
         ("network", links),
         ("clocks", format!("drift up to {deviation}%{resets}")),
     ]
+}
+
+fn describe_deployment(deployment: &Deployment) -> String {
+    let topology = deployment.topology.as_ref();
+    let regions = topology.map_or(&[][..], |it| &it.regions);
+    let name = |index: usize| regions.get(index).map_or("one region", |it| &it.name);
+    let mut text = String::new();
+    for (index, links) in topology.iter().flat_map(|it| &it.links).enumerate() {
+        let members = regions
+            .get(index)
+            .map(|it| count(it.members, "member") + ", ");
+        let round_trips = links.iter().enumerate().map(|(other, it)| {
+            let [rtt, jitter] = [it.rtt_ns, it.jitter_ns].map(Duration::from_nanos);
+            match other == index {
+                true => format!("{rtt:?} ± {jitter:?} within"),
+                false => format!("{rtt:?} ± {jitter:?} to {}", name(other)),
+            }
+        });
+        let (members, round_trips) = (members.unwrap_or_default(), Vec::from_iter(round_trips));
+        let (name, round_trips) = (name(index), round_trips.join(", "));
+        text += &format!("  region    {name}: {members}round trip {round_trips}\n");
+    }
+    for traffic in &deployment.traffic {
+        let work = match traffic.work {
+            TrafficWork::Requests(it) => {
+                let kind = it.value_bytes.map_or("get", |_| "put");
+                let deadline = Duration::from_nanos(it.deadline_ns);
+                format!("{} per second, deadline {deadline:?}", count(it.rate, kind))
+            }
+            TrafficWork::Leases { count: leases, ttl } => {
+                format!("{} kept alive, TTL {ttl} s", count(leases, "lease"))
+            }
+        };
+        let endpoints = if traffic.is_local { "its" } else { "all" };
+        let region = name(traffic.region);
+        text += &format!("  traffic   {work}, from {region} to {endpoints} members\n");
+    }
+    text
 }
 
 /// Formats parts per million as a percentage.
@@ -223,7 +263,7 @@ fn fault_line(fault: &Fault, plan: &[Fault]) -> String {
     if !fault.action.is_momentary() {
         line += &format!(" {}", describe_trigger(&fault.until, "for"));
     }
-    format!("{line}, target: {target}")
+    format!("{line}, target: {target}{}", fault.extent)
 }
 
 fn describe_trigger(trigger: &Trigger, preposition: &str) -> String {

@@ -108,6 +108,10 @@ pub(crate) fn summary_line(source: &CaseSource, summary: &Summary) -> String {
         "seeds_checked": summary.seeds_checked,
         "points": reached_points(&summary.counts),
     });
+    if source.scenario().is_some() {
+        line["figures"] = summary.figures.to_json();
+        line["unreached_rates"] = summary.rates.shortfalls().into();
+    }
     add_suite(&mut line, source, &summary.counts);
     line.to_string()
 }

@@ -31,6 +31,7 @@ mod museum;
 #[cfg(feature = "museum")]
 mod mutants;
 mod page;
+mod rates;
 mod real;
 mod report;
 mod repro;

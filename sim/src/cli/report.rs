@@ -10,6 +10,7 @@ use quorate_sim::check::client::Condition;
 use quorate_sim::check::{Facts, PROPERTIES};
 use quorate_sim::internal::FaultCoverage;
 use quorate_sim::internal::cause::fault_label;
+use quorate_sim::internal::comparison::{Figures, Row};
 use quorate_sim::internal::options::Suite;
 use quorate_sim::internal::plan::{ALTERED, KINDS, LOST_QUORUM, fault_names, is_recovery_test};
 use quorate_sim::scenario::ObservedCoverage;
@@ -17,6 +18,7 @@ use quorate_sim::scenario::ObservedCoverage;
 use super::batch::{Batch, FinishedRun};
 use super::case_source::CaseSource;
 use super::output::{count, emit, list, number};
+use super::rates::Rates;
 
 /// The minimum number of random seeds that a batch must run for its coverage to be checked. The
 /// coverage check fails the batch if some property was never checked, or if some kind of fault was
@@ -55,20 +57,34 @@ pub(crate) struct Summary {
     pub(crate) unmet: Vec<String>,
     /// Explains a requirement of the scenario that no longer applies.
     waiver: Option<String>,
-    /// Whether so few seeds ran that gaps in coverage are to be expected. If so, the gaps in
+    /// Whether so few seeds were requested that gaps in coverage are to be expected. If so, the gaps in
     /// `unmet` do not fail the batch.
     has_few_seeds: bool,
     fault_coverage: FaultCoverage,
     /// The longest write outage and the highest share of failed requests in any run.
     write_outage: Option<Duration>,
     failed_share: f64,
+    /// The figures of a scenario's runs, without those that a violation has cut short.
+    pub(crate) figures: Figures,
+    pub(crate) rates: Rates,
+    /// Whether the scenario has bounds, which mean nothing unless its load reached its rate.
+    has_bounds: bool,
 }
 
 impl Summary {
     /// Returns whether every seed passed and no required coverage is missing. Missing coverage is
     /// tolerated if only a few seeds ran.
     pub(crate) fn passed(&self) -> bool {
-        self.failures.is_empty() && (self.unmet.is_empty() || self.has_few_seeds)
+        let is_covered = self.unmet.is_empty() || self.has_few_seeds;
+        self.failures.is_empty() && is_covered && self.missed_rates().is_empty()
+    }
+
+    /// Returns the unreached rates that fail the batch.
+    pub(crate) fn missed_rates(&self) -> Vec<String> {
+        match self.has_bounds {
+            true => self.rates.shortfalls(),
+            false => Vec::new(),
+        }
     }
 
     fn add(&mut self, finished: &FinishedRun) {
@@ -169,6 +185,16 @@ impl<'a> Report<'a> {
         {
             let names = scenario.fault_names(report.seed);
             summary.fault_coverage.add(names, &report.injected);
+            summary.has_bounds = scenario.has_bounds();
+            if report
+                .failure
+                .as_ref()
+                .is_none_or(|it| it.is_missed_bound())
+            {
+                summary.figures.merge(&Figures::of(&report.availability));
+                let requested = scenario.requested_operations(report.seed);
+                summary.rates.add(&requested, &report.operations);
+            }
         }
     }
 
@@ -176,12 +202,14 @@ impl<'a> Report<'a> {
     pub(crate) fn finish(&mut self) {
         // A guided search favors some runs, so it need not cover what its seeds would.
         let is_guided = self.batch.is_guided;
-        for (source, summary) in self.batch.sources.iter().zip(&mut self.summaries) {
+        let sources = self.batch.sources.iter().zip(self.batch.runs());
+        for ((source, requested), summary) in sources.zip(&mut self.summaries) {
             summary.unmet = match source {
                 _ if summary.seeds == 0 => vec!["no seed ran before the search stopped".to_owned()],
                 CaseSource::Suite(Suite::Random) if !is_guided => summary.random_coverage_gaps(),
                 CaseSource::Scenario(scenario) if summary.failures.is_empty() => {
-                    summary.has_few_seeds = is_guided || summary.seeds < FaultCoverage::SEEDS_MIN;
+                    // A time limit that ends the batch early excuses no gap.
+                    summary.has_few_seeds = is_guided || requested < FaultCoverage::SEEDS_MIN;
                     let mut others = scenario.expectations.clone();
                     let faults = summary.fault_coverage.gaps();
                     // Do not report a missing fault again by its kind.
@@ -204,6 +232,27 @@ impl<'a> Report<'a> {
     /// Returns each scenario or configuration of the batch with its summary.
     pub(crate) fn summaries(&self) -> impl Iterator<Item = (&CaseSource, &Summary)> {
         self.batch.sources.iter().zip(&self.summaries)
+    }
+
+    /// Returns the rows of the comparison table. There are none unless some scenario is run for
+    /// its figures.
+    pub(crate) fn comparison(&self) -> Vec<Row> {
+        let mut scenarios = self.batch.sources.iter().filter_map(CaseSource::scenario);
+        if self.batch.is_guided || !scenarios.any(|it| it.is_measured()) {
+            return Vec::new();
+        }
+        let row = |(source, summary): (&CaseSource, &Summary)| {
+            let mut row = Row::new(source.scenario()?);
+            row.figures = summary.figures.clone();
+            row.result = match (summary.seeds, summary.failed_runs) {
+                (0, _) => "not run".to_owned(),
+                _ if summary.passed() => "passed".to_owned(),
+                (_, 0) => "not covered".to_owned(),
+                (seeds, failed) => format!("{failed} of {seeds} failed"),
+            };
+            Some(row)
+        };
+        self.summaries().filter_map(row).collect()
     }
 
     fn unit(&self) -> &str {
@@ -285,6 +334,15 @@ impl<'a> Report<'a> {
                 format!("{seeds}: the time limit was reached"),
             );
         }
+        let is_slow = |it: &&Summary| !it.rates.shortfalls().is_empty();
+        let slow = self.summaries.iter().filter(is_slow).count() as u64;
+        if slow > 0 && self.batch.sources.len() > 1 {
+            let text = format!(
+                "{} reached under half of a load's rate",
+                count(slow, "scenario")
+            );
+            row("Slow load:", text);
+        }
         let lenient = self.summaries.iter().filter(|it| it.has_few_seeds);
         let gaps: usize = lenient.map(|it| it.unmet.len()).sum();
         if gaps > 0 {
@@ -325,7 +383,14 @@ impl<'a> Report<'a> {
             let (end, faults) = (start + summary.seeds, summary.fault_coverage.gaps());
             let is_minor = |gap| summary.has_few_seeds && !faults.contains(gap);
             let gaps = summary.unmet.iter().filter(|it| is_minor(*it) == is_rest);
-            for gap in gaps.chain(summary.waiver.iter().filter(|_| !is_rest)) {
+            // In a suite of scenarios, a rate that fails nothing is a detail.
+            let is_detail = !summary.has_bounds && self.batch.sources.len() > 1;
+            let rates = summary.rates.shortfalls();
+            let rates = rates.iter().filter(|_| is_detail == is_rest);
+            for gap in gaps
+                .chain(rates)
+                .chain(summary.waiver.iter().filter(|_| !is_rest))
+            {
                 emit(format_args!("  {name}, seeds {start}..{end}: {gap}"));
             }
         }
@@ -373,7 +438,39 @@ impl<'a> Report<'a> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_sim::scenario::Scenario;
+
     use super::*;
+
+    #[test]
+    fn a_batch_that_ends_early_must_still_inject_its_faults() {
+        let text = "format = 1\nname = 'never'\ntime.safety = '1s'\nload = [{ kind = 'put' }]
+            fault = [{ do = 'pause', from = '500ms', p = 0 }]";
+        let scenario = Scenario::parse("never.toml", text).unwrap();
+        let sources = [CaseSource::Scenario(Box::new(scenario))];
+        let passes_after_one_of = |seeds| {
+            let batch = Batch {
+                sources: &sources,
+                seeds: 0..seeds,
+                uses_pinned_seeds: false,
+                jobs: 1,
+                time_limit: None,
+                fail_fast: false,
+                is_guided: false,
+            };
+            let mut report = Report::new(&batch);
+            report.add(&FinishedRun {
+                source: 0,
+                branches: Vec::new(),
+                report: sources[0].run(0, false),
+                wall: Duration::ZERO,
+                cpu_time: None,
+            });
+            report.finish();
+            report.passed()
+        };
+        assert_eq!([1, 1000].map(passes_after_one_of), [true, false]);
+    }
 
     #[test]
     fn every_fault_is_counted_but_no_setting() {

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use quorate_sim::budget::Budget;
+use quorate_sim::internal::comparison;
 use quorate_sim::internal::options::Suite;
 use quorate_sim_search::junit::{self, Status, TestCase};
 use quorate_sim_search::output::write_file;
@@ -42,7 +43,7 @@ pub(super) struct Run {
     /// Print every event of the seed, as `repro` does.
     #[arg(long, requires = "seed", conflicts_with_all = ["json", "scenarios"])]
     trace: bool,
-    /// Directory for failure reports [default: target/quorate-sim, or ./quorate-sim if there is no
+    /// Directory for reports [default: target/quorate-sim, or ./quorate-sim if there is no
     /// target directory].
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -136,6 +137,15 @@ impl Run {
         // Written now in case the analysis is killed. An error must not suppress the other reports.
         let write = |path: &Path| write_file(path, &junit_xml(&report, &failed, &skipped));
         let written = self.junit.as_deref().map_or(Ok(()), write);
+        let rows = report.comparison();
+        // Nobody asked for these files, so an error does not change the verdict.
+        let files = (!rows.is_empty()).then(|| comparison::write(&out, &rows));
+        let files = files.map(|it| it.unwrap_or_else(|error| format!("warning: {error}")));
+        let print_comparison = || {
+            if let Some(files) = &files {
+                emit(format_args!("{}\n{files}\n", comparison::text(&rows)));
+            }
+        };
         if arguments.json {
             for (source, summary) in report.summaries() {
                 emit(json::summary_line(source, summary));
@@ -147,6 +157,7 @@ impl Run {
                 causes::print_json(&failed, &out, time);
             }
         } else if failed.is_empty() {
+            print_comparison();
             report.print_summary(elapsed, &skipped);
             match self.verbose {
                 true => print_details(&report, &skipped),
@@ -162,6 +173,7 @@ impl Run {
                 }
             };
             failures::print(&findings, self.verbose);
+            print_comparison();
             report.print_failed(elapsed);
             if self.verbose {
                 print_details(&report, &skipped);
@@ -235,7 +247,8 @@ fn junit_xml(report: &Report<'_>, failed: &[Failed], skipped: &[(String, String)
     let ran = report.summaries().map(|(source, summary)| {
         let is_own = |it: &&Failed| it.source.argument() == source.argument();
         let failed = Vec::from_iter(failed.iter().filter(is_own));
-        let (seeds, gaps) = (summary.seeds, summary.unmet.join("; "));
+        let gaps = [summary.unmet.clone(), summary.missed_rates()].concat();
+        let (seeds, gaps) = (summary.seeds, gaps.join("; "));
         let mut text = format!("{} of {seeds} seeds failed\n{gaps}", failed.len());
         for it in failed.iter().take(REPORTS_MAX) {
             text += &format!("\n{}\n", it.report_without_rerun(None).headline);

@@ -9,18 +9,19 @@
 macro_rules! mirror {
     ($(#[$meta:meta])* $name:ident = $internal:ty {
         $($(#[$doc:meta])* $field:ident: $type:ty $(=> $convert:path)?,)+
-    } $(..$rest:expr)?) => {
+    } $(new { $($new:ident: $default:expr),+ })? $(..$rest:expr)?) => {
         $(#[$meta])*
         pub struct $name {
             $($(#[$doc])* pub $field: $type,)+
         }
-        mirror!($name => $internal: $($field $($convert)?),+ $(; $rest)?);
+        mirror!($name => $internal: $($field $($convert)?),+ $(=> $($new: $default),+)? $(; $rest)?);
         mirror!($internal => $name: $($field $($convert)?),+);
     };
-    ($from:ty => $to:ty: $($field:ident $($convert:path)?),+ $(; $rest:expr)?) => {
+    ($from:ty => $to:ty: $($field:ident $($convert:path)?),+
+        $(=> $($new:ident: $default:expr),+)? $(; $rest:expr)?) => {
         impl From<$from> for $to {
             fn from(it: $from) -> Self {
-                Self { $($field: $($convert)?(it.$field),)+ $(..$rest)? }
+                Self { $($field: $($convert)?(it.$field),)+ $($($new: $default,)+)? $(..$rest)? }
             }
         }
     };

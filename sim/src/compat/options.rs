@@ -77,7 +77,7 @@ mirror! {
         /// The disk operation during which a member loses power. The `crash-points` subcommand sets
         /// this to each operation in turn.
         crash_point: Option<CrashPoint>,
-    }
+    } new { overtime_ns: 0, deployment: Default::default() }
 }
 
 impl Case {

@@ -115,6 +115,7 @@ impl From<Fault> for internal::Fault {
         Self {
             id: fault.id().to_owned(),
             action: fault.action(),
+            extent: internal::Extent::Target,
             target: fault.target,
             from: fault.from.into(),
             until: fault.until.into(),
@@ -287,6 +288,7 @@ mod tests {
                 id: "x".to_owned(),
                 action: (spec.build)(&mut Arguments::numeric(vec![2, 3])).unwrap(),
                 target: Target::Any,
+                extent: internal::Extent::Target,
                 from: internal::Trigger::after("lease.expired", 2, 7),
                 until: internal::Trigger::At(1),
             };

@@ -21,7 +21,8 @@ use crate::runtime::decisions;
 use crate::runtime::record;
 use crate::runtime::trace::TraceHash;
 use crate::scenario::Scenario;
-use crate::scenario::availability::{Availability, FAILED_REQUESTS, WRITE_OUTAGE};
+use crate::scenario::availability::Availability;
+use crate::scenario::bounds::{self, Bounds};
 
 /// The maximum number of words of a failure's message that [`Failure::signature`] keeps. The
 /// signature is used to recognize the same failure in another run.
@@ -74,6 +75,23 @@ pub struct SeedReport {
     pub injected: Vec<usize>,
     /// The availability that the clients saw.
     pub availability: Availability,
+    /// The number of operations that each group of the closed-loop workload started.
+    pub operations: Vec<u64>,
+}
+
+impl SeedReport {
+    /// Fails a run that has violated no property, if it misses one of `bounds`.
+    pub(crate) fn check_bounds(&mut self, bounds: &Bounds) {
+        if self.failure.is_none()
+            && let Some((bound, evidence)) = bounds.check(&self.availability)
+        {
+            record::add(|record| {
+                record.fail(bound, &evidence);
+                record.focus = bounds::focus(bound, &self.availability);
+            });
+            self.failure = Some(Failure::new(bound, evidence));
+        }
+    }
 }
 
 /// The reason why a seed failed.
@@ -113,8 +131,7 @@ impl Failure {
         match &*self.checker {
             PANICKED if self.is_simulator_panic() => Some("Simulator panic"),
             PANICKED => Some("Panic"),
-            WRITE_OUTAGE => Some("Write outage"),
-            FAILED_REQUESTS => Some("Too many failed requests"),
+            bound if self.is_missed_bound() => bounds::anomaly(bound),
             ASSERTED => Some("Failed assertion"),
             _ => self
                 .symptom()
@@ -126,7 +143,7 @@ impl Failure {
     /// Returns whether the run violated no property, but missed a bound in its scenario's
     /// `[expect]`. Minimizing such a run would change the very settings that the bound tests.
     pub fn is_missed_bound(&self) -> bool {
-        [WRITE_OUTAGE, FAILED_REQUESTS].contains(&&*self.checker)
+        bounds::anomaly(&self.checker).is_some()
     }
 
     /// Returns whether this is a panic in the code of one of the simulator's tiers.
@@ -245,12 +262,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> SeedReport {
 /// Runs one seed of `scenario`. With `verbose`, prints the trace.
 pub fn run_scenario(scenario: &Scenario, seed: u64, verbose: bool) -> SeedReport {
     let mut report = run_at_most(scenario.sample(seed), verbose, u64::MAX);
-    if report.failure.is_none()
-        && let Some((bound, evidence)) = scenario.bounds.check(&report.availability)
-    {
-        record::add(|record| record.fail(bound, &evidence));
-        report.failure = Some(Failure::new(bound, evidence));
-    }
+    report.check_bounds(&scenario.bounds);
     report
 }
 
@@ -292,6 +304,7 @@ pub(crate) fn run_observed(
     if let Some(mut world) = world {
         *feedback = world.feedback.take();
         (report.injected, report.availability) = (world.injected_faults(), world.availability());
+        report.operations = world.operations();
         let outcome = world.finish(None);
         report.hash = (!has_panicked).then_some(outcome.hash);
         (report.events, report.simulated_ns) = (outcome.events, outcome.simulated_ns);

@@ -1,38 +1,60 @@
-//! Measures availability as the clients see it, and checks it against the bounds in `[expect]`.
+//! Measures availability as the clients see it.
 //!
-//! A write outage starts when a client sends a write, and ends when any client's write succeeds or
-//! the workload ends. Time in which no client tries to write therefore starts no outage.
+//! A write outage starts when a client sends a write, and ends when any client's write succeeds.
+//! Time in which no client tries to write therefore starts no outage.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
-use super::source::Parsed;
-use super::table::Table;
-use crate::runtime::units::Unit;
-
-/// The values of `Failure::checker` for the two bounds.
-pub(crate) const WRITE_OUTAGE: &str = "expect.max_write_outage";
-pub(crate) const FAILED_REQUESTS: &str = "expect.max_failed_requests";
+use super::histogram::Histogram;
 
 /// The availability in one run.
 #[derive(Clone, Debug, Default)]
 pub struct Availability {
-    requests: u64,
-    failed: u64,
-    /// The length and the start of the longest write outage.
-    longest_ns: Option<(u64, u64)>,
+    pub(crate) requests: u64,
+    pub(crate) failed: u64,
+    /// The latencies of the requests that succeeded.
+    pub(crate) latencies: Histogram,
+    /// The longest write outage.
+    pub(crate) outage: Option<Outage>,
+    /// The number of Raft terms that began after the first election.
+    pub(crate) elections: u64,
+    /// For each lost lease, the time from its last renewal until its loss.
+    pub(crate) lost_leases: Vec<Range<u64>>,
+    /// The leases that are still alive, each with the time of its last renewal.
+    pub(crate) leases: BTreeMap<u64, u64>,
+    /// The planned end of the workload, once it has passed. Later requests only end the outage.
+    overtime_from_ns: Option<u64>,
     /// The start of the current write outage.
     since_ns: Option<u64>,
-    /// The clients that are waiting for a result, and the space that each write needs.
-    waiting: BTreeMap<usize, Option<u64>>,
+    waiting: BTreeMap<u64, Request>,
+    /// Whether the workload has ended, after which no outage starts.
+    is_closed: bool,
     /// Whether a write has failed with NOSPACE in this outage, which a delete then does not end.
     pub(crate) lacks_space: bool,
+}
+
+/// A time in which clients tried to write, and no write succeeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Outage {
+    pub(crate) from_ns: u64,
+    pub(crate) length_ns: u64,
+    /// Whether the workload ended first, so that the length is only a lower bound.
+    pub(crate) is_unfinished: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Request {
+    sent_ns: u64,
+    /// The space that a write needs, or `None` for a read.
+    bytes: Option<u64>,
 }
 
 impl Availability {
     /// Returns the longest write outage, or `None` if no client sent a write.
     pub fn write_outage(&self) -> Option<Duration> {
-        Some(Duration::from_nanos(self.longest_ns?.0))
+        Some(Duration::from_nanos(self.outage?.length_ns))
     }
 
     /// Returns the share of requests that failed or timed out, or `None` if there was no request.
@@ -40,71 +62,86 @@ impl Availability {
         (self.requests > 0).then(|| self.failed as f64 / self.requests as f64)
     }
 
-    pub(crate) fn on_request(&mut self, now_ns: u64, client: usize, bytes: Option<u64>) {
-        self.waiting.insert(client, bytes);
+    /// Starts the request `id`. `bytes` is the space that a write needs, or `None` for a read.
+    pub fn on_request(&mut self, now_ns: u64, id: u64, bytes: Option<u64>) {
+        let sent_ns = now_ns;
+        self.waiting.insert(id, Request { sent_ns, bytes });
         self.since_ns = self.since_ns.or(bytes.and(Some(now_ns)));
     }
 
-    /// Ends the client's request, unless it has ended already.
-    pub(crate) fn on_result(&mut self, now_ns: u64, client: usize, has_failed: bool) {
-        let Some(bytes) = self.waiting.remove(&client) else {
+    /// Ends the request `id`, unless it has ended already.
+    pub fn on_result(&mut self, now_ns: u64, id: u64, has_failed: bool) {
+        let Some(Request { sent_ns, bytes }) = self.waiting.remove(&id) else {
             return;
         };
-        self.requests += 1;
-        self.failed += u64::from(has_failed);
-        if bytes.is_some_and(|it| it > 0 || !self.lacks_space) && !has_failed {
+        if self.is_counted(sent_ns) {
+            self.requests += 1;
+            match has_failed {
+                true => self.failed += 1,
+                false => self.latencies.add(now_ns - sent_ns),
+            }
+        }
+        if !has_failed && bytes.is_some_and(|it| it > 0 || !self.lacks_space) {
             self.lacks_space = false;
-            self.end_outage(now_ns);
+            self.end_outage(now_ns, false);
         }
     }
 
-    pub(crate) fn end_outage(&mut self, now_ns: u64) {
-        let outage = self.since_ns.map(|it| (now_ns.saturating_sub(it), it));
-        self.longest_ns = self.longest_ns.max(outage);
-        self.since_ns = self.waiting.values().any(Option::is_some).then_some(now_ns);
-    }
-}
-
-/// The bounds that every run of a scenario must meet.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Bounds {
-    outage_ns: Option<i64>,
-    failed_ppm: Option<i64>,
-}
-
-impl Bounds {
-    pub(super) fn read(table: &mut Table<'_>) -> Parsed<Self> {
-        let mut read = |key, unit| table.take(key).map(|it| it.one_number(unit)).transpose();
-        Ok(Self {
-            outage_ns: read("max_write_outage", Unit::Duration(1))?,
-            failed_ppm: read("max_failed_requests", Unit::Fraction)?,
-        })
+    /// Records that a client has obtained or renewed the lease `id`.
+    pub fn on_lease_renewed(&mut self, now_ns: u64, id: u64) {
+        self.leases.insert(id, now_ns);
     }
 
-    /// Returns the first bound that `seen` does not meet, and the evidence. A run in which nothing
-    /// was measured meets no bound.
-    pub(crate) fn check(self, seen: &Availability) -> Option<(&'static str, String)> {
-        let unmeasured = |what| format!("no client sent a {what}; add a [[load]] that does");
-        let outage = self.outage_ns.and_then(|max_ns| {
-            let Some((length_ns, from_ns)) = seen.longest_ns else {
-                return Some(unmeasured("write"));
-            };
-            let [length, from, max] = [length_ns, from_ns, max_ns as u64].map(Duration::from_nanos);
-            (length > max).then(|| format!(
-                "no write succeeded for {length:.3?} from {from:.3?}; `max_write_outage` is {max:?}"
-            ))
-        });
-        let failures =
-            self.failed_ppm.and_then(|ppm| {
-                let Some(share) = seen.failed_share() else {
-                    return Some(unmeasured("request"));
-                };
-                let (failed, all, max) = (seen.failed, seen.requests, ppm as f64 / 1e6);
-                (share > max).then(|| format!(
-                "{failed} of {all} requests failed ({share:.4}); `max_failed_requests` is {max}"
-            ))
+    /// Records that a client has given up the lease `id`.
+    pub fn on_lease_lost(&mut self, now_ns: u64, id: u64) {
+        let renewed_ns = self.leases.remove(&id);
+        self.lost_leases.extend(renewed_ns.map(|it| it..now_ns));
+    }
+
+    /// Returns whether the figures until `end_ns`, the planned end of the workload, are incomplete.
+    /// That is so while a request or an outage from before then is open, or while a lease has not
+    /// been renewed since the last fault began, at `fault_ns`.
+    pub fn needs_overtime(&mut self, end_ns: u64, fault_ns: u64) -> bool {
+        self.overtime_from_ns = Some(end_ns);
+        let requests = self.waiting.values().map(|it| it.sent_ns);
+        let is_open = requests.chain(self.since_ns).any(|it| it < end_ns);
+        is_open || self.leases.values().any(|it| *it < fault_ns)
+    }
+
+    /// Marks the end of the workload. Requests that are in flight still count.
+    pub fn close(&mut self, now_ns: u64, elections: u64) {
+        if !self.is_closed {
+            self.end_outage(now_ns, true);
+            self.elections = elections;
+            self.is_closed = true;
+        }
+    }
+
+    /// Counts the requests that never got a result as failed.
+    pub(crate) fn abandon_requests(&mut self) {
+        let waiting = std::mem::take(&mut self.waiting).into_values();
+        let abandoned = waiting.filter(|it| self.is_counted(it.sent_ns)).count() as u64;
+        self.requests += abandoned;
+        self.failed += abandoned;
+    }
+
+    fn is_counted(&self, sent_ns: u64) -> bool {
+        self.overtime_from_ns.is_none_or(|it| sent_ns < it)
+    }
+
+    fn end_outage(&mut self, now_ns: u64, is_unfinished: bool) {
+        let Some(from_ns) = self.since_ns.filter(|_| !self.is_closed) else {
+            return;
+        };
+        let length_ns = now_ns - from_ns;
+        if self.outage.is_none_or(|it| it.length_ns < length_ns) {
+            self.outage = Some(Outage {
+                from_ns,
+                length_ns,
+                is_unfinished,
             });
-        let outage = outage.map(|it| (WRITE_OUTAGE, it));
-        outage.or(failures.map(|it| (FAILED_REQUESTS, it)))
+        }
+        let has_writes = self.waiting.values().any(|it| it.bytes.is_some());
+        self.since_ns = has_writes.then_some(now_ns);
     }
 }

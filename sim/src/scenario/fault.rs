@@ -1,10 +1,14 @@
 //! Parses the `[[fault]]` tables of a scenario.
 
+use super::deployment::CHOSEN_REGIONS;
 use super::sampler::Choice;
 use super::source::Parsed;
 use super::table::{Table, Value};
 use super::when::{self, Names};
-use crate::case::plan::{Alteration, Direction, Predicate, RotTarget, Shape, Target, VOTERS_MAX};
+use crate::case::deployment::Topology;
+use crate::case::plan::{
+    Alteration, Direction, Extent, Predicate, RotTarget, Shape, Target, VOTERS_MAX,
+};
 use crate::case::points::POINTS;
 use crate::runtime::action::{ExtraKeys, FaultDuration, SPECS, Spec};
 use crate::runtime::units::{Number, Unit};
@@ -25,6 +29,7 @@ pub(super) struct FaultSpec {
     pub(super) rot_target: Choice<RotTarget>,
     pub(super) alteration: Choice<Alteration>,
     pub(super) node: Choice<Target>,
+    pub(super) extent: Extent,
     pub(super) from: Start,
     pub(super) until: Until,
     pub(super) p_ppm: i64,
@@ -62,6 +67,7 @@ pub(super) struct FaultContext<'a> {
     /// can vary by seed. Validation rejects a fault that cannot start before this limit, because
     /// that fault would never occur.
     pub(super) safety_ns: i64,
+    pub(super) topology: Option<&'a Topology>,
 }
 
 impl FaultSpec {
@@ -88,7 +94,16 @@ impl FaultSpec {
             ExtraKeys::Alteration => table.one_of("change", ALTERATIONS)?,
             _ => None,
         };
-        let node = read_node(&mut table, kind_spec, &context.names)?;
+        let (node, extent) = read_targets(&mut table, kind_spec, context)?;
+        let isolates = shape
+            .iter()
+            .flat_map(|it| &it.0)
+            .all(|it| *it == Shape::Isolate);
+        if extent != Extent::Target && !isolates {
+            return Err(table.error(
+                "a partition separates a region or a list of members from the rest: remove `shape`",
+            ));
+        }
         let from = match kind_spec.duration {
             FaultDuration::Setting => Start::At(Number::Fixed(0)),
             _ => read_from(&mut table, context)?,
@@ -131,6 +146,7 @@ impl FaultSpec {
             alteration: alteration.unwrap_or(Choice(Alteration::ALL.to_vec())),
             rot_target: rot_target.unwrap_or(Choice(vec![RotTarget::Log])),
             node,
+            extent,
             from,
             until,
             p_ppm,
@@ -233,10 +249,64 @@ fn read_partition_keys(
     Ok((shape, table.one_of("way", DIRECTIONS)?))
 }
 
-fn read_node(table: &mut Table<'_>, kind_spec: &Spec, names: &Names<'_>) -> Parsed<Choice<Target>> {
+/// Parses `node` or `region`.
+fn read_targets(
+    table: &mut Table<'_>,
+    kind_spec: &Spec,
+    context: &FaultContext<'_>,
+) -> Parsed<(Choice<Target>, Extent)> {
     if kind_spec.targets_all {
-        return Ok(Choice(vec![Target::Any]));
+        return Ok((Choice(vec![Target::Any]), Extent::Target));
     }
+    let (target, extent) = match (table.take("node"), table.take("region")) {
+        (Some(_), Some(region)) => return Err(region.error("use either `node` or `region`")),
+        (None, Some(region)) => read_region(region, context.topology)?,
+        (Some(node), None) if node.is_array() => read_members(node, &context.names)?,
+        (_, None) => return Ok((read_node(table, &context.names)?, Extent::Target)),
+    };
+    if kind_spec.changes_members {
+        return Err(table
+            .error("the simulated operator changes one member at a time: name a single `node`"));
+    }
+    Ok((Choice(vec![target]), extent))
+}
+
+fn read_region(value: Value<'_>, topology: Option<&Topology>) -> Parsed<(Target, Extent)> {
+    let Some((topology, members)) = topology.and_then(|it| Some((it, it.members()?))) else {
+        return Err(value.error("the scenario has no regions: add [[region]] tables"));
+    };
+    let [leader, any] = CHOSEN_REGIONS;
+    let mut names = vec![
+        (leader, (Target::Leader, Extent::Region)),
+        (any, (Target::Any, Extent::Region)),
+    ];
+    for (index, region) in topology.regions.iter().enumerate() {
+        if let Some(first) = (1..=members).find(|it| topology.region_of(*it) == index) {
+            let all = (first..first + region.members).collect();
+            names.push((&region.name, (Target::Member(first), Extent::Members(all))));
+        }
+    }
+    value.one_of(&names)
+}
+
+fn read_members(value: Value<'_>, names: &Names<'_>) -> Parsed<(Target, Extent)> {
+    let expected = format!(
+        "members from \"m1\" to \"m{}\", each listed once",
+        names.members
+    );
+    let mut numbers = Vec::new();
+    for item in value.array(&expected)? {
+        let number = names.member(item.text(&expected)?);
+        let number = number.filter(|it| !numbers.contains(it));
+        numbers.push(number.ok_or_else(|| item.unexpected(&expected))?);
+    }
+    match numbers.first() {
+        Some(&first) => Ok((Target::Member(first), Extent::Members(numbers))),
+        None => Err(value.error("`node` is empty: list at least one member")),
+    }
+}
+
+fn read_node(table: &mut Table<'_>, names: &Names<'_>) -> Parsed<Choice<Target>> {
     let read = |value: Value<'_>| {
         let expected = format!(
             "\"any\", \"leader\", \"follower\", \"m1\" to \"m{}\", \"ID.target\" or \"not ID.target\", where \
@@ -359,7 +429,9 @@ fn read_until(
         ));
     }
     Ok(found.pop().unwrap_or(match kind_spec.name {
-        "crash" | "power-loss" => Until::For(Number::Between(50 * MILLISECOND, 2 * SECOND)),
+        "crash" | "stop" | "power-loss" => {
+            Until::For(Number::Between(50 * MILLISECOND, 2 * SECOND))
+        }
         "rolling-restart" => Until::For(Number::Fixed(3 * SECOND)),
         _ => Until::End,
     }))

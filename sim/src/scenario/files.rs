@@ -10,9 +10,20 @@ use super::{Scenario, ScenarioError};
 const DIRECTORY: &str = "scenarios";
 
 /// Loads the scenarios at `path`, which is a file, a directory or the name of a scenario in
-/// `scenarios/`. A directory's files are loaded in name order.
+/// `scenarios/`. A directory's files are loaded in name order. A file yields each of its variants,
+/// unless `path` ends in `@` and the number of one.
 pub fn find(path: &str) -> Result<Vec<Scenario>, ScenarioError> {
     let as_path = Path::new(path);
+    if let Some((file, number)) = path.rsplit_once('@')
+        && let Ok(number) = number.parse::<usize>()
+        && !as_path.exists()
+        && !Path::new(DIRECTORY).join(format!("{path}.toml")).exists()
+    {
+        let variants = find(file)?.into_iter().filter(|it| it.variant.is_some());
+        let found = variants.zip(1..).find(|(_, it)| *it == number);
+        let missing = || ScenarioError::for_file(file, format!("there is no variant {number}"));
+        return Ok(vec![found.ok_or_else(missing)?.0]);
+    }
     if as_path.is_dir() {
         let files = files_in(as_path).map_err(|error| {
             ScenarioError::for_file(path, format!("cannot read the directory: {error}"))
@@ -23,12 +34,13 @@ pub fn find(path: &str) -> Result<Vec<Scenario>, ScenarioError> {
                 "the directory contains no scenario files (*.toml)",
             ));
         }
-        return files.iter().map(|file| read(file)).collect();
+        let variants = files.iter().map(|file| read_variants(file));
+        return Ok(variants.collect::<Result<Vec<_>, _>>()?.concat());
     }
     let by_name = PathBuf::from(DIRECTORY).join(format!("{path}.toml"));
     let is_present = |file: &&Path| file.try_exists().unwrap_or(true);
     match [as_path, &by_name].into_iter().find(is_present) {
-        Some(file) => Ok(vec![read(file)?]),
+        Some(file) => read_variants(file),
         None => Err(ScenarioError::for_file(
             path,
             "cannot read the scenario: no such file or directory. Names are looked up in \
@@ -37,16 +49,22 @@ pub fn find(path: &str) -> Result<Vec<Scenario>, ScenarioError> {
     }
 }
 
-/// Loads one scenario file, and checks that its `name` matches the file name.
+/// Loads one scenario file, and checks that its `name` matches the file name. Of a file with
+/// variants, this returns the first.
 pub fn read(path: &Path) -> Result<Scenario, ScenarioError> {
+    Ok(read_variants(path)?.swap_remove(0))
+}
+
+fn read_variants(path: &Path) -> Result<Vec<Scenario>, ScenarioError> {
     let file = path.display().to_string();
     let text = fs::read_to_string(path).map_err(|error| {
         ScenarioError::for_file(&file, format!("cannot read the scenario: {error}"))
     })?;
-    let scenario = Scenario::parse(&file, &text)?;
+    let scenarios = Scenario::parse_variants(&file, &text)?;
     let stem = path.file_stem().unwrap_or_default().to_string_lossy();
-    if stem != scenario.name {
-        let name = &scenario.name;
+    let first = &scenarios[0];
+    let name = first.variant().map_or(&first.name, |it| &it.scenario);
+    if stem != *name {
         return Err(ScenarioError::for_file(
             &file,
             format!(
@@ -54,7 +72,7 @@ pub fn read(path: &Path) -> Result<Scenario, ScenarioError> {
             ),
         ));
     }
-    Ok(scenario)
+    Ok(scenarios)
 }
 
 fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {

@@ -103,6 +103,14 @@ impl LoadSpec {
         })
     }
 
+    /// Returns the `rate` that this table asks for, if it has that setting.
+    pub(super) fn rate(&self, sampler: Sampler, name: &str) -> Option<u64> {
+        match &self.pace {
+            Pace::Rate(rate) => Some(sampler.number(&format!("{name}.rate"), rate) as u64),
+            Pace::Pause(_) => None,
+        }
+    }
+
     /// Builds the group of clients for one seed, as described by this TOML table of the scenario
     /// file. Each setting is sampled from a separate random number stream, whose name is
     /// `{name}.{setting}`.

@@ -11,12 +11,15 @@
 //! options of a run, once per seed.
 
 pub(crate) mod availability;
+pub(crate) mod bounds;
 #[doc(hidden)]
 pub mod chaos;
 pub(crate) mod coverage;
+mod deployment;
 mod expect;
 mod fault;
 mod files;
+pub(crate) mod histogram;
 mod load;
 mod plan;
 mod sampler;
@@ -27,12 +30,13 @@ mod table;
 pub use crate::compat::scenario::*;
 #[cfg(test)]
 mod tests;
+pub(crate) mod variants;
 mod when;
 pub(crate) mod write;
 
 use toml::de::DeTable;
 
-use availability::Bounds;
+use bounds::Bounds;
 use fault::{FaultContext, FaultSpec};
 use load::LoadSpec;
 use plan::SwarmSpec;
@@ -40,8 +44,10 @@ use sampler::Sampler;
 use settings::{Base, Settings};
 use source::{Parsed, Source};
 use table::{Table, Value};
+use variants::{Selection, Variant};
 use when::Names;
 
+use crate::case::deployment::{Deployment, TrafficWork};
 use crate::case::options::Case;
 use crate::runtime::action::{Spec, VOTERS_MAX};
 use crate::runtime::decisions::{RandomSources, SOURCES};
@@ -56,10 +62,14 @@ pub use when::condition;
 /// The only supported version of the scenario format.
 const FORMAT: i64 = 1;
 
+/// The most requests that `[[traffic]]` may send in one run. The checkers keep all of them.
+const REQUESTS_MAX: u64 = 200_000;
+
 /// A parsed and validated scenario.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// The scenario's name, which equals its file name without `.toml`.
+    /// The scenario's name, which equals its file name without `.toml`. For a variant, the name and
+    /// the file end in `@` and the variant's number.
     pub name: String,
     /// The path of the scenario file, as the user gave it.
     pub file: String,
@@ -77,6 +87,7 @@ pub struct Scenario {
     /// to inject. Each requirement must be met by at least one run of the scenario.
     pub expectations: Expectations,
     pub(crate) bounds: Bounds,
+    variant: Option<Variant>,
     random_sources: RandomSources,
     settings: Settings,
     loads: Vec<LoadSpec>,
@@ -85,12 +96,37 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// Parses and validates a scenario. `file` is the name to use in error messages.
+    /// Parses and validates a scenario. `file` is the name to use in error messages. Of a scenario
+    /// with variants, this returns the first; [`find`] returns all.
     pub fn parse(file: &str, text: &str) -> Result<Self, ScenarioError> {
+        Ok(Self::parse_variants(file, text)?.swap_remove(0))
+    }
+
+    /// Returns each variant of a scenario, or the scenario alone.
+    fn parse_variants(file: &str, text: &str) -> Parsed<Vec<Self>> {
         let source = Source { file, text };
         let parsed = DeTable::parse(text).map_err(|error| source.syntax_error(&error))?;
-        let root = Table::new(&source, "the scenario", 0..0, parsed.get_ref());
-        Self::read_table(&source, root)
+        let mut scenarios = Vec::new();
+        loop {
+            let mut table = parsed.get_ref().clone();
+            let selection = Selection::apply(&source, &mut table, scenarios.len())?;
+            let root = Table::new(&source, "the scenario", 0..0, &table);
+            let mut scenario = Self::read_table(&source, root)?;
+            let Some(count) = selection.count else {
+                return Ok(vec![scenario]);
+            };
+            scenario.variant = Some(Variant {
+                scenario: scenario.name.clone(),
+                label: selection.settings.join(", "),
+            });
+            let suffix = format!("@{}", scenarios.len() + 1);
+            scenario.name += &suffix;
+            scenario.file += &suffix;
+            scenarios.push(scenario);
+            if scenarios.len() == count {
+                return Ok(scenarios);
+            }
+        }
     }
 
     fn read_table<'s>(source: &Source<'s>, mut root: Table<'s>) -> Parsed<Self> {
@@ -98,6 +134,7 @@ impl Scenario {
         let bases = [
             ("steady", Base::Steady),
             ("plain", Base::Plain),
+            ("production", Base::Production),
             ("swarm", Base::Swarm),
         ];
         let base = root.take("base").map(|value| value.one_of(&bases));
@@ -114,6 +151,8 @@ impl Scenario {
         kinds.extend(swarm.iter().flat_map(|swarm| swarm.kinds.iter().copied()));
         let mut expect = root.table("expect")?;
         let bounds = expect.as_mut().map(Bounds::read).transpose()?;
+        let bounds = bounds.unwrap_or_default();
+        check_traffic(&root, &settings, &bounds)?;
         let expectations = Expectations::read(expect, kinds)?;
         let (mut simulation, mut shell) = (None, None);
         if let Some(mut skip) = root.table("skip")? {
@@ -122,9 +161,11 @@ impl Scenario {
             shell = skip.take("shell").map(reason).transpose()?;
             skip.finish()?;
         }
-        let no_load = root.error("the scenario has no workload: add at least one [[load]] table");
+        let no_load = root
+            .error("the scenario has no workload: add at least one [[load]] or [[traffic]] table");
         root.finish()?;
-        if loads.is_empty() && !expectations.faults.contains(&"backup-script") {
+        let has_workload = !loads.is_empty() || !settings.deployment.traffic.is_empty();
+        if !has_workload && !expectations.faults.contains(&"backup-script") {
             return Err(no_load);
         }
         Ok(Self {
@@ -136,7 +177,8 @@ impl Scenario {
             seed,
             random_sources: sources.unwrap_or(RandomSources::ALL),
             expectations,
-            bounds: bounds.unwrap_or_default(),
+            bounds,
+            variant: None,
             settings,
             loads,
             faults,
@@ -151,6 +193,7 @@ impl Scenario {
         let mut case = self.settings.sample(seed);
         case.chance = self.random_sources;
         let options = &mut case.options;
+        self.settings.add_overtime(options, &self.bounds);
         let groups = (1..).zip(&self.loads);
         let groups = groups.map(|(number, load)| load.group(sampler, &format!("load.{number}")));
         options.load.groups = groups.collect();
@@ -160,6 +203,35 @@ impl Scenario {
             options.plan.extend(swarm_faults);
         }
         case
+    }
+
+    /// Returns the values that distinguish this scenario from the other variants of its file.
+    #[doc(hidden, alias = "unstable")]
+    pub fn variant(&self) -> Option<&Variant> {
+        self.variant.as_ref()
+    }
+
+    /// Returns whether `[expect]` has bounds.
+    #[doc(hidden, alias = "unstable")]
+    pub fn has_bounds(&self) -> bool {
+        !self.bounds.is_empty()
+    }
+
+    /// Returns whether the scenario is run for its figures, and not only for its verdict.
+    #[doc(hidden, alias = "unstable")]
+    pub fn is_measured(&self) -> bool {
+        let has_deployment = self.settings.deployment != Deployment::default();
+        has_deployment || self.has_bounds() || self.variant.is_some()
+    }
+
+    /// Returns the number of operations that each `[[load]]` with a `rate` asks for in `seed`.
+    #[doc(hidden, alias = "unstable")]
+    pub fn requested_operations(&self, seed: u64) -> Vec<Option<f64>> {
+        let seconds = self.settings.sample(seed).options.safety_ns as f64 / 1e9;
+        let rates = (1..).zip(&self.loads);
+        let rates =
+            rates.map(|(number, it)| it.rate(Sampler::new(seed), &format!("load.{number}")));
+        rates.map(|rate| Some(rate? as f64 * seconds)).collect()
     }
 
     /// Returns the IDs of the faults that the scenario defines, but that `seed` leaves out.
@@ -198,10 +270,40 @@ impl Scenario {
             }
         }
         let mut all = Vec::from_iter(found.values().map(String::as_str));
-        if !checks_bounds && self.bounds != Bounds::default() {
+        if !checks_bounds && self.has_bounds() {
             all.push("the bounds in [expect] are not checked here; use plain `quorate-sim run`");
         }
+        if self.bounds.failed_ppm.is_some() && self.settings.deployment.request_rate() == 0 {
+            all.push(
+                "`max_failed_requests` understates an outage, because a [[load]] sends nothing \
+                 while it waits; use [[traffic]]",
+            );
+        }
         Vec::from_iter(all.iter().map(|it| format!("warning: {}: {it}", self.file)))
+    }
+}
+
+/// Checks that the traffic can be simulated, and that it measures the bound on leases.
+fn check_traffic(root: &Table<'_>, settings: &Settings, bounds: &Bounds) -> Parsed<()> {
+    let deployment = &settings.deployment;
+    let mut traffic = deployment.traffic.iter();
+    let has_leases = traffic.any(|it| matches!(it.work, TrafficWork::Leases { .. }));
+    if let Some(expect) = root.peek("expect")
+        && bounds.lost_leases.is_some()
+        && !has_leases
+    {
+        return Err(expect.error("`max_lost_leases` needs a [[traffic]] of kind \"keep-alive\""));
+    }
+    // The swarm base has no fixed duration, but its runs are short.
+    let seconds = Some(settings.max_safety_ns()).filter(|it| *it < i64::MAX);
+    let seconds = seconds.map_or(1, |it| (it as u64).div_ceil(1_000_000_000));
+    let requests = deployment.request_rate() * seconds;
+    match root.peek("traffic") {
+        Some(traffic) if requests > REQUESTS_MAX => Err(traffic.error(format!(
+            "the traffic sends {requests} requests per run, and the limit is {REQUESTS_MAX}: lower \
+             `rate`, or `safety` in [time]"
+        ))),
+        _ => Ok(()),
     }
 }
 
@@ -249,6 +351,7 @@ fn read_faults(settings: &Settings, tables: Vec<Table<'_>>) -> Parsed<Vec<FaultS
                 faults: &ids,
             },
             safety_ns: settings.max_safety_ns(),
+            topology: settings.deployment.topology.as_ref(),
         };
         let fault = FaultSpec::read(table, &context)?;
         ids.push(fault.id.clone());

@@ -131,6 +131,7 @@ impl FaultSpec {
                 id,
                 action,
                 target,
+                extent: self.extent.clone(),
                 from,
                 until,
             });

@@ -6,16 +6,19 @@
 //!
 //! - `"steady"`: fixed, fault-free defaults, except that storage thresholds are random.
 //! - `"plain"`: the same defaults, with fixed storage thresholds too.
+//! - `"production"`: the server's own defaults.
 //! - `"swarm"`: the random values that the seed would choose without a scenario file.
 
 use std::time::Duration;
 
 use quorate_core::internal::interface::APPEND_BYTES_MAX;
 
+use super::bounds::Bounds;
 use super::sampler::{Choice, Sampler};
 use super::slot::FieldRef;
 use super::source::Parsed;
-use super::table::Table;
+use super::table::{Table, Value};
+use crate::case::deployment::{Deployment, TrafficWork};
 use crate::case::load::Load;
 use crate::case::options::{
     Case, ClockOptions, ComparisonOptions, DiskOptions, Options, StorageOptions,
@@ -26,6 +29,14 @@ use crate::runtime::units::{Number, Unit};
 
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;
+const ELECTION_TICKS_MAX: i64 = 1000;
+
+/// The default of `overtime` in a scenario that measures outages.
+const OVERTIME_NS: u64 = 60 * SECOND;
+
+/// The server's default `--heartbeat-interval` and `--election-timeout`.
+const HEARTBEAT_MS: i64 = 100;
+const ELECTION_MS: i64 = 1000;
 
 /// The source of default values for settings that a scenario omits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +46,8 @@ pub(super) enum Base {
     /// Like `Steady`, but the storage thresholds are fixed at high values, so that a run never
     /// splits a message, writes a checkpoint or evicts entries from the log cache.
     Plain,
+    /// Like `Plain`, but with the server's default timeouts and thresholds.
+    Production,
     /// The settings are chosen at random from the seed, as in a run without a scenario file. Unlike
     /// in such a run, no random faults or random workload are added.
     Swarm,
@@ -46,6 +59,7 @@ pub(super) enum Base {
 pub(super) struct Settings {
     base: Base,
     values: Vec<(&'static Setting, Number)>,
+    pub(super) deployment: Deployment,
 }
 
 #[derive(Debug)]
@@ -73,7 +87,7 @@ settings! {
     [cluster]
         members: U64(options.members), Unit::Count(1, VOTERS_MAX as i64);
         tick: Time(options.tick), Unit::Duration(1_000_000);
-        election_ticks: U32(options.election_ticks), Unit::Count(2, 50);
+        election_ticks: U32(options.election_ticks), Unit::Count(2, ELECTION_TICKS_MAX);
         request_timeout: Time(options.request_timeout), Unit::Duration(1_000_000);
         promote_learners_after: Time(policies.promote_learners_after), Unit::Duration(1_000_000);
         replace_members_after: Time(policies.replace_members_after), Unit::Duration(1_000_000);
@@ -110,6 +124,7 @@ settings! {
         forget: Flag(options.clocks.forget);
     [time]
         safety: U64(options.safety_ns), Unit::Duration(100_000_000);
+        overtime: U64(options.overtime_ns), Unit::Duration(1_000_000);
         restart: U64(options.restart_ns), Unit::Duration(1_000_000);
         core_first: Flag(options.core_first);
         power_loss_at_end: Flag(options.final_power_loss);
@@ -121,6 +136,7 @@ impl Settings {
             [only] => Number::Fixed(only.into()),
             _ => Number::OneOf(flags.into_iter().map(i64::from).collect()),
         };
+        let deployment = super::deployment::read(root, base == Base::Production)?;
         let mut values = Vec::new();
         for (title, settings) in TABLES {
             let Some(mut table) = root.table(title)? else {
@@ -133,9 +149,17 @@ impl Settings {
                 };
                 values.extend(number.map(|it| (setting, it)));
             }
+            if *title == "cluster" {
+                values.extend(read_timeout_flags(&mut table)?);
+            }
+            check_against_topology(&table, &deployment)?;
             table.finish()?;
         }
-        Ok(Self { base, values })
+        Ok(Self {
+            base,
+            values,
+            deployment,
+        })
     }
 
     fn number(&self, key: &str) -> Option<&Number> {
@@ -146,9 +170,13 @@ impl Settings {
     /// Returns the smallest number of members that a run with these settings can have, whatever its
     /// seed.
     pub(super) fn min_members(&self) -> u64 {
+        let topology = self.deployment.topology.as_ref();
+        if let Some(members) = topology.and_then(|it| it.members()) {
+            return members;
+        }
         match (self.number("members"), self.base) {
             (Some(number), _) => number.min() as u64,
-            (None, Base::Steady | Base::Plain) => 3,
+            (None, Base::Steady | Base::Plain | Base::Production) => 3,
             (None, Base::Swarm) => 1,
         }
     }
@@ -159,6 +187,7 @@ impl Settings {
         match (self.number("safety"), self.base) {
             (Some(number), _) => number.max(),
             (None, Base::Steady | Base::Plain) => STEADY_SAFETY_NS as i64,
+            (None, Base::Production) => PRODUCTION_SAFETY_NS as i64,
             (None, Base::Swarm) => i64::MAX,
         }
     }
@@ -170,8 +199,10 @@ impl Settings {
         match self.base {
             Base::Steady => steady(&mut options),
             Base::Plain => options = plain(),
+            Base::Production => options = production(),
             Base::Swarm => {}
         }
+        options.deployment = self.deployment.clone();
         let mut case = Case::new(seed, options);
         for (Setting { key, field, .. }, number) in &self.values {
             field(&mut case).set(Sampler::new(seed).number(key, number) as u64);
@@ -179,8 +210,95 @@ impl Settings {
         if self.number("request_timeout").is_none() {
             case.options.request_timeout = default_request_timeout(&case.options);
         }
+        case.options.apply_topology();
         case
     }
+
+    /// Gives a run the overtime that it needs to measure its traffic and its `bounds`.
+    pub(super) fn add_overtime(&self, options: &mut Options, bounds: &Bounds) {
+        let is_measured = !bounds.is_empty() || !self.deployment.traffic.is_empty();
+        if is_measured && self.number("overtime").is_none() {
+            options.overtime_ns = OVERTIME_NS;
+        }
+        for traffic in &self.deployment.traffic {
+            // By then, the request has failed or the lease is lost.
+            let result_ns = match traffic.work {
+                TrafficWork::Requests(requests) => requests.deadline_ns,
+                TrafficWork::Leases { ttl, .. } => (ttl + 2) * SECOND,
+            };
+            options.overtime_ns = options.overtime_ns.max(result_ns);
+        }
+        // An outage that outlasts the overtime then exceeds its bound.
+        if let Some(outage) = bounds.outage {
+            let overtime_ns = outage.as_nanos() as u64 + MILLISECOND;
+            options.overtime_ns = options.overtime_ns.max(overtime_ns);
+        }
+    }
+}
+
+/// Reads the timeouts under the names of the server's flags, as values of `tick` and
+/// `election_ticks`.
+fn read_timeout_flags(table: &mut Table<'_>) -> Parsed<Vec<(&'static Setting, Number)>> {
+    let milliseconds = |table: &mut Table<'_>, key| {
+        let read = |value: Value<'_>| {
+            let number = value.one_number(Unit::Count(1, 50_000));
+            number.map_err(|_| value.unexpected("milliseconds from 1 to 50000, as for the flag"))
+        };
+        table.take(key).map(read).transpose()
+    };
+    let heartbeat_ms = milliseconds(table, "heartbeat-interval")?;
+    let election_ms = milliseconds(table, "election-timeout")?;
+    let Some(given) = table
+        .peek("election-timeout")
+        .or(table.peek("heartbeat-interval"))
+    else {
+        return Ok(Vec::new());
+    };
+    if table
+        .peek("tick")
+        .or(table.peek("election_ticks"))
+        .is_some()
+    {
+        return Err(given.error(
+            "use either `heartbeat-interval` and `election-timeout`, or `tick` and `election_ticks`",
+        ));
+    }
+    let heartbeat_ms = heartbeat_ms.unwrap_or(HEARTBEAT_MS);
+    let election_ms = election_ms.unwrap_or(ELECTION_MS);
+    let ticks = election_ms / heartbeat_ms;
+    if !(5..=ELECTION_TICKS_MAX).contains(&ticks) {
+        return Err(given.error(format!(
+            "`election-timeout` ({election_ms}) must be 5 to {ELECTION_TICKS_MAX} times \
+             `heartbeat-interval` ({heartbeat_ms})"
+        )));
+    }
+    let value = |key, number| {
+        let mut settings = TABLES.iter().flat_map(|(_, settings)| *settings);
+        let setting = settings.find(|it| it.key == key);
+        (setting.expect("the key is declared"), Number::Fixed(number))
+    };
+    let tick_ns = heartbeat_ms * MILLISECOND as i64;
+    Ok(vec![value("tick", tick_ns), value("election_ticks", ticks)])
+}
+
+/// Rejects a setting that the topology would override.
+fn check_against_topology(table: &Table<'_>, deployment: &Deployment) -> Parsed<()> {
+    let Some(topology) = &deployment.topology else {
+        return Ok(());
+    };
+    if let Some(delay) = table.peek("delay") {
+        return Err(delay.error(
+            "`delay` does not apply with regions, links or the production base: set `rtt` in a [[link]]",
+        ));
+    }
+    if let (Some(given), Some(sum)) = (table.peek("members"), topology.members())
+        && given
+            .one_number(Unit::Count(sum as i64, sum as i64))
+            .is_err()
+    {
+        return Err(given.unexpected(&format!("{sum}, the number of members in the regions")));
+    }
+    Ok(())
 }
 
 /// Returns the key and the problem of each setting with which a cluster cannot serve its clients.
@@ -188,22 +306,33 @@ pub(super) fn impossible(options: &Options) -> Vec<(&'static str, String)> {
     let (election, has_peers) = (options.election(), options.members > 1);
     let delay = Duration::from_nanos(options.network.delay_ns * u64::from(has_peers));
     let [write, sync] = [options.disk.write_ns, options.disk.sync_ns].map(Duration::from_nanos);
+    let delay_key = if options.deployment.topology.is_some() {
+        "rtt"
+    } else {
+        "delay"
+    };
     let mut found = Vec::new();
-    for (key, time) in [("delay", delay), ("write", write), ("sync", sync)] {
+    for (key, time) in [(delay_key, delay), ("write", write), ("sync", sync)] {
         let (name, timeout, effect) = match has_peers && time >= election {
+            true if options.deployment.is_production => {
+                ("`election-timeout`", election, "elections")
+            }
             true => ("`tick` times `election_ticks`", election, "elections"),
             false => ("`request_timeout`", options.request_timeout, "writes"),
         };
         if time >= timeout {
-            let text =
-                format!("({time:?}) must be below {name} ({timeout:?}), or {effect} time out");
+            let one_way = if key == "rtt" { " one way" } else { "" };
+            let text = format!(
+                "({time:?}{one_way}) must be below {name} ({timeout:?}), or {effect} time out"
+            );
             found.push((key, text));
         }
     }
     if delay < election && 2 * delay >= election {
-        let text =
-            format!("({delay:?}) makes a round trip exceed the election timeout ({election:?})");
-        found.push(("delay", text));
+        let text = format!(
+            "({delay:?} one way) makes a round trip exceed the election timeout ({election:?})"
+        );
+        found.push((delay_key, text));
     }
     if has_peers && options.network.loss_ppm >= 1_000_000 {
         found.push(("loss", "must be below 1, or no message arrives".to_owned()));
@@ -212,6 +341,7 @@ pub(super) fn impossible(options: &Options) -> Vec<(&'static str, String)> {
 }
 
 const STEADY_SAFETY_NS: u64 = 10 * SECOND;
+const PRODUCTION_SAFETY_NS: u64 = 20 * SECOND;
 
 /// Applies the defaults of a scenario with `base = "steady"`: three members, with a reliable
 /// network, disks and clocks.
@@ -265,14 +395,40 @@ pub(crate) fn plain() -> Options {
     options
 }
 
-/// Returns the request timeout to use when a scenario sets none.
-fn default_request_timeout(options: &Options) -> Duration {
-    Duration::from_secs(2) + 2 * options.election()
+/// Returns the default options for `base = "production"`. WAL segments stay small, because their
+/// size changes only the simulator's use of memory.
+fn production() -> Options {
+    let mut options = plain();
+    options.tick = Duration::from_millis(HEARTBEAT_MS as u64);
+    options.election_ticks = (ELECTION_MS / HEARTBEAT_MS) as u32;
+    options.safety_ns = PRODUCTION_SAFETY_NS;
+    options.overtime_ns = OVERTIME_NS;
+    options.storage.checkpoint_bytes_min = 64 << 20;
+    options.storage.log_bytes_in_memory_max = 16 << 20;
+    options
 }
 
-/// Formats the settings of `case` as TOML tables. Omits those that `base = "plain"` implies.
+/// Returns the request timeout to use when a scenario sets none.
+fn default_request_timeout(options: &Options) -> Duration {
+    let seconds = if options.deployment.is_production {
+        5
+    } else {
+        2
+    };
+    Duration::from_secs(seconds) + 2 * options.election()
+}
+
+/// Formats the settings of `case` as TOML tables. Omits those that its base implies.
 pub(super) fn write(mut case: Case) -> String {
-    let (mut plain, mut text) = (Case::new(0, plain()), String::new());
+    let deployment = case.options.deployment.clone();
+    let base = if deployment.is_production {
+        production()
+    } else {
+        plain()
+    };
+    let (mut plain, mut text) = (Case::new(0, base), String::new());
+    plain.options.deployment = deployment;
+    plain.options.apply_topology();
     plain.options.request_timeout = default_request_timeout(&case.options);
     for (title, settings) in TABLES {
         let lines = settings.iter().filter_map(|Setting { key, unit, field }| {
@@ -286,5 +442,5 @@ pub(super) fn write(mut case: Case) -> String {
             text += &format!("\n[{title}]\n{lines}");
         }
     }
-    text
+    text + &super::deployment::write(&case.options.deployment)
 }

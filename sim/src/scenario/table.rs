@@ -98,6 +98,13 @@ impl<'s> Table<'s> {
         self.take(key).map(|value| value.number(unit)).transpose()
     }
 
+    /// Parses the optional numeric setting named `key`, which the seed cannot choose.
+    pub(super) fn fixed(&mut self, key: &'static str, unit: Unit) -> Parsed<Option<i64>> {
+        self.take(key)
+            .map(|value| value.one_number(unit))
+            .transpose()
+    }
+
     /// Parses the optional boolean setting `key` of a scenario file. The setting holds either a
     /// single value or a `{ one_of = [..] }` list, from which the seed chooses.
     pub(super) fn flag(&mut self, key: &'static str) -> Parsed<Option<Choice<bool>>> {
@@ -201,6 +208,10 @@ impl<'s> Value<'s> {
             }
             _ => Err(self.unexpected(expected)),
         }
+    }
+
+    pub(super) fn is_array(&self) -> bool {
+        self.value.get_ref().is_array()
     }
 
     pub(super) fn is_table(&self) -> bool {

@@ -89,7 +89,7 @@ fn format_name_and_workload_are_required() {
         x.toml:2:8: found 7, expected the scenario's name as a string
          2 | name = 7
            |        ^
-        x.toml:1:1: the scenario has no workload: add at least one [[load]] table
+        x.toml:1:1: the scenario has no workload: add at least one [[load]] or [[traffic]] table
          1 | format = 1
            | ^
     "#]]
@@ -111,17 +111,17 @@ fn unknown_keys_are_rejected() {
         x.toml:7:1: unknown key `los` in [network]: expected one of `delay`, `loss`, `repeat`, `overtake`, `bytes_per_second`, `queue`, `hold`
          7 | los = 0.5
            | ^^^
-        x.toml:8:1: unknown key `shape` in [[fault]]: expected one of `do`, `id`, `node`, `from`, `for`, `until`, `p`, `repeat`, `every`
+        x.toml:8:1: unknown key `shape` in [[fault]]: expected one of `do`, `id`, `node`, `region`, `from`, `for`, `until`, `p`, `repeat`, `every`
          8 | shape = "halves"
            | ^^^^^
-        x.toml:8:1: unknown key `for` in [[fault]]: expected one of `do`, `id`, `node`, `from`, `p`, `repeat`, `every`
+        x.toml:8:1: unknown key `for` in [[fault]]: expected one of `do`, `id`, `node`, `region`, `from`, `p`, `repeat`, `every`
          8 | for = "1s"
            | ^^^
     "#]]
     .assert_eq(&errors);
     let errors = errors_of_files(&["format = 1\nname = \"x\"\ncolour = \"red\"\n"]);
     expect![[r#"
-        x.toml:3:1: unknown key `colour` in the scenario: expected one of `format`, `name`, `base`, `seed`, `chance`, `cluster`, `storage`, `disk`, `network`, `comparisons`, `clocks`, `time`, `load`, `fault`, `swarm`, `expect`, `skip`
+        x.toml:3:1: unknown key `colour` in the scenario: expected one of `format`, `name`, `base`, `seed`, `chance`, `region`, `link`, `traffic`, `cluster`, `storage`, `disk`, `network`, `comparisons`, `clocks`, `time`, `load`, `fault`, `swarm`, `expect`, `skip`
          3 | colour = "red"
            | ^^^^^^
     "#]]

@@ -5,14 +5,14 @@
 //! instantaneous faults. Scenario files cannot express those two details, and neither affects the
 //! run.
 //!
-//! The file omits every setting that has its default value under `base = "plain"`.
+//! The file omits every setting that has its default value under its `base`.
 
 use super::fault::{ALTERATIONS, DIRECTIONS, ROT_TARGETS, SHAPES, SPLIT};
 use super::load::{TARGETS, extra_field, extra_keys};
 use super::{FORMAT, settings, when};
 use crate::case::load::{Group, WatchStart, Work};
 use crate::case::options::{Case, Options};
-use crate::case::plan::{Action, Direction, FOREVER_NS, Fault, Shape, Target, Trigger};
+use crate::case::plan::{Action, Direction, Extent, FOREVER_NS, Fault, Shape, Target, Trigger};
 use crate::runtime::action::FaultDuration;
 use crate::runtime::decisions::RandomSources;
 use crate::runtime::units::Unit;
@@ -26,7 +26,12 @@ const COMMENT_WIDTH: usize = 118;
 pub fn write(name: &str, about: &str, case: &Case) -> String {
     let (seed, sources, options) = (case.seed, case.chance, &case.options);
     let mut text = comment(about);
-    text += &format!("format = {FORMAT}\nname = \"{name}\"\nbase = \"plain\"\nseed = {seed}\n");
+    let base = if options.deployment.is_production {
+        "production"
+    } else {
+        "plain"
+    };
+    text += &format!("format = {FORMAT}\nname = \"{name}\"\nbase = \"{base}\"\nseed = {seed}\n");
     if sources != RandomSources::ALL {
         let names = sources.names().map(|name| format!("\"{name}\""));
         let names: Vec<_> = names.collect();
@@ -141,8 +146,17 @@ fn fault(fault: &Fault, number: usize, ids: &[String], options: &Options) -> Str
         Target::SameAs(other) => Some(format!("{}.target", ids[*other])),
         Target::NotSameAs(other) => Some(format!("not {}.target", ids[*other])),
     };
-    if let Some(node) = node.filter(|_| !kind_spec.targets_all) {
-        text += &format!("node = \"{node}\"\n");
+    match (&fault.extent, node) {
+        _ if kind_spec.targets_all => {}
+        (Extent::Target, None) => {}
+        (Extent::Target, Some(node)) => text += &format!("node = \"{node}\"\n"),
+        (Extent::Members(numbers), _) => {
+            let names = Vec::from_iter(numbers.iter().map(|it| format!("\"m{it}\"")));
+            text += &format!("node = [{}]\n", names.join(", "));
+        }
+        (Extent::Region, node) => {
+            text += &format!("region = \"{}\"\n", node.as_deref().unwrap_or("any"));
+        }
     }
     match &fault.action {
         Action::Partition(shape, direction) | Action::Flap(shape, direction, _) => {

@@ -19,7 +19,7 @@ use std::fmt;
 
 use crate::case::load::{Group, Load, SessionWork, Work};
 use crate::case::options::{CrashPoint, Options};
-use crate::case::plan::{Action, Fault, RotTarget, Target, Trigger};
+use crate::case::plan::{Action, Extent, Fault, RotTarget, Target, Trigger};
 pub use crate::compat::crash_points::*;
 use crate::compat::run::Failure;
 use crate::engine::run::run_options;
@@ -203,6 +203,7 @@ fn bit_rot_plan(point: u64) -> Vec<Fault> {
         id: id.to_owned(),
         action,
         target,
+        extent: Extent::Target,
         from: Trigger::At(at_ns),
         until: Trigger::At(0),
     };

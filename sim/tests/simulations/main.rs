@@ -1,6 +1,7 @@
 //! Tests that simulate many seeds.
 
 mod crash_points;
+mod deployments;
 mod disaster;
 mod embedded;
 mod embedded_checks;
@@ -27,7 +28,12 @@ fn simulator(arguments: &[&str]) -> (Option<i32>, String, String) {
 /// Writes a scenario file, and returns its path.
 fn scenario(name: &str, body: &str) -> String {
     let path = format!("{}/{name}.toml", env!("CARGO_TARGET_TMPDIR"));
-    let text = format!("format = 1\nname = '{name}'\nbase = 'plain'\n{body}");
+    let base = if body.starts_with("base") {
+        ""
+    } else {
+        "base = 'plain'\n"
+    };
+    let text = format!("format = 1\nname = '{name}'\n{base}{body}");
     std::fs::write(&path, text).unwrap();
     path
 }

@@ -1,5 +1,7 @@
 //! A scenario passes only if it ran, injected its faults and met its bounds.
 
+use std::process::Command;
+
 use quorate_sim::internal::run::{Failure, PANICKED};
 
 use crate::{scenario, simulator};
@@ -39,13 +41,17 @@ fn a_scenario_that_did_not_run_does_not_pass() {
 }
 
 #[test]
-fn bounds_apply_from_the_first_election_to_the_end_of_the_workload() {
-    let cut = "fault = [{ do = 'partition', shape = 'shatter', from = '3s' }]";
+fn bounds_apply_from_the_first_election_to_the_end_of_the_last_outage() {
+    let cut = "fault = [{ do = 'partition', shape = 'shatter', from = '3s', for = '4s' }]";
+    let endless = cut.replace("4s", "1h") + "\ntime.overtime = '1s'";
     for (faults, bound, code, expected) in [
         ("", "max_write_outage = '100ms'", 0, "PASSED"),
         ("", "max_failed_requests = 0", 0, "PASSED"),
-        (cut, "max_write_outage = '2.1s'", 0, "PASSED"),
-        (cut, "max_write_outage = '1.8s'", 1, "Write outage"),
+        (cut, "max_write_outage = '8s'", 0, "PASSED"),
+        (cut, "max_write_outage = '3.9s'", 1, "Write outage"),
+        (&endless, "max_write_outage = '8s'", 1, "when the run ended"),
+        ("", "max_latency = { p99 = '1s' }", 0, "PASSED"),
+        ("", "max_latency = { p50 = '1ms' }", 1, "High latency"),
         (cut, "max_failed_requests = 0.001", 1, "Too many failed"),
     ] {
         let path = scenario("bounds", &format!("{PUTS}\n{faults}\nexpect.{bound}"));
@@ -54,6 +60,85 @@ fn bounds_apply_from_the_first_election_to_the_end_of_the_workload() {
     }
     let reads = "load = [{ kind = 'get' }]\nexpect.max_write_outage = '1s'";
     check(&scenario("reads", reads), "--seed 0", 1, "no client sent a");
+}
+
+#[test]
+fn an_unreached_rate_is_reported_and_fails_a_scenario_with_bounds() {
+    let load = "network.delay = '30ms'\nload = [{ kind = 'put', rate = 1000 }]";
+    check(
+        &scenario("rate", load),
+        "--seed 0",
+        0,
+        "load 1 reached only",
+    );
+    let bounded = format!("{load}\nexpect.max_write_outage = '9s'");
+    check(
+        &scenario("rate", &bounded),
+        "--seed 0",
+        1,
+        "<failure message=\"load 1 reached only",
+    );
+    let reached = bounded.replace("1000", "2");
+    check(&scenario("rate", &reached), "--seed 0", 0, "PASSED");
+}
+
+#[test]
+fn the_report_of_a_missed_bound_centers_on_the_outage() {
+    let fault = "fault = [{ do = 'power-loss', node = 'leader', from = '3s', for = '4s' }]";
+    let path = scenario(
+        "phases",
+        &format!("{PUTS}\n{fault}\nexpect.max_write_outage = '200ms'"),
+    );
+    check(&path, "--seed 0", 1, "active during the outage: power loss");
+    let report = concat!(env!("CARGO_TARGET_TMPDIR"), "/phases-0/report.txt");
+    let report = std::fs::read_to_string(report).unwrap();
+    for expected in ["detection 0.", "elections 0.", "catch-up ", "debug 0"] {
+        assert!(report.contains(expected), "{expected}: {report}");
+    }
+    assert!(!report.contains("shrink"), "{report}");
+    let events = report
+        .lines()
+        .skip_while(|it| !it.contains("seconds  where"))
+        .skip(1);
+    let times = events.map_while(|it| it.split_whitespace().nth(1)?.parse::<f64>().ok());
+    let times: Vec<_> = times.collect();
+    assert!(
+        times.len() > 3 && times.iter().all(|it| (3.0..7.0).contains(it)),
+        "{report}"
+    );
+    assert!(
+        simulator(&["debug", "0", &path])
+            .1
+            .contains("failed: Write outage")
+    );
+}
+
+#[test]
+fn a_binary_outside_its_checkout_names_itself_and_its_commit() {
+    let directory = std::env::temp_dir().join(format!("quorate-sim-{}", std::process::id()));
+    std::fs::create_dir_all(&directory).unwrap();
+    let binary = directory.join("quorate-sim");
+    // A file that this process had open for writing could not be executed while other tests fork.
+    let copied = Command::new("cp")
+        .arg(env!("CARGO_BIN_EXE_quorate-sim"))
+        .arg(&binary)
+        .status();
+    assert!(copied.unwrap().success());
+    let path = scenario("moved", &format!("{PUTS}\nexpect.max_write_outage = '1us'"));
+    let mut command = Command::new(&binary);
+    command
+        .args(["repro", "0", &path, "--quiet"])
+        .env_clear()
+        .current_dir(&directory);
+    let text = String::from_utf8(command.output().unwrap().stdout).unwrap();
+    std::fs::remove_dir_all(&directory).unwrap();
+    let last = text.lines().last().unwrap();
+    assert!(
+        last.starts_with(&format!("{} repro 0", binary.display())),
+        "{text}"
+    );
+    let is_unknown = quorate_sim::version::current().ends_with("unknown");
+    assert_eq!(last.ends_with("unknown"), is_unknown, "{text}");
 }
 
 #[test]

@@ -126,7 +126,10 @@ impl LogChecker {
     pub fn diagnose(&mut self, history: &History) -> Checked {
         self.check_calls(&history.calls)?;
         for watch_history in &history.watches {
-            self.check_watch(watch_history)?;
+            self.check_watch(watch_history).map_err(|mut violation| {
+                violation.detail += &format!(" (a watch of client {})", watch_history.client);
+                violation
+            })?;
         }
         self.check_leases(&history.calls)?;
         self.check_locks(&history.calls)

@@ -66,6 +66,10 @@ impl Balancer {
         }
     }
 
+    pub(super) fn skip(&self, picks: usize) {
+        self.shared.rotation().picks += picks;
+    }
+
     /// Takes a connection out of the rotation, because it accepts no new streams.
     pub(super) fn retire(&self, endpoint: usize) {
         self.shared.retire(endpoint);

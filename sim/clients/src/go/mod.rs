@@ -109,6 +109,11 @@ impl Client {
         self.background.lock().expect("no task panics")
     }
 
+    /// Advances the rotation by `count` calls.
+    pub fn skip_endpoints(&self, count: usize) {
+        self.balancer.skip(count);
+    }
+
     /// Returns the URLs that calls currently rotate over.
     pub fn connected(&self) -> impl Iterator<Item = &str> {
         self.balancer

@@ -18,8 +18,9 @@ use std::time::Duration;
 use quorate_core::internal::interface::APPEND_BYTES_MAX;
 use quorate_core::policy::Policies;
 
+use crate::case::deployment::Deployment;
 use crate::case::load::Load;
-use crate::case::plan::{ALTERED, Action, Alteration, Fault, Swarm, Target, Trigger};
+use crate::case::plan::{ALTERED, Action, Alteration, Extent, Fault, Swarm, Target, Trigger};
 use crate::runtime::decisions::RandomSources;
 use crate::runtime::network::NetworkOptions;
 use crate::runtime::random::{Purpose, Stream};
@@ -93,6 +94,9 @@ pub struct Options {
     /// The duration in nanoseconds of the run's first phase. In that phase, clients send requests
     /// while faults are injected. All faults are undone afterward.
     pub safety_ns: u64,
+    /// The longest time by which the first phase is extended, so that a write outage that is open
+    /// at its end can be measured.
+    pub overtime_ns: u64,
     /// Whether all members lose power at the end of the run, to test durability.
     pub final_power_loss: bool,
     /// The client workload.
@@ -122,6 +126,8 @@ pub struct Options {
     /// The disk operation during which a member loses power. The `crash-points` subcommand sets
     /// this to each operation in turn.
     pub crash_point: Option<CrashPoint>,
+    /// The regions and the open-loop traffic.
+    pub deployment: Deployment,
 }
 
 /// A disk operation during which a member loses power.
@@ -313,6 +319,8 @@ impl Options {
             comparisons: ComparisonOptions::sample(seed),
             core_first: stream.chance(400_000),
             crash_point: None,
+            overtime_ns: 0,
+            deployment: Deployment::default(),
             plan: Vec::new(),
         }
     }
@@ -368,6 +376,7 @@ impl Options {
             target: stream
                 .pick(&[Target::Any, Target::Any, Target::Leader])
                 .clone(),
+            extent: Extent::Target,
             from: Trigger::At(from_ns),
             until: Trigger::At(0),
         });
@@ -407,6 +416,14 @@ impl Options {
     /// Returns the faults and settings in the plan.
     pub(crate) fn actions(&self) -> impl Iterator<Item = Action> {
         self.plan.iter().map(|fault| fault.action.clone())
+    }
+
+    /// Sets the options that follow from the topology, if there is one.
+    pub(crate) fn apply_topology(&mut self) {
+        if let Some(topology) = &self.deployment.topology {
+            self.members = topology.members().unwrap_or(self.members);
+            self.network.delay_ns = topology.delay_ns();
+        }
     }
 
     /// Returns the election timeout.

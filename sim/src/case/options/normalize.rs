@@ -2,7 +2,7 @@
 
 use super::Options;
 use crate::case::load::{SessionWork, Work};
-use crate::case::plan::{Action, Fault, Shape, Subject, Target, Trigger, VOTERS_MAX};
+use crate::case::plan::{Action, Extent, Fault, Shape, Subject, Target, Trigger, VOTERS_MAX};
 
 /// The lower bound for `Options::safety_ns`. That option sets how long a run's workload and fault
 /// injection last.
@@ -12,6 +12,7 @@ pub(crate) const SAFETY_NS_MIN: u64 = 100_000_000;
 /// and resets unused settings.
 pub fn normalize(options: &mut Options) {
     options.crash_point = None;
+    options.apply_topology();
     options.safety_ns = options.safety_ns.max(SAFETY_NS_MIN);
     for group in &mut options.load.groups {
         if let Work::Lease(session) = &mut group.work {
@@ -29,8 +30,12 @@ pub fn normalize(options: &mut Options) {
             Shape::Bridge => members >= 3,
             _ => true,
         };
+        let has_members = match &fault.extent {
+            Extent::Members(numbers) => numbers.iter().all(|it| *it <= members),
+            Extent::Target | Extent::Region => true,
+        };
         let is_late = matches!(fault.from, Trigger::At(at_ns) if at_ns >= safety_ns);
-        fits && !is_late
+        fits && has_members && !is_late
     };
     let keeps: Vec<_> = options.plan.iter().map(is_valid).collect();
     options.plan = without_faults(&options.plan, |index| !keeps[index]);
@@ -38,6 +43,9 @@ pub fn normalize(options: &mut Options) {
     for fault in &mut options.plan {
         if fault.action.spec().targets_all {
             fault.target = Target::Any;
+        }
+        if let Extent::Members(numbers) = &fault.extent {
+            fault.target = Target::Member(numbers[0]);
         }
         if fault.action.is_setting() {
             fault.from = Trigger::At(0);

@@ -14,7 +14,9 @@ use quorate_core::policy::Policies;
 
 use super::{MILLISECOND, Options, SECOND, availability};
 use crate::case::load::{self, Group, SessionWork, WatchWork, Work};
-use crate::case::plan::{Action, Direction, FOREVER_NS, Fault, Shape, Target, Trigger, VOTERS_MAX};
+use crate::case::plan::{
+    Action, Direction, Extent, FOREVER_NS, Fault, Shape, Target, Trigger, VOTERS_MAX,
+};
 use crate::runtime::random::{Purpose, Stream};
 
 type Theme = fn(&mut Options, &mut Stream);
@@ -256,6 +258,7 @@ impl Options {
             id,
             action,
             target,
+            extent: Extent::Target,
             from,
             until,
         });

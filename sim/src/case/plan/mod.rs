@@ -7,6 +7,7 @@
 
 use std::fmt;
 
+use crate::case::deployment::Deployment;
 use crate::case::points::{POINTS, Point};
 pub(crate) use crate::runtime::action::VOTERS_MAX;
 pub use crate::runtime::action::{Action, Alteration, Direction, RotTarget, Shape, engine_only};
@@ -69,11 +70,24 @@ pub struct Fault {
     pub action: Action,
     /// The member to inject the fault into.
     pub target: Target,
+    /// The members that the fault hits together with its target.
+    pub extent: Extent,
     /// The trigger that starts the fault.
     pub from: Trigger,
     /// The trigger that ends the fault. Its times are relative to the start of the fault.
     /// Instantaneous faults ignore this field.
     pub until: Trigger,
+}
+
+/// The members that a fault hits at once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Extent {
+    /// Only the target.
+    Target,
+    /// The members with these 1-based numbers, which include the target.
+    Members(Vec<u64>),
+    /// All members in the target's region.
+    Region,
 }
 
 /// The time, condition or event that starts or ends a fault.
@@ -259,6 +273,7 @@ impl Swarm {
                         true => Target::Leader,
                         false => Target::Any,
                     },
+                    extent: Extent::Target,
                     from: Trigger::At(at_ns),
                     until: Trigger::At(stream.with_tail(self.length_ns)),
                 });
@@ -282,6 +297,26 @@ impl Swarm {
 }
 
 impl Fault {
+    /// Returns the numbers of the `members` that this fault hits if its target is `target`.
+    pub fn group(&self, target: u64, members: &[u64], deployment: &Deployment) -> Vec<u64> {
+        let is_hit = |member: &u64| match &self.extent {
+            Extent::Target => *member == target,
+            Extent::Members(numbers) => numbers.contains(member),
+            Extent::Region => deployment.region_of(*member) == deployment.region_of(target),
+        };
+        members.iter().copied().filter(is_hit).collect()
+    }
+
+    /// Returns a copy of this fault for `member` of its group, to start at once.
+    #[must_use]
+    pub fn copy_for(&self, member: u64) -> Self {
+        Self {
+            target: Target::Member(member),
+            from: Trigger::At(0),
+            ..self.clone()
+        }
+    }
+
     /// Returns the number of voters that this fault resizes the cluster to, if it is a resize.
     pub fn resizes_to(&self) -> Option<u64> {
         match self.action {
@@ -372,6 +407,19 @@ impl fmt::Display for Trigger {
     }
 }
 
+/// Continues a sentence that has named the target.
+impl fmt::Display for Extent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Target => Ok(()),
+            Self::Members(numbers) => numbers[1..]
+                .iter()
+                .try_for_each(|it| write!(f, " and m{it}")),
+            Self::Region => f.write_str(" and its region"),
+        }
+    }
+}
+
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (from, until) = (&self.from, &self.until);
@@ -389,6 +437,7 @@ impl fmt::Display for Fault {
             Target::SameAs(other) => write!(f, " on the target of fault {other}"),
             Target::NotSameAs(other) => write!(f, " on any member but the target of fault {other}"),
         }?;
+        write!(f, "{}", self.extent)?;
         match from {
             Trigger::At(_) => write!(f, ", starts at {from}"),
             _ => write!(f, ", starts {from}"),
@@ -420,6 +469,7 @@ mod tests {
             id: "cut".to_owned(),
             action: Action::Partition(Shape::Isolate, Direction::Out),
             target: Target::Leader,
+            extent: Extent::Target,
             from: Trigger::At(2 * SECOND),
             until: Trigger::At(SECOND / 2),
         };

@@ -109,6 +109,8 @@ pub(crate) struct Machine<S, E> {
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) seed: u64,
+    /// Whether the process has the server's defaults, and the disk a steady latency.
+    pub(crate) is_production: bool,
     pub(crate) storage: StorageOptions,
     pub(crate) disk: DiskOptions,
     /// The maximum drift of the clock, in parts per million.
@@ -160,7 +162,10 @@ impl<S, E> Machine<S, E> {
         Self {
             id,
             number,
-            variation: Variation::sample(&mut choices),
+            variation: match settings.is_production {
+                true => Variation::SERVER,
+                false => Variation::sample(&mut choices),
+            },
             disk: SimDisk::new(disk_stream, faults),
             clock: Clock::sample(seed, number, settings.clock_rate_ppm),
             timing: Stream::new(seed, Purpose::DiskTiming, number),
@@ -288,7 +293,13 @@ impl<S, E> Machine<S, E> {
             true => self.disk_delay_factor.max(100),
             false => self.disk_delay_factor,
         };
-        let duration_ns = (self.timing.with_tail(typical_ns) * delay_factor).min(DISK_NS_MAX);
+        let latency_ns = match self.settings.is_production {
+            true => self
+                .timing
+                .between(typical_ns * 9 / 10, typical_ns * 11 / 10),
+            false => self.timing.with_tail(typical_ns),
+        };
+        let duration_ns = (latency_ns * delay_factor).min(DISK_NS_MAX);
         let begins_ns = now_ns.max(self.stalled_until_ns);
         self.stalls += u64::from(stalls || begins_ns > now_ns);
         self.scheduled.push((begins_ns + duration_ns, task));

@@ -46,7 +46,12 @@ impl<S, E> Machine<S, E> {
         let Some(process) = &mut self.process else {
             return;
         };
+        let may_hold = ProposalBatcher::may_hold(&input);
         process.inbox.push(input);
+        // As in the server, a request that cannot complete the held batch waits for the next step.
+        if may_hold && process.inbox.len() < process.batcher.missing() {
+            return;
+        }
         let latency_ns = self
             .timing
             .between(STEP_NS_MIN, self.settings.storage.turn_ns);
@@ -98,7 +103,7 @@ impl<S, E> Machine<S, E> {
             .step(now, &mut process.node, &mut process.in_flight);
         self.report_space(now);
         let process = self.process_mut();
-        process.batch_proposals(now);
+        process.batch_requests(now);
         if process.inbox.is_empty() || process.node.deadline() <= now {
             process.node.handle_input(now, Input::Wake);
         }
@@ -113,8 +118,8 @@ impl<S, E> Machine<S, E> {
         outputs
             .iter()
             .for_each(|it| process.in_flight.on_output(it));
-        // This step may have completed enough proposals to release the held ones.
-        process.batch_proposals(now);
+        // This step may have completed the requests in flight, which can release the held one.
+        process.batch_requests(now);
         let rotted = process.damage_search.has_bit_rot.then_some(&process.node);
         process
             .eviction
@@ -274,13 +279,9 @@ impl<S, E> Machine<S, E> {
 }
 
 impl<S> Process<S> {
-    /// Moves proposals from the inbox to the batcher, or back.
-    fn batch_proposals(&mut self, now: Time) {
-        let is_request = |input: &Input| matches!(input, Input::Request { .. });
-        // Most steps involve no request, and need not pay for the node's status.
-        if self.batcher.deadline() != Time::NEVER || self.inbox.iter().any(is_request) {
-            let in_flight = ProposalBatcher::in_flight(&self.node.status());
-            self.batcher.batch(now, in_flight, &mut self.inbox);
-        }
+    /// Moves requests from the inbox to the batcher, or back.
+    fn batch_requests(&mut self, now: Time) {
+        let in_flight = ProposalBatcher::requests_in_flight(&self.node);
+        self.batcher.batch(now, in_flight, &mut self.inbox);
     }
 }

@@ -28,6 +28,19 @@ pub(super) struct Variation {
 }
 
 impl Variation {
+    /// The server with its default flags.
+    pub(super) const SERVER: Self = Self {
+        advances_ticks: true,
+        defers_purges: true,
+        delays_watches: false,
+        misses_versions: false,
+        batching_threshold: None,
+        purge_delay: PurgeDelay {
+            time: Duration::from_secs(600),
+            bytes: 256_000_000,
+        },
+    };
+
     pub(super) fn sample(stream: &mut Stream) -> Self {
         Self {
             advances_ticks: !stream.chance(150_000),

@@ -96,8 +96,15 @@ pub(super) fn report_exit(cx: &mut Context, member: MemberId) {
     for peer in cx.machines.running() {
         if cx.network.is_linked(member, peer) {
             let delay_ns = cx.network.link_status(member, peer).delay_ns;
-            let redial_ns = cx.machines[&peer].timing.with_tail(2 * delay_ns);
-            let at_ns = cx.now_ns + STREAM_END_DELAYS * delay_ns + redial_ns;
+            let (end_ns, redial_ns) = match cx.setup.options.deployment.topology {
+                // The latency has no outliers.
+                Some(_) => (delay_ns, 2 * delay_ns),
+                None => {
+                    let redial_ns = cx.machines[&peer].timing.with_tail(2 * delay_ns);
+                    (STREAM_END_DELAYS * delay_ns, redial_ns)
+                }
+            };
+            let at_ns = cx.now_ns + end_ns + redial_ns;
             cx.schedule_in_process(at_ns, peer, ProcessEvent::PeerDown(member));
         }
     }

@@ -106,6 +106,7 @@ impl World {
                 Command::PollHealing => self.cx.schedule_after(POLL_NS, Event::CheckConvergence),
                 Command::FollowNewId { old, new } => {
                     self.faults.retarget(old, new);
+                    self.cx.place(new);
                     self.workload.unpin_probe_watcher(old);
                     self.operator.on_id_changed(&mut self.cx, old, new);
                 }
@@ -213,6 +214,22 @@ impl World {
         Ok(())
     }
 
+    /// Continues the workload and the active faults past `end_ns`, until the figures are complete or
+    /// the overtime is over.
+    pub(super) fn extend_workload(&mut self, end_ns: u64) {
+        self.faults.cancel_pending();
+        let (now_ns, cx) = (self.cx.now_ns, &mut self.cx);
+        let options = &mut cx.setup.options;
+        let left_ns = end_ns + options.overtime_ns - now_ns;
+        let (seen, fault_ns) = (&mut cx.recorder.availability, self.faults.latest_start_ns);
+        if !seen.needs_overtime(end_ns, fault_ns) || left_ns == 0 {
+            return cx.schedule(now_ns, Event::Heal);
+        }
+        // The checkers take this time as the end of the faults.
+        options.safety_ns = now_ns + left_ns.min(POLL_NS);
+        cx.schedule_after(left_ns.min(POLL_NS), Event::Overtime(end_ns));
+    }
+
     /// Stops the workload and ends all faults. Then starts the first of the phases in which the
     /// cluster must recover.
     pub(super) fn heal(&mut self) -> Checked {
@@ -220,6 +237,7 @@ impl World {
         if !std::mem::take(&mut self.cx.is_injecting_faults) {
             return Ok(());
         }
+        self.cx.recorder.end_workload(&self.cx.checks);
         self.backups.take_if(|it| it.is_scripted());
         self.backups.iter_mut().for_each(backup::BackupRun::heal);
         self.cx.recorder.cluster_event(ClusterEvent::FaultsStop);

@@ -148,6 +148,20 @@ impl Context {
         machine.joins = true;
         self.machines.insert(member, machine);
         self.checks.raft.add(member);
+        self.place(member);
+    }
+
+    /// Gives the member's links the latencies of its region, if the run has a topology.
+    pub(super) fn place(&mut self, member: MemberId) {
+        let deployment = &self.setup.options.deployment;
+        if deployment.topology.is_none() {
+            return;
+        }
+        let region = deployment.region_of(self.machines[&member].number);
+        for (&peer, machine) in self.machines.iter().filter(|(id, _)| **id != member) {
+            let latency_ns = deployment.latency(region, machine.number).one_way_ns();
+            self.network.set_link_latency([member, peer], latency_ns);
+        }
     }
 
     pub(super) fn count(&mut self, kind: &'static str) {

@@ -28,6 +28,8 @@ pub(crate) enum Event {
     Boot(MemberId, u64),
     /// A message travels between an application and a member, or the application's timer expires.
     Application(Box<super::application::ApplicationEvent>),
+    /// An event of the open-loop clients.
+    Traffic(Box<super::traffic::TrafficEvent>),
     /// The client with this index starts the operation after this one, unless it already has.
     ClientStarts(usize, u64),
     /// A request arrives at a member. The fields are the client's index and its operation number.
@@ -64,6 +66,8 @@ pub(crate) enum Event {
     Drill,
     /// The backup writers and the object store run.
     BackupTick,
+    /// Checks whether the workload can stop now that its planned end, the field, has passed.
+    Overtime(u64),
     /// The workload and the faults stop, and the cluster must start to recover.
     Heal,
     /// Checks whether the cluster has recovered from the faults.

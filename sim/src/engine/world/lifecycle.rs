@@ -183,7 +183,8 @@ impl World {
         Ok(())
     }
 
-    fn end_process(&mut self, member: MemberId, exit: Exit) {
+    pub(super) fn end_process(&mut self, member: MemberId, exit: Exit) {
+        self.traffic.on_exit(&mut self.cx, member, exit);
         let process = self.cx.machines[&member].end_process(exit);
         // A machine without power refuses no connection.
         if process.is_some() && exit == Exit::Crash {

@@ -15,7 +15,7 @@ use quorate_core::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
 
 use super::auto_compaction::AutoCompactor;
-use super::batching::HeldProposals;
+use super::batching::HeldRequests;
 use super::event::ProcessEvent;
 use super::links::PeerLinks;
 use super::setup::progress_interval;
@@ -44,7 +44,7 @@ pub(crate) struct ProcessState {
     /// Pending requests to promote a learner. Each request waits until this member has applied
     /// every entry that was committed when the request arrived.
     pub(super) promotions: Vec<Promotion>,
-    pub(super) held_proposals: HeldProposals,
+    pub(super) held_requests: HeldRequests,
     pub(super) links: PeerLinks,
     /// The node's condition and adaptive actions as of its latest step.
     pub(super) availability: Availability,
@@ -130,9 +130,11 @@ pub(crate) struct PendingRequest {
 }
 
 impl PendingRequest {
-    /// Returns whether this is a proposal that has not reached the node yet.
+    /// Returns whether this is a request that batching may hold, and the node has not received.
     pub(super) fn is_held(&self) -> bool {
-        self.handled_at == Time(0) && matches!(self.call, Call::Propose(_))
+        use Call::{Propose, Read, ReadTxn, Renew};
+        let may_be_held = matches!(self.call, Propose(_) | Read(_) | ReadTxn(_) | Renew(_));
+        self.handled_at == Time(0) && may_be_held
     }
 
     /// Returns whether the request timeout applies to this request.
@@ -259,6 +261,7 @@ impl Machine {
         });
         let settings = Settings {
             seed,
+            is_production: options.deployment.is_production,
             storage: options.storage.clone(),
             disk: options.disk,
             clock_rate_ppm: options.clocks.rate_ppm,
@@ -282,8 +285,7 @@ impl ProcessState {
             let waiting = self.pending.values().filter(|it| it.is_held());
             let arrived_ns = self.pending.get(ticket).map(|it| it.arrived_ns);
             let mut waiting = waiting.map(|it| Some(it.arrived_ns));
-            self.held_proposals
-                .on_request(request, waiting.any(|it| it < arrived_ns));
+            self.held_requests.was_overtaken |= waiting.any(|it| it < arrived_ns);
             self.on_request(member, node, (*ticket, request), now);
         }
         self.links.on_input(input, now);

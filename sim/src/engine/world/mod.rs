@@ -13,7 +13,7 @@
 //!   it, and returns a `Command` to start or end a process or to submit a request.
 //! - `World` owns the context and the components, routes events and executes commands (`command`).
 //!   Its handlers run the members (`lifecycle`, `node_step`, `storage`, `snapshots`), connect them
-//!   to clients (`requests`, `watches`, `application`), and inject faults (`faults`).
+//!   to clients (`requests`, `watches`, `traffic`, `application`), and inject faults (`faults`).
 //!
 //! A feature whose state lives in one process, such as `auto_compaction` or `slow_reads`, is a set
 //! of functions on the context.
@@ -52,6 +52,7 @@ mod snapshots;
 mod solo;
 mod storage;
 mod trace_event;
+mod traffic;
 mod volumes;
 mod watch_admission;
 mod watches;
@@ -89,6 +90,7 @@ use operator::Operator;
 use recorder::Recorder;
 use rejoin::Rejoins;
 use setup::Setup;
+use traffic::OpenLoop;
 use workload::Workload;
 use workload::client::OPERATOR;
 
@@ -101,11 +103,14 @@ pub(crate) use inspection::Reference;
 
 /// The maximum number of events in a run. A run that exceeds it fails as non-terminating.
 const EVENTS_MAX: u64 = 3_000_000;
+/// Each request of the open-loop clients raises that limit by this much.
+const EVENTS_PER_REQUEST_MAX: u64 = 300;
 
 /// The complete state of one simulation run.
 pub struct World {
     cx: Context,
     workload: Workload,
+    traffic: OpenLoop,
     application: Option<application::Application>,
     faults: Faults,
     operator: Operator,
@@ -160,6 +165,7 @@ impl World {
             is_over: false,
         };
         let mut world = Self {
+            traffic: OpenLoop::new(&cx.setup, workload.clients.len()),
             workload,
             application: None,
             faults: Faults::new(seed, &cx.setup.options.plan),
@@ -279,7 +285,16 @@ impl World {
         let cx = &mut self.cx;
         let election_ns = cx.setup.election_ns();
         for index in 0..cx.setup.initial_members.len() {
-            cx.schedule_boot(0, cx.setup.initial_members[index].id);
+            let (member, options) = (cx.setup.initial_members[index].id, &cx.setup.options);
+            // Real members do not tick in step, which would make split votes more likely.
+            let delay_ns = match options.deployment.is_production {
+                true => cx.machines[&member]
+                    .timing
+                    .below(options.tick.as_nanos() as u64),
+                false => 0,
+            };
+            cx.place(member);
+            cx.schedule_boot(delay_ns, member);
         }
         for client in 0..self.workload.clients.len() {
             let pause_ns = self.workload.clients[client].think_time_ns();
@@ -307,7 +322,11 @@ impl World {
             cx.schedule(at_ns, Event::Drill);
         }
         self.backups = BackupRun::new(cx);
-        cx.schedule(cx.setup.options.safety_ns, Event::Heal);
+        let end_ns = cx.setup.options.safety_ns;
+        match cx.setup.options.overtime_ns {
+            0 => cx.schedule(end_ns, Event::Heal),
+            _ => cx.schedule(end_ns, Event::Overtime(end_ns)),
+        }
     }
 
     /// Processes the next event. Returns `false` when the run is over.
@@ -321,8 +340,8 @@ impl World {
         assert!(at_ns >= cx.now_ns, "simulation time must not go backward");
         cx.now_ns = at_ns;
         cx.recorder.set_time(at_ns);
-        if self.events() > EVENTS_MAX && self.application.is_none() {
-            let detail = format!("the run did not finish within {EVENTS_MAX} events");
+        if self.events() > EVENTS_MAX && self.events() > self.events_max() {
+            let detail = format!("the run did not finish within {} events", self.events_max());
             return violation(Symptom::EventLimit, detail);
         }
         self.observe_event(&event);
@@ -336,6 +355,15 @@ impl World {
         Ok(continues && !self.cx.is_over)
     }
 
+    fn events_max(&self) -> u64 {
+        let options = &self.cx.setup.options;
+        let requests = options.deployment.request_rate() * (options.safety_ns / 1_000_000_000);
+        match self.application {
+            Some(_) => u64::MAX,
+            None => EVENTS_MAX + EVENTS_PER_REQUEST_MAX * requests,
+        }
+    }
+
     fn handle(&mut self, event: Event) -> Checked<bool> {
         match event {
             Event::Deliver(delivery) => self.on_delivery(delivery),
@@ -345,6 +373,7 @@ impl World {
             }
             Event::Boot(member, incarnation) => self.boot(member, incarnation)?,
             Event::Application(event) => self.on_application_event(*event)?,
+            Event::Traffic(event) => self.on_traffic_event(*event)?,
             Event::ClientStarts(client, after) => self.start_client_operation(client, after),
             Event::RequestArrives(client, operation) => {
                 self.on_request_arrival(client, operation)?
@@ -373,6 +402,7 @@ impl World {
             Event::HashQuery(step) => self.step_hash_query(*step)?,
             Event::Repair(member, incarnation) => self.repair(member, incarnation),
             Event::Drill => Drill::run(&self.cx.setup, &self.cx.machines, &mut self.cx.checks)?,
+            Event::Overtime(end_ns) => self.extend_workload(end_ns),
             Event::Heal => self.heal()?,
             Event::CheckConvergence => {
                 if self.backups.is_none() {

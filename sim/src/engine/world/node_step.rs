@@ -108,7 +108,7 @@ impl World {
         let ready = cx.drive(member, |it, now_ns| it.finish_step(now_ns, outputs));
         self.serve_watches(member, &ready);
         let cx = &mut self.cx;
-        batching::check_held_proposals(cx, member, now)?;
+        batching::check_held_requests(cx, member, now)?;
         self.faults.poll_triggers(cx);
         self.faults.throttle(cx, member);
         let machine = &cx.machines[&member];

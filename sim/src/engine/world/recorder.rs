@@ -18,6 +18,7 @@ use super::trace_event::{ClusterEvent, MemberEvent};
 use super::workload::call::{Call, Reply};
 use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
 use super::workload::watcher::Watcher;
+use crate::case::load::{Group, Work};
 use crate::check::raft::Position;
 use crate::runtime::initial_members::name;
 use crate::runtime::network::{Network, NetworkCounts};
@@ -37,9 +38,11 @@ pub(crate) struct Recorder {
     trace: Trace,
     /// The timestamp for new events.
     now_ns: u64,
-    /// The end of the workload, and thus of any write outage.
-    safety_ns: u64,
     pub(super) availability: Availability,
+    /// Whether `availability` covers the closed-loop clients. Open-loop requests replace them.
+    measures_closed_loop: bool,
+    /// The term of the first leader, unless a fault preceded its election.
+    pub(super) first_term: u64,
     /// Whether the cluster has yet to elect its first leader.
     pub(super) is_bootstrapping: bool,
 }
@@ -48,8 +51,23 @@ impl World {
     /// Returns the availability that the clients have seen so far.
     pub(crate) fn availability(&self) -> Availability {
         let mut seen = self.cx.recorder.availability.clone();
-        seen.end_outage(self.cx.now_ns.min(self.cx.recorder.safety_ns));
+        seen.close(self.cx.now_ns, self.cx.recorder.elections(&self.cx.checks));
+        seen.abandon_requests();
         seen
+    }
+
+    /// Returns the number of operations that each group of the workload has started.
+    pub(crate) fn operations(&self) -> Vec<u64> {
+        let mut clients = self.workload.clients.iter();
+        let groups = self.cx.setup.options.load.groups.iter();
+        let count = |group: &Group| match group.work {
+            Work::Watch(_) => 0,
+            _ => {
+                let own = clients.by_ref().take(group.clients as usize);
+                own.map(|it| it.operation).sum()
+            }
+        };
+        groups.map(count).collect()
     }
 }
 
@@ -67,14 +85,26 @@ impl Recorder {
         Self {
             trace: Trace::new(verbose),
             now_ns: 0,
-            safety_ns: setup.options.safety_ns,
             availability: Availability::default(),
+            measures_closed_loop: setup.options.deployment.request_rate() == 0,
+            first_term: 1,
             is_bootstrapping: true,
         }
     }
 
     pub(super) fn set_time(&mut self, now_ns: u64) {
         self.now_ns = now_ns;
+    }
+
+    pub(super) fn end_workload(&mut self, checks: &Checkers) {
+        self.availability.close(self.now_ns, self.elections(checks));
+    }
+
+    fn elections(&self, checks: &Checkers) -> u64 {
+        checks
+            .raft
+            .newest_leader_term()
+            .saturating_sub(self.first_term)
     }
 
     pub(super) fn events(&self) -> u64 {
@@ -249,13 +279,21 @@ impl Recorder {
         self.record(|record| record.histories.members.set(record.now(), member, None));
     }
 
-    /// Records that a client has started an operation.
+    /// Records that a closed-loop client has started an operation.
     pub(super) fn operation_start(&mut self, id: OperationId, member: MemberId, call: &Call) {
         let bytes = match call {
             Call::Propose(request) => Some(super::requests::cost_bytes(request)),
             _ => None,
         };
-        self.availability.on_request(self.now_ns, id.client, bytes);
+        if self.measures_closed_loop {
+            self.availability
+                .on_request(self.now_ns, id.client as u64, bytes);
+        }
+        self.call_start(id, member, call);
+    }
+
+    /// Adds the start of a call to the record only.
+    pub(super) fn call_start(&self, id: OperationId, member: MemberId, call: &Call) {
         self.record(|record| {
             self.begin_operation(record, id, member, call);
         });
@@ -328,15 +366,24 @@ impl Recorder {
             _ => true,
         });
         self.availability.lacks_space |= error == Some(&RequestError::NoSpace);
-        let now_ns = self.now_ns.min(self.safety_ns);
-        self.availability.on_result(now_ns, client, has_failed);
+        self.measure_result(client, has_failed);
     }
 
-    /// Records that a client has received a result or timed out.
+    fn measure_result(&mut self, client: usize, has_failed: bool) {
+        if self.measures_closed_loop {
+            self.availability
+                .on_result(self.now_ns, client as u64, has_failed);
+        }
+    }
+
+    /// Records that a closed-loop client has received a result or timed out.
     pub(super) fn operation_end(&mut self, id: OperationId, outcome: &ClientResult<'_>) {
-        let has_failed = matches!(outcome, ClientResult::Failed);
-        self.availability
-            .on_result(self.now_ns.min(self.safety_ns), id.client, has_failed);
+        self.measure_result(id.client, matches!(outcome, ClientResult::Failed));
+        self.call_end(id, outcome);
+    }
+
+    /// Adds the end of a call to the record only.
+    pub(super) fn call_end(&self, id: OperationId, outcome: &ClientResult<'_>) {
         self.record(|record| {
             let origin = client_location(id.client);
             if let Some(index) = record.operation(origin, id.number) {

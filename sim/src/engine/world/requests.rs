@@ -368,6 +368,7 @@ impl World {
         }
         check_reply(&mut self.cx, member, &pending, &result)?;
         self.reply_to_application(member, pending.operation, &pending.call, &result);
+        self.traffic.on_reply(&mut self.cx, &pending, &result);
         let client = self.workload.clients.get(pending.client);
         if client.is_some_and(|client| client.awaited(pending.operation).is_some()) {
             let error = result.as_ref().err();

@@ -68,6 +68,7 @@ impl Setup {
             false => STRICT_RECONFIG_PPM,
         };
         let strict_reconfig_check = Stream::new(seed, Purpose::Options, 3).chance(strict_ppm);
+        let is_production = options.deployment.is_production;
         let has_small_batches = options.actions().any(|it| it == Action::SmallBatches);
         let auto_rejoin = options.actions().any(|it| it == Action::AutoRejoin);
         let is_volume =
@@ -83,8 +84,8 @@ impl Setup {
             cluster: cluster_id(&ids),
             learners_max: LEARNERS_MAX,
             initial_members,
-            lease_checkpoints,
-            strict_reconfig_check,
+            lease_checkpoints: lease_checkpoints && !is_production,
+            strict_reconfig_check: strict_reconfig_check || is_production,
         }
     }
 
@@ -140,7 +141,8 @@ impl Setup {
     /// the step that checks the quota.
     pub(super) fn rows_per_flush(&self, member: MemberId) -> Option<NonZeroUsize> {
         let sample = mix(self.seed ^ mix(member.0));
-        let is_limited = sample.is_multiple_of(4) && !self.has_quota();
+        let may_be_limited = !self.has_quota() && !self.options.deployment.is_production;
+        let is_limited = sample.is_multiple_of(4) && may_be_limited;
         NonZeroUsize::new(1 + (sample >> 8) as usize % 4).filter(|_| is_limited)
     }
 

@@ -20,6 +20,8 @@ use crate::runtime::decisions::{self, Decision, Edits};
 use crate::runtime::record::path::PathSubject;
 use crate::runtime::record::summary::truncate;
 use crate::runtime::record::{EventIndex, EventLocation, Record, record};
+use crate::scenario::Scenario;
+use crate::scenario::bounds::Bounds;
 
 /// The debugger's command reference. It fits on one screen.
 pub const HELP: &str = "\
@@ -58,6 +60,7 @@ struct RecordedRun {
 /// choice.
 pub struct Session {
     case: Case,
+    bounds: Bounds,
     runs: Vec<RecordedRun>,
     /// Index in `runs` of the run being inspected.
     current: usize,
@@ -66,8 +69,20 @@ pub struct Session {
 impl Session {
     /// Runs and records `case`, and positions the session at the last event.
     pub fn start(case: Case) -> Self {
+        Self::start_with(case, Bounds::default())
+    }
+
+    /// Like [`Self::start`], for a seed of `scenario`, whose bounds also apply. If the seed misses
+    /// one, the session starts at the end of the longest write outage.
+    #[doc(hidden, alias = "unstable")]
+    pub fn start_scenario(scenario: &Scenario, seed: u64) -> Self {
+        Self::start_with(scenario.sample(seed), scenario.bounds.clone())
+    }
+
+    fn start_with(case: Case, bounds: Bounds) -> Self {
         let mut session = Self {
             case,
+            bounds,
             runs: Vec::new(),
             current: 0,
         };
@@ -138,11 +153,14 @@ impl Session {
         let case = self.case.clone();
         let run = || {
             decisions::record(case.seed, edits.clone(), || {
-                run_at_most(case, false, u64::MAX)
+                let mut report = run_at_most(case, false, u64::MAX);
+                report.check_bounds(&self.bounds);
+                report
             })
         };
         let ((report, _), record) = record(run);
-        let at = record.events.len().saturating_sub(1);
+        let last = record.events.len().saturating_sub(1);
+        let at = record.outage().map_or(last, |it| it.end);
         self.current = self.runs.len();
         self.runs.push(RecordedRun {
             description,
@@ -386,8 +404,10 @@ impl Session {
         let failure = failure.ok_or("this run passed: no property was violated")?;
         let evidence = self.record().evidence_of(failure);
         let (rule, seen) = (evidence.rule, evidence.seen);
+        let outage = self.record().outage();
+        let phases = outage.map_or_else(String::new, |it| format!("phases: {}\n", it.phases()));
         Ok(format!(
-            "anomaly: {} ({})\nproperty: {rule}\nevidence: {seen}\n{}",
+            "anomaly: {} ({})\nproperty: {rule}\nevidence: {seen}\n{phases}{}",
             failure.anomaly(),
             failure.checker,
             self.lines(&evidence.moments)

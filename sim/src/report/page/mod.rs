@@ -19,7 +19,7 @@ use crate::report::evidence::Evidence;
 use crate::runtime::record::Record;
 use crate::search::cause::{Headline, Origin, list_faults};
 
-const BASE_STYLE: &str = include_str!("look.css");
+pub(super) const BASE_STYLE: &str = include_str!("look.css");
 const STYLE: &str = include_str!("web/page.css");
 const SCRIPT: &str = include_str!("web/page.js");
 /// Content Security Policy that allows the report's inline script and styles, and blocks all

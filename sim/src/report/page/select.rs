@@ -22,12 +22,13 @@ pub(super) fn around(record: &Record, event_index: EventIndex) -> Vec<EventIndex
 
 /// Returns the sorted indexes of the events to show. Events in `marked` are always included.
 pub(super) fn select_events(record: &Record, marked: &[EventIndex]) -> Vec<EventIndex> {
-    let count = record.events.len();
+    // The page of an outage ends with it, and so marks its end as the failure.
+    let count = record.outage().map_or(record.events.len(), |it| it.end + 1);
     if count <= EVENTS_MAX {
         return (0..count).collect();
     }
     let mut ranked: Vec<_> = (0..count)
-        .map(|at| (rank(record, at, marked), at))
+        .map(|at| (rank(record, at, count, marked), at))
         .collect();
     ranked.select_nth_unstable(EVENTS_MAX);
     ranked.truncate(EVENTS_MAX);
@@ -39,11 +40,11 @@ pub(super) fn select_events(record: &Record, marked: &[EventIndex]) -> Vec<Event
 /// Ranks an event by relevance, where a lower rank is more relevant. If the HTML report cannot hold
 /// all events, the events with the highest ranks are dropped.
 ///
-/// The rank is the event's distance from the end of the run. That distance is weighted so that
+/// The rank is the event's distance from `end`. That distance is weighted so that
 /// routine events, such as heartbeats, are dropped first. Events in `marked` have rank 0. A
 /// message's send event and arrival event have the same rank.
-fn rank(record: &Record, event_index: EventIndex, marked: &[EventIndex]) -> usize {
-    let age = |event_index: EventIndex| record.events.len() - event_index;
+fn rank(record: &Record, event_index: EventIndex, end: EventIndex, marked: &[EventIndex]) -> usize {
+    let age = |event_index: EventIndex| end - event_index;
     if marked.contains(&event_index) {
         return 0;
     }

@@ -99,6 +99,8 @@ actions! {
     shared {
         /// Kills the process, like `kill -9`. It restarts when the fault ends.
         Crash = "crash", "crash", "of", Downtime, needs_process, frequency: Normal;
+        /// Stops the process as SIGTERM does. It restarts when the fault ends.
+        Stop = "stop", "graceful stop", "of", Downtime, needs_process;
         /// Cuts power to the machine.
         PowerLoss = "power-loss", "power loss", "on", Downtime, needs_process, frequency: Normal;
         /// Cuts power to all machines.

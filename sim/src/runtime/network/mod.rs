@@ -183,6 +183,8 @@ struct Link {
     /// The link's active faults, as `(index, fault)`. The index is the fault's position in the
     /// run's fault schedule.
     faults: Vec<(usize, LinkFault)>,
+    /// The bounds of this link's uniform latency, which replaces the network's typical one.
+    latency_ns: Option<(u64, u64)>,
     /// This field and the next three cache the combined effect of `faults`.
     is_cut: bool,
     delay_factor: u64,
@@ -217,6 +219,13 @@ impl Network {
 
     pub(crate) fn set_latency_range(&mut self, latency_ns: (u64, u64)) {
         self.latency_ns = Some(latency_ns);
+    }
+
+    /// Gives the links between two members a uniform latency, in both directions.
+    pub(crate) fn set_link_latency(&mut self, ends: [MemberId; 2], latency_ns: (u64, u64)) {
+        let [one, other] = ends;
+        self.link(one, other).0.latency_ns = Some(latency_ns);
+        self.link(other, one).0.latency_ns = Some(latency_ns);
     }
 
     /// Returns the message counters.
@@ -284,9 +293,10 @@ impl Network {
         let transmit_end_ns = link.transmit_end_ns(now_ns, bytes.len() as u64, counts);
         counts.slowed += u64::from(link.delay_factor > 1);
         let delay_ns = options.delay_ns * link.delay_factor;
-        let latency_ns = match latency_ns {
-            Some((min_ns, max_ns)) => link.stream.between(min_ns, max_ns),
-            None => link.stream.with_tail(delay_ns),
+        let latency_ns = match (link.latency_ns, latency_ns) {
+            (Some((min_ns, max_ns)), _) => link.stream.between(min_ns, max_ns) * link.delay_factor,
+            (None, Some((min_ns, max_ns))) => link.stream.between(min_ns, max_ns),
+            (None, None) => link.stream.with_tail(delay_ns),
         };
         let mut at_ns = transmit_end_ns + latency_ns;
         let last_ns = &mut link.last_arrival_ns[usize::from(lane)];
@@ -395,9 +405,12 @@ impl Network {
     pub fn link_status(&mut self, from: MemberId, to: MemberId) -> LinkStatus {
         let options = self.options;
         let (link, _) = self.link(from, to);
+        let delay_ns = link
+            .latency_ns
+            .map_or(options.delay_ns, |(_, max_ns)| max_ns);
         LinkStatus {
             is_cut: link.is_cut,
-            delay_ns: options.delay_ns * link.delay_factor,
+            delay_ns: delay_ns * link.delay_factor,
             loss_ppm: options.loss_ppm.max(link.loss_ppm),
         }
     }
@@ -454,6 +467,7 @@ impl Network {
         let link = self.links.entry((from, to)).or_insert_with(|| Link {
             stream: Stream::new(seed, Purpose::Network, from.0.rotate_left(32) ^ to.0),
             faults: Vec::new(),
+            latency_ns: None,
             is_cut: false,
             delay_factor: 1,
             loss_ppm: 0,

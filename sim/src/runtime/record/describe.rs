@@ -2,6 +2,7 @@
 
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::MessageType;
+use quorate_sim_search::Details;
 
 use super::{Entries, EventIndex, EventKind, Message, Record, summary};
 use crate::runtime::action::fault_label;
@@ -13,13 +14,9 @@ impl Record {
     /// Formats an event as one line: its number, time in seconds, location and description.
     pub(crate) fn event_line(&self, event_index: EventIndex) -> String {
         let event = &self.events[event_index];
-        format!(
-            "{:>8} {:>11.6}  {:<10} {}",
-            event.number,
-            event.at_ns as f64 / 1e9,
-            self.location_name(event.place),
-            self.describe(event_index)
-        )
+        let location = self.location_name(event.place);
+        let description = self.describe(event_index);
+        Details::event_line(event.number, event.at_ns, &location, &description)
     }
 
     /// Returns a short description of an event, without its time or location.

@@ -3,12 +3,14 @@
 
 use std::fmt;
 
+use quorate_sim_search::output::list;
 use quorate_sim_search::{NOT_ANALYZED, Report};
 
 use super::ablation::Verdict;
-use super::{Attribution, Cause, Need, Origin, describe, fault_label};
+use super::{Attribution, Cause, Need, Origin, describe, fault_label, seconds};
 use crate::case::options::Options;
 use crate::engine::run::{ASSERTED, Failure, PANICKED};
+use crate::runtime::record::outage::Outage;
 use crate::runtime::record::{EventKind, Record};
 use crate::search::shrink::Failing;
 
@@ -51,11 +53,18 @@ impl Headline {
             ASSERTED => failure.message.clone(),
             _ => record.simplify(&failure.message),
         };
+        let (faults, hint) = match record.outage() {
+            Some(outage) => (faults_during(record, &outage), outage.phases()),
+            None => {
+                let hint = panic_location(failure).unwrap_or_else(|| NOT_ANALYZED.to_owned());
+                (not_analyzed(record), hint)
+            }
+        };
         Self {
             anomaly,
             evidence: one_line(&evidence),
-            faults: not_analyzed(record),
-            hint: panic_location(failure).unwrap_or_else(|| NOT_ANALYZED.to_owned()),
+            faults,
+            hint,
             command: command.into(),
         }
     }
@@ -179,6 +188,22 @@ fn not_analyzed(record: &Record) -> String {
             "{NOT_ANALYZED} (injected before the failure: {})",
             kinds.join(", ")
         ),
+    }
+}
+
+/// Returns the text of the "Faults needed" line for a run that has missed a bound.
+fn faults_during(record: &Record, outage: &Outage) -> String {
+    let events = outage.faults.iter().map(|it| &record.events[*it]);
+    let faults = events.filter_map(|event| {
+        let EventKind::FaultBegins(_, kind) = event.what else {
+            return None;
+        };
+        let (place, at) = (record.location_name(event.place), seconds(event.at_ns));
+        Some(format!("{} ({place}) at {at}", fault_label(kind)))
+    });
+    match Vec::from_iter(faults) {
+        faults if faults.is_empty() => "none was active during the outage".to_owned(),
+        faults => format!("active during the outage: {}", list(&faults, 4)),
     }
 }
 

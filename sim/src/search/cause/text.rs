@@ -1,6 +1,8 @@
 //! The body of a failure report, which follows its five-line summary
 //! ([`Headline`](super::Headline)).
 
+use quorate_sim_search::Details;
+
 use super::ablation::Verdict;
 use super::damage::panic_site;
 use super::{Cause, Need, fault_label, seconds};
@@ -8,8 +10,6 @@ use crate::engine::run::{ASSERTED, Failure};
 use crate::runtime::record::{EventKind, Record, record};
 use crate::search::shrink::{Failing, run_case};
 
-/// How many events before the failure are shown.
-const RECENT_EVENTS: usize = 25;
 /// The width in characters of a 100% bar in the chart of the failure probability.
 const BAR_WIDTH: u64 = 40;
 
@@ -31,34 +31,35 @@ pub fn rule(failure: &Failure) -> &'static str {
 }
 
 /// Formats the part of a failure report that needs no reruns: the violated property, the injected
-/// faults and the last events.
+/// faults, and the last events or those of the outage.
 pub fn first_look(failure: &Failure, record: &Record) -> String {
-    let mut text = format!(
-        "Violated property: {}\nFull evidence: {}\n",
-        rule(failure),
-        record.simplify(&failure.message)
-    );
-    let last = record.events.last();
-    let (end, at_ns) = last.map_or((0, 0), |event| (event.number, event.at_ns));
-    let at = seconds(at_ns);
-    text += &format!("Detected after event {end}, at {at} of simulated time.\n");
-    text += &injected_faults(record);
-    text += "\nLast events before the failure:\n";
-    text += "   event     seconds  where      what\n";
-    for event_index in record.events.len().saturating_sub(RECENT_EVENTS)..record.events.len() {
-        text += &format!("{}\n", record.event_line(event_index));
-    }
-    text
+    let (detected, events) = match record.outage() {
+        Some(outage) => (None, outage.events()),
+        None => {
+            let last = record.events.last();
+            let detected = last.map_or((0, 0), |event| (event.number, event.at_ns));
+            let first = record.events.len().saturating_sub(Details::RECENT_EVENTS);
+            (Some(detected), (first..record.events.len()).collect())
+        }
+    };
+    let details = Details {
+        rule: rule(failure).to_owned(),
+        evidence: record.simplify(&failure.message),
+        detected,
+        faults: injected_faults(record),
+        events: events.into_iter().map(|it| record.event_line(it)).collect(),
+    };
+    details.to_string()
 }
 
-fn injected_faults(record: &Record) -> String {
+fn injected_faults(record: &Record) -> Vec<String> {
     let mut lines = Vec::new();
     for event in &record.events {
         let at = seconds(event.at_ns);
         match event.what {
             EventKind::FaultBegins(fault, kind) => {
                 let (kind, location) = (fault_label(kind), record.location_name(event.place));
-                lines.push((fault, format!("  {kind} ({location}) at {at}")));
+                lines.push((fault, format!("{kind} ({location}) at {at}")));
             }
             EventKind::FaultEnds(fault) => {
                 if let Some((_, line)) = lines.iter_mut().rfind(|(it, _)| *it == fault) {
@@ -68,12 +69,7 @@ fn injected_faults(record: &Record) -> String {
             _ => {}
         }
     }
-    let none = if lines.is_empty() { " none" } else { "" };
-    let mut text = format!("Scheduled faults injected before the failure:{none}\n");
-    for (_, line) in lines {
-        text += &format!("{line}\n");
-    }
-    text
+    lines.into_iter().map(|(_, line)| line).collect()
 }
 
 /// Formats `cause`, the root-cause analysis of the run `minimized`. `faults_before` is the number

@@ -5,7 +5,7 @@
 
 use super::{Failing, leaps};
 use crate::case::options::{Case, normalize, without_faults};
-use crate::case::plan::{FOREVER_NS, Fault, Target, Trigger, fault_names};
+use crate::case::plan::{Extent, FOREVER_NS, Fault, Target, Trigger, fault_names};
 use crate::case::points::reached;
 use crate::engine::run::run_at_most;
 use crate::runtime::random::{Purpose, Stream};
@@ -48,6 +48,7 @@ pub(super) fn variant(failing: &Failing, precursors: &[&'static str], number: u6
             options.plan.push(Fault {
                 // This selects the member on which the event occurs.
                 target: Target::Any,
+                extent: Extent::Target,
                 from: Trigger::after(event, occurrence, FOREVER_NS),
                 until: Trigger::At(stream.between(election_ns / 2, 3 * election_ns)),
                 ..fault.clone()

@@ -3,7 +3,7 @@
 use super::*;
 use crate::case::load::{Group, Work};
 use crate::case::options::Options;
-use crate::case::plan::{Action, Fault, Target, Trigger};
+use crate::case::plan::{Action, Extent, Fault, Target, Trigger};
 use crate::runtime::budget;
 use crate::scenario;
 
@@ -20,6 +20,7 @@ fn failing(seed: u64) -> Failing {
             id: format!("added-{index}"),
             action,
             target: Target::Leader,
+            extent: Extent::Target,
             from: Trigger::At(100_000_000 * (index + 1)),
             until: Trigger::At(50_000_000),
         });
@@ -136,6 +137,7 @@ fn removing_a_fault_rewrites_targets_that_refer_to_it() {
         id: String::new(),
         action: Action::Crash,
         target,
+        extent: Extent::Target,
         from: Trigger::At(1),
         until: Trigger::At(1),
     };

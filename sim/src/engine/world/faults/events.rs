@@ -35,7 +35,9 @@ impl World {
             cx.recorder.is_bootstrapping = false;
             if cx.is_injecting_faults && !self.faults.has_injected_failure() {
                 cx.recorder.availability = Default::default();
+                cx.recorder.first_term = cx.checks.raft.newest_leader_term();
             }
+            self.traffic.start(cx);
         }
         if self.faults.awaiting_events.is_empty() {
             return Ok(());

@@ -41,7 +41,10 @@ impl FaultState {
         let (member, stream) = (self.member(), &mut self.stream);
         let side = |is_with_target| if is_with_target { 1 } else { 2 };
         match shape {
-            Shape::Isolate => members.iter().map(|it| side(*it == member)).collect(),
+            Shape::Isolate => {
+                let is_inside = |it: &MemberId| *it == member || self.group.contains(it);
+                members.iter().map(|it| side(is_inside(it))).collect()
+            }
             Shape::Shatter => (0..members.len()).map(|position| 1 << position).collect(),
             Shape::Halves => {
                 let sample_side = |it: &MemberId| side(*it == member || stream.chance(500_000));

@@ -9,6 +9,7 @@ mod data_loss;
 mod events;
 mod links;
 pub(super) mod state;
+mod stop;
 mod timing;
 mod triggers;
 mod unplanned;
@@ -21,7 +22,7 @@ use super::event::Event;
 use super::recover::Recovery;
 use super::workload::call::Call;
 use super::{Command, Context, World, availability, operator};
-use crate::case::plan::{Action, Alteration, Direction, RotTarget, Shape};
+use crate::case::plan::{Action, Alteration, Direction, Extent, RotTarget, Shape};
 use crate::check::outcome::Checked;
 use crate::compat::counter_keys::BRIDGE_PARTITION;
 use crate::engine::world::trace_event::MemberEvent;
@@ -46,6 +47,34 @@ impl World {
         let Some(member) = self.faults.choose_target(number, &cx.machines, leader) else {
             return Ok(());
         };
+        if self.faults.states[number].plan.extent != Extent::Target {
+            self.begin_on_group(number, member)?;
+        }
+        self.begin_on(number, member)
+    }
+
+    /// Injects a copy of a fault into each other member of the group around `target`. Each copy
+    /// then ends as the original does.
+    fn begin_on_group(&mut self, number: usize, target: MemberId) -> Checked {
+        let (machines, plan) = (&self.cx.machines, self.faults.states[number].plan.clone());
+        let members = Vec::from_iter(machines.members().iter().map(|it| machines[it].number));
+        let deployment = &self.cx.setup.options.deployment;
+        let numbers = plan.group(machines[&target].number, &members, deployment);
+        let group = Vec::from_iter(numbers.iter().filter_map(|it| machines.by_number(*it)));
+        for &member in group.iter().filter(|it| **it != target) {
+            let copy = plan.copy_for(self.cx.machines[&member].number);
+            let copy = self.faults.add(self.cx.setup.seed, copy);
+            self.faults.leave_stage(copy, FaultStage::Pending);
+            self.faults.states[copy].group.clone_from(&group);
+            self.begin_on(copy, member)?;
+        }
+        self.faults.states[number].group = group;
+        Ok(())
+    }
+
+    fn begin_on(&mut self, number: usize, member: MemberId) -> Checked {
+        let cx = &mut self.cx;
+        self.faults.latest_start_ns = cx.now_ns;
         let fault = &mut self.faults.states[number];
         let (action, spec) = (fault.plan.action.clone(), fault.plan.action.spec());
         let hits_joiner = cx.machines[&member].joiner.is_some()
@@ -70,7 +99,9 @@ impl World {
         }
         let steady_leader = self.majority.steady_leader(cx);
         let has_effect = self.inject(number, member, &action)?;
-        let steady_leader = steady_leader.filter(|_| self.faults.active().count() == 1);
+        let is_single =
+            self.faults.active().count() == 1 && self.faults.states[number].group.len() <= 1;
+        let steady_leader = steady_leader.filter(|_| is_single);
         self.majority
             .observe_fault(&mut self.cx, (number, &action), member, steady_leader);
         // An idle connection is reset too, although the statistics count only the resets that drop
@@ -108,6 +139,7 @@ impl World {
                 }
                 self.faults.states[number].incarnation = self.cx.machines[&member].incarnation;
             }
+            Action::Stop => self.begin_stop(number)?,
             Action::PowerLossAll => {
                 let members = cx.machines.members().into_iter();
                 self.execute(members.map(Command::LosePower))?
@@ -283,7 +315,7 @@ impl World {
     }
 
     /// Advances a multi-step fault: restarts the next member of a rolling restart, toggles a
-    /// flapping partition, or resumes a throttled process.
+    /// flapping partition, continues a graceful stop, or resumes a throttled process.
     pub(super) fn step_fault(&mut self, number: usize) {
         let fault = &mut self.faults.states[number];
         if fault.stage != FaultStage::Active {
@@ -315,6 +347,7 @@ impl World {
                     self.cx.schedule_after(period_ns, Event::FaultSteps(number));
                 }
             }
+            Action::Stop => self.continue_stop(number),
             Action::CpuThrottle { .. } => {
                 let member = fault.member();
                 self.end_throttled_pause(member);
@@ -329,6 +362,7 @@ impl World {
             return;
         }
         self.majority.observe_fault_end(number);
+        self.finish_stop(number);
         let fault = &self.faults.states[number];
         let (member, incarnation) = (fault.member(), fault.incarnation);
         let cx = &mut self.cx;
@@ -344,7 +378,7 @@ impl World {
             Action::OldVersion if cx.setup.auto_rejoin => {
                 self.rejoins.set_lacks_protocol(&self.cx, member, false)
             }
-            Action::Crash | Action::PowerLoss => {
+            Action::Crash | Action::Stop | Action::PowerLoss => {
                 self.cx.schedule(now_ns, Event::Boot(member, incarnation))
             }
             Action::Pause | Action::Suspend => {

@@ -22,6 +22,8 @@ pub(crate) struct Faults {
     /// The indexes in `states` of the settings, and of the faults that have taken effect.
     pub(super) injected: Vec<usize>,
     pub(super) armed: Vec<ArmedFault>,
+    /// The time at which the latest fault began.
+    pub(crate) latest_start_ns: u64,
 }
 
 /// The runtime state of one planned fault.
@@ -38,6 +40,9 @@ pub(crate) struct FaultState {
     pub(super) stage: FaultStage,
     /// The number of steps taken by a multi-step fault.
     pub(super) steps: u64,
+    /// The members that the fault hits at once, including its target.
+    pub(super) group: Vec<MemberId>,
+    pub(super) stopping: Option<super::stop::Stopping>,
     pub(super) saved_disk: Option<super::data_loss::SavedDisk>,
 }
 
@@ -67,6 +72,8 @@ impl Faults {
                 false => FaultStage::Pending,
             },
             steps: 0,
+            group: Vec::new(),
+            stopping: None,
             saved_disk: None,
         };
         let waiting = |waits: fn(&Trigger) -> bool| {
@@ -78,6 +85,7 @@ impl Faults {
             states: plan.iter().enumerate().map(state).collect(),
             throttles: Vec::new(),
             armed: Vec::new(),
+            latest_start_ns: 0,
             injected: Vec::from_iter((0..plan.len()).filter(|it| plan[*it].action.is_setting())),
             conditional: waiting(|it| matches!(it, Trigger::When { .. })),
             awaiting_events: waiting(|it| matches!(it, Trigger::Event { .. })),
@@ -128,6 +136,19 @@ impl Faults {
         self.conditional.retain(|waiting| *waiting != number);
         self.states[number].stage = FaultStage::Ended;
         true
+    }
+
+    /// Adds a fault that was not planned, and returns its index.
+    pub(super) fn add(&mut self, seed: u64, fault: Fault) -> usize {
+        self.states.extend(Self::new(seed, &[fault]).states);
+        self.states.len() - 1
+    }
+
+    /// Cancels the faults that have not started.
+    pub(crate) fn cancel_pending(&mut self) {
+        for number in 0..self.states.len() {
+            self.leave_stage(number, FaultStage::Pending);
+        }
     }
 
     /// Makes the faults on `old` follow its machine, which now runs as `new`.

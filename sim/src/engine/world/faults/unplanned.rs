@@ -3,8 +3,7 @@
 
 use quorate_core::types::MemberId;
 
-use super::state::Faults;
-use crate::case::plan::{Action, Fault, Target, Trigger};
+use crate::case::plan::{Action, Extent, Fault, Target, Trigger};
 use crate::check::outcome::Checked;
 use crate::engine::world::World;
 
@@ -29,13 +28,11 @@ impl World {
             id: action.name().to_owned(),
             action,
             target: Target::Member(self.cx.machines[&member].number),
+            extent: Extent::Target,
             from: Trigger::At(self.cx.now_ns),
             until: Trigger::At(duration_ns),
         };
-        let number = self.faults.states.len();
-        self.faults
-            .states
-            .extend(Faults::new(self.cx.setup.seed, &[fault]).states);
+        let number = self.faults.add(self.cx.setup.seed, fault);
         self.disturb().begin_fault(number)?;
         Ok(true)
     }

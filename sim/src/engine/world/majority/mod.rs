@@ -231,6 +231,7 @@ impl Majority {
             | Action::Stabilize
             | Action::FalseSuspicion
             | Action::Crash
+            | Action::Stop
             | Action::PowerLoss
             | Action::PowerLossAll
             | Action::RollingRestart

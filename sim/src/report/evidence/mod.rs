@@ -5,6 +5,8 @@
 //! watchers. This module parses those identifiers out of the message and selects recorded events
 //! that involve them. The selection depends on the property.
 
+mod mentions;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::types::MemberId;
@@ -16,6 +18,7 @@ use crate::runtime::record::notes::Note::{self, *};
 use crate::runtime::record::path::PathSubject;
 use crate::runtime::record::{Event, EventIndex, EventKind, EventLocation, Operation, Record};
 use crate::search::cause::text::rule;
+use mentions::Mentions;
 
 /// The most events that a failure report lists as evidence, so that it can be read at a glance.
 const EVENTS_MAX: usize = 14;
@@ -46,54 +49,6 @@ pub struct Evidence {
     pub members: Vec<MemberId>,
 }
 
-/// The identifiers that a violation's message mentions.
-#[derive(Debug, Default)]
-struct Mentions {
-    members: Vec<MemberId>,
-    entries: Vec<u64>,
-    terms: Vec<u64>,
-    leases: Vec<u64>,
-    clients: Vec<u64>,
-    watchers: Vec<u64>,
-    requests: Vec<u64>,
-    revisions: Vec<u64>,
-    keys: Vec<Vec<u8>>,
-}
-
-impl Mentions {
-    fn parse(text: &str) -> Self {
-        let numbers = |words: &[&str]| -> Vec<u64> {
-            let all = words.iter().flat_map(|word| numbers_after(text, word));
-            let distinct: BTreeSet<u64> = all.collect();
-            distinct.into_iter().collect()
-        };
-        let keys = text.split("key \"").skip(1);
-        let keys = keys.filter_map(|rest| rest.split_once('"'));
-        let requests = text.split("request ").skip(1).filter_map(|rest| {
-            let end = rest.find(|character: char| !character.is_ascii_hexdigit());
-            u64::from_str_radix(&rest[..end.unwrap_or(rest.len())], 16).ok()
-        });
-        Self {
-            members: numbers(&["MemberId("]).into_iter().map(MemberId).collect(),
-            entries: numbers(&["entry ", "index ", "index: "]),
-            terms: numbers(&["term ", "term: "]),
-            leases: numbers(&["lease ", "lease: "]),
-            clients: numbers(&["client ", "client: "]),
-            watchers: numbers(&["watcher "]),
-            requests: requests.collect(),
-            revisions: numbers(&["mod_revision: ", "revision "]),
-            keys: keys.map(|(key, _)| key.as_bytes().to_vec()).collect(),
-        }
-    }
-}
-
-fn numbers_after(text: &str, prefix: &str) -> impl Iterator<Item = u64> {
-    text.split(prefix).skip(1).filter_map(|rest| {
-        let end = rest.find(|character: char| !character.is_ascii_digit());
-        rest[..end.unwrap_or(rest.len())].parse().ok()
-    })
-}
-
 impl Record {
     /// Selects the evidence for `failure` from this recorded run: the violated property, the
     /// observed behavior, and the events that led to the violation.
@@ -102,6 +57,14 @@ impl Record {
             return self.evidence_of_assertion(&failure.message);
         }
         let rule = rule(failure).to_owned();
+        if let Some(outage) = self.outage() {
+            return Evidence {
+                rule,
+                seen: failure.message.clone(),
+                moments: outage.events(),
+                members: Vec::new(),
+            };
+        }
         let last = self.events.len().saturating_sub(1);
         let mut mentions = Mentions::parse(&failure.message);
         // `Mentions::parse` finds members written as `MemberId(12)`, as in panic messages. Property
@@ -580,21 +543,5 @@ impl Record {
         let members = self.members.iter();
         let last = members.filter_map(|(id, _)| self.changes_of_key(*id, key).next_back());
         last.map(|(event_index, _)| event_index).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn identifiers_are_parsed_from_a_violation_message() {
-        let mentions = Mentions::parse(
-            "MemberId(12) votes in term 7 for entry 31, request 1f is pending, lease 5, key \"cell-1\"",
-        );
-        assert_eq!(mentions.members, [MemberId(12)]);
-        assert_eq!((mentions.terms, mentions.entries), (vec![7], vec![31]));
-        assert_eq!((mentions.leases, mentions.requests), (vec![5], vec![0x1f]));
-        assert_eq!(mentions.keys, [b"cell-1"]);
     }
 }
