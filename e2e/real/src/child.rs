@@ -7,12 +7,14 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorate_sim::history::write_line;
+use quorate_sim::internal::comparison::Figures;
 use quorate_sim::internal::page::{self, Findings, HtmlReport};
 use quorate_sim_real::internal::{RunConfig, SupportedScenario, omissions, run, run_upgrade};
 use quorate_sim_real::network;
 use quorate_sim_real::world::RunResult;
 use serde_json::{Value, json};
 
+use crate::comparison::ENCODED_FIGURES;
 use crate::source::Source;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -180,6 +182,8 @@ fn summary_json(result: &RunResult, scenario_setup: &SupportedScenario, page: &P
         "faults": result.faults,
         "injected": result.injected,
         "upgrade": upgrade,
+        "figures": result.figures.as_ref().map(Figures::to_json),
+        ENCODED_FIGURES: result.figures.as_ref().map(Figures::encode),
         "remarks": scenario_setup.remarks,
         "page": page,
     })

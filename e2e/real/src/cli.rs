@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand};
 use quorate_sim::internal::FaultCoverage;
+use quorate_sim::internal::comparison::Figures;
 use quorate_sim::internal::run::{catch_panics, run_at_most};
 use quorate_sim_real::internal::{check_upgrade, omissions};
 use quorate_sim_real::network;
@@ -20,6 +21,7 @@ use quorate_sim_real::server::Server;
 use serde_json::{Value, json};
 
 use crate::child::{SingleRun, run_child};
+use crate::comparison::{Comparison, take_figures};
 use crate::source::Source;
 use crate::table::{Cell, Row, describe, print};
 
@@ -157,28 +159,31 @@ impl Run {
                     let indexes = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
                     for index in indexes.take_while(|index| *index < runs.len()) {
                         let (row, server) = &runs[index];
-                        let report =
+                        let mut report =
                             self.run_on_server(cases[*row].0, &rows[*row], &servers[*server]);
+                        let figures = take_figures(&mut report);
                         let count = finished.fetch_add(1, Ordering::Relaxed) + 1;
                         print_progress(&report, count, runs.len(), started.elapsed());
                         if self.json {
                             println!("{report}");
                         }
-                        reports[index].get_or_init(|| report);
+                        reports[index].get_or_init(|| (report, figures));
                     }
                 });
             }
         });
         let mut coverage = BTreeMap::<_, FaultCoverage>::new();
-        for ((row, server), report) in runs.iter().zip(&reports) {
-            rows[*row].cells.extend(report.get().map(Cell::from_report));
+        let reports = reports.into_iter().filter_map(OnceLock::into_inner);
+        for ((row, server), (report, figures)) in runs.iter().zip(reports) {
+            rows[*row].cells.push(Cell::from_report(&report, figures));
             let (source, seed) = cases[*row];
-            if let (Some(scenario), Some(report)) = (source.scenario(), report.get()) {
+            if let Some(scenario) = source.scenario() {
                 let faults = coverage.entry((source.file(), *server)).or_default();
-                faults.add(scenario.fault_names(seed), &injected(report));
+                faults.add(scenario.fault_names(seed), &injected(&report));
             }
         }
         let names: Vec<_> = servers.iter().map(|server| &*server.name).collect();
+        let comparison = compare(&rows, &cases, &names).write(&self.out)?;
         if self.json {
             for row in rows.iter().filter(|row| row.skipped.is_some()) {
                 let line = json!({"scenario": row.name, "seed": row.seed, "verdict": "skipped", "message": row.skipped});
@@ -186,6 +191,7 @@ impl Run {
             }
         } else {
             print(&rows, &names);
+            comparison.iter().for_each(|it| println!("\n{it}"));
         }
         for ((file, server), faults) in &coverage {
             let label = if faults.has_failed() {
@@ -266,6 +272,20 @@ impl Run {
     }
 }
 
+/// Sums the figures of the rows, each of which belongs to one of `cases`.
+fn compare(rows: &[Row], cases: &[(&Source, u64)], servers: &[&str]) -> Comparison {
+    let mut comparison = Comparison::default();
+    for (row, (source, _)) in rows.iter().zip(cases) {
+        let columns = ["simulated"].iter().chain(servers).copied().enumerate();
+        for (cell, column) in row.cells.iter().zip(columns) {
+            if let (Some(scenario), Some(figures)) = (source.scenario(), &cell.figures) {
+                comparison.add(scenario, column, figures, cell.failure.is_some());
+            }
+        }
+    }
+    comparison
+}
+
 /// Returns the plan indexes of the faults that a run has injected.
 fn injected(report: &Value) -> Vec<usize> {
     serde_json::from_value(report["injected"].clone()).unwrap_or_default()
@@ -304,7 +324,10 @@ fn simulate(source: &Source, seed: u64) -> Cell {
     {
         return Cell::skipped(reason);
     }
-    let failure = run_at_most(source.case(seed), false, u64::MAX).failure;
+    let case = source.case(seed);
+    let has_traffic = !case.options.deployment.traffic.is_empty();
+    let report = run_at_most(case, false, u64::MAX);
+    let failure = report.failure;
     let command = format!("quorate-sim repro {seed}{}", source.argument());
     Cell {
         verdict: failure.as_ref().map_or_else(
@@ -318,6 +341,7 @@ fn simulate(source: &Source, seed: u64) -> Cell {
             )
         }),
         notes: Vec::new(),
+        figures: has_traffic.then(|| Figures::of(&report.availability)),
     }
 }
 

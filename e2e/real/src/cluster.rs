@@ -9,13 +9,18 @@ use std::fmt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
+use std::time::Duration;
 
+use quorate_sim::internal::deployment::{Deployment, Latency};
 use quorate_testkit::Signal;
 
 pub use crate::compat::cluster::*;
 use crate::network::{Host, LinkQuality, Network};
 use crate::server::Server;
 use crate::volume;
+
+/// The switch itself takes about this long for a round trip, so it adds no shorter latency.
+const SWITCH_RTT_NS: u64 = 500_000;
 
 /// A cluster of server processes. Methods identify a member by the index of its machine.
 pub struct Cluster {
@@ -123,6 +128,37 @@ impl Cluster {
         Ok(())
     }
 
+    /// Makes every fsync take `latency`. The data goes to a tmpfs, which adds none of its own.
+    pub(crate) fn set_fsync_latency(&mut self, latency: Duration) -> Result<(), String> {
+        let found = Command::new("strace").arg("-V").output();
+        found
+            .map_err(|error| format!("the production base needs strace to delay fsync: {error}"))?;
+        for member in self.members.iter_mut() {
+            member.wrapper.extend(volume::fsync_delay_wrapper(latency));
+        }
+        self.limit_disks()
+    }
+
+    /// Gives all links the latencies of `deployment`, with the clients in `client_region`.
+    pub(crate) fn place(&self, deployment: &Deployment, client_region: usize) {
+        for (number, machine) in (1..).zip(&self.machines) {
+            let set = |other: Option<&Host>, latency: Latency| {
+                let (min_ns, max_ns) = latency.one_way_ns();
+                let range = (Duration::from_nanos(min_ns), Duration::from_nanos(max_ns));
+                if latency.rtt_ns > SWITCH_RTT_NS {
+                    machine.host.set_delay_range(other, range);
+                }
+            };
+            set(None, deployment.latency(client_region, number));
+            for (peer, other) in (1..number).zip(&self.machines) {
+                set(
+                    Some(&other.host),
+                    deployment.latency(deployment.region_of(peer), number),
+                );
+            }
+        }
+    }
+
     /// Shrinks a machine's disk so that only `free_bytes` are free. If `free_bytes` is `None`,
     /// restores the disk's normal size.
     pub fn fill_disk(&self, index: usize, free_bytes: Option<u64>) -> Result<(), String> {
@@ -176,6 +212,7 @@ impl Cluster {
         let (number, host) = (self.members_created, Some(&machine.host));
         let mut member = self.server.member(&self.directory, number, host);
         member.binary = self.members[index].binary.clone();
+        member.wrapper = self.members[index].wrapper.clone();
         member.data_dir = self.members[index].data_dir.with_file_name(&member.name);
         self.members[index] = member;
         machine.is_powered_off = false;

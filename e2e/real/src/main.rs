@@ -3,6 +3,7 @@
 
 mod child;
 mod cli;
+mod comparison;
 mod source;
 mod table;
 

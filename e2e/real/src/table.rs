@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_sim::check::Property;
+use quorate_sim::internal::comparison::Figures;
 use serde_json::Value;
 
 /// The results of one scenario.
@@ -25,10 +26,12 @@ pub(crate) struct Cell {
     pub(crate) failure: Option<String>,
     /// The faults that a real run injected, and the work of its upgrade.
     pub(crate) notes: Vec<String>,
+    /// What the clients of the scenario's `[[traffic]]` saw, if it has any.
+    pub(crate) figures: Option<Figures>,
 }
 
 impl Cell {
-    pub(crate) fn from_report(report: &Value) -> Self {
+    pub(crate) fn from_report(report: &Value, figures: Option<Figures>) -> Self {
         let text = |name: &str| report[name].as_str().unwrap_or_default();
         let notes = notes(report);
         if report["verdict"] == "pass" {
@@ -36,6 +39,7 @@ impl Cell {
                 verdict: "passed".to_owned(),
                 failure: None,
                 notes,
+                figures,
             };
         }
         let (server, checker) = (text("server"), text("checker"));
@@ -51,6 +55,7 @@ impl Cell {
                 describe(checker, text("anomaly"), message)
             )),
             notes,
+            figures,
         }
     }
 
@@ -59,6 +64,7 @@ impl Cell {
             verdict: format!("skipped: {reason}"),
             failure: None,
             notes: Vec::new(),
+            figures: None,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 /// The size of the tmpfs that holds a member's data directory, while no full-disk fault is active.
 const DISK_BYTES: u64 = 1 << 30;
@@ -56,4 +57,21 @@ fn used_bytes(directory: &Path) -> Result<u64, String> {
     let bytes = text.lines().nth(1).unwrap_or_default().trim().parse();
     let directory = directory.display();
     bytes.map_err(|_| format!("cannot parse the output of df for {directory}: {text:?}"))
+}
+
+/// Returns a command prefix that delays every fsync of a server. It works for any binary, and needs
+/// `strace` but no privileges.
+#[doc(hidden, alias = "unstable")]
+pub fn fsync_delay_wrapper(delay: Duration) -> Vec<String> {
+    // `-D` runs strace as a detached process, so the process that we spawn is the server itself.
+    //
+    // `--seccomp-bpf` lets untraced system calls run at full speed. However, the option takes effect
+    // in a thread only after that thread's first traced call. We therefore also trace `sigaltstack`,
+    // which both Rust and Go threads call at startup.
+    let command = format!(
+        "strace -D -f --seccomp-bpf -qqq -o /dev/null -e signal=none \
+         -e trace=fdatasync,fsync,sigaltstack -e inject=fdatasync,fsync:delay_enter={}",
+        delay.as_micros()
+    );
+    command.split_whitespace().map(String::from).collect()
 }

@@ -237,6 +237,14 @@ impl Host {
             .set_fixed_delay(self.number, other.number, delay);
     }
 
+    /// Sets the shortest and the longest one-way latency between this host and `other`, or the
+    /// clients if that is `None`.
+    pub(crate) fn set_delay_range(&self, other: Option<&Self>, range: (Duration, Duration)) {
+        let other = other.map_or(CLIENT_HOST, |it| it.number);
+        self.switch.set_delay_range(self.number, other, range);
+        self.switch.set_delay_range(other, self.number, range);
+    }
+
     /// Sets or removes the packet filter of the link from this host to `other`.
     pub fn set_filter_to(&self, other: &Self, filter: Option<Filter>) {
         self.switch.set_filter(self.number, other.number, filter);

@@ -59,6 +59,8 @@ struct Links {
     /// The quality of each `(from, to)` link. A link without an entry forwards frames immediately.
     qualities: BTreeMap<(u8, u8), LinkQuality>,
     fixed_delays: BTreeMap<(u8, u8), Duration>,
+    /// The largest uniform delay that is added to a link's fixed one.
+    jitters: BTreeMap<(u8, u8), Duration>,
     filters: BTreeMap<(u8, u8), Filter>,
     queues: BTreeMap<(u8, u8), LinkQueue>,
     delayed: BinaryHeap<Reverse<DelayedFrame>>,
@@ -132,6 +134,12 @@ impl Switch {
         };
     }
 
+    /// Delays each frame by a time from `min` to `max`, with sub-millisecond precision.
+    pub(super) fn set_delay_range(&self, from: u8, to: u8, (min, max): (Duration, Duration)) {
+        self.set_fixed_delay(from, to, min.max(Duration::from_nanos(1)));
+        self.links().jitters.insert((from, to), max - min);
+    }
+
     pub(super) fn set_filter(&self, from: u8, to: u8, filter: Option<Filter>) {
         let filters = &mut self.links().filters;
         match filter {
@@ -172,13 +180,26 @@ async fn deliver_delayed_frames(switch: Arc<Switch>) {
         for (tap, frame) in due.frames {
             let _ = tap.send(&frame).await;
         }
+        let woken = switch.wake.notified();
         match due.next {
-            Some(at) => {
-                let _ = tokio::time::timeout_at(at, switch.wake.notified()).await;
-            }
-            None => switch.wake.notified().await,
+            Some(at) if due.is_precise => tokio::select! {
+                () = woken => (),
+                () = sleep_precisely(at) => (),
+            },
+            Some(at) => drop(tokio::time::timeout_at(at, woken).await),
+            None => woken.await,
         }
     }
+}
+
+/// Tokio's timers fire up to 2 ms late, which would double a latency of 2 ms.
+async fn sleep_precisely(at: Instant) {
+    let early = at - Duration::from_millis(2);
+    if Instant::now() < early {
+        tokio::time::sleep_until(early).await;
+    }
+    let sleep = move || std::thread::sleep(at.saturating_duration_since(Instant::now()));
+    let _ = tokio::task::spawn_blocking(sleep).await;
 }
 
 /// The actions to take after routing one frame.
@@ -199,6 +220,8 @@ struct DueFrames {
     frames: Vec<(Arc<Tap>, Vec<u8>)>,
     /// The arrival time of the next delayed frame, if any.
     next: Option<Instant>,
+    /// Whether that frame's link has a delay range.
+    is_precise: bool,
 }
 
 impl Links {
@@ -208,6 +231,7 @@ impl Links {
             blocked: BTreeSet::new(),
             qualities: BTreeMap::new(),
             fixed_delays: BTreeMap::new(),
+            jitters: BTreeMap::new(),
             filters: BTreeMap::new(),
             queues: BTreeMap::new(),
             delayed: BinaryHeap::new(),
@@ -282,7 +306,10 @@ impl Links {
         if let Some(ns) = (bytes as u64 * 1_000_000_000).checked_div(quality.bytes_per_second) {
             queue.transmitted_at += Duration::from_nanos(ns);
         }
-        let fixed_delay = self.fixed_delays.get(&link).copied().unwrap_or_default();
+        let mut fixed_delay = self.fixed_delays.get(&link).copied().unwrap_or_default();
+        if let Some(jitter) = self.jitters.get(&link) {
+            fixed_delay += Duration::from_nanos(self.rng.between(0, jitter.as_nanos() as u64));
+        }
         let mut arrivals = Vec::new();
         for _ in 0..1 + u32::from(self.rng.chance(quality.repeat_ppm)) {
             let delay = match quality.delay.as_nanos() as u64 {
@@ -305,6 +332,7 @@ impl Links {
         while let Some(Reverse(next)) = self.delayed.peek() {
             if next.at > now {
                 due.next = Some(next.at);
+                due.is_precise = self.jitters.contains_key(&next.link);
                 break;
             }
             let Some(Reverse(DelayedFrame { link, frame, .. })) = self.delayed.pop() else {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_sim::check::Violation;
 use quorate_sim::internal::Note;
-use quorate_sim::internal::plan::{Action, Direction, Shape, engine_only};
+use quorate_sim::internal::plan::{Action, Direction, Extent, Shape, engine_only};
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::partition::blocked_links;
 use quorate_sim_clients::plan::{ClusterView, FaultSchedule};
@@ -42,6 +42,8 @@ pub(super) struct FaultInjector {
     rng: Stream,
     scheduled: Vec<(Duration, ScheduledAction)>,
     flaps: Vec<Flap>,
+    /// The members that have received SIGTERM, and have not been restarted.
+    stopping: BTreeSet<usize>,
     replacement: Option<Replacement>,
     /// The number of member replacements started so far.
     replacements: usize,
@@ -94,6 +96,7 @@ impl FaultInjector {
             rng: Stream::new(seed, Purpose::Faults, 0),
             scheduled: Vec::new(),
             flaps: Vec::new(),
+            stopping: BTreeSet::new(),
             replacement: None,
             replacements: 0,
             was_full: BTreeSet::new(),
@@ -109,6 +112,18 @@ impl FaultInjector {
     /// Runs one round of the plan. Call [`Self::heal`] afterward.
     pub(super) async fn inject_once(&mut self) -> Result<(), Violation> {
         self.run_round(std::future::pending()).await.map(drop)
+    }
+
+    /// Keeps the active faults past the end of the round, while `is_needed` holds and for at most
+    /// the scenario's overtime.
+    pub(super) async fn extend(&mut self, is_needed: impl Fn() -> bool) -> Result<(), Violation> {
+        let start = self.round_start.expect("a round has run");
+        let end = self.duration + Duration::from_nanos(self.scenario.options.overtime_ns);
+        while start.elapsed() < end && is_needed() {
+            self.step(start.elapsed()).await?;
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Awaits `work` while the plan runs. The faults might block `work` forever, so they heal when
@@ -164,7 +179,9 @@ impl FaultInjector {
             self.plan.end(number);
             self.end(number)?;
         }
-        while let Some(number) = self.find(|plan, view| plan.next_to_start(now, view)) {
+        while now < self.duration
+            && let Some(number) = self.find(|plan, view| plan.next_to_start(now, view))
+        {
             self.begin(number, now)?;
         }
         Ok(())
@@ -250,6 +267,10 @@ impl FaultInjector {
     }
 
     fn start(&mut self, index: usize) -> Result<(), Violation> {
+        // A process that has not finished its graceful stop by now is killed.
+        if self.stopping.remove(&index) {
+            self.cluster.borrow_mut().kill(index);
+        }
         if self.is_being_replaced(index) || self.cluster.borrow().state(index) != State::Down {
             return Ok(());
         }
@@ -276,6 +297,16 @@ impl FaultInjector {
         // An unsupported fault stays in the schedule, because other faults can refer to it.
         if check_fault(&fault).is_err() {
             return Ok(());
+        }
+        // Only a planned fault spreads to its group, and not the copies that this adds.
+        if number < self.scenario.options.plan.len() {
+            for member in self
+                .group(number, target)
+                .into_iter()
+                .filter(|it| *it != target)
+            {
+                self.plan.add(fault.copy_for(member as u64 + 1));
+            }
         }
         let has_process = self.cluster.borrow().state(target) != State::Down;
         if self.is_being_replaced(target) || (!has_process && needs_process(&fault.action)) {
@@ -308,6 +339,11 @@ impl FaultInjector {
         let size = self.cluster.borrow().size();
         match kind {
             Action::Crash => self.kill(target),
+            Action::Stop => {
+                self.cluster.borrow_mut().terminate(target);
+                self.stopping.insert(target);
+                self.record_event(target, Note::ReceivesSigterm);
+            }
             Action::PowerLoss => self.power_off(target),
             Action::PowerLossAll => self.power_off_all(now),
             Action::RollingRestart => {
@@ -324,11 +360,11 @@ impl FaultInjector {
                 self.record_event(target, Note::Paused);
             }
             Action::Partition(shape, direction) => {
-                let links = self.partition_links(*shape, *direction, target);
+                let links = self.partition_links(number, (*shape, *direction), target);
                 self.cluster.borrow_mut().set_partition(number, Some(links));
             }
             Action::Flap(shape, direction, period_ns) => {
-                let links = self.partition_links(*shape, *direction, target);
+                let links = self.partition_links(number, (*shape, *direction), target);
                 self.flaps.push(Flap {
                     number,
                     links,
@@ -390,14 +426,27 @@ impl FaultInjector {
         Ok(true)
     }
 
+    /// Returns the indexes of the members that fault `number` hits if its target is `target`.
+    fn group(&self, number: usize, target: usize) -> Vec<usize> {
+        let members = Vec::from_iter(1..=self.cluster.borrow().size() as u64);
+        let (fault, deployment) = (self.plan.planned(number), &self.scenario.options.deployment);
+        let group = fault.group(target as u64 + 1, &members, deployment);
+        group.into_iter().map(|it| it as usize - 1).collect()
+    }
+
     fn partition_links(
         &mut self,
-        shape: Shape,
-        direction: Direction,
+        number: usize,
+        (shape, direction): (Shape, Direction),
         target: usize,
     ) -> BTreeSet<(usize, usize)> {
         let size = self.cluster.borrow().size();
-        blocked_links(shape, direction, target, size, &mut self.rng)
+        let mut links = blocked_links(shape, direction, target, size, &mut self.rng);
+        if self.plan.planned(number).extent != Extent::Target {
+            let group = self.group(number, target);
+            links.retain(|(from, to)| group.contains(from) != group.contains(to));
+        }
+        links
     }
 
     fn degrade_links(&self, number: usize, target: usize, fault: LinkFault) {
@@ -442,7 +491,7 @@ impl FaultInjector {
             return Ok(());
         };
         match fault.action {
-            Action::Crash | Action::PowerLoss => self.start(target)?,
+            Action::Crash | Action::Stop | Action::PowerLoss => self.start(target)?,
             Action::Pause => self.cluster.borrow_mut().pause(target, false),
             Action::Partition(..) => self.cluster.borrow_mut().set_partition(number, None),
             Action::Flap(..) => {
@@ -534,6 +583,7 @@ fn needs_process(kind: &Action) -> bool {
     matches!(
         kind,
         Action::Crash
+            | Action::Stop
             | Action::PowerLoss
             | Action::Pause
             | Action::Reset

@@ -62,6 +62,14 @@ impl Journal {
         });
     }
 
+    /// Returns the current time, and the time at which the latest fault began.
+    pub(super) fn now_and_latest_fault_ns(&self) -> (u64, u64) {
+        let entries = self.entries.borrow();
+        let is_fault = |it: &&JournalEntry| matches!(it.event, JournalEvent::FaultStarted(..));
+        let fault_ns = entries.iter().rfind(is_fault).map_or(0, |it| it.at_ns);
+        (self.recorder.now_ns(), fault_ns)
+    }
+
     pub(super) fn take(&self) -> Vec<JournalEntry> {
         self.entries.take()
     }

@@ -12,6 +12,7 @@ mod report;
 pub(crate) mod run;
 mod status_poller;
 pub(crate) mod supported;
+mod traffic;
 pub(crate) mod upgrade;
 
 pub use crate::compat::released_world::*;

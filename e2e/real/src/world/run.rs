@@ -14,6 +14,7 @@ use quorate_core::types::MemberId;
 use quorate_sim::check::ledger::Committed;
 use quorate_sim::check::{Facts, Violation};
 use quorate_sim::history::{CheckStats, History, HistoryError};
+use quorate_sim::internal::comparison::Figures;
 use quorate_sim::internal::plan::Action;
 use quorate_sim::internal::{Checked, DiagnosedViolation};
 use quorate_sim_clients::checker::{CheckCounts, LogChecker};
@@ -31,6 +32,7 @@ use super::faults::FaultInjector;
 use super::journal::{Journal, JournalEntry};
 use super::status_poller::StatusPoller;
 use super::supported::SupportedScenario;
+use super::traffic::OpenLoop;
 use super::upgrade::{Upgrade, UpgradeStats, check_upgrade};
 use crate::cluster::Cluster;
 use crate::logs;
@@ -89,6 +91,9 @@ pub struct RunResult {
     /// The plan indexes of the injected faults.
     #[doc(hidden, alias = "unstable")]
     pub injected: Vec<usize>,
+    /// What the clients of the scenario's `[[traffic]]` saw, if it has any.
+    #[doc(hidden, alias = "unstable")]
+    pub figures: Option<Figures>,
     /// The work of the upgrade, or `None` if the run has only one version.
     pub upgrade: Option<UpgradeStats>,
     pub(super) diagnosed: Option<DiagnosedViolation>,
@@ -140,7 +145,9 @@ async fn start_cluster(
     let quality = LinkQuality::default();
     let mut cluster = Cluster::new(network, server, &config.directory, members, quality)?;
     let mut faults = options.plan.iter();
-    if faults.any(|it| matches!(it.action, Action::FullDisk(_))) {
+    if options.deployment.is_production {
+        cluster.set_fsync_latency(Duration::from_nanos(options.disk.sync_ns))?;
+    } else if faults.any(|it| matches!(it.action, Action::FullDisk(_))) {
         cluster.limit_disks()?;
     }
     if let Some(binary) = old_binary {
@@ -156,6 +163,8 @@ async fn start_cluster(
         })
         .await??;
     }
+    let client_region = options.deployment.traffic.first().map_or(0, |it| it.region);
+    cluster.place(&options.deployment, client_region);
     Ok(cluster)
 }
 
@@ -207,9 +216,10 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
     network.set_seed(config.seed);
     let cluster = start_cluster(config, &network, old_binary).await?;
     let members = cluster.size();
+    let urls = Vec::from_iter((0..members).map(|index| cluster.client_url(index)));
     let recorder = Arc::new(HistoryRecorder::new(
         config.seed,
-        (0..members).map(|index| cluster.client_url(index)),
+        urls.clone(),
         CALL_TIMEOUT,
         |_| {},
     ));
@@ -221,26 +231,43 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
         let (poller, journal) = (Rc::clone(&poller), Rc::clone(&journal));
         tasks.start(poller.poll(Rc::clone(&cluster), journal, index));
     }
+    let options = &config.scenario.options;
+    let has_term = async || {
+        Some(poller.term())
+            .filter(|it| *it > 0)
+            .ok_or("no status".to_owned())
+    };
+    let first_term = until("polling the first term", has_term).await?;
+    let mut traffic = OpenLoop::start(config.seed, options, &urls, &recorder).await?;
     let clients = start_clients(&config.scenario.crowd, &recorder, &mut tasks);
-    let duration = Duration::from_nanos(config.scenario.options.safety_ns);
+    let duration = Duration::from_nanos(options.safety_ns);
     let mut faults = FaultInjector::new(
         config.seed,
         config.scenario.clone(),
         duration.min(config.safety_max.unwrap_or(duration)),
         Rc::clone(&cluster),
         Rc::clone(&journal),
-        poller,
+        Rc::clone(&poller),
     );
     let mut upgrade = is_upgrade.then(|| {
         let (cluster, journal) = (Rc::clone(&cluster), Rc::clone(&journal));
         Upgrade::new(cluster, journal, Arc::clone(&recorder))
     });
-    let healed = inject_and_heal(config.seed, &mut faults, upgrade.as_mut()).await;
+    let injected = match &mut upgrade {
+        Some(upgrade) => upgrade.roll(config.seed, &mut faults).await,
+        None => inject(&mut faults, &traffic, &journal).await,
+    };
+    traffic.close(poller.term().saturating_sub(first_term));
+    let healed = match injected {
+        Ok(()) => heal(config.seed, &mut faults, upgrade.as_mut()).await,
+        error => error,
+    };
     let mut outcome = healed.map_err(DiagnosedViolation::from);
     recorder.stop();
     for client in clients {
         client.await.map_err(|error| error.to_string())?;
     }
+    let figures = Figures::of(&traffic.finish().await);
     let mut checker = None;
     if outcome.is_ok() {
         outcome = converge_and_check(config, &recorder, &cluster, &mut faults, &mut checker).await;
@@ -277,6 +304,7 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
             .map_or_else(CheckCounts::default, |checker| checker.own.clone()),
         faults: std::mem::take(&mut faults.counts),
         injected: std::mem::take(&mut faults.injected),
+        figures: (!options.deployment.traffic.is_empty()).then_some(figures),
         upgrade: upgrade.map(|upgrade| upgrade.stats),
         journal: journal.take(),
         client_history,
@@ -284,19 +312,30 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
     })
 }
 
-/// Injects the faults and heals them, and performs the upgrade if there is one.
-async fn inject_and_heal(
+/// Injects the faults, and keeps them until the figures of the traffic are complete.
+async fn inject(
+    faults: &mut FaultInjector,
+    traffic: &OpenLoop,
+    journal: &Journal,
+) -> Result<(), Violation> {
+    faults.inject_once().await?;
+    let (end_ns, fault_ns) = journal.now_and_latest_fault_ns();
+    faults
+        .extend(|| traffic.needs_overtime(end_ns, fault_ns))
+        .await
+}
+
+/// Heals the faults, and finishes the upgrade if there is one.
+async fn heal(
     seed: u64,
     faults: &mut FaultInjector,
     upgrade: Option<&mut Upgrade>,
 ) -> Result<(), Violation> {
-    let Some(upgrade) = upgrade else {
-        faults.inject_once().await?;
-        return faults.heal().await;
-    };
-    upgrade.roll(seed, faults).await?;
     faults.heal().await?;
-    faults.supervise(upgrade.transfer_snapshot(seed)).await
+    match upgrade {
+        Some(upgrade) => faults.supervise(upgrade.transfer_snapshot(seed)).await,
+        None => Ok(()),
+    }
 }
 
 /// Waits for the members to converge, then checks the client history against their Raft logs. Call

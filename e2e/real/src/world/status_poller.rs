@@ -70,6 +70,13 @@ impl StatusPoller {
         }
     }
 
+    /// Returns the highest term in the members' latest statuses.
+    pub(super) fn term(&self) -> u64 {
+        let statuses = self.latest.borrow();
+        let terms = statuses.iter().flatten().map(|it| it.position.term);
+        terms.max().unwrap_or(0)
+    }
+
     /// Returns the ID that a member reported in its latest status.
     pub(super) fn id(&self, index: usize) -> Option<u64> {
         self.latest(index).map(|member_status| member_status.id)

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_core::policy::Policies;
+use quorate_sim::internal::deployment::Deployment;
 use quorate_sim::internal::options::{Case, ComparisonOptions, Options};
 use quorate_sim::internal::plan::{
     Action, Comparison, Fault, Field, Subject, Trigger, engine_only,
@@ -94,7 +95,8 @@ fn slow_down(options: &mut Options, factor: u32) {
 fn resolve_options(mut options: Options) -> Result<SupportedScenario, String> {
     options.load.groups.retain(|it| check_group(it).is_ok());
     let workload = ClientWorkload::from_groups(&options.load.groups)?;
-    if workload.callers.is_empty() && workload.holders.is_empty() {
+    let has_traffic = !options.deployment.traffic.is_empty();
+    if workload.callers.is_empty() && workload.holders.is_empty() && !has_traffic {
         return Err("the workload has no clients that read or write".to_owned());
     }
     let loses_power =
@@ -120,7 +122,10 @@ impl SupportedScenario {
     pub(super) fn quality(&self) -> LinkQuality {
         let network = &self.options.network;
         LinkQuality {
-            delay: Duration::from_nanos(network.delay_ns),
+            delay: match self.options.deployment.topology {
+                Some(_) => Duration::ZERO,
+                None => Duration::from_nanos(network.delay_ns),
+            },
             loss_ppm: network.loss_ppm,
             repeat_ppm: network.repeat_ppm,
             overtake_ppm: network.overtake_ppm,
@@ -139,9 +144,11 @@ impl SupportedScenario {
             format!("--heartbeat-interval={}", tick.as_millis()),
             format!("--election-timeout={}", self.options.election().as_millis()),
             format!("--pre-vote={pre_vote}"),
-            // A scenario that needs a snapshot cannot wait for a delayed purge.
-            "--max-wals=1".to_owned(),
         ];
+        if !self.options.deployment.is_production {
+            // A scenario that needs a snapshot cannot wait for a delayed purge.
+            flags.push("--max-wals=1".to_owned());
+        }
         flags.extend(corruption_check_flags(self.options.comparisons));
         flags
     }
@@ -170,7 +177,19 @@ fn corruption_check_flags(checks: ComparisonOptions) -> Vec<String> {
 
 fn unsupported_settings(case: &Case) -> impl Iterator<Item = &'static str> {
     let options = &case.options;
+    let Deployment {
+        topology, traffic, ..
+    } = &options.deployment;
+    let slows_links = |it: &Fault| matches!(it.action, Action::SlowLinks(_));
     let unsupported = [
+        (
+            traffic.iter().any(|it| it.region != traffic[0].region),
+            "real clients must all be in one region",
+        ),
+        (
+            topology.is_some() && options.plan.iter().any(slows_links),
+            "slow-links with a [[link]] requires the core simulator",
+        ),
         (
             case.policies != Policies::default(),
             "automatic membership and leadership policies require the core simulator",
@@ -214,6 +233,7 @@ pub(super) fn check_fault(fault: &Fault) -> Result<(), String> {
         engine_only!() => "this fault requires the core simulator",
         Action::Resize { .. } => "resizes require the core simulator",
         Action::Crash
+        | Action::Stop
         | Action::PowerLoss
         | Action::PowerLossAll
         | Action::RollingRestart

@@ -35,15 +35,7 @@ impl Benchmark for SlowDisk {
     ];
 
     fn wrapper() -> Vec<String> {
-        // `-D` runs strace as a detached process, so the process that we spawn is the server
-        // itself.
-        //
-        // `--seccomp-bpf` lets untraced system calls run at full speed. However, the option takes
-        // effect in a thread only after that thread's first traced call. We therefore also trace
-        // `sigaltstack`, which both Rust and Go threads call at startup.
-        let command = "strace -D -f --seccomp-bpf -qqq -o /dev/null -e signal=none \
-                     -e trace=fdatasync,fsync,sigaltstack -e inject=fdatasync,fsync:delay_enter=20000";
-        command.split_whitespace().map(String::from).collect()
+        quorate_sim_real::volume::fsync_delay_wrapper(Duration::from_millis(20))
     }
 
     fn prepare(server: &Server, scale: Scale) -> Result<Self, String> {
