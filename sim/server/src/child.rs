@@ -4,7 +4,7 @@
 //! each other.
 
 use std::collections::BTreeMap;
-use std::process::{Command, Output};
+use std::process::{self, Command};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use crate::features::{self, Features};
 use crate::options::Options;
-use crate::run::{Report, run_with};
-use crate::{scenario, support, world};
+use crate::run::{Output, Report, run_with};
+use crate::{report, scenario, support, world};
 
 /// The wall-clock time after which a run is reported as hung.
 const WALL_MAX: Duration = Duration::from_secs(300);
@@ -42,7 +42,7 @@ impl Case {
     }
 
     /// Starts this binary's hidden `one` subcommand, and returns its output.
-    pub(crate) fn spawn(&self, verbose: bool) -> Output {
+    pub(crate) fn spawn(&self, verbose: bool) -> process::Output {
         let mut command = Command::new(std::env::current_exe().expect("the binary has a path"));
         command
             .arg("one")
@@ -64,7 +64,7 @@ impl Case {
     }
 
     /// Runs the case in this process, which must not run another.
-    pub(crate) fn run_here(&self, verbose: bool) -> Result<Value, String> {
+    pub(crate) fn run_here(&self, output: Output) -> Result<Value, String> {
         let (options, mut features) = self.settings()?;
         features.omitted_faults.clone_from(&self.without);
         let skipped = support::skipped(&features.plan, options.safety);
@@ -78,14 +78,14 @@ impl Case {
         std::thread::spawn(|| {
             std::thread::sleep(WALL_MAX);
             eprintln!("the run exceeded its wall-clock time limit and appears to hang");
-            std::process::exit(1);
+            process::exit(1);
         });
         // `HashMap` fetches its random state once per thread, and a new thread fetches it from
         // madsim's seeded source.
         let seed = self.seed;
         let thread = std::thread::Builder::new().stack_size(64 << 20);
         let thread =
-            thread.spawn(move || describe(seed, &run_with(seed, options, features, verbose)));
+            thread.spawn(move || describe(seed, &run_with(seed, options, features, output)));
         let result = thread
             .map_err(|error| format!("cannot start a thread: {error}"))?
             .join();
@@ -150,6 +150,7 @@ fn describe(seed: u64, report: &Report) -> Value {
         "property": violation.map_or("", |violation| violation.property),
         "detail": violation.map_or("", |violation| violation.detail.as_str()),
         "anomaly": world::with(|world| world.anomaly),
+        "analysis": violation.map(|it| world::with(|world| report::analyze(world, it))),
         "trace_hash": report.hash.to_string(),
         "events": report.events,
         "sim_seconds": report.simulated.as_secs_f64(),

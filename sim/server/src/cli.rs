@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::child::Case;
 use crate::report::{injected, report, shrink};
+use crate::run::Output;
 use crate::run_list::RunList;
 
 #[derive(Parser)]
@@ -42,7 +43,13 @@ enum Action {
         json: bool,
     },
     /// Run one seed and print its trace.
-    Repro(Case),
+    Repro {
+        #[command(flatten)]
+        case: Case,
+        /// Also print every socket operation and WAL write.
+        #[arg(long)]
+        io: bool,
+    },
     /// Check determinism: run each seed in two processes and compare the trace hashes.
     CheckDeterminism(Limits),
     /// Run one seed in this process and print its report as JSON.
@@ -92,8 +99,16 @@ pub fn main() -> ExitCode {
             let list = RunList::find(&scenarios, (limits.seeds.start, limits.seeds.end));
             list.map(|list| run_all(&list, &limits, shrink, json))
         }
-        Action::Repro(case) => run_one(&case, true),
-        Action::One { case, verbose } => run_one(&case, verbose),
+        Action::Repro { case, io: true }
+        | Action::One {
+            case,
+            verbose: true,
+        } => run_one(&case, Output::Io),
+        Action::Repro { case, io: false } => run_one(&case, Output::Events),
+        Action::One {
+            case,
+            verbose: false,
+        } => run_one(&case, Output::Quiet),
         Action::CheckDeterminism(limits) => Ok(check_determinism(&limits)),
     };
     ExitCode::from(
@@ -103,11 +118,11 @@ pub fn main() -> ExitCode {
     )
 }
 
-fn run_one(case: &Case, verbose: bool) -> Result<bool, String> {
-    let result = case.run_here(verbose)?;
+fn run_one(case: &Case, output: Output) -> Result<bool, String> {
+    let result = case.run_here(output)?;
     println!("{result}");
     let passed = result["verdict"] == "ok";
-    if !passed && verbose {
+    if !passed && output != Output::Quiet {
         println!("{}", report(case, &result));
     }
     Ok(passed)

@@ -20,6 +20,7 @@ pub use crate::machines::{client_url, current_machine};
 
 use crate::machines::{self, member_ip};
 use crate::member::Role;
+use crate::waits::Wait;
 use crate::{process, world};
 
 /// The madsim nodes that run the members and the clients.
@@ -177,7 +178,10 @@ impl Cluster {
                 is_removed,
             )
         });
-        world::note(|| format!("m{machine} exits: {error}"));
+        world::note_on(machine, format!("exits: {error}"));
+        if !is_explained && error == SHUTDOWN_TIMED_OUT {
+            world::blame(None, Some(Wait::Shutdown));
+        }
         let unexplained = || format!("m{machine} exited, although no fault explains that: {error}");
         world::expect("member.exit", is_explained, unexplained);
         self.kill_node(machine);
@@ -203,14 +207,14 @@ impl Cluster {
 
     /// Kills a member's process. Its connections are closed, as the kernel would close them.
     pub fn kill(&mut self, machine: usize) {
-        world::note(|| format!("m{machine} is killed"));
+        world::note_on(machine, "is killed");
         self.kill_node(machine);
     }
 
     /// Cuts a machine's power. Its connections go silent without being closed, and unsynced writes
     /// may be lost.
     pub fn lose_power(&mut self, machine: usize) {
-        world::note(|| format!("m{machine} loses power"));
+        world::note_on(machine, "loses power");
         let ip = self.members[machine].ip;
         network::silence(|one, other| one.ip() == ip || other.ip() == ip);
         world::with(|world| world.disks[machine] = world.disks[machine].lose_power());
@@ -228,6 +232,7 @@ impl Cluster {
             let member = &mut world.members[machine];
             (member.has_node, member.may_exit, member.was_slowed) = (false, false, false);
             member.ready_since = None;
+            member.leaderless_since = None;
             member.promises.on_restart();
             world.disturb(Condition::Down, machine);
         });
@@ -248,7 +253,7 @@ impl Cluster {
 
     /// Sends SIGINT to a member's process, which starts a graceful shutdown.
     pub fn stop(&mut self, machine: usize) {
-        world::note(|| format!("m{machine} receives SIGINT"));
+        world::note_on(machine, "receives SIGINT");
         world::with(|world| world.members[machine].may_exit = true);
         Handle::current().send_ctrl_c(self.id(machine));
         self.members[machine].state = State::Stopping;
@@ -270,7 +275,7 @@ impl Cluster {
 
     /// Pauses a member's process.
     pub fn pause(&mut self, machine: usize) {
-        world::note(|| format!("m{machine} is paused"));
+        world::note_on(machine, "is paused");
         Handle::current().pause(self.id(machine));
         self.members[machine].state = State::Paused;
     }
@@ -280,7 +285,7 @@ impl Cluster {
         if self.members[machine].state != State::Paused {
             return;
         }
-        world::note(|| format!("m{machine} resumes"));
+        world::note_on(machine, "resumes");
         Handle::current().resume(self.id(machine));
         self.members[machine].state = State::Up;
     }

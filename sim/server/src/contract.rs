@@ -9,8 +9,9 @@ use quorate_sim::check::client::{Condition, Failure, Scope};
 use quorate_sim_clients::history::{Call, Outcome, Request};
 use tokio::time::sleep;
 
-use crate::features::{Route, SHORT_TOKEN_TTL};
+use crate::features::{Library, Route, SHORT_TOKEN_TTL};
 use crate::member::Role;
+use crate::waits::Wait;
 use crate::world::{self, FAILOVER, World};
 
 /// The longest that a healthy cluster may keep a request waiting, apart from its round trips.
@@ -56,7 +57,7 @@ pub(crate) fn latency_beside(has_stalled_neighbor: bool) -> Duration {
 
 /// Returns when a request from `since` that may take `limit` is late. As in etcd, a change to users
 /// or roles makes a request in flight log in and start again, at the end of every queue.
-fn due_at(since: Duration, limit: Duration) -> Duration {
+pub(crate) fn due_at(since: Duration, limit: Duration) -> Duration {
     let restart = |start: Duration, change: &Duration| match *change <= start + limit {
         true => start.max(*change),
         false => start,
@@ -84,6 +85,9 @@ pub(crate) struct Caller {
     /// Whether the client avoids a member that is down, paused or cut off. An open stream does not.
     pub(crate) fails_over: bool,
     is_stream: bool,
+    pub(crate) library: Library,
+    /// What the client is waiting for, if its check knows that.
+    wait: Option<Wait>,
 }
 
 impl Caller {
@@ -93,7 +97,37 @@ impl Caller {
             route,
             fails_over: true,
             is_stream: false,
+            library: Library::Rust,
+            wait: None,
         }
+    }
+
+    pub(crate) fn using(mut self, library: Library) -> Self {
+        self.library = library;
+        self
+    }
+
+    pub(crate) fn awaiting(mut self, wait: Wait) -> Self {
+        self.wait = Some(wait);
+        self
+    }
+
+    /// Makes this client the subject of the next violation.
+    pub(crate) fn blame(self) {
+        world::blame(Some(self), self.wait);
+    }
+
+    /// Like [`require`], for a failure of this client.
+    pub(crate) fn require(
+        self,
+        property: &'static str,
+        cause: Option<Condition>,
+        evidence: impl FnOnce() -> String,
+    ) {
+        if cause.is_none() {
+            self.blame();
+        }
+        require(property, cause, evidence);
     }
 
     pub(crate) fn pinned(mut self) -> Self {
@@ -107,7 +141,7 @@ impl Caller {
     }
 
     pub(crate) fn through(self, machine: usize) -> Self {
-        Self::new(self.client, Route::Member(machine))
+        Self::new(self.client, Route::Member(machine)).using(self.library)
     }
 
     /// Records a burst of requests. It explains their rejection, but not a delay.
@@ -200,7 +234,7 @@ impl Caller {
                 .or(is_on_learner.then_some(Condition::Reconfiguration))
                 .or(has_expired.then_some(Condition::OutdatedToken))
         });
-        require(property(failure), cause, || {
+        self.require(property(failure), cause, || {
             format!("a request of {self} at {since:.2?} failed with \"{error}\": {name}")
         });
     }
@@ -208,6 +242,7 @@ impl Caller {
 
 impl Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} ", self.library)?;
         match self.route {
             Route::All => write!(f, "client {} with all endpoints", self.client),
             Route::Member(machine) => write!(f, "client {} of m{machine}", self.client),
@@ -294,7 +329,7 @@ pub(crate) fn check_recorded_calls() {
         });
         let Some(previous) = previous else { continue };
         let (caller, mut error) = (
-            Caller::new(call.client, Route::All),
+            Caller::new(call.client, Route::All).awaiting(Wait::of(&call.request)),
             error_of(&call.outcome),
         );
         let (caller, since, waited) = match call.request {
@@ -312,7 +347,7 @@ pub(crate) fn check_recorded_calls() {
         let limit = latency_of(&call.request);
         let late = (invoked + waited > due_at(invoked, limit)).then_some("no response in time");
         if let Some(error) = error.filter(|it| !is_abandoned(it, waited, limit)).or(late) {
-            caller.check_error(format_args!("{:?}", call.request), since, error);
+            caller.check_error(world::with(|it| it.describe_call(call)), since, error);
         }
     }
 }

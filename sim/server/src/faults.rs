@@ -75,6 +75,7 @@ impl Faults {
     fn follow_plan(&mut self, cluster: &mut Cluster, now: Duration) {
         while let Some(number) = world::with(|world| self.plan.next_to_end(now, world)) {
             self.plan.end(number);
+            world::with(|world| world.note_fault_end(number));
         }
         self.repair(cluster, false);
         for number in std::mem::take(&mut self.postponed) {
@@ -124,8 +125,9 @@ impl Faults {
             return self.postponed.push(number);
         }
         let description = format!("{} on m{target} at {now:.2?}", fault.action.name());
-        world::note(|| format!("fault {number}: {description}: {:?}", fault.action));
         world::with(|world| {
+            let name = format!("{:?}", fault.action);
+            world.note_fault(number, target, &name);
             world.count_fault(fault.action.name());
             world
                 .armed

@@ -2,6 +2,7 @@
 //! choose latencies, batch sizes and failures.
 
 use std::collections::btree_map::Entry;
+use std::io::Write as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use crate::machines::{current_machine, member_at};
 use crate::member::Role;
 use crate::monitor::CATCH_UP;
 use crate::requests::Submission;
+use crate::timeline::Location;
 use crate::world::{self, Hooks, World};
 use crate::{durability, leaks, threads};
 
@@ -102,7 +104,7 @@ impl Director for Hooks {
         world::with(|world| {
             let last = write.entries.last().map_or(0, |entry| entry.index);
             let words = [WRITTEN, member.0, write.number.0, last];
-            world.trace.event(world.now_ns(), &words, &[], || {
+            trace_io(world, &words, &[], || {
                 let (member, entries) = (member.0, write.entries.len());
                 format!("member {member:x} appends {entries} entries up to {last}")
             });
@@ -117,6 +119,7 @@ impl Director for Hooks {
         let machine = machine();
         world::with(|world| world.members[machine].ready_since = is_ready.then(|| world.now()));
         if is_ready {
+            world::note_on(machine, "is ready for clients");
             world::with(|world| {
                 let caught_up = world.now() + CATCH_UP;
                 let member = &mut world.members[machine];
@@ -264,7 +267,27 @@ fn has_seen_quorum(world: &World, machine: usize) -> bool {
     })
 }
 
+fn on_leader(world: &mut World, machine: usize, id: MemberId, status: &Status) {
+    let before = world.members[machine].running().map(|it| it.leader);
+    if before == Some(status.leader) {
+        return;
+    }
+    world.members[machine].leaderless_since = status.leader.is_none().then(|| world.now());
+    let role = match status.leader {
+        None => "has no leader".to_owned(),
+        Some(leader) if leader == id => "is leader".to_owned(),
+        Some(leader) => match world.machine_of(leader.0) {
+            Some(machine) => format!("follows m{machine}"),
+            None => format!("follows member {:x}", leader.0),
+        },
+    };
+    let (term, applied) = (status.term.0, status.applied.0);
+    let description = format!("{role} in term {term}, applied index {applied}");
+    world.note(Location::Member(machine), description);
+}
+
 fn on_status(world: &mut World, machine: usize, id: MemberId, status: Status) {
+    on_leader(world, machine, id, &status);
     let member = &world.members[machine];
     if member.leads() && status.leader != Some(id) {
         world.disturbances.notify_waiters();
@@ -303,10 +326,12 @@ fn on_write_request(world: &mut World, machine: usize, id: MemberId, write: &Wri
         world.members[machine].snapshots += 1;
         world.members[machine].failed_checkpoints = 0;
         world.on_event("snapshot.installed", machine);
+        world.note(Location::Member(machine), "installs a snapshot".to_owned());
     }
 }
 
 fn on_network(world: &mut World, event: Observed<'_>) {
+    world.peer_streams.on_network(world.now(), &event);
     let (local, peer) = (event.local, event.peer);
     let (kind, bytes): (u64, &[u8]) = match event.end {
         End::Opened => (OPENED, &[]),
@@ -324,10 +349,24 @@ fn on_network(world: &mut World, event: Observed<'_>) {
         world.doomed_transfers.remove(&(local, peer));
     }
     let words = [kind, address(local), address(peer)];
-    world.trace.event(world.now_ns(), &words, bytes, || {
+    trace_io(world, &words, bytes, || {
         let verb = ["", "opened", "sent", "received", "closed"][kind as usize];
         format!("{local} {verb} {} bytes, peer {peer}", bytes.len())
     });
+}
+
+/// Adds a socket operation or a WAL write to the trace's hash. These outnumber the other events by
+/// far, so they have no number and are printed only on request.
+fn trace_io(world: &mut World, words: &[u64], bytes: &[u8], line: impl FnOnce() -> String) {
+    for word in [world.now_ns()].iter().chain(words) {
+        world.trace.absorb_bytes(&word.to_le_bytes());
+    }
+    world.trace.absorb_bytes(bytes);
+    if world.prints_io {
+        let seconds = world.now().as_secs_f64();
+        // The run continues if a reader such as `head` closes the pipe.
+        let _ = writeln!(std::io::stdout(), "{seconds:11.6} {:7}  {}", "", line());
+    }
 }
 
 fn address(address: SocketAddr) -> u64 {

@@ -56,6 +56,8 @@ pub(crate) struct Member {
     pub(crate) responsive_since: Duration,
     /// Since when no path, in either direction, has connected the member to a majority.
     pub(crate) isolated_since: Option<Duration>,
+    /// Since when the running node has known no leader.
+    pub(crate) leaderless_since: Option<Duration>,
     /// Since when the member has been down, paused or isolated.
     pub(crate) absent_since: Option<Duration>,
     /// Whether the current process speaks only plain Raft, as etcd and the first releases do.

@@ -13,6 +13,7 @@ use crate::features::Route;
 use crate::member::Role;
 use crate::partitions::{BACKOFF_MAX, Links};
 use crate::repairs::{ActiveFaults, Repair};
+use crate::waits::Wait;
 use crate::world::{self, RECOVERY, World};
 use crate::{operator, shortages};
 
@@ -24,6 +25,7 @@ const ALARM_END: Duration = Duration::from_secs(3);
 /// Reports the conditions that hold now, and checks that no outage outlasts its cause.
 pub(crate) fn observe(cluster: &Cluster, active: &ActiveFaults) {
     let (property, result) = world::with(|world| {
+        world.note_calls();
         for (_, repair) in &active.repairs {
             report_fault(world, *repair);
         }
@@ -181,10 +183,16 @@ fn observe_outages(world: &mut World) -> (&'static str, Result<(), String>) {
     });
     world.calm_at = calm_at.unwrap_or(world.calm_at);
     world.settled_at = settled_at.unwrap_or(world.settled_at);
-    let (property, problem) = match result {
-        Err(overdue) if overdue.has_leader => ("majority.progress", "has not caught up"),
-        _ => ("majority.election", "has no leader"),
+    let (property, problem, wait) = match &result {
+        Err(it) if it.has_leader && world.members[it.member as usize].ready_since.is_none() => {
+            ("majority.progress", "is not ready", Wait::Start)
+        }
+        Err(it) if it.has_leader => ("majority.progress", "has not caught up", Wait::CatchUp),
+        _ => ("majority.election", "has no leader", Wait::Election),
     };
+    if result.is_err() && world.violation().is_none() {
+        world.subject.wait = Some(wait);
+    }
     let result = result.map_err(|it| {
         let (machine, since, now) = (it.member, Duration::from_nanos(it.healthy_ns), world.now());
         format!("m{machine} {problem} at {now:.2?}, but has been in a healthy majority since {since:.2?}")

@@ -22,7 +22,7 @@ pub(crate) async fn run(machine: usize) {
     }
     // madsim keeps the sockets of a process open if it exited by itself.
     NetSim::current().reset_node(madsim::plugin::node());
-    world::note(|| format!("m{machine} starts"));
+    world::note_on(machine, "starts");
     let (config, inner) = world::with(|world| {
         world.starts[machine] += 1;
         // Each start can be an upgrade or a rollback.

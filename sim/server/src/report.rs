@@ -1,51 +1,116 @@
 //! Turns the JSON result of a failed run into the simulator's common failure report.
 
+use std::fmt;
 use std::time::{Duration, Instant};
 
+use quorate_sim::check::{Property, Violation};
 use quorate_sim::internal::run::Failure;
-use quorate_sim_search::{Report, Trial, minimize};
-use serde_json::Value;
+use quorate_sim::record::Record;
+use quorate_sim_search::output::printable;
+use quorate_sim_search::{Details, Report, Trial, minimize};
+use serde_json::{Value, json};
 
 use crate::child::Case;
+use crate::world::World;
 
-/// The anomalies of the properties that only socket-based tiers check.
-const ANOMALIES: &[(&str, &str)] = &[
-    ("converge.released", "Resource leak"),
-    ("election.fenced", "Write by a former election leader"),
-    ("majority.election", "No leader despite a healthy majority"),
-    ("majority.lease", "Renewed lease expired"),
-    ("lease.not-early", "Early lease expiry"),
-    ("member.exit", "Unexpected exit"),
-    ("member.ready", "Ready without a quorum"),
-    ("memory.released", "Needless NOSPACE alarm"),
-    ("members.listed", "Wrong member list"),
-    ("process", "Hang or abort"),
-    ("refusal.true", "False refusal"),
-    ("watch.survives", "Watch ended without cause"),
-    ("write.not-sent", "Failed write took effect"),
-    ("write.once", "Duplicate write"),
-    ("write.refused", "Refused write took effect"),
+/// The anomaly and the rule of each property that only socket-based tiers check.
+#[rustfmt::skip]
+const PROPERTIES: &[(&str, &str, &str)] = &[
+    ("converge.released", "Resource leak", "A member holds nothing for clients that are gone."),
+    ("election.fenced", "Write by a former election leader", "Only an election's leader changes its value."),
+    ("lease.not-early", "Early lease expiry", "A lease lasts for its TTL after each renewal."),
+    ("majority.election", "No leader despite a healthy majority", "A healthy majority elects a leader."),
+    ("majority.lease", "Renewed lease expired", "A renewed lease survives while a majority is healthy."),
+    ("member.exit", "Unexpected exit", "A member exits only for a fault, a signal or its removal."),
+    ("member.ready", "Ready without a quorum", "A member is ready only with a quorum."),
+    ("members.listed", "Wrong member list", "A linearizable member list has every applied change."),
+    ("memory.released", "Needless NOSPACE alarm", "A member evicts values before it raises NOSPACE."),
+    ("process", "Hang or abort", "A run ends with a result."),
+    ("refusal.true", "False refusal", "An error that depends on the data is true."),
+    ("wait.ends", "Hang", "Every wait ends soon after the last condition that explains it."),
+    ("watch.survives", "Watch ended without cause", "A member ends a watch only for a cause."),
+    ("write.not-sent", "Failed write took effect", "A write that was not sent has no effect."),
+    ("write.once", "Duplicate write", "A write commits at most once."),
+    ("write.refused", "Refused write took effect", "A refused write has no effect."),
 ];
 
 /// Evidence can quote values of many kilobytes. The JSON result has all of it.
 const EVIDENCE_CHARS_MAX: usize = 600;
 
-pub(crate) fn report(case: &Case, result: &Value) -> Report {
+/// The report of one failed run.
+pub(crate) struct FailureReport {
+    headline: Report,
+    /// The [`Details`], which a run that has panicked or aborted lacks.
+    details: Option<String>,
+}
+
+impl fmt::Display for FailureReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.headline)?;
+        self.details
+            .iter()
+            .try_for_each(|it| write!(f, "\n\n{}", it.trim_end()))
+    }
+}
+
+/// Returns the parts of a report that need the state of the run, as JSON for the parent process.
+pub(crate) fn analyze(world: &World, violation: &Violation) -> Value {
+    let at_ns = world.violated_ns.unwrap_or_default();
+    let event = world.timeline.number_at(at_ns);
+    let seconds = at_ns as f64 / 1e9;
+    let hint = match world.subject.suspects(violation.property) {
+        Some((work, modules)) => format!(
+            "event {event} at {seconds:.3} s, {work} (inferred from the symptom): {}",
+            modules.join(" or ")
+        ),
+        None => format!("event {event} at {seconds:.3} s; the module is unknown"),
+    };
+    let own = PROPERTIES.iter().find(|it| it.0 == violation.property);
+    let shared = Property::find(violation.property).map(Property::description);
+    let details = Details {
+        rule: own
+            .map(|it| it.2)
+            .or(shared)
+            .unwrap_or(violation.property)
+            .to_owned(),
+        evidence: Record::default().simplify(&violation.detail),
+        detected: Some((event, at_ns)),
+        faults: world.timeline.faults(),
+        events: world.timeline.recent(event, world.subject.client),
+    };
+    json!({"hint": hint, "details": printable_lines(&details.to_string())})
+}
+
+/// Keys and values are arbitrary bytes, which must not control the terminal.
+fn printable_lines(text: &str) -> String {
+    text.lines().map(printable).collect::<Vec<_>>().join("\n")
+}
+
+pub(crate) fn report(case: &Case, result: &Value) -> FailureReport {
     let text = |name: &str| result[name].as_str().unwrap_or_default().to_owned();
     let failure = Failure::new(text("property"), text("detail"));
-    let own = ANOMALIES.iter().find(|it| it.0 == failure.checker);
+    let own = PROPERTIES.iter().find(|it| it.0 == failure.checker);
     let anomaly = result["anomaly"].as_str().or(own.map(|it| it.1));
-    let report = Report::new(
+    let evidence = Record::default().simplify(&failure.message);
+    let mut headline = Report::new(
         format!("madsim, {}", case.scenario.as_deref().unwrap_or("random")),
         anomaly.unwrap_or(failure.anomaly()),
-        failure
-            .message
+        evidence
             .chars()
             .take(EVIDENCE_CHARS_MAX)
             .collect::<String>(),
         format!("cargo sim-shell repro {}", case.arguments().join(" ")),
     );
-    report.field("Property", &failure.checker)
+    if let Some(hint) = result["analysis"]["hint"].as_str() {
+        headline = headline.hint(hint);
+    } else if failure.checker == "panic" {
+        // The message starts with the panic's location.
+        headline = headline.hint(failure.message.lines().next().unwrap_or_default());
+    }
+    FailureReport {
+        headline: headline.field("Property", &failure.checker),
+        details: result["analysis"]["details"].as_str().map(str::to_owned),
+    }
 }
 
 /// Returns the plan index and the description of each fault that a run has injected.
@@ -54,7 +119,7 @@ pub(crate) fn injected(result: &Value) -> serde_json::Result<Vec<(usize, String)
 }
 
 /// Reports the failure after removing as many planned faults as `time_limit` allows.
-pub(crate) fn shrink(case: &Case, result: &Value, time_limit: Duration) -> Report {
+pub(crate) fn shrink(case: &Case, result: &Value, time_limit: Duration) -> FailureReport {
     let Ok(original) = injected(result) else {
         return report(case, result);
     };
@@ -101,5 +166,7 @@ pub(crate) fn shrink(case: &Case, result: &Value, time_limit: Duration) -> Repor
             faults += &format!(". Not tested: {kind}");
         }
     }
-    report(&smallest.0, &smallest.1).faults(faults)
+    let mut shrunk = report(&smallest.0, &smallest.1);
+    shrunk.headline = shrunk.headline.faults(faults);
+    shrunk
 }

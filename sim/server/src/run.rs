@@ -16,11 +16,11 @@ use quorate_core::lease;
 use quorate_net::rt::simulated as network;
 use quorate_sim::check::ledger::Committed;
 use quorate_sim::check::{Facts, Violation};
-use quorate_sim::internal::Checked;
+use quorate_sim::internal::{Checked, DiagnosedViolation};
 use quorate_sim::trace::TraceHash;
 use quorate_sim_clients::checker::{CheckCounts, LogChecker};
 use quorate_sim_clients::convergence::{self, ConvergenceTimeouts, MemberClient};
-use quorate_sim_clients::history::Outcome;
+use quorate_sim_clients::history::{Call, Outcome};
 use quorate_sim_clients::member_log::merge_committed;
 use tokio::time::{Instant, sleep};
 
@@ -29,8 +29,10 @@ use crate::faults::{Faults, set_delay};
 use crate::features::Features;
 use crate::member::Role;
 use crate::options::Options;
+use crate::timeline::Location;
+use crate::waits::Wait;
 use crate::world::{self, Hooks, World};
-use crate::{backups, leaks, operator, workload};
+use crate::{backups, leaks, operator, peer_streams, workload};
 
 /// The simulated time within which a healed cluster must converge.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -69,23 +71,42 @@ pub struct Report {
 /// earlier run would affect the result.
 pub fn run(seed: u64, options: Options, verbose: bool) -> Report {
     let features = Features::from_released(seed, &options);
-    run_with(seed, options, features, verbose)
+    let output = if verbose { Output::Io } else { Output::Quiet };
+    run_with(seed, options, features, output)
 }
 
-pub(crate) fn run_with(seed: u64, options: Options, features: Features, verbose: bool) -> Report {
+/// How much of its trace a run prints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Output {
+    Quiet,
+    Events,
+    /// Also socket operations and WAL writes.
+    Io,
+}
+
+pub(crate) fn run_with(seed: u64, options: Options, features: Features, output: Output) -> Report {
     let _sizes = quorate_core::sizes::vary(features.sizes);
     let mut config = madsim::Config::default();
     config.net.send_latency = options.delay.0..options.delay.1;
     let mut runtime = madsim::runtime::Runtime::with_seed_and_config(seed, config);
     runtime.set_time_limit(RUN_TIMEOUT);
     runtime.block_on(async move {
-        World::begin_with(seed, options.clone(), features.clone(), verbose);
+        World::begin_with(
+            seed,
+            options.clone(),
+            features.clone(),
+            output != Output::Quiet,
+        );
+        world::with(|world| world.prints_io = output == Output::Io);
         network::observe(Box::new(Hooks));
         quorate_server::simulated::direct(Box::new(Hooks));
         world::note(|| format!("{options:?} {features:?}"));
         let mut checks = RunChecks::default();
         let result = run_phases(seed, &options, &mut checks).await;
-        if let Err(violation) = result {
+        if let Err(mut violation) = result {
+            if let Some(call) = &checks.blamed {
+                attribute(&mut violation, call);
+            }
             world::fail(violation);
         }
         report(checks)
@@ -96,6 +117,20 @@ pub(crate) fn run_with(seed: u64, options: Options, features: Features, verbose:
 struct RunChecks {
     facts: Facts,
     own: CheckCounts,
+    /// The call that the last check of the history has rejected.
+    blamed: Option<Call>,
+}
+
+/// Names the client, the member and the time of `call` in the evidence of `violation`.
+fn attribute(violation: &mut DiagnosedViolation, call: &Call) {
+    world::with(|world| {
+        if world.violation().is_none() {
+            let (client, call_text) = (Location::of_client(call.client), world.describe_call(call));
+            violation.detail = format!("{client}: {call_text}: {}", violation.detail);
+            world.subject.client = Some(client);
+            world.violated_ns = Some(call.returned);
+        }
+    });
 }
 
 async fn run_phases(seed: u64, options: &Options, checks: &mut RunChecks) -> Checked {
@@ -105,8 +140,11 @@ async fn run_phases(seed: u64, options: &Options, checks: &mut RunChecks) -> Che
     let plan = world::with(|world| world.features.plan.clone());
     let mut faults = Faults::with_plan(seed, options.clone(), plan);
     faults.inject(&mut cluster).await;
-    world::note(|| "healing".to_owned());
-    world::with(|world| world.witness.stop());
+    world::note(|| "the workload stops, and all faults heal".to_owned());
+    world::with(|world| {
+        world.witness.stop();
+        world.healed_at = Some(world.now());
+    });
     // Data that a slow link has delayed still blocks its connection.
     let delay = world::with(|it| it.delayed_until.saturating_sub(it.now()));
     let timeouts = ConvergenceTimeouts {
@@ -115,7 +153,10 @@ async fn run_phases(seed: u64, options: &Options, checks: &mut RunChecks) -> Che
         rest: Duration::from_millis(500),
     };
     while !faults.heal(&mut cluster) && world::with(|world| world.violation().is_none()) {
-        timeouts.check(|| "a member did not finish shutting down".to_owned())?;
+        timeouts.check(|| {
+            world::blame(None, Some(Wait::Shutdown));
+            "a member did not finish shutting down".to_owned()
+        })?;
         sleep(POLL_INTERVAL).await;
     }
     let clients = cluster.client_nodes();
@@ -215,6 +256,7 @@ async fn check_members(
 ) -> Checked {
     if world::with(|world| world.features.probes) {
         convergence::wait_for_convergence(members, timeouts).await?;
+        peer_streams::check(timeouts).await?;
         workload::acceptance::check(members, timeouts).await?;
     }
     loop {
@@ -258,8 +300,12 @@ async fn check_history(
     })?;
     let verdict =
         convergence::diagnose_final_state(&mut checker, members, &recorder, timeouts).await;
+    let blamed = checker
+        .blamed
+        .map(|it| recorder.history().calls[it].clone());
     checks.facts = checker.facts;
     checks.own = checker.own;
+    checks.blamed = blamed;
     verdict?;
     Ok(backups::check(checker.ledger.model()).await?)
 }

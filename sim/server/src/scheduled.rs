@@ -8,24 +8,29 @@
 //! - Lossy links cause retransmission delays, and turn some connections into black holes.
 //! - Slow links affect all machines, because madsim has one latency setting.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use madsim::net::NetSim;
 use quorate_net::rt::simulated as network;
+use quorate_proto::etcdserverpb::MoveLeaderRequest;
 use quorate_sim::check::client::{Condition, Scope};
 use quorate_sim::internal::plan::{Action, Direction, Fault, RotTarget, Shape, engine_only};
 use quorate_sim::random::Stream;
 use quorate_sim_clients::partition::blocked_links;
 use quorate_sim_clients::plan::ClusterView as _;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::cluster::{Cluster, client_url};
+use crate::contract::Caller;
+use crate::features::Route;
 use crate::machines::{member_at, member_ip, peer_port};
 use crate::member::Role;
 use crate::monitor::CATCH_UP;
 use crate::operator;
 use crate::partitions::{Links, Partition};
 use crate::repairs::{ActiveFaults, Due, Repair};
+use crate::waits::{self, Wait};
 use crate::world::{self, World};
 
 /// Delayed data must arrive within the limit on a run's simulated time.
@@ -115,7 +120,8 @@ pub(crate) fn inject(
             inject_momentary(fault, machine, active, cluster);
             return None;
         }
-        Action::Alter(_)
+        Action::Stop
+        | Action::Alter(_)
         | Action::LostWrite
         | Action::MisdirectedWrite
         | Action::LoseQuorum
@@ -325,7 +331,7 @@ fn links_to_cut(
 /// Asks the leader to transfer its leadership to `machine`, or to the next member if `machine` is
 /// the leader.
 async fn transfer_leadership(machine: usize) -> Option<()> {
-    let (client, successor) = world::with(|world| {
+    let (client, leader, successor) = world::with(|world| {
         let leader = world.leader()?;
         let voters = world
             .machines_with(Role::Voter)
@@ -341,11 +347,23 @@ async fn transfer_leadership(machine: usize) -> Option<()> {
             world
                 .witness
                 .client(&[client_url(leader)], TRANSFER_TIMEOUT),
+            leader,
             successor,
         ))
     })?;
     // Other faults can make the transfer fail, which the workload must tolerate too.
-    client.move_leader(successor.0).await.ok().map(drop)
+    let client = client.inner().with_timeout(None);
+    let target_id = successor.0;
+    let mut response = pin!(client.call(MoveLeaderRequest { target_id }));
+    if timeout(TRANSFER_TIMEOUT, &mut response).await.is_ok() {
+        return None;
+    }
+    let known = world::with(|it| it.members[leader].running()?.leader);
+    known.filter(|it| *it == successor)?;
+    let caller = Caller::new(0, Route::Member(leader));
+    waits::until_end(caller, Wait::Transfer, response)
+        .await
+        .map(drop)
 }
 
 /// Returns whether a fault of this kind can be injected only into a running process.

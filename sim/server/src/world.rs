@@ -24,20 +24,22 @@ use quorate_sim_clients::recorder::HistoryRecorder;
 use tokio::sync::Notify;
 
 pub use crate::compat::world::*;
+use crate::contract::Caller;
 use crate::features::{Features, ROOT_PASSWORD};
 use crate::machines;
 use crate::member::{Member, Role};
 use crate::options::Options;
+use crate::peer_streams::PeerStreams;
 use crate::requests::RequestTracker;
 use crate::storage::Storage;
+use crate::suspects::Subject;
+use crate::timeline::{Location, Timeline};
+use crate::waits::Wait;
 
 /// The time in which clients must notice that a member has failed or the leader has changed.
 pub(crate) const FAILOVER: Duration = Duration::from_secs(1);
 /// The time for reconnecting after a fault has ended.
 pub(crate) const RECOVERY: Duration = Duration::from_secs(1);
-
-/// The kind of a [`note`] in the trace.
-const NOTED: u64 = 6;
 
 thread_local! {
     static WORLD: RefCell<Option<World>> = const { RefCell::new(None) };
@@ -106,7 +108,16 @@ pub struct World {
     pub(crate) disturbances: Arc<Notify>,
     pub(crate) network: Stream,
     pub(crate) work: Stream,
+    pub(crate) timeline: Timeline,
+    /// Whether a printed trace also shows socket operations and WAL writes.
+    pub(crate) prints_io: bool,
+    pub(crate) peer_streams: PeerStreams,
+    /// When the faults and the workload ended.
+    pub(crate) healed_at: Option<Duration>,
     violation: Option<Violation>,
+    pub(crate) subject: Subject,
+    /// When the violation occurred. A check of the history finds it later than that.
+    pub(crate) violated_ns: Option<u64>,
     /// The anomaly of `violation`, unless the name of its property applies.
     pub(crate) anomaly: Option<&'static str>,
     start: Instant,
@@ -176,7 +187,13 @@ impl World {
             doomed_transfers: BTreeMap::new(),
             busy_clients: 0,
             disturbances: Arc::default(),
+            timeline: Timeline::default(),
+            prints_io: false,
+            peer_streams: PeerStreams::default(),
+            healed_at: None,
             violation: None,
+            subject: Subject::default(),
+            violated_ns: None,
             anomaly: None,
             start: Instant::now(),
             network: Stream::new(seed, Purpose::Network, 0),
@@ -315,19 +332,36 @@ pub(crate) fn expect(property: &'static str, holds: bool, evidence: impl FnOnce(
 
 /// Adds a human-readable line to the trace.
 pub fn note(line: impl FnOnce() -> String) {
+    with(|world| world.note(Location::Cluster, line()));
+}
+
+/// Adds an event on a member's machine to the trace.
+pub(crate) fn note_on(machine: usize, description: impl Into<String>) {
+    with(|world| world.note(Location::Member(machine), description.into()));
+}
+
+/// Names the client and the wait that the next violation concerns, unless there already is one.
+pub(crate) fn blame(caller: Option<Caller>, wait: Option<Wait>) {
     with(|world| {
-        let line = line();
-        let now = world.now_ns();
-        world.trace.event(now, &[NOTED], line.as_bytes(), || &line);
+        if world.violation.is_none() {
+            let client = caller.map(|it| Location::of_client(it.client));
+            world.subject = Subject {
+                caller,
+                wait,
+                client,
+            };
+        }
     });
 }
 
 /// Records a property violation and stops the workload. Only the first violation is reported.
 pub fn violated(violation: Violation) {
-    note(|| format!("VIOLATED {violation}"));
     with(|world| {
+        world.note_calls();
+        world.note(Location::Cluster, format!("VIOLATED {violation}"));
         world.witness.stop();
         world.violation.get_or_insert(violation);
+        world.violated_ns.get_or_insert(world.now_ns());
     });
 }
 

@@ -12,8 +12,10 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::actor::{Actor, CALL_TIMEOUT, run_script};
-use super::{maintenance, services};
+use super::{maintenance, patient, services};
+use crate::member::Role;
 use crate::process::PROGRESS_INTERVAL;
+use crate::waits::Wait;
 use crate::world;
 
 /// The workload's clients have lower numbers.
@@ -28,6 +30,19 @@ enum Service {
     Election,
     CancelWaiter,
     IdleWatch,
+}
+
+impl Service {
+    fn wait(self) -> Wait {
+        match self {
+            Self::Defragment => Wait::Checkpoint,
+            Self::Snapshot => Wait::Download,
+            Self::Lease => Wait::LeaseRequest,
+            Self::Lock | Self::CancelWaiter => Wait::Lock,
+            Self::Election => Wait::Observation,
+            Self::IdleWatch => Wait::PeriodicProgress,
+        }
+    }
 }
 
 pub(crate) async fn check(
@@ -54,21 +69,28 @@ pub(crate) async fn check(
             // A member can still be rejoining, or electing a leader.
             loop {
                 let script = request(service, &mut actor, clients);
-                let Err(error) = run_script(caller, description, limit, script).await else {
+                let Err(error) =
+                    run_script(caller.awaiting(service.wait()), description, limit, script).await
+                else {
                     break;
                 };
                 timeouts.check(|| {
+                    caller.awaiting(service.wait()).blame();
                     format!("{name} still cannot {description} after all faults healed: {error}")
                 })?;
                 sleep(Duration::from_secs(1)).await;
             }
             world::with(|world| world.count("converge.live"));
         }
-        Ok(())
+        Ok::<_, Violation>(())
     };
-    try_join_all((FIRST_CLIENT..).zip(members).map(&check_member))
-        .await
-        .map(drop)
+    try_join_all((FIRST_CLIENT..).zip(members).map(&check_member)).await?;
+    let voters = world::with(|it| it.machines_with(Role::Voter));
+    for (machine, member) in voters.into_iter().zip(members) {
+        let mut actor = Actor::new(FIRST_CLIENT + (members.len() + machine) as u64);
+        patient::run_once(&mut actor, machine, &member.client).await;
+    }
+    Ok(())
 }
 
 async fn request(

@@ -13,9 +13,11 @@ use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::recorder::HistoryRecorder;
 use tokio::time::sleep;
 
-use crate::contract::{Caller, MONITOR_DELAY, latency_max, require, until_late};
+use crate::contract::{Caller, MONITOR_DELAY, latency_max, until_late};
 use crate::features::Route;
-use crate::machines::client_url;
+use crate::machines::{PROXY_ADDRESS, client_url};
+use crate::timeline::ACTIVITIES_MAX;
+use crate::waits::Wait;
 use crate::world;
 
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(6);
@@ -49,7 +51,7 @@ impl Actor {
 
     /// Returns an actor for one of this actor's concurrent activities.
     pub(super) fn fork(&self, activity: u64) -> Self {
-        Self::new(self.number * 100_000 + activity)
+        Self::new(self.number * ACTIVITIES_MAX + activity)
     }
 
     /// Returns the URL of `member`, or those of all machines, starting with a random one.
@@ -60,6 +62,14 @@ impl Actor {
         all.filter(|it| member.is_none_or(|member| member == *it))
             .map(client_url)
             .collect()
+    }
+
+    pub(super) fn urls_of(&mut self, route: Route) -> Vec<String> {
+        match route {
+            Route::All => self.urls(None),
+            Route::Member(machine) => self.urls(Some(machine)),
+            Route::Proxy => vec![format!("http://{PROXY_ADDRESS}")],
+        }
     }
 
     pub(super) fn connect(&mut self, member: Option<usize>) -> Client {
@@ -149,13 +159,14 @@ impl Deadline {
         }
     }
 
-    /// Awaits the `request`, which `name` describes.
+    /// Awaits the `request`, which is a `wait` of that kind.
     pub(super) async fn expect<T, E: Display>(
         self,
-        name: &str,
+        wait: Wait,
         request: impl Future<Output = Result<T, E>>,
     ) -> Option<T> {
-        let (caller, invoked, mut request) = (self.caller, now(), pin!(request));
+        let (caller, name) = (self.caller.awaiting(wait), wait.name());
+        let (invoked, mut request) = (now(), pin!(request));
         let mut delay = None;
         let result = loop {
             tokio::select! {
@@ -180,8 +191,8 @@ impl Deadline {
                 sleep(MONITOR_DELAY).await;
                 caller.check_error(name, invoked, &error.to_string());
             }
-            (_, Some(cause)) => require("majority.progress", cause, || {
-                format!("a {name} of {caller} has waited since {invoked:.2?}")
+            (_, Some(cause)) => caller.require("majority.progress", cause, || {
+                format!("{caller} has waited since {invoked:.2?} for: {name}")
             }),
             (_, None) => world::check("majority.progress", Ok(())),
         }

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::actor::{Actor, CALL_TIMEOUT, get, run_script, transaction};
 use super::services::{grant, revoke};
+use crate::waits::Wait;
 use crate::world;
 
 const PASSWORD: &str = "password";
@@ -22,7 +23,13 @@ pub(super) async fn run(mut actor: Actor) {
     while actor.pause(Duration::from_secs(1)).await {
         // Each round has a new user, so a request with an unknown outcome cannot affect the next.
         let round = round(&mut actor, &root);
-        let _ = run_script(caller, "manage a user", 2 * CALL_TIMEOUT, round).await;
+        let _ = run_script(
+            caller.awaiting(Wait::Login),
+            "manage a user",
+            2 * CALL_TIMEOUT,
+            round,
+        )
+        .await;
     }
 }
 
@@ -111,7 +118,14 @@ pub(super) async fn second_root(actor: &mut Actor) -> HistoryRecorder {
             let grant = pb::AuthUserGrantRoleRequest { user, role };
             root.user_grant_role(grant).await.map(drop)
         };
-        if let Ok(()) = run_script(caller, "add a user", CALL_TIMEOUT, script).await {
+        if let Ok(()) = run_script(
+            caller.awaiting(Wait::Login),
+            "add a user",
+            CALL_TIMEOUT,
+            script,
+        )
+        .await
+        {
             break;
         }
     }

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::actor::{Actor, CALL_TIMEOUT, run_script};
 use crate::backups::{DIGEST_BYTES, all_keys};
+use crate::waits::Wait;
 use crate::{shortages, world};
 
 pub(super) async fn request_checkpoints(mut actor: Actor, interval: Duration) {
@@ -35,7 +36,7 @@ pub(super) async fn request_checkpoints(mut actor: Actor, interval: Duration) {
         };
         // A sick member must not keep the others from writing checkpoints.
         calls.push(spawn_local(run_script(
-            caller,
+            caller.awaiting(Wait::Checkpoint),
             "defragment",
             CALL_TIMEOUT,
             request,
@@ -58,7 +59,13 @@ pub(super) async fn free_space(mut actor: Actor) {
     loop {
         let is_final = !actor.pause(Duration::from_secs(1)).await;
         if world::with(|it| it.storage.has_alarm() || is_final && shortages::is_volume_short(it)) {
-            let _ = run_script(caller, "free space", CALL_TIMEOUT, shrink(&client)).await;
+            let _ = run_script(
+                caller.awaiting(Wait::PhysicalCompaction),
+                "free space",
+                CALL_TIMEOUT,
+                shrink(&client),
+            )
+            .await;
         }
     }
 }
@@ -99,7 +106,13 @@ pub(super) async fn download_snapshots(mut actor: Actor, interval: Duration) {
     world::with(|world| world.downloader = actor.number);
     while actor.pause(interval).await {
         let (client, caller) = (actor.connect(None), actor.caller(None));
-        let _ = run_script(caller, "download", CALL_TIMEOUT, download(&actor, &client)).await;
+        let _ = run_script(
+            caller.awaiting(Wait::Download),
+            "download",
+            CALL_TIMEOUT,
+            download(&actor, &client),
+        )
+        .await;
     }
 }
 

@@ -7,6 +7,7 @@ mod application;
 mod auth;
 mod maintenance;
 mod noise;
+mod patient;
 mod probes;
 mod services;
 
@@ -16,13 +17,14 @@ use quorate_sim_clients::{kv_clients, lease_clients, watchers};
 
 use self::actor::Actor;
 use crate::cluster::Cluster;
-use crate::features::Route;
+use crate::features::{Library, Route};
 use crate::{operator, process, world};
 
 pub(crate) fn start(cluster: &mut Cluster) {
     let (workload, features) = world::with(|it| (it.options.crowd.clone(), it.features.clone()));
     let shared = || world::with(|world| Arc::new(world.options.crowd.clone()));
-    if features.applications.iter().any(|it| it.1 == Route::Proxy) {
+    let has_proxy = features.applications.iter().any(|it| it.1 == Route::Proxy);
+    if has_proxy {
         add_endless(cluster, |mut it| process::run_proxy(it.urls(None)));
     }
     if features.quota_bytes.is_some() || features.has_small_volumes() {
@@ -81,6 +83,13 @@ pub(crate) fn start(cluster: &mut Cluster) {
     }
     if features.noise {
         add(cluster, noise::run);
+    }
+    if features.probes {
+        let members = (0..world::with(|it| it.options.members)).map(Route::Member);
+        for route in members.chain(has_proxy.then_some(Route::Proxy)) {
+            add(cluster, move |it| patient::run(it, Library::Go, route));
+        }
+        add(cluster, |it| patient::run(it, Library::Rust, Route::All));
     }
 }
 

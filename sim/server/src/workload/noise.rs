@@ -20,6 +20,8 @@ use crate::backups::all_keys;
 use crate::contract::latency_beside;
 use crate::features::NOISY_PREFIX;
 use crate::member::Role;
+use crate::timeline::ACTIVITIES_MAX;
+use crate::waits::Wait;
 use crate::world;
 
 const INTERVAL: Duration = Duration::from_millis(600);
@@ -45,9 +47,9 @@ pub(super) async fn run(mut actor: Actor) {
         let requests: Vec<_> = (0..burst).map(|_| sample_request(&mut actor)).collect();
         deadline.caller.on_burst();
         // The history has one sequential client for each concurrent call.
-        let calls = requests.into_iter().zip(actor.number * 1_000..);
+        let calls = requests.into_iter().zip(actor.number * ACTIVITIES_MAX..);
         let send = |(request, number)| kv_clients::send(&actor.recorder, number, &client, request);
-        let calls = calls.map(|it| deadline.expect("noisy request", revision_of(send(it))));
+        let calls = calls.map(|it| deadline.expect(Wait::of(&it.0), revision_of(send(it))));
         for _ in join_all(calls).await.iter().flatten() {
             world::with(|world| world.count_fault("noisy request"));
         }
@@ -106,7 +108,7 @@ pub(super) async fn share_identity(mut actor: Actor) {
         let mut deadline = Deadline::new(actor.caller(machine));
         deadline.latency_max = latency_beside(true);
         if actor.rng.chance(500_000) {
-            deadline.expect("list", healthy.range(all_keys())).await;
+            deadline.expect(Wait::Read, healthy.range(all_keys())).await;
         } else {
             write_and_watch(&mut actor, &healthy, &mut healthy.watches(), deadline).await;
         }

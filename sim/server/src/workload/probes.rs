@@ -12,8 +12,9 @@ use tokio::time::{sleep, timeout};
 
 use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now, transaction};
 use super::services::revoke;
-use crate::contract::{MONITOR_DELAY, require};
+use crate::contract::MONITOR_DELAY;
 use crate::member::Role;
+use crate::waits::Wait;
 use crate::world;
 
 const INTERVAL: Duration = Duration::from_millis(700);
@@ -37,7 +38,7 @@ pub(super) async fn read_and_write(mut actor: Actor, member: Option<usize>) {
             let read = actor
                 .recorder
                 .record(actor.number, Request::Range(get(KEY)), read);
-            deadline.expect("read", revision_of(read)).await;
+            deadline.expect(Wait::Read, revision_of(read)).await;
             continue;
         }
         write_and_watch(&mut actor, client, &mut watches, deadline).await;
@@ -52,9 +53,9 @@ pub(super) async fn write_and_watch(
 ) {
     let put = Request::Put(actor.put(KEY));
     let put = kv_clients::send(&actor.recorder, actor.number, client, put);
-    if let Some(revision) = deadline.expect("write", revision_of(put)).await {
+    if let Some(revision) = deadline.expect(Wait::Write, revision_of(put)).await {
         let event = timeout(CALL_TIMEOUT, watch_until(watches, revision));
-        deadline.expect("watch", event).await;
+        deadline.expect(Wait::WatchEvent, event).await;
     }
 }
 
@@ -71,7 +72,7 @@ pub(super) async fn poll_readiness(mut actor: Actor) {
             }
         };
         let passed = Deadline::new(actor.caller(Some(machine)))
-            .expect("readiness probe", probe)
+            .expect(Wait::Health, probe)
             .await;
         sleep(MONITOR_DELAY).await;
         if let Some(since) =
@@ -94,7 +95,7 @@ async fn list_members(client: &Client, deadline: Deadline) {
     };
     let before = newest();
     let listed = deadline
-        .expect("member list", client.member_list(true))
+        .expect(Wait::Membership, client.member_list(true))
         .await;
     if let Some((listed, expected)) = listed.zip(before.filter(|it| Some(it) == newest().as_ref()))
     {
@@ -162,12 +163,15 @@ pub(super) async fn keep_lease(mut actor: Actor, member: Option<usize>) {
     while actor.pause(INTERVAL).await {
         let (mut renewed, ttl) = (now(), LEASE_TTL);
         let grant = client.lease_grant(pb::LeaseGrantRequest { ttl, id: 0 });
-        let Some(id) = write.expect("lease grant", grant).await.map(|it| it.id) else {
+        let Some(id) = write.expect(Wait::Write, grant).await.map(|it| it.id) else {
             continue;
         };
         while actor.pause_or_burst(INTERVAL).await {
             let sent = now();
-            let Some(response) = renewal.expect("renewal", client.lease_renew(id)).await else {
+            let Some(response) = renewal
+                .expect(Wait::LeaseRequest, client.lease_renew(id))
+                .await
+            else {
                 continue;
             };
             let age = now() - renewed;
@@ -176,7 +180,7 @@ pub(super) async fn keep_lease(mut actor: Actor, member: Option<usize>) {
             world::expect("lease.renewal", response.ttl > 0 || is_due, lost);
             if response.ttl <= 0 {
                 let cause = world::with(|it| caller.cause(it, Failure::LostLease, renewed));
-                require("majority.lease", cause, lost);
+                caller.require("majority.lease", cause, lost);
                 break;
             }
             world::check("majority.lease", Ok(()));
@@ -185,7 +189,11 @@ pub(super) async fn keep_lease(mut actor: Actor, member: Option<usize>) {
         // The final checks wait until all leases are gone.
         if let Err(error) = revoke(&client, id).await {
             sleep(MONITOR_DELAY).await;
-            caller.check_error("lease revocation", renewed, &error.to_string());
+            caller.awaiting(Wait::Write).check_error(
+                "lease revocation",
+                renewed,
+                &error.to_string(),
+            );
         }
     }
 }

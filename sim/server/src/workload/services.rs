@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now, run_script};
+use crate::waits::Wait;
 use crate::world;
 
 /// Returns a TTL that outlasts a script, also on slow links.
@@ -25,14 +26,21 @@ pub(super) async fn run(mut actor: Actor) {
     let caller = actor.caller(None);
     while actor.pause(Duration::from_secs(1)).await {
         let clients = [&actor.connect(None), &actor.connect(None)];
+        let waits = [
+            Wait::LeaseRequest,
+            Wait::Observation,
+            Wait::Lock,
+            Wait::Lock,
+        ];
+        let (wait, is_election) = (*actor.rng.pick(&waits), actor.rng.chance(500_000));
         let script = async {
-            match actor.rng.below(4) {
-                0 => query_lease(&mut actor, clients).await,
-                1 => observe(&mut actor, clients).await,
-                kind => compete(&mut actor, clients, kind == 2).await,
+            match wait {
+                Wait::LeaseRequest => query_lease(&mut actor, clients).await,
+                Wait::Observation => observe(&mut actor, clients).await,
+                _ => compete(&mut actor, clients, is_election).await,
             }
         };
-        let _ = run_script(caller, "use a service", CALL_TIMEOUT, script).await;
+        let _ = run_script(caller.awaiting(wait), wait.name(), CALL_TIMEOUT, script).await;
     }
 }
 
@@ -145,9 +153,7 @@ pub(super) async fn compete(
     let caller = actor.caller(None);
     let cause = world::with(|it| caller.cause(it, Failure::Unavailable, invoked));
     if cause.is_none() && now() + ttl() / 2 < expiry {
-        Deadline::new(caller)
-            .expect(&format!("request for a free {kind}"), waiting)
-            .await;
+        Deadline::new(caller).expect(Wait::Lock, waiting).await;
     } else {
         waiting.await?;
     }

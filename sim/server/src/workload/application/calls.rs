@@ -20,6 +20,7 @@ use crate::contract::{self, BURST, MONITOR_DELAY};
 use crate::features::SHORT_TOKEN_TTL;
 use crate::machines::member_with_url;
 use crate::member::Role;
+use crate::waits::Wait;
 use crate::workload::actor::{Actor, now};
 use crate::world::{self, World};
 
@@ -105,19 +106,17 @@ impl Application {
         request: Request,
     ) -> Outcome {
         let can_move = !(context.requires_leader && matches!(request, Request::KeepAlive(_)));
-        let invoked = now();
+        let (caller, invoked) = (self.caller.awaiting(Wait::of(&request)), now());
         let unavailable = || world::with(|it| self.cause(it, invoked, can_move));
         // The connections can change during the call.
         let initial = unavailable();
         let check = async |error: &str| {
             sleep(MONITOR_DELAY).await;
             if contract::classify(error) != Failure::Unavailable {
-                return self
-                    .caller
-                    .check_error(format_args!("{request:?}"), invoked, error);
+                return caller.check_error(format_args!("{request:?}"), invoked, error);
             }
             let cause = initial.or_else(unavailable);
-            contract::require("majority.progress", cause, || {
+            caller.require("majority.progress", cause, || {
                 format!("a call of {self} at {invoked:.2?} failed with \"{error}\": {request:?}")
             });
         };
@@ -276,7 +275,7 @@ impl Application {
                 .cause(world, Failure::Unavailable, since);
             outage.or(can_expire.then_some(Condition::OutdatedToken))
         });
-        contract::require("watch.survives", cause, || {
+        self.caller.require("watch.survives", cause, || {
             format!("a member rejected the token of a watch of {self} from {since:.2?}")
         });
     }

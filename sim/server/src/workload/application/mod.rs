@@ -17,7 +17,6 @@ use tokio::task::spawn_local;
 use super::actor::{Actor, CALL_TIMEOUT};
 use crate::contract::Caller;
 use crate::features::{Library, Route};
-use crate::machines::PROXY_ADDRESS;
 
 /// The applications share this many keys. Each is written every few seconds.
 const KEYS: u64 = 16;
@@ -39,11 +38,7 @@ enum Connection {
 }
 
 pub(super) async fn run(mut actor: Actor, library: Library, route: Route) {
-    let urls = match route {
-        Route::All => actor.urls(None),
-        Route::Member(machine) => actor.urls(Some(machine)),
-        Route::Proxy => vec![format!("http://{PROXY_ADDRESS}")],
-    };
+    let urls = actor.urls_of(route);
     let connection = match library {
         Library::Go => Connection::Go(actor.recorder.go_client(&urls, go::WINDOW_BYTES)),
         Library::Rust => Connection::Rust(actor.recorder.client(&urls, CALL_TIMEOUT)),
@@ -52,7 +47,7 @@ pub(super) async fn run(mut actor: Actor, library: Library, route: Route) {
     kv.request_id.0 = actor.number;
     let application = Rc::new(Application {
         connection,
-        caller: Caller::new(actor.number, route),
+        caller: Caller::new(actor.number, route).using(library),
         lease: Cell::new(None),
         kv: RefCell::new(kv),
         in_flight: Cell::new(0),
@@ -69,10 +64,6 @@ pub(super) async fn run(mut actor: Actor, library: Library, route: Route) {
 
 impl fmt::Display for Application {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let library = match self.connection {
-            Connection::Go(_) => "Go",
-            Connection::Rust(_) => "Rust",
-        };
-        write!(f, "{library} {}", self.caller)
+        self.caller.fmt(f)
     }
 }

@@ -14,7 +14,8 @@ use quorate_sim_clients::history::{CallResponse, Outcome, Request};
 use tokio::time::{sleep, timeout};
 
 use super::{Application, Connection};
-use crate::contract::{MONITOR_DELAY, SESSION_EXPIRED, require};
+use crate::contract::{MONITOR_DELAY, SESSION_EXPIRED};
+use crate::waits::Wait;
 use crate::workload::actor::{Actor, CALL_TIMEOUT, Deadline, now};
 use crate::world::{self, World};
 
@@ -119,6 +120,7 @@ async fn check_failed_lock(
         application
             .caller
             .pinned()
+            .awaiting(Wait::Lock)
             .check_error("lock", invoked, error);
     }
 }
@@ -126,7 +128,7 @@ async fn check_failed_lock(
 async fn rust_session(actor: &mut Actor, application: &Application, client: &Client) {
     let (ttl, started) = (actor.rng.between(3, 5), now());
     let (caller, session) = (application.caller, Session::new(client, ttl as i64));
-    let Some(session) = Deadline::new(caller).expect("session", session).await else {
+    let Some(session) = Deadline::new(caller).expect(Wait::Write, session).await else {
         return;
     };
     application.lease.set(Some(session.lease_id()));
@@ -145,7 +147,9 @@ async fn rust_session(actor: &mut Actor, application: &Application, client: &Cli
         Ok(Err(Error::SessionLost(loss))) => loss,
         Ok(Err(error)) => {
             sleep(MONITOR_DELAY).await;
-            return caller.check_error("lock", started, &error.to_string());
+            return caller
+                .awaiting(Wait::Lock)
+                .check_error("lock", started, &error.to_string());
         }
         Err(_) => return,
     };
@@ -180,7 +184,9 @@ async fn check_loss(
     reason: &str,
 ) {
     sleep(MONITOR_DELAY).await;
-    require("majority.lease", world::with(|it| cause(it)), || {
-        format!("{application} lost its session after {since:.2?}: {reason}")
-    });
+    application
+        .caller
+        .require("majority.lease", world::with(|it| cause(it)), || {
+            format!("{application} lost its session after {since:.2?}: {reason}")
+        });
 }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
 use super::{Application, Connection, KEYS};
-use crate::contract::{MONITOR_DELAY, require};
+use crate::contract::MONITOR_DELAY;
 use crate::machines::member_with_url;
 use crate::workload::actor::{Actor, get, now};
 use crate::world;
@@ -210,7 +210,7 @@ async fn check_end(
         };
         caller.cause(world, failure, created).filter(|_| applies)
     });
-    require("watch.survives", cause, || {
+    application.caller.require("watch.survives", cause, || {
         format!(
             "m{machine} ended a watch of {application}: {}",
             status.message()

@@ -1,0 +1,212 @@
+//! The liveness half of the client contract: a wait ends soon after its last cause has ended.
+//!
+//! `contract` accepts any delay that overlaps a fault. Here, a fault only restarts the time limit.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use quorate_sim::check::client::{Condition, Failure};
+use quorate_sim_clients::history::Request;
+use tokio::time::timeout;
+
+use crate::contract::{self, COMPACTION_DELAY, Caller, MONITOR_DELAY};
+use crate::process::PROGRESS_INTERVAL;
+use crate::world::{self, World};
+
+pub(crate) const PROPERTY: &str = "wait.ends";
+
+/// A cause can last beyond the faults, such as a member's removal. A wait is then given up after
+/// this time, so that the final checks can start.
+const OVERTIME_MAX: Duration = Duration::from_secs(25);
+/// The time in which a checkpoint is written, after one that is already in progress.
+const CHECKPOINT_TIME: Duration = Duration::from_secs(4);
+
+/// Everything that a client or a member can wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wait {
+    Read,
+    Write,
+    Login,
+    /// A renewal or a TTL query, which a follower forwards to the leader.
+    LeaseRequest,
+    /// The expiry of a lease with this TTL.
+    LeaseExpiry(Duration),
+    /// The end of a keep-alive stream whose client has sent its last request.
+    KeepAliveEnd,
+    WatchCreation,
+    WatchEvent,
+    /// The response to a progress request.
+    WatchProgress,
+    PeriodicProgress,
+    WatchCancellation,
+    /// The end of a stream that requires a leader, on a member that has none.
+    LeaderlessStream,
+    /// A free lock or election.
+    Lock,
+    /// The report of an election's leader to an observer.
+    Observation,
+    /// The report of a lost session or lock to its owner.
+    SessionLoss,
+    PhysicalCompaction,
+    Checkpoint,
+    Download,
+    /// The response to `MoveLeader`.
+    Transfer,
+    Membership,
+    Health,
+    Start,
+    Shutdown,
+    Election,
+    CatchUp,
+    PeerStream,
+}
+
+impl Wait {
+    pub(crate) fn of(request: &Request) -> Self {
+        match request {
+            Request::KeepAlive(_) => Self::LeaseRequest,
+            Request::Lock(_) | Request::Unlock(_) => Self::Lock,
+            Request::Compact(it) if it.physical => Self::PhysicalCompaction,
+            _ if request.is_read() => Self::Read,
+            _ => Self::Write,
+        }
+    }
+
+    /// Returns what is awaited, as a noun without an article.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Login => "login",
+            Self::LeaseRequest => "lease renewal or query",
+            Self::LeaseExpiry(_) => "lease expiry",
+            Self::KeepAliveEnd => "end of a keep-alive stream",
+            Self::WatchCreation => "watch creation",
+            Self::WatchEvent => "watch event",
+            Self::WatchProgress => "watch progress request",
+            Self::PeriodicProgress => "periodic progress notification",
+            Self::WatchCancellation => "watch cancellation",
+            Self::LeaderlessStream => "end of a stream that requires a leader",
+            Self::Lock => "free lock or election",
+            Self::Observation => "election observer",
+            Self::SessionLoss => "report of a lost session",
+            Self::PhysicalCompaction => "physical compaction",
+            Self::Checkpoint => "defragmentation",
+            Self::Download => "snapshot download",
+            Self::Transfer => "leadership transfer",
+            Self::Membership => "membership request",
+            Self::Health => "status or health request",
+            Self::Start => "start of a member",
+            Self::Shutdown => "shutdown",
+            Self::Election => "leader election",
+            Self::CatchUp => "replication",
+            Self::PeerStream => "peer stream",
+        }
+    }
+
+    /// Returns how much longer than an ordinary request this wait may take.
+    fn allowance(self, world: &World) -> Duration {
+        // As in etcd, an older member does not propose a lost write again.
+        let lost_write = request_timeout(world) * u32::from(world.features.legacy_ppm > 0);
+        match self {
+            Self::Write | Self::Lock => lost_write,
+            Self::PhysicalCompaction => lost_write + COMPACTION_DELAY,
+            Self::LeaseExpiry(ttl) => lost_write + ttl + world.options.election(),
+            Self::Checkpoint => CHECKPOINT_TIME,
+            // An interval with an event has no notification.
+            Self::PeriodicProgress => PROGRESS_INTERVAL * 5 / 2,
+            // Any other request can start with a login.
+            _ => lost_write * u32::from(world.features.auth),
+        }
+    }
+}
+
+/// Returns the time after which a member fails a call that it cannot serve. The formula is etcd's.
+pub(crate) fn request_timeout(world: &World) -> Duration {
+    Duration::from_secs(5) + 2 * world.options.election()
+}
+
+/// Awaits `future`, which has no deadline of its own. Returns `None` if it has not ended in time,
+/// which is a violation, or if a cause of its delay outlasts the run.
+pub(crate) async fn until_end<T>(
+    caller: Caller,
+    wait: Wait,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    let limit = contract::latency_max() + world::with(|it| wait.allowance(it));
+    let (mut future, since) = (pin!(future), world::with(|it| it.now()));
+    let mut last_cause: Option<(Condition, Duration)> = None;
+    loop {
+        let polled = world::with(|it| it.now());
+        if let Ok(output) = timeout(MONITOR_DELAY, &mut future).await {
+            world::with(|world| world.count(PROPERTY));
+            return Some(output);
+        }
+        let (now, healed_at) = world::with(|it| (it.now(), it.healed_at));
+        let cause = world::with(|it| caller.pinned().cause(it, Failure::Unavailable, polled));
+        last_cause = cause.map(|it| (it, now)).or(last_cause);
+        if cause.is_some() && healed_at.is_some_and(|it| now > it + OVERTIME_MAX) {
+            world::with(|it| it.count("exempt: wait, with a cause that outlasts the run"));
+            return None;
+        }
+        if now >= contract::due_at(last_cause.map_or(since, |it| it.1), limit) {
+            let excuse = match last_cause {
+                Some((it, end)) => format!("its last cause ({}) ended at {end:.2?}", it.name()),
+                None => "no fault explains a delay".to_owned(),
+            };
+            overdue(caller, wait, since, &excuse);
+            return None;
+        }
+    }
+}
+
+/// Records that a wait from `since` should have ended by now, for the given `reason`.
+pub(crate) fn overdue(caller: Caller, wait: Wait, since: Duration, reason: &str) {
+    let (name, now) = (wait.name(), world::with(|it| it.now()));
+    caller.awaiting(wait).blame();
+    let evidence =
+        format!("{caller} has waited from {since:.2?} to {now:.2?} for: {name}, although {reason}");
+    world::check(PROPERTY, Err(evidence));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use quorate_sim::check::client::Scope;
+
+    use super::*;
+    use crate::features::{Features, Route};
+    use crate::member::Role;
+    use crate::options::Options;
+
+    /// Waits forever while a fault lasts for `fault`. Returns the time taken and the violation.
+    fn hang(fault: Duration, healed_at: Option<Duration>) -> (Duration, Option<&'static str>) {
+        madsim::runtime::Runtime::new().block_on(async move {
+            World::begin_with(1, Options::sample(1), Features::default(), false);
+            world::with(|world| {
+                assert_eq!(world.members[0].role, Role::Voter);
+                world.hold(Condition::Paused, Scope::Member(0), fault);
+                world.healed_at = healed_at;
+            });
+            let caller = Caller::new(1, Route::Member(0));
+            assert_eq!(until_end(caller, Wait::Read, pending::<()>()).await, None);
+            let beyond_limit = world::with(|it| it.now()) - contract::latency_max();
+            let property = world::with(|it| Some(it.violation()?.property));
+            (beyond_limit, property)
+        })
+    }
+
+    #[test]
+    fn a_fault_restarts_the_limit_of_a_wait_but_does_not_remove_it() {
+        let (beyond_limit, property) = hang(Duration::from_secs(10), None);
+        assert_eq!((beyond_limit.as_secs(), property), (11, Some(PROPERTY)));
+    }
+
+    #[test]
+    fn only_a_cause_that_outlasts_the_run_exempts_a_wait() {
+        let healed = Some(Duration::ZERO);
+        assert_eq!(hang(2 * OVERTIME_MAX, healed).1, None);
+        assert_eq!(hang(OVERTIME_MAX / 2, healed).1, Some(PROPERTY));
+    }
+}
