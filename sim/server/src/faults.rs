@@ -147,7 +147,9 @@ impl Faults {
         self.supervise(cluster);
         self.repair(cluster, true);
         self.active.partitions.apply(cluster);
-        network::give_up_silent();
+        if !world::with(|world| world.peer_streams.has_black_holes) {
+            network::give_up_silent();
+        }
         world::with(|world| {
             for disk in &world.disks {
                 disk.heal();

@@ -323,6 +323,7 @@ fn on_write_request(world: &mut World, machine: usize, id: MemberId, write: &Wri
         }
     }
     if write.install.is_some() {
+        world.lossy_until = world.lossy_until.max(Some(world.now()));
         world.members[machine].snapshots += 1;
         world.members[machine].failed_checkpoints = 0;
         world.on_event("snapshot.installed", machine);

@@ -5,23 +5,33 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_net::rt::simulated::{End, Observed};
+use quorate_net::rt::simulated::{self as network, End, Observed};
 use quorate_sim::check::Violation;
+use quorate_sim::check::client::Condition;
 use quorate_sim_clients::convergence::ConvergenceTimeouts;
+use quorate_sim_clients::plan::ClusterView as _;
 use tokio::time::{Instant, sleep};
 
 use crate::machines::member_at;
 use crate::member::Role;
+use crate::timeline::Location;
 use crate::waits::{self, Wait};
 use crate::world::{self, World};
 
 const KINDS: [&str; 2] = ["message", "msgapp"];
 /// An idle stream carries three heartbeats in this time.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The open streams, by the addresses of their reader and writer.
+/// The addresses of a stream's reader and writer.
+type Ends = (SocketAddr, SocketAddr);
+
 #[derive(Debug, Default)]
-pub(crate) struct PeerStreams(BTreeMap<(SocketAddr, SocketAddr), PeerStream>);
+pub(crate) struct PeerStreams {
+    open: BTreeMap<Ends, PeerStream>,
+    /// Whether [`check`] has silenced streams, which the fault injector must not reset.
+    pub(crate) has_black_holes: bool,
+}
 
 #[derive(Debug)]
 struct PeerStream {
@@ -37,20 +47,20 @@ impl PeerStreams {
                 let path = bytes.strip_prefix(b"GET /raft/stream/").unwrap_or_default();
                 if let Some(kind) = KINDS.into_iter().find(|it| path.starts_with(it.as_bytes())) {
                     let received_at = None;
-                    self.0.insert(ends, PeerStream { kind, received_at });
+                    self.open.insert(ends, PeerStream { kind, received_at });
                 }
             }
             End::Received(_) => {
-                if let Some(stream) = self.0.get_mut(&ends) {
+                if let Some(stream) = self.open.get_mut(&ends) {
                     stream.received_at = Some(now);
                 }
             }
-            End::Opened | End::Closed => _ = self.0.remove(&ends),
+            End::Opened | End::Closed => _ = self.open.remove(&ends),
         }
     }
 
     fn is_live(&self, reader: usize, writer: usize, kind: &str, now: Duration) -> bool {
-        self.0.iter().any(|((from, to), stream)| {
+        self.open.iter().any(|((from, to), stream)| {
             (member_at(from.ip()), member_at(to.ip())) == (Some(reader), Some(writer))
                 && stream.kind == kind
                 && stream.received_at.is_some_and(|it| now <= it + SILENCE_MAX)
@@ -58,14 +68,58 @@ impl PeerStreams {
     }
 }
 
-/// Waits until data arrives on both streams between any two voters.
+/// Waits until data arrives on both streams between any two voters. Some seeds then turn the
+/// streams between two followers into black holes, which only the members' own timeouts end.
 pub(crate) async fn check(timeouts: &ConvergenceTimeouts) -> Result<(), Violation> {
+    until_all_live(timeouts.deadline).await?;
+    let Some((ends, limit)) = world::with(choose_black_holes) else {
+        return Ok(());
+    };
+    network::silence(|from, to| ends.contains(&(from, to)));
+    sleep(SILENCE_MAX + POLL_INTERVAL).await;
+    let result = until_all_live(Instant::now() + limit).await;
+    world::with(|world| world.peer_streams.has_black_holes = false);
+    result
+}
+
+/// Returns the streams between two followers, and the time within which they are replaced.
+fn choose_black_holes(world: &mut World) -> Option<(Vec<Ends>, Duration)> {
+    let leader = world.leader().filter(|_| world.seed.is_multiple_of(4))?;
+    let mut followers = world
+        .machines_with(Role::Voter)
+        .into_iter()
+        .filter(|it| *it != leader);
+    let pair = [followers.next()?, followers.next()?];
+    let is_in_pair =
+        |address: SocketAddr| member_at(address.ip()).is_some_and(|it| pair.contains(&it));
+    let ends = world
+        .peer_streams
+        .open
+        .keys()
+        .filter(|it| is_in_pair(it.0) && is_in_pair(it.1));
+    let ends = ends.copied().collect();
+    let read_timeout = waits::request_timeout(world) + 2 * world.options.election();
+    world.peer_streams.has_black_holes = true;
+    world.count_fault("silent-peer-stream");
+    world.hold(
+        Condition::MessageLoss,
+        world.link(pair[0], pair[1]),
+        read_timeout,
+    );
+    world.note(
+        Location::Member(pair[0]),
+        format!("its streams with m{} go silent", pair[1]),
+    );
+    Some((ends, read_timeout))
+}
+
+async fn until_all_live(deadline: Instant) -> Result<(), Violation> {
     while let Some(missing) = world::with(|world| first_missing(world)) {
-        if Instant::now() >= timeouts.deadline {
+        if Instant::now() >= deadline {
             world::blame(None, Some(Wait::PeerStream));
             return Err(Violation::new(waits::PROPERTY, missing));
         }
-        sleep(timeouts.rest).await;
+        sleep(POLL_INTERVAL).await;
     }
     world::with(|world| world.count(waits::PROPERTY));
     Ok(())

@@ -17,6 +17,7 @@ const DRIVER: &str = "server/src/driver";
 const EVENT_LOOP: &str = "server/src/event_loop";
 const FORWARDING: &str = "server/src/services/pipeline/forward.rs";
 const HTTP: &str = "server/src/http";
+const IO: &str = "server/src/io";
 const LEADER_WATCH: &str = "server/src/services/pipeline/leader_watch.rs";
 const LEASES: &str = "server/src/services/handlers/lease.rs";
 const LIFECYCLE: &str = "server/src/lifecycle";
@@ -121,7 +122,8 @@ fn server_modules(wait: Wait) -> &'static [&'static str] {
         Wait::Download => &[SNAPSHOTS],
         Wait::Membership => &[MEMBERS, PIPELINE],
         Wait::Health => &[HTTP, MAINTENANCE],
-        Wait::Start | Wait::Shutdown => &[LIFECYCLE, DRIVER],
+        Wait::Start => &[LIFECYCLE, DRIVER],
+        Wait::Shutdown => &[LIFECYCLE, IO, DRIVER],
         Wait::Election | Wait::CatchUp => &[PEERS, DRIVER],
         Wait::PeerStream => &[PEERS],
     }

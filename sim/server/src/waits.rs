@@ -104,10 +104,12 @@ impl Wait {
         }
     }
 
-    /// Returns how much longer than an ordinary request this wait may take.
-    fn allowance(self, world: &World) -> Duration {
-        // As in etcd, an older member does not propose a lost write again.
-        let lost_write = request_timeout(world) * u32::from(world.features.legacy_ppm > 0);
+    /// Returns how much longer than an ordinary request this wait from `since` may take.
+    fn allowance(self, world: &World, since: Duration) -> Duration {
+        // As in etcd, a lost write waits for its timeout. Only a leader change among current
+        // members makes them propose it again.
+        let may_be_lost = world.features.legacy_ppm > 0 || world.lossy_until >= Some(since);
+        let lost_write = request_timeout(world) * u32::from(may_be_lost);
         match self {
             Self::Write | Self::Lock => lost_write,
             Self::PhysicalCompaction => lost_write + COMPACTION_DELAY,
@@ -133,7 +135,6 @@ pub(crate) async fn until_end<T>(
     wait: Wait,
     future: impl Future<Output = T>,
 ) -> Option<T> {
-    let limit = contract::latency_max() + world::with(|it| wait.allowance(it));
     let (mut future, since) = (pin!(future), world::with(|it| it.now()));
     let mut last_cause: Option<(Condition, Duration)> = None;
     loop {
@@ -149,6 +150,7 @@ pub(crate) async fn until_end<T>(
             world::with(|it| it.count("exempt: wait, with a cause that outlasts the run"));
             return None;
         }
+        let limit = contract::latency_max() + world::with(|it| wait.allowance(it, since));
         if now >= contract::due_at(last_cause.map_or(since, |it| it.1), limit) {
             let excuse = match last_cause {
                 Some((it, end)) => format!("its last cause ({}) ended at {end:.2?}", it.name()),
@@ -181,16 +183,21 @@ mod tests {
     use crate::options::Options;
 
     /// Waits forever while a fault lasts for `fault`. Returns the time taken and the violation.
-    fn hang(fault: Duration, healed_at: Option<Duration>) -> (Duration, Option<&'static str>) {
+    fn hang(
+        condition: Condition,
+        wait: Wait,
+        fault: Duration,
+        healed_at: Option<Duration>,
+    ) -> (Duration, Option<&'static str>) {
         madsim::runtime::Runtime::new().block_on(async move {
             World::begin_with(1, Options::sample(1), Features::default(), false);
             world::with(|world| {
                 assert_eq!(world.members[0].role, Role::Voter);
-                world.hold(Condition::Paused, Scope::Member(0), fault);
+                world.hold(condition, Scope::Member(0), fault);
                 world.healed_at = healed_at;
             });
             let caller = Caller::new(1, Route::Member(0));
-            assert_eq!(until_end(caller, Wait::Read, pending::<()>()).await, None);
+            assert_eq!(until_end(caller, wait, pending::<()>()).await, None);
             let beyond_limit = world::with(|it| it.now()) - contract::latency_max();
             let property = world::with(|it| Some(it.violation()?.property));
             (beyond_limit, property)
@@ -199,14 +206,24 @@ mod tests {
 
     #[test]
     fn a_fault_restarts_the_limit_of_a_wait_but_does_not_remove_it() {
-        let (beyond_limit, property) = hang(Duration::from_secs(10), None);
+        let (beyond_limit, property) =
+            hang(Condition::Paused, Wait::Read, Duration::from_secs(10), None);
         assert_eq!((beyond_limit.as_secs(), property), (11, Some(PROPERTY)));
     }
 
     #[test]
     fn only_a_cause_that_outlasts_the_run_exempts_a_wait() {
-        let healed = Some(Duration::ZERO);
-        assert_eq!(hang(2 * OVERTIME_MAX, healed).1, None);
-        assert_eq!(hang(OVERTIME_MAX / 2, healed).1, Some(PROPERTY));
+        let verdict = |fault| hang(Condition::Paused, Wait::Read, fault, Some(Duration::ZERO)).1;
+        assert_eq!(verdict(2 * OVERTIME_MAX), None);
+        assert_eq!(verdict(OVERTIME_MAX / 2), Some(PROPERTY));
+    }
+
+    #[test]
+    fn only_a_write_that_may_be_lost_gets_the_request_timeout() {
+        let is_extended =
+            |condition, wait| hang(condition, wait, Duration::ZERO, None).0.as_secs() > 5;
+        assert!(is_extended(Condition::MessageLoss, Wait::Write));
+        assert!(!is_extended(Condition::MessageLoss, Wait::Read));
+        assert!(!is_extended(Condition::Paused, Wait::Write));
     }
 }

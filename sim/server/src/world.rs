@@ -78,6 +78,8 @@ pub struct World {
     pub(crate) settled_at: Duration,
     /// When the last data that a slow link has delayed must have arrived.
     pub(crate) delayed_until: Duration,
+    /// The end of the latest message loss or snapshot install, either of which can lose a proposal.
+    pub(crate) lossy_until: Option<Duration>,
     pub(crate) storage: Storage,
     /// When each client that only records its calls last finished one.
     pub(crate) last_calls: BTreeMap<u64, Duration>,
@@ -176,6 +178,7 @@ impl World {
             auth_changes: Vec::new(),
             lost_writes: BTreeMap::new(),
             delayed_until: Duration::ZERO,
+            lossy_until: None,
             downloader: 0,
             requests: RequestTracker::default(),
             usage: BTreeMap::new(),
@@ -230,6 +233,9 @@ impl World {
 
     /// Records that `condition` holds from now on, for `length`.
     pub(crate) fn hold(&mut self, condition: Condition, scope: Scope, length: Duration) {
+        if condition == Condition::MessageLoss {
+            self.lossy_until = self.lossy_until.max(Some(self.now() + length));
+        }
         let now_ns = self.now_ns();
         self.contract
             .hold(condition, scope, now_ns..=now_ns + length.as_nanos() as u64);

@@ -37,6 +37,7 @@ pub struct Client {
     urls: Vec<String>,
     balancer: Arc<Balancer>,
     user: Option<User>,
+    user_agent: &'static str,
     token: Arc<Mutex<Option<String>>>,
     /// When the latest watch stream got its token, indexed like `Background::watches`.
     watch_logins: Arc<Mutex<[Option<Instant>; 2]>>,
@@ -87,6 +88,7 @@ impl Client {
             urls: urls.to_vec(),
             balancer: Arc::new(Balancer::new(urls, window_bytes)),
             user,
+            user_agent: "grpc-go/1.83.2",
             token: Arc::default(),
             watch_logins: Arc::default(),
             background: Mutex::default(),
@@ -99,6 +101,7 @@ impl Client {
             urls: self.urls.clone(),
             balancer: Arc::clone(&self.balancer),
             user: self.user.clone(),
+            user_agent: self.user_agent,
             token: Arc::clone(&self.token),
             watch_logins: Arc::clone(&self.watch_logins),
             background: Mutex::default(),
@@ -107,6 +110,11 @@ impl Client {
 
     fn background(&self) -> MutexGuard<'_, Background> {
         self.background.lock().expect("no task panics")
+    }
+
+    /// Makes members take this client for a Python one, whose calls they never divert.
+    pub fn pose_as_python(&mut self) {
+        self.user_agent = "grpc-python/1.76.0";
     }
 
     /// Advances the rotation by `count` calls.
@@ -215,7 +223,7 @@ impl Client {
         let mut head = http::Request::post(format!("{}{path}", self.urls[endpoint]))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
-            .header("user-agent", "grpc-go/1.83.2")
+            .header("user-agent", self.user_agent)
             .header("client-api-version", "3.7");
         if let Some(remaining) = context.remaining() {
             head = head.header("grpc-timeout", format!("{}m", remaining.as_millis() + 1));

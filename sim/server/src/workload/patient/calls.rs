@@ -9,42 +9,52 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::v3electionpb::LeaderRequest;
 use quorate_sim_clients::go::{self, Context};
+use tokio::time::sleep;
 
-use super::{Connection, INTERVAL, Patient, until};
+use super::{Connection, INTERVAL, Patient, UNKNOWN_LEASE, until};
 use crate::features::Route;
 use crate::waits::{self, Wait};
 use crate::workload::actor::{get, now};
 use crate::world::{self, World};
 
-/// The calls of one script, which share a connection.
-const CALLS: usize = 8;
+/// The rounds of calls in one script, which share a connection.
+const ROUNDS: usize = 8;
+const CANCEL_AFTER_MAX_US: u64 = 4_000;
 /// The time for the round trips around a member's own timeout.
 const MARGIN: Duration = Duration::from_secs(1);
 
 impl Patient<'_> {
     pub(super) async fn calls(&mut self, connection: Connection<'_>) -> Option<()> {
-        for _ in 0..CALLS {
-            if !self.actor.pause_or_burst(INTERVAL).await {
+        for _ in 0..ROUNDS {
+            if !self.actor.pause_or_burst(3 * INTERVAL).await {
                 break;
             }
-            self.random_call(connection).await?;
+            let key = format!("patient/{}", self.actor.number);
+            let (put, kind) = (self.actor.put(key.clone()), self.actor.rng.below(6));
+            let query = pb::LeaseTimeToLiveRequest {
+                id: UNKNOWN_LEASE,
+                keys: true,
+            };
+            let cancel_after = Duration::from_micros(self.actor.rng.below(CANCEL_AFTER_MAX_US));
+            // In sequence, the first call of an outage would keep the others from seeing it.
+            tokio::join!(
+                self.call(connection, Wait::Read, get(key)),
+                self.call(connection, Wait::Write, put),
+                self.call(connection, Wait::LeaseRequest, query),
+                self.maintenance_call(connection, kind, cancel_after),
+            );
         }
         Some(())
     }
 
-    async fn random_call(&mut self, on: Connection<'_>) -> Option<()> {
-        let key = format!("patient/{}", self.actor.number);
-        match self.actor.rng.below(16) {
-            0..4 => self.call(on, Wait::Read, get(key)).await,
-            4..8 => {
-                let put = self.actor.put(key);
-                self.call(on, Wait::Write, put).await
-            }
-            8..11 => {
-                let query = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
-                self.call(on, Wait::LeaseRequest, query).await
-            }
-            11 => {
+    async fn maintenance_call(
+        &self,
+        on: Connection<'_>,
+        kind: u64,
+        cancel_after: Duration,
+    ) -> Option<()> {
+        match kind {
+            0 => {
                 self.call(
                     on,
                     Wait::Membership,
@@ -52,15 +62,16 @@ impl Patient<'_> {
                 )
                 .await
             }
-            12 => self.call(on, Wait::Health, pb::StatusRequest {}).await,
-            13 => {
+            1 => self.call(on, Wait::Health, pb::StatusRequest {}).await,
+            2 => {
                 self.call(on, Wait::Health, pb::HashKvRequest { revision: 0 })
                     .await
             }
-            14 => {
+            3 => {
                 self.call(on, Wait::Checkpoint, pb::DefragmentRequest {})
                     .await
             }
+            4 => self.cancel_download(on, cancel_after).await,
             _ => {
                 // This discards only one revision, so that other clients' watches continue.
                 let revision = world::with(|it| it.storage.model.compacted().max(0)) + 1;
@@ -71,6 +82,18 @@ impl Patient<'_> {
                 self.call(on, Wait::PhysicalCompaction, compact).await
             }
         }
+    }
+
+    /// Cancels a download while it starts. Later downloads must not wait for it.
+    async fn cancel_download(&self, connection: Connection<'_>, after: Duration) -> Option<()> {
+        if let Connection::Go(client) = connection {
+            let mut call = self
+                .open(client, Context::default(), pb::SnapshotRequest::PATH)
+                .await?;
+            call.send(&pb::SnapshotRequest {}, true);
+            sleep(after).await;
+        }
+        Some(())
     }
 
     async fn call<R: Rpc>(&self, connection: Connection<'_>, wait: Wait, request: R) -> Option<()> {

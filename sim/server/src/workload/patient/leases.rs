@@ -4,11 +4,9 @@ use quorate_client::Session;
 use quorate_proto::etcdserverpb as pb;
 use quorate_sim_clients::go::{self, Context};
 
-use super::{LONG_TTL, Patient};
+use super::{LONG_TTL, Patient, UNKNOWN_LEASE};
 use crate::waits::Wait;
 
-/// No client grants this lease.
-const UNKNOWN_LEASE: i64 = 7;
 /// A session notices a revocation at its next renewal, after a third of this time.
 const SESSION_TTL: i64 = 4;
 

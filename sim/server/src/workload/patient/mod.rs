@@ -30,6 +30,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const IDLE_MS: [u64; 4] = [5, 300, 1_500, 3_000];
 /// Longer than a script takes during an outage.
 const LONG_TTL: i64 = 20;
+/// No client grants this lease.
+const UNKNOWN_LEASE: i64 = 7;
 /// The responses of a script fill this flow-control window several times.
 const SMALL_WINDOW_BYTES: u32 = 300;
 
@@ -113,7 +115,10 @@ async fn run_script(actor: &mut Actor, caller: Caller, helper: &Client, script: 
             patient.run(script, Connection::Rust(&client)).await;
         }
         Library::Go => {
-            let client = recorder.go_client(&urls, window_bytes);
+            let mut client = recorder.go_client(&urls, window_bytes);
+            if patient.actor.rng.chance(600_000) {
+                client.pose_as_python();
+            }
             let is_connected = || client.connected().next().is_some();
             if timeout(CONNECT_TIMEOUT, until(is_connected)).await.is_ok() {
                 // The Go client's reconnect backoff is no fault of the server.
@@ -165,7 +170,13 @@ impl Patient<'_> {
             2
         };
         let mean = Duration::from_millis(*self.actor.rng.pick(&IDLE_MS[..longest]));
-        self.actor.pause(mean).await;
+        if self.actor.rng.chance(500_000) {
+            self.actor.pause(mean).await;
+        } else if self.actor.is_disturbed_within(mean).await {
+            // The next step then finds the client reconnecting, or the member without a leader.
+            let delay = Duration::from_millis(1 << self.actor.rng.below(10));
+            self.actor.pause(delay).await;
+        }
     }
 
     /// Opens a stream, which includes a login.

@@ -53,6 +53,11 @@ impl Patient<'_> {
         let watch_id = self.wait(Wait::WatchCreation, created).await??.watch_id;
 
         self.idle().await;
+        if self.actor.rng.chance(500_000) {
+            stream.create("idle", 0, false).await?;
+            let created = stream.next_with(|it| it.is_created);
+            self.wait(Wait::WatchCreation, created).await??;
+        }
         let (first, last) = self.write(&key).await?;
         let events = stream.next_with(|it| it.revision >= Some(last));
         self.wait(Wait::WatchEvent, events).await??;
