@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::features::{self, Features};
 use crate::options::Options;
 use crate::run::{Output, Report, run_with};
-use crate::{report, scenario, support, world};
+use crate::{analysis, scenario, support, world};
 
 /// The wall-clock time after which a run is reported as hung.
 const WALL_MAX: Duration = Duration::from_secs(300);
@@ -150,7 +150,7 @@ fn describe(seed: u64, report: &Report) -> Value {
         "property": violation.map_or("", |violation| violation.property),
         "detail": violation.map_or("", |violation| violation.detail.as_str()),
         "anomaly": world::with(|world| world.anomaly),
-        "analysis": violation.map(|it| world::with(|world| report::analyze(world, it))),
+        "analysis": violation.map(|it| world::with(|world| analysis::analyze(world, it))),
         "trace_hash": report.hash.to_string(),
         "events": report.events,
         "sim_seconds": report.simulated.as_secs_f64(),

@@ -20,7 +20,7 @@ pub use crate::machines::{client_url, current_machine};
 
 use crate::machines::{self, member_ip};
 use crate::member::Role;
-use crate::waits::Wait;
+use crate::wait::Wait;
 use crate::{process, world};
 
 /// The madsim nodes that run the members and the clients.
@@ -180,7 +180,7 @@ impl Cluster {
         });
         world::note_on(machine, format!("exits: {error}"));
         if !is_explained && error == SHUTDOWN_TIMED_OUT {
-            world::blame(None, Some(Wait::Shutdown));
+            world::blame(Wait::Shutdown);
         }
         let unexplained = || format!("m{machine} exited, although no fault explains that: {error}");
         world::expect("member.exit", is_explained, unexplained);

@@ -11,7 +11,9 @@ use tokio::time::sleep;
 
 use crate::features::{Library, Route, SHORT_TOKEN_TTL};
 use crate::member::Role;
-use crate::waits::Wait;
+use crate::suspects::Subject;
+use crate::timeline::Location;
+use crate::wait::Wait;
 use crate::world::{self, FAILOVER, World};
 
 /// The longest that a healthy cluster may keep a request waiting, apart from its round trips.
@@ -114,7 +116,11 @@ impl Caller {
 
     /// Makes this client the subject of the next violation.
     pub(crate) fn blame(self) {
-        world::blame(Some(self), self.wait);
+        world::blame(Subject {
+            path: Some((self.route, self.library)),
+            wait: self.wait,
+            client: Some(Location::of_client(self.client)),
+        });
     }
 
     /// Like [`require`], for a failure of this client.

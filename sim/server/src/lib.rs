@@ -28,6 +28,7 @@
 #![cfg(madsim)]
 #![deny(unsafe_code)]
 
+mod analysis;
 mod backups;
 mod child;
 #[doc(hidden)]
@@ -41,12 +42,15 @@ pub mod faults;
 mod features;
 mod hooks;
 mod leaks;
+mod liveness;
 mod machines;
 mod member;
 mod monitor;
+mod notes;
 mod operator;
 pub mod options;
 mod partitions;
+mod peer_checks;
 mod peer_streams;
 mod process;
 mod promises;
@@ -65,6 +69,6 @@ mod suspects;
 mod sys;
 mod threads;
 mod timeline;
-mod waits;
+mod wait;
 mod workload;
 pub mod world;

@@ -13,7 +13,7 @@ use crate::features::Route;
 use crate::member::Role;
 use crate::partitions::{BACKOFF_MAX, Links};
 use crate::repairs::{ActiveFaults, Repair};
-use crate::waits::Wait;
+use crate::wait::Wait;
 use crate::world::{self, RECOVERY, World};
 use crate::{operator, shortages};
 

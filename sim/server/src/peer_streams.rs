@@ -1,35 +1,24 @@
-//! Checks that every member reopens its streams to every peer. Raft would hide a missing one until
-//! the next election, or by sending each message as a request of its own.
+//! Tracks the members' Raft streams, from the bytes on their sockets.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_net::rt::simulated::{self as network, End, Observed};
-use quorate_sim::check::Violation;
-use quorate_sim::check::client::Condition;
-use quorate_sim_clients::convergence::ConvergenceTimeouts;
-use quorate_sim_clients::plan::ClusterView as _;
-use tokio::time::{Instant, sleep};
+use quorate_net::rt::simulated::{End, Observed};
 
 use crate::machines::member_at;
-use crate::member::Role;
-use crate::timeline::Location;
-use crate::waits::{self, Wait};
-use crate::world::{self, World};
 
-const KINDS: [&str; 2] = ["message", "msgapp"];
+pub(crate) const KINDS: [&str; 2] = ["message", "msgapp"];
 /// An idle stream carries three heartbeats in this time.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The addresses of a stream's reader and writer.
-type Ends = (SocketAddr, SocketAddr);
+pub(crate) type Ends = (SocketAddr, SocketAddr);
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerStreams {
     open: BTreeMap<Ends, PeerStream>,
-    /// Whether [`check`] has silenced streams, which the fault injector must not reset.
+    /// Whether a check has silenced streams, which the fault injector must not reset.
     pub(crate) has_black_holes: bool,
 }
 
@@ -59,84 +48,20 @@ impl PeerStreams {
         }
     }
 
-    fn is_live(&self, reader: usize, writer: usize, kind: &str, now: Duration) -> bool {
+    /// Returns the open streams between two members, in both directions.
+    pub(crate) fn between(&self, pair: [usize; 2]) -> Vec<Ends> {
+        let is_in_pair =
+            |address: SocketAddr| member_at(address.ip()).is_some_and(|it| pair.contains(&it));
+        let ends = self.open.keys().copied();
+        ends.filter(|it| is_in_pair(it.0) && is_in_pair(it.1))
+            .collect()
+    }
+
+    pub(crate) fn is_live(&self, reader: usize, writer: usize, kind: &str, now: Duration) -> bool {
         self.open.iter().any(|((from, to), stream)| {
             (member_at(from.ip()), member_at(to.ip())) == (Some(reader), Some(writer))
                 && stream.kind == kind
                 && stream.received_at.is_some_and(|it| now <= it + SILENCE_MAX)
         })
     }
-}
-
-/// Waits until data arrives on both streams between any two voters. Some seeds then turn the
-/// streams between two followers into black holes, which only the members' own timeouts end.
-pub(crate) async fn check(timeouts: &ConvergenceTimeouts) -> Result<(), Violation> {
-    until_all_live(timeouts.deadline).await?;
-    let Some((ends, limit)) = world::with(choose_black_holes) else {
-        return Ok(());
-    };
-    network::silence(|from, to| ends.contains(&(from, to)));
-    sleep(SILENCE_MAX + POLL_INTERVAL).await;
-    let result = until_all_live(Instant::now() + limit).await;
-    world::with(|world| world.peer_streams.has_black_holes = false);
-    result
-}
-
-/// Returns the streams between two followers, and the time within which they are replaced.
-fn choose_black_holes(world: &mut World) -> Option<(Vec<Ends>, Duration)> {
-    let leader = world.leader().filter(|_| world.seed.is_multiple_of(4))?;
-    let mut followers = world
-        .machines_with(Role::Voter)
-        .into_iter()
-        .filter(|it| *it != leader);
-    let pair = [followers.next()?, followers.next()?];
-    let is_in_pair =
-        |address: SocketAddr| member_at(address.ip()).is_some_and(|it| pair.contains(&it));
-    let ends = world
-        .peer_streams
-        .open
-        .keys()
-        .filter(|it| is_in_pair(it.0) && is_in_pair(it.1));
-    let ends = ends.copied().collect();
-    let read_timeout = waits::request_timeout(world) + 2 * world.options.election();
-    world.peer_streams.has_black_holes = true;
-    world.count_fault("silent-peer-stream");
-    world.hold(
-        Condition::MessageLoss,
-        world.link(pair[0], pair[1]),
-        read_timeout,
-    );
-    world.note(
-        Location::Member(pair[0]),
-        format!("its streams with m{} go silent", pair[1]),
-    );
-    Some((ends, read_timeout))
-}
-
-async fn until_all_live(deadline: Instant) -> Result<(), Violation> {
-    while let Some(missing) = world::with(|world| first_missing(world)) {
-        if Instant::now() >= deadline {
-            world::blame(None, Some(Wait::PeerStream));
-            return Err(Violation::new(waits::PROPERTY, missing));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    world::with(|world| world.count(waits::PROPERTY));
-    Ok(())
-}
-
-fn first_missing(world: &World) -> Option<String> {
-    let (voters, now) = (world.machines_with(Role::Voter), world.now());
-    for &reader in &voters {
-        for &writer in voters.iter().filter(|it| **it != reader) {
-            let is_missing = |kind: &&str| !world.peer_streams.is_live(reader, writer, kind, now);
-            if let Some(kind) = KINDS.into_iter().find(is_missing) {
-                return Some(format!(
-                    "m{reader} still has no working \"{kind}\" stream from m{writer} at {now:.2?}, \
-                     after all faults healed"
-                ));
-            }
-        }
-    }
-    None
 }

@@ -30,9 +30,9 @@ use crate::features::Features;
 use crate::member::Role;
 use crate::options::Options;
 use crate::timeline::Location;
-use crate::waits::Wait;
+use crate::wait::Wait;
 use crate::world::{self, Hooks, World};
-use crate::{backups, leaks, operator, peer_streams, workload};
+use crate::{backups, leaks, operator, peer_checks, workload};
 
 /// The simulated time within which a healed cluster must converge.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -154,7 +154,7 @@ async fn run_phases(seed: u64, options: &Options, checks: &mut RunChecks) -> Che
     };
     while !faults.heal(&mut cluster) && world::with(|world| world.violation().is_none()) {
         timeouts.check(|| {
-            world::blame(None, Some(Wait::Shutdown));
+            world::blame(Wait::Shutdown);
             "a member did not finish shutting down".to_owned()
         })?;
         sleep(POLL_INTERVAL).await;
@@ -256,7 +256,7 @@ async fn check_members(
 ) -> Checked {
     if world::with(|world| world.features.probes) {
         convergence::wait_for_convergence(members, timeouts).await?;
-        peer_streams::check(timeouts).await?;
+        peer_checks::check(timeouts).await?;
         workload::acceptance::check(members, timeouts).await?;
     }
     loop {

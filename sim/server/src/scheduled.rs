@@ -24,13 +24,14 @@ use tokio::time::{Instant, timeout};
 use crate::cluster::{Cluster, client_url};
 use crate::contract::Caller;
 use crate::features::Route;
+use crate::liveness;
 use crate::machines::{member_at, member_ip, peer_port};
 use crate::member::Role;
 use crate::monitor::CATCH_UP;
 use crate::operator;
 use crate::partitions::{Links, Partition};
 use crate::repairs::{ActiveFaults, Due, Repair};
-use crate::waits::{self, Wait};
+use crate::wait::Wait;
 use crate::world::{self, World};
 
 /// Delayed data must arrive within the limit on a run's simulated time.
@@ -361,7 +362,7 @@ async fn transfer_leadership(machine: usize) -> Option<()> {
     let known = world::with(|it| it.members[leader].running()?.leader);
     known.filter(|it| *it == successor)?;
     let caller = Caller::new(0, Route::Member(leader));
-    waits::until_end(caller, Wait::Transfer, response)
+    liveness::until_end(caller, Wait::Transfer, response)
         .await
         .map(drop)
 }

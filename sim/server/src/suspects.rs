@@ -1,9 +1,8 @@
 //! Chooses the modules for a report's "Where to look" line, from the symptom of the failure.
 
-use crate::contract::Caller;
 use crate::features::{Library, Route};
 use crate::timeline::Location;
-use crate::waits::Wait;
+use crate::wait::Wait;
 
 /// A longer list would be no hint.
 const NAMED_MAX: usize = 3;
@@ -72,10 +71,20 @@ const BY_PROPERTY: &[(&str, &str, &[&str])] = &[
 /// The client and the wait that a violation concerns, as far as the failed check knows them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Subject {
-    pub(crate) caller: Option<Caller>,
+    /// How the client reaches the cluster.
+    pub(crate) path: Option<(Route, Library)>,
     pub(crate) wait: Option<Wait>,
     /// The client whose events the report shows.
     pub(crate) client: Option<Location>,
+}
+
+impl From<Wait> for Subject {
+    fn from(wait: Wait) -> Self {
+        Self {
+            wait: Some(wait),
+            ..Self::default()
+        }
+    }
 }
 
 impl Subject {
@@ -89,7 +98,7 @@ impl Subject {
             }
         };
         // The Go client is a model, so it is no suspect.
-        let on_the_way = self.caller.and_then(|it| match (it.route, it.library) {
+        let on_the_way = self.path.and_then(|path| match path {
             (Route::Proxy, _) => Some(PROXY),
             (_, Library::Rust) => Some(client_module(self.wait)),
             (_, Library::Go) => None,
@@ -116,7 +125,7 @@ fn server_modules(wait: Wait) -> &'static [&'static str] {
         | Wait::PeriodicProgress
         | Wait::WatchCancellation => &[EVENT_LOOP, WATCHES],
         Wait::LeaderlessStream => &[LEADER_WATCH],
-        Wait::Lock | Wait::Observation => &[CONCURRENCY],
+        Wait::Lock | Wait::Observation => &[CONCURRENCY, EVENT_LOOP],
         Wait::PhysicalCompaction => &[EVENT_LOOP, PIPELINE, DRIVER],
         Wait::Checkpoint | Wait::Transfer => &[MAINTENANCE, DRIVER],
         Wait::Download => &[SNAPSHOTS],
@@ -158,14 +167,20 @@ mod tests {
     fn a_library_or_proxy_on_the_way_is_named_first() {
         let suspects = |route, library| {
             let subject = Subject {
-                caller: Some(Caller::new(1, route).using(library)),
+                path: Some((route, library)),
                 wait: Some(Wait::Lock),
                 client: None,
             };
             subject.suspects("wait.ends").unwrap().1
         };
-        assert_eq!(suspects(Route::All, Library::Go), [CONCURRENCY]);
-        assert_eq!(suspects(Route::All, Library::Rust), [RECIPES, CONCURRENCY]);
-        assert_eq!(suspects(Route::Proxy, Library::Go), [PROXY, CONCURRENCY]);
+        assert_eq!(suspects(Route::All, Library::Go), [CONCURRENCY, EVENT_LOOP]);
+        assert_eq!(
+            suspects(Route::All, Library::Rust)[..2],
+            [RECIPES, CONCURRENCY]
+        );
+        assert_eq!(
+            suspects(Route::Proxy, Library::Go)[..2],
+            [PROXY, CONCURRENCY]
+        );
     }
 }

@@ -24,7 +24,6 @@ use quorate_sim_clients::recorder::HistoryRecorder;
 use tokio::sync::Notify;
 
 pub use crate::compat::world::*;
-use crate::contract::Caller;
 use crate::features::{Features, ROOT_PASSWORD};
 use crate::machines;
 use crate::member::{Member, Role};
@@ -34,7 +33,6 @@ use crate::requests::RequestTracker;
 use crate::storage::Storage;
 use crate::suspects::Subject;
 use crate::timeline::{Location, Timeline};
-use crate::waits::Wait;
 
 /// The time in which clients must notice that a member has failed or the leader has changed.
 pub(crate) const FAILOVER: Duration = Duration::from_secs(1);
@@ -346,16 +344,11 @@ pub(crate) fn note_on(machine: usize, description: impl Into<String>) {
     with(|world| world.note(Location::Member(machine), description.into()));
 }
 
-/// Names the client and the wait that the next violation concerns, unless there already is one.
-pub(crate) fn blame(caller: Option<Caller>, wait: Option<Wait>) {
+/// Sets the subject of the next violation, unless there already is one.
+pub(crate) fn blame(subject: impl Into<Subject>) {
     with(|world| {
         if world.violation.is_none() {
-            let client = caller.map(|it| Location::of_client(it.client));
-            world.subject = Subject {
-                caller,
-                wait,
-                client,
-            };
+            world.subject = subject.into();
         }
     });
 }

@@ -15,7 +15,7 @@ use super::actor::{Actor, CALL_TIMEOUT, run_script};
 use super::{maintenance, patient, services};
 use crate::member::Role;
 use crate::process::PROGRESS_INTERVAL;
-use crate::waits::Wait;
+use crate::wait::Wait;
 use crate::world;
 
 /// The workload's clients have lower numbers.

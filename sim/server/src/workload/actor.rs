@@ -17,7 +17,7 @@ use crate::contract::{Caller, MONITOR_DELAY, latency_max, until_late};
 use crate::features::Route;
 use crate::machines::{PROXY_ADDRESS, client_url};
 use crate::timeline::ACTIVITIES_MAX;
-use crate::waits::Wait;
+use crate::wait::Wait;
 use crate::world;
 
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(6);

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::actor::{Actor, CALL_TIMEOUT, get, run_script, transaction};
 use super::services::{grant, revoke};
-use crate::waits::Wait;
+use crate::wait::Wait;
 use crate::world;
 
 const PASSWORD: &str = "password";

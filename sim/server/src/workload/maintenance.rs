@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::actor::{Actor, CALL_TIMEOUT, run_script};
 use crate::backups::{DIGEST_BYTES, all_keys};
-use crate::waits::Wait;
+use crate::wait::Wait;
 use crate::{shortages, world};
 
 pub(super) async fn request_checkpoints(mut actor: Actor, interval: Duration) {

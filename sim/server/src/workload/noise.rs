@@ -21,7 +21,7 @@ use crate::contract::latency_beside;
 use crate::features::NOISY_PREFIX;
 use crate::member::Role;
 use crate::timeline::ACTIVITIES_MAX;
-use crate::waits::Wait;
+use crate::wait::Wait;
 use crate::world;
 
 const INTERVAL: Duration = Duration::from_millis(600);

@@ -14,7 +14,7 @@ use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now, transaction};
 use super::services::revoke;
 use crate::contract::MONITOR_DELAY;
 use crate::member::Role;
-use crate::waits::Wait;
+use crate::wait::Wait;
 use crate::world;
 
 const INTERVAL: Duration = Duration::from_millis(700);

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now, run_script};
-use crate::waits::Wait;
+use crate::wait::Wait;
 use crate::world;
 
 /// Returns a TTL that outlasts a script, also on slow links.

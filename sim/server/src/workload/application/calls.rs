@@ -20,7 +20,7 @@ use crate::contract::{self, BURST, MONITOR_DELAY};
 use crate::features::SHORT_TOKEN_TTL;
 use crate::machines::member_with_url;
 use crate::member::Role;
-use crate::waits::Wait;
+use crate::wait::Wait;
 use crate::workload::actor::{Actor, now};
 use crate::world::{self, World};
 

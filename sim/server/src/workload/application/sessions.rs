@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Application, Connection};
 use crate::contract::{MONITOR_DELAY, SESSION_EXPIRED};
-use crate::waits::Wait;
+use crate::wait::Wait;
 use crate::workload::actor::{Actor, CALL_TIMEOUT, Deadline, now};
 use crate::world::{self, World};
 

@@ -13,7 +13,8 @@ use tokio::time::sleep;
 
 use super::{Connection, INTERVAL, Patient, UNKNOWN_LEASE, until};
 use crate::features::Route;
-use crate::waits::{self, Wait};
+use crate::liveness;
+use crate::wait::Wait;
 use crate::workload::actor::{get, now};
 use crate::world::{self, World};
 
@@ -113,13 +114,13 @@ impl Patient<'_> {
         );
         let is_late = |world: &World, machine: usize| {
             let start = since.max(world.members[machine].responsive_since);
-            has_timeout && world.now() >= start + waits::request_timeout(world) + MARGIN
+            has_timeout && world.now() >= start + liveness::request_timeout(world) + MARGIN
         };
         tokio::select! {
             biased;
             result = response => result.map(drop),
             () = self.until_member(is_late) => {
-                waits::overdue(self.caller, wait, since, "the member's request timeout has passed");
+                liveness::overdue(self.caller, wait, since, "the member's request timeout has passed");
                 None
             }
         }
@@ -155,10 +156,10 @@ impl Patient<'_> {
             let end = async { while call.receive::<pb::SnapshotRequest>().await.is_ok() {} };
             tokio::select! {
                 biased;
-                () = end => world::with(|it| it.count(waits::PROPERTY)),
+                () = end => world::with(|it| it.count(liveness::PROPERTY)),
                 () = self.until_member(is_late) => {
                     let reason = format!("the member of this {name} stream has long had no leader");
-                    waits::overdue(self.caller, Wait::LeaderlessStream, since, &reason);
+                    liveness::overdue(self.caller, Wait::LeaderlessStream, since, &reason);
                 }
                 () = until(|| !self.actor.recorder.is_running()) => {}
             }

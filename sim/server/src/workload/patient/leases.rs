@@ -5,7 +5,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_sim_clients::go::{self, Context};
 
 use super::{LONG_TTL, Patient, UNKNOWN_LEASE};
-use crate::waits::Wait;
+use crate::wait::Wait;
 
 /// A session notices a revocation at its next renewal, after a third of this time.
 const SESSION_TTL: i64 = 4;

@@ -20,8 +20,9 @@ use super::actor::{Actor, CALL_TIMEOUT};
 use super::services::revoke;
 use crate::contract::{Caller, MONITOR_DELAY};
 use crate::features::{Library, Route};
+use crate::liveness;
 use crate::timeline::Location;
-use crate::waits::{self, Wait};
+use crate::wait::Wait;
 use crate::world;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -153,7 +154,7 @@ impl Patient<'_> {
 
     async fn wait<T>(&self, wait: Wait, future: impl Future<Output = T>) -> Option<T> {
         self.note(format!("starts to wait: {}", wait.name()));
-        let output = waits::until_end(self.caller, wait, Box::pin(future)).await?;
+        let output = liveness::until_end(self.caller, wait, Box::pin(future)).await?;
         self.note(format!("stops waiting: {}", wait.name()));
         Some(output)
     }
@@ -182,7 +183,7 @@ impl Patient<'_> {
     /// Opens a stream, which includes a login.
     async fn open(&self, client: &go::Client, context: Context, path: &str) -> Option<go::Call> {
         let opening = Box::pin(client.open_stream(context, path));
-        waits::until_end(self.caller, Wait::Login, opening)
+        liveness::until_end(self.caller, Wait::Login, opening)
             .await?
             .ok()
     }

@@ -14,7 +14,7 @@ use quorate_proto::v3lockpb::LockRequest;
 use quorate_sim_clients::go::{self, Context};
 
 use super::{Connection, LONG_TTL, Patient, until};
-use crate::waits::Wait;
+use crate::wait::Wait;
 use crate::world;
 
 const WAITERS: usize = 3;

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::{Connection, Patient};
 use crate::features::Route;
-use crate::waits::Wait;
+use crate::wait::Wait;
 
 const VALUE_BYTES: usize = 200;
 /// A member ignores a progress request while a watch is behind, so the client repeats it.

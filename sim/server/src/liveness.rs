@@ -6,11 +6,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use quorate_sim::check::client::{Condition, Failure};
-use quorate_sim_clients::history::Request;
 use tokio::time::timeout;
 
 use crate::contract::{self, COMPACTION_DELAY, Caller, MONITOR_DELAY};
 use crate::process::PROGRESS_INTERVAL;
+use crate::wait::Wait;
 use crate::world::{self, World};
 
 pub(crate) const PROPERTY: &str = "wait.ends";
@@ -21,105 +21,21 @@ const OVERTIME_MAX: Duration = Duration::from_secs(25);
 /// The time in which a checkpoint is written, after one that is already in progress.
 const CHECKPOINT_TIME: Duration = Duration::from_secs(4);
 
-/// Everything that a client or a member can wait for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wait {
-    Read,
-    Write,
-    Login,
-    /// A renewal or a TTL query, which a follower forwards to the leader.
-    LeaseRequest,
-    /// The expiry of a lease with this TTL.
-    LeaseExpiry(Duration),
-    /// The end of a keep-alive stream whose client has sent its last request.
-    KeepAliveEnd,
-    WatchCreation,
-    WatchEvent,
-    /// The response to a progress request.
-    WatchProgress,
-    PeriodicProgress,
-    WatchCancellation,
-    /// The end of a stream that requires a leader, on a member that has none.
-    LeaderlessStream,
-    /// A free lock or election.
-    Lock,
-    /// The report of an election's leader to an observer.
-    Observation,
-    /// The report of a lost session or lock to its owner.
-    SessionLoss,
-    PhysicalCompaction,
-    Checkpoint,
-    Download,
-    /// The response to `MoveLeader`.
-    Transfer,
-    Membership,
-    Health,
-    Start,
-    Shutdown,
-    Election,
-    CatchUp,
-    PeerStream,
-}
-
-impl Wait {
-    pub(crate) fn of(request: &Request) -> Self {
-        match request {
-            Request::KeepAlive(_) => Self::LeaseRequest,
-            Request::Lock(_) | Request::Unlock(_) => Self::Lock,
-            Request::Compact(it) if it.physical => Self::PhysicalCompaction,
-            _ if request.is_read() => Self::Read,
-            _ => Self::Write,
-        }
-    }
-
-    /// Returns what is awaited, as a noun without an article.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Read => "read",
-            Self::Write => "write",
-            Self::Login => "login",
-            Self::LeaseRequest => "lease renewal or query",
-            Self::LeaseExpiry(_) => "lease expiry",
-            Self::KeepAliveEnd => "end of a keep-alive stream",
-            Self::WatchCreation => "watch creation",
-            Self::WatchEvent => "watch event",
-            Self::WatchProgress => "watch progress request",
-            Self::PeriodicProgress => "periodic progress notification",
-            Self::WatchCancellation => "watch cancellation",
-            Self::LeaderlessStream => "end of a stream that requires a leader",
-            Self::Lock => "free lock or election",
-            Self::Observation => "election observer",
-            Self::SessionLoss => "report of a lost session",
-            Self::PhysicalCompaction => "physical compaction",
-            Self::Checkpoint => "defragmentation",
-            Self::Download => "snapshot download",
-            Self::Transfer => "leadership transfer",
-            Self::Membership => "membership request",
-            Self::Health => "status or health request",
-            Self::Start => "start of a member",
-            Self::Shutdown => "shutdown",
-            Self::Election => "leader election",
-            Self::CatchUp => "replication",
-            Self::PeerStream => "peer stream",
-        }
-    }
-
-    /// Returns how much longer than an ordinary request this wait from `since` may take.
-    fn allowance(self, world: &World, since: Duration) -> Duration {
-        // As in etcd, a lost write waits for its timeout. Only a leader change among current
-        // members makes them propose it again.
-        let may_be_lost = world.features.legacy_ppm > 0 || world.lossy_until >= Some(since);
-        let lost_write = request_timeout(world) * u32::from(may_be_lost);
-        match self {
-            Self::Write | Self::Lock => lost_write,
-            Self::PhysicalCompaction => lost_write + COMPACTION_DELAY,
-            Self::LeaseExpiry(ttl) => lost_write + ttl + world.options.election(),
-            Self::Checkpoint => CHECKPOINT_TIME,
-            // An interval with an event has no notification.
-            Self::PeriodicProgress => PROGRESS_INTERVAL * 5 / 2,
-            // Any other request can start with a login.
-            _ => lost_write * u32::from(world.features.auth),
-        }
+/// Returns how much longer than an ordinary request a `wait` from `since` may take.
+fn allowance(wait: Wait, world: &World, since: Duration) -> Duration {
+    // As in etcd, a lost write waits for its timeout. Only a leader change among current
+    // members makes them propose it again.
+    let may_be_lost = world.features.legacy_ppm > 0 || world.lossy_until >= Some(since);
+    let lost_write = request_timeout(world) * u32::from(may_be_lost);
+    match wait {
+        Wait::Write | Wait::Lock => lost_write,
+        Wait::PhysicalCompaction => lost_write + COMPACTION_DELAY,
+        Wait::LeaseExpiry(ttl) => lost_write + ttl + world.options.election(),
+        Wait::Checkpoint => CHECKPOINT_TIME,
+        // An interval with an event has no notification.
+        Wait::PeriodicProgress => PROGRESS_INTERVAL * 5 / 2,
+        // Any other request can start with a login.
+        _ => lost_write * u32::from(world.features.auth),
     }
 }
 
@@ -150,7 +66,7 @@ pub(crate) async fn until_end<T>(
             world::with(|it| it.count("exempt: wait, with a cause that outlasts the run"));
             return None;
         }
-        let limit = contract::latency_max() + world::with(|it| wait.allowance(it, since));
+        let limit = contract::latency_max() + world::with(|it| allowance(wait, it, since));
         if now >= contract::due_at(last_cause.map_or(since, |it| it.1), limit) {
             let excuse = match last_cause {
                 Some((it, end)) => format!("its last cause ({}) ended at {end:.2?}", it.name()),
