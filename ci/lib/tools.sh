@@ -8,6 +8,7 @@ RELEASES=(
     e6b4df523912799e15f83d2b4e05678d71807223
     aeb04cbe182ea60dc473a4dea65fd4d6e48f9261
     991e64a44c9bbb6033cafbd2e5cfd0727eb4a509
+    dc44e9e2ef8714b0fef767cbe6a54dbc993c17b8
 )
 
 # The version of etcd that Quorate implements.
