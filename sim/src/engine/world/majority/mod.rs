@@ -49,13 +49,20 @@ pub(crate) struct Majority {
     has_transfers: bool,
     /// The latest term whose leader has told a successor to campaign, which it may do much later.
     yielded_term: u64,
-    /// The number of attempts to depose a running leader automatically, and when the rate limit
-    /// must have let go of them.
-    moves: (u32, u64),
+    move_backoff: MoveBackoff,
     last_move: Option<move_rate::Move>,
     /// The time by which the delays from before the stable period have passed.
     stable_ns: u64,
     episode: Option<Episode>,
+}
+
+/// An upper bound on the backoff that the members apply to automatic leadership moves.
+#[derive(Default)]
+struct MoveBackoff {
+    /// The number of attempts to depose a running leader since the backoff was last reset.
+    attempts: u32,
+    /// The time by which the rate limit must allow the next move.
+    paused_until_ns: u64,
 }
 
 struct Sickness {
@@ -88,11 +95,9 @@ impl Majority {
                 .delayed_until_ns
                 .max(cx.now_ns + timeliness.outlier_ns);
         }
-        Self {
-            is_checked: self.is_checked,
-            delay_ns: self.delay_ns,
-            ..
-        } = Self::new(&cx.setup);
+        let stable = Self::new(&cx.setup);
+        self.is_checked = stable.is_checked;
+        self.delay_ns = stable.delay_ns;
         timeliness.outlier_ns = OUTLIER_DELAYS * self.delay_ns;
         // The bounds for a single fault do not allow for the earlier, longer delays.
         self.voters.clear();
@@ -161,11 +166,14 @@ impl Majority {
     /// Records an attempt to depose a running leader, after which automatic moves may pause.
     pub(super) fn on_automatic_move(&mut self, cx: &Context) {
         let pause_ns = |count: u32| cx.setup.election_ns() * (MOVE_PAUSE_ELECTIONS << count.min(6));
-        let (count, until_ns) = self.moves;
+        let backoff = &mut self.move_backoff;
         // A second pause without a move resets the backoff.
-        let is_quiet = cx.now_ns > until_ns + pause_ns(count.saturating_sub(1));
-        let count = if is_quiet { 0 } else { count };
-        self.moves = (count + 1, cx.now_ns + pause_ns(count));
+        let last_pause_ns = pause_ns(backoff.attempts.saturating_sub(1));
+        if cx.now_ns > backoff.paused_until_ns + last_pause_ns {
+            backoff.attempts = 0;
+        }
+        backoff.paused_until_ns = cx.now_ns + pause_ns(backoff.attempts);
+        backoff.attempts += 1;
     }
 
     pub(super) fn observe_election(&mut self, cx: &mut Context, from: MemberId, message: &Message) {
@@ -251,7 +259,7 @@ impl Majority {
         }
         self.drop_unhealthy_voters(cx);
         self.episode =
-            steady_leader.and_then(|it| self.new_episode(cx, (number, action), target, it));
+            steady_leader.and_then(|it| self.new_episode(cx, number, action, target, it));
         if self.episode.is_some() {
             cx.count("single fault in a healthy cluster");
         }

@@ -39,13 +39,36 @@ const BYPASS_NS: u64 = 80_000_000;
 const BATCHING_NS: u64 = 5_000_000;
 /// An upper bound on the memory of a cached entry, apart from its payload.
 const CACHED_ENTRY_BYTES: usize = 128;
-/// A time after the end of every run.
-const NEVER_NS: u64 = u64::MAX / 2;
 
+/// The period in which one fault is the only thing that has gone wrong.
+pub(super) struct Episode {
+    /// The fault's index in the plan.
+    fault_number: usize,
+    /// The name of the fault's action, for failure messages.
+    fault_name: &'static str,
+    failure: Failure,
+    /// The faulty member. A cut link counts as a fault of the leader.
+    member: MemberId,
+    voters: usize,
+    began_ns: u64,
+    /// Whether the fault is still in effect. The episode can outlast it.
+    is_fault_active: bool,
+    outage: Outage,
+    /// The end of the latest leadership transfer or split vote, which delay every member.
+    election_ends_ns: Option<u64>,
+    /// The first candidate of the highest term in which votes were requested.
+    first_candidate: Option<Candidate>,
+}
+
+/// The classes of faults that have different bounds.
 #[derive(Clone, Copy, PartialEq)]
 enum Failure {
+    /// The member's disk is slow or hung.
     Disk,
+    /// The member's process has crashed, which its peers can detect without a timeout.
     Killed,
+    /// The member is paused or powered off, so its peers must wait for a timeout. The same holds
+    /// for a crash while the rate limit may prevent an early election.
     Frozen,
     Isolated,
     SlowLinks,
@@ -53,23 +76,20 @@ enum Failure {
     Link(MemberId),
 }
 
-pub(super) struct Episode {
-    /// The fault's index in the plan, and its kind.
-    fault: (usize, &'static str),
-    failure: Failure,
-    /// The faulty member. A cut link counts as a fault of the leader.
+/// The outage that the fault is allowed to cause.
+#[derive(Clone, Copy)]
+enum Outage {
+    /// The fault calls for another leader, and none has been elected yet. The outage must end by
+    /// `deadline_ns`, or may last indefinitely if that is `None`.
+    AwaitingLeader { deadline_ns: Option<u64> },
+    /// Another leader has been elected, or none was needed.
+    HasLeader { ends_ns: u64 },
+}
+
+#[derive(Clone, Copy, PartialEq)]
+struct Candidate {
     member: MemberId,
-    voters: usize,
-    began_ns: u64,
-    is_active: bool,
-    /// Whether the fault calls for another leader, and none has been elected yet.
-    awaits_leader: bool,
-    /// The end of the allowed outage.
-    recovered_ns: u64,
-    /// The end of the latest leadership transfer or split vote, which delay every member.
-    elected_ns: u64,
-    /// The latest term in which votes were requested, and its first candidate.
-    candidate: (u64, MemberId),
+    term: u64,
 }
 
 impl Episode {
@@ -77,28 +97,52 @@ impl Episode {
         self.member == member
     }
 
+    fn awaits_leader(&self) -> bool {
+        matches!(self.outage, Outage::AwaitingLeader { .. })
+    }
+
     /// Whether requests can have failed long enough for leadership to move by itself.
     pub(super) fn justifies_move(&self, cx: &Context) -> bool {
         match self.failure {
             Failure::SlowLinks => false,
             Failure::Link(_) => cx.now_ns >= self.began_ns + cx.setup.request_timeout_ns() * 3 / 4,
-            _ => true,
+            Failure::Disk | Failure::Killed | Failure::Frozen | Failure::Isolated => true,
         }
     }
 
-    /// Returns the time from which `member` must serve at its usual latency.
-    fn serves_from_ns(&self, member: MemberId) -> u64 {
+    /// Returns whether `member` may be unavailable during the outage.
+    fn outage_affects(&self, member: MemberId) -> bool {
         match self.failure {
-            Failure::Disk => self.elected_ns,
-            Failure::Link(follower) if follower != member => self.elected_ns,
-            _ if self.is_faulty(member) => NEVER_NS,
-            _ => self.recovered_ns.max(self.elected_ns),
+            Failure::Disk => false,
+            Failure::Link(follower) => member == follower,
+            Failure::Killed | Failure::Frozen | Failure::Isolated | Failure::SlowLinks => true,
         }
+    }
+
+    /// Returns the time from which `member` must serve a request that arrived at `arrived_ns` at
+    /// its usual latency, or `None` if the member need not serve it at all.
+    fn serves_from_ns(&self, member: MemberId, arrived_ns: u64) -> Option<u64> {
+        let mut from_ns = arrived_ns;
+        if self.outage_affects(member) {
+            if self.is_faulty(member) {
+                return None;
+            }
+            let outage_ends_ns = match self.outage {
+                Outage::AwaitingLeader { deadline_ns } => deadline_ns?,
+                Outage::HasLeader { ends_ns } => ends_ns,
+            };
+            from_ns = from_ns.max(outage_ends_ns);
+        }
+        if let Some(election_ends_ns) = self.election_ends_ns {
+            from_ns = from_ns.max(election_ends_ns);
+        }
+        Some(from_ns)
     }
 
     pub(super) fn describe(&self) -> String {
-        let (label, preposition) = label_and_preposition(self.fault.1);
-        let (member, time) = (show::member(self.member), show::time(self.began_ns));
+        let (label, preposition) = label_and_preposition(self.fault_name);
+        let member = show::member(self.member);
+        let time = show::time(self.began_ns);
         format!("the only fault was the {label} {preposition} {member} at {time}")
     }
 }
@@ -109,72 +153,118 @@ impl Majority {
     pub(super) fn new_episode(
         &self,
         cx: &Context,
-        (number, action): (usize, &Action),
+        number: usize,
+        action: &Action,
         target: MemberId,
         leader: MemberId,
     ) -> Option<Episode> {
-        let members = cx.machines.members();
-        let outlier_ns = OUTLIER_DELAYS * cx.setup.options.network.delay_ns;
-        let is_cut = |it: &&MemberId| !cx.network.is_linked(leader, **it);
-        let may_be_paused = cx.now_ns < self.moves.1;
-        let (failure, member) = match action {
-            Action::CutLink => (Failure::Link(*members.iter().find(is_cut)?), leader),
-            Action::SlowDisk(_) | Action::StalledDisk => (Failure::Disk, target),
-            Action::Crash if !may_be_paused => (Failure::Killed, target),
-            Action::Crash | Action::Pause | Action::PowerLoss => (Failure::Frozen, target),
-            // With longer outliers, each link acts as a separate partition that comes and goes.
-            Action::SlowLinks(factor) if factor * outlier_ns <= cx.setup.election_ns() * 2 / 3 => {
-                (Failure::SlowLinks, target)
-            }
-            Action::Partition(Shape::Isolate, Direction::Both) => (Failure::Isolated, target),
-            _ => return None,
+        let failure = self.classify(cx, action, leader)?;
+        let member = match failure {
+            Failure::Link(_) => leader,
+            _ => target,
         };
         // A scenario can name a machine that has been retired, whose faults affect no member.
+        let members = cx.machines.members();
         if !members.contains(&member) {
             return None;
         }
-        let awaits_leader = member == leader && failure != Failure::Disk;
-        let failover_ns = FAILOVER_ELECTIONS * cx.setup.election_ns();
-        let outage_ns = match failure {
-            _ if !awaits_leader => 0,
-            Failure::Killed => self.usual_latency_ns(),
-            Failure::SlowLinks => NEVER_NS,
-            Failure::Link(_) if may_be_paused => NEVER_NS,
-            Failure::Link(_) => failover_ns + cx.setup.request_timeout_ns(),
-            _ => failover_ns,
+        let outage = if member == leader {
+            self.leader_outage(cx, failure)
+        } else {
+            Outage::HasLeader { ends_ns: cx.now_ns }
         };
         Some(Episode {
-            fault: (number, action.spec().name),
+            fault_number: number,
+            fault_name: action.spec().name,
             failure,
             member,
             voters: members.len(),
             began_ns: cx.now_ns,
-            is_active: true,
-            awaits_leader,
-            recovered_ns: cx.now_ns + outage_ns,
-            elected_ns: 0,
-            candidate: (0, leader),
+            is_fault_active: true,
+            outage,
+            election_ends_ns: None,
+            first_candidate: None,
         })
+    }
+
+    /// Returns the failure that `action` has just caused, or `None` if no bound applies to it.
+    fn classify(&self, cx: &Context, action: &Action, leader: MemberId) -> Option<Failure> {
+        match action {
+            Action::CutLink => {
+                let mut members = cx.machines.members().into_iter();
+                let follower = members.find(|it| !cx.network.is_linked(leader, *it))?;
+                Some(Failure::Link(follower))
+            }
+            Action::SlowDisk(_) | Action::StalledDisk => Some(Failure::Disk),
+            Action::Crash => {
+                if self.may_be_rate_limited(cx) {
+                    Some(Failure::Frozen)
+                } else {
+                    Some(Failure::Killed)
+                }
+            }
+            Action::Pause | Action::PowerLoss => Some(Failure::Frozen),
+            Action::SlowLinks(factor) => {
+                // With longer outliers, each link acts as a separate partition that comes and goes.
+                let outlier_ns = OUTLIER_DELAYS * cx.setup.options.network.delay_ns;
+                let stays_connected = factor * outlier_ns <= cx.setup.election_ns() * 2 / 3;
+                stays_connected.then_some(Failure::SlowLinks)
+            }
+            Action::Partition(Shape::Isolate, Direction::Both) => Some(Failure::Isolated),
+            _ => None,
+        }
+    }
+
+    /// Returns the outage that is allowed when `failure` hits the leader now.
+    fn leader_outage(&self, cx: &Context, failure: Failure) -> Outage {
+        let failover_ns = FAILOVER_ELECTIONS * cx.setup.election_ns();
+        let length_ns = match failure {
+            Failure::Disk => return Outage::HasLeader { ends_ns: cx.now_ns },
+            Failure::Killed => Some(self.usual_latency_ns()),
+            Failure::Frozen | Failure::Isolated => Some(failover_ns),
+            Failure::SlowLinks => None,
+            Failure::Link(_) => {
+                if self.may_be_rate_limited(cx) {
+                    None
+                } else {
+                    Some(failover_ns + cx.setup.request_timeout_ns())
+                }
+            }
+        };
+        Outage::AwaitingLeader {
+            deadline_ns: length_ns.map(|length_ns| cx.now_ns + length_ns),
+        }
+    }
+
+    /// Returns whether the rate limit may still prevent an automatic leadership move.
+    fn may_be_rate_limited(&self, cx: &Context) -> bool {
+        cx.now_ns < self.move_backoff.paused_until_ns
     }
 
     fn usual_latency_ns(&self) -> u64 {
         DELAYS_PER_OPERATION * self.delay_ns + BATCHING_NS
     }
 
+    /// Records that fault `number` has ended.
     pub(super) fn end_episode_fault(&mut self, number: usize) {
-        let episode = &mut self.episode;
-        if let Some(episode) = episode.as_mut().filter(|it| it.fault.0 == number) {
-            episode.is_active = false;
+        let Some(episode) = &mut self.episode else {
+            return;
+        };
+        if episode.fault_number != number {
+            return;
         }
+        episode.is_fault_active = false;
         // Without a leader change, nothing proves that a lost proposal is lost.
-        episode.take_if(|it| !it.is_active && it.awaits_leader);
+        if episode.awaits_leader() {
+            self.end_episode();
+        }
     }
 
     /// Allows for the leadership transfer that is starting.
     pub(super) fn on_episode_transfer(&mut self, cx: &Context) {
-        let elected_ns = cx.now_ns + self.usual_latency_ns();
+        let ends_ns = cx.now_ns + self.usual_latency_ns();
         if let Some(episode) = &mut self.episode {
-            episode.elected_ns = elected_ns;
+            episode.election_ends_ns = Some(ends_ns);
         }
     }
 
@@ -183,39 +273,62 @@ impl Majority {
         let Some(episode) = &mut self.episode else {
             return;
         };
+        let candidate = Candidate { member, term };
+        let is_new_term = episode
+            .first_candidate
+            .is_none_or(|first| term > first.term);
+        if is_new_term {
+            episode.first_candidate = Some(candidate);
+            return;
+        }
+        let is_rival = episode.first_candidate != Some(candidate);
         // The two followers of a killed leader must agree on one candidate.
-        let may_split = (episode.failure, episode.voters) != (Failure::Killed, 3);
-        if term > episode.candidate.0 {
-            episode.candidate = (term, member);
-        } else if episode.candidate != (term, member) && episode.awaits_leader && may_split {
-            episode.elected_ns = cx.now_ns + FAILOVER_ELECTIONS * cx.setup.election_ns();
+        let must_agree = episode.failure == Failure::Killed && episode.voters == 3;
+        if is_rival && episode.awaits_leader() && !must_agree {
+            let failover_ns = FAILOVER_ELECTIONS * cx.setup.election_ns();
+            episode.election_ends_ns = Some(cx.now_ns + failover_ns);
             cx.checks.coverage.mark(exemptions::SLOW_FAILOVER);
         }
     }
 
+    /// Records that `leader` has won an election. If it replaces the faulty leader, the outage ends
+    /// as soon as the followers can have caught up.
     pub(crate) fn on_elected(&mut self, cx: &Context, leader: MemberId) {
-        if let Some(episode) = &mut self.episode
-            && !episode.is_faulty(leader)
-            && std::mem::take(&mut episode.awaits_leader)
-        {
-            // A follower may receive the entries that it has missed one at a time.
-            let last = |id| cx.checks.raft.shadow(id).memory.last();
-            let shortest = cx.machines.members().into_iter().map(last).min();
-            let missed = last(leader) - shortest.unwrap_or(0);
-            let catch_up_ns = missed * OUTLIER_DELAYS * self.delay_ns;
-            episode.recovered_ns = episode.recovered_ns.min(cx.now_ns) + catch_up_ns;
-            episode.elected_ns = episode.elected_ns.min(cx.now_ns);
+        let Some(episode) = &mut self.episode else {
+            return;
+        };
+        let Outage::AwaitingLeader { deadline_ns } = episode.outage else {
+            return;
+        };
+        if episode.is_faulty(leader) {
+            return;
         }
+        // A late election does not extend the deadline.
+        let elected_ns = match deadline_ns {
+            Some(deadline_ns) => deadline_ns.min(cx.now_ns),
+            None => cx.now_ns,
+        };
+        // A follower may receive the entries that it has missed one at a time.
+        let catch_up_ns = most_missed_entries(cx, leader) * OUTLIER_DELAYS * self.delay_ns;
+        episode.outage = Outage::HasLeader {
+            ends_ns: elected_ns + catch_up_ns,
+        };
+        episode.election_ends_ns = episode.election_ends_ns.map(|it| it.min(cx.now_ns));
     }
 
     /// Ends the episode if `follower` has missed entries because of the fault. It cannot tell whether
     /// the snapshot includes its pending writes, so it must let them time out.
     pub(crate) fn on_snapshot_needed(&mut self, cx: &mut Context, follower: MemberId) {
-        let has_missed = |it: &mut Episode| {
-            it.failure == Failure::Link(follower)
-                || it.failure == Failure::SlowLinks && !it.is_faulty(follower)
+        let Some(episode) = &self.episode else {
+            return;
         };
-        if self.episode.take_if(has_missed).is_some() {
+        let has_missed_entries = match episode.failure {
+            Failure::Link(cut_off) => cut_off == follower,
+            Failure::SlowLinks => !episode.is_faulty(follower),
+            Failure::Disk | Failure::Killed | Failure::Frozen | Failure::Isolated => false,
+        };
+        if has_missed_entries {
+            self.end_episode();
             cx.count(exemptions::SLOW_FAILOVER);
         }
     }
@@ -223,19 +336,12 @@ impl Majority {
     /// Ends the episode if `leader` must read the entries from `first` on from its faulty disk,
     /// because they exceed its log cache. The quorum can need the follower that waits for them.
     pub(crate) fn on_wal_read(&mut self, cx: &mut Context, leader: MemberId, first: u64) {
-        let needs_disk = |it: &mut Episode| {
-            let log = &cx.checks.raft.shadow(leader).memory;
-            let entries = (first..=log.last()).filter_map(|index| log.entry(index));
-            let sizes = entries.map(|entry| entry.payload().len() + CACHED_ENTRY_BYTES);
-            let cache_bytes = cx.machines[&leader]
-                .settings
-                .storage
-                .log_bytes_in_memory_max;
-            it.failure == Failure::Disk
-                && it.is_faulty(leader)
-                && sizes.sum::<usize>() > cache_bytes
+        let Some(episode) = &self.episode else {
+            return;
         };
-        if self.episode.take_if(needs_disk).is_some() {
+        let has_faulty_disk = episode.failure == Failure::Disk && episode.is_faulty(leader);
+        if has_faulty_disk && exceeds_log_cache(cx, leader, first) {
+            self.end_episode();
             cx.count(exemptions::UNCACHED_ENTRIES);
         }
     }
@@ -245,8 +351,9 @@ impl Majority {
         let Some(episode) = &self.episode else {
             return Ok(());
         };
-        let due_ns = episode.began_ns + ISOLATION_ELECTIONS * cx.setup.election_ns();
-        if episode.failure == Failure::Isolated && episode.is_active && cx.now_ns > due_ns {
+        let is_isolated = episode.failure == Failure::Isolated && episode.is_fault_active;
+        let report_due_ns = episode.began_ns + ISOLATION_ELECTIONS * cx.setup.election_ns();
+        if is_isolated && cx.now_ns > report_due_ns {
             let condition = cx.machines.process(episode.member).availability.condition;
             cx.checks
                 .expect("majority.condition", !condition.can_serve(), || {
@@ -258,25 +365,40 @@ impl Majority {
                 })?;
         }
         for member in cx.machines.running() {
-            let pending = cx.machines.process(member).pending.values();
-            let deadlines = pending.filter_map(|it| Some((self.deadline_ns(member, it)?, it)));
-            if let Some((_, request)) = deadlines.min_by_key(|it| it.0) {
-                self.check_availability(cx, member, &request.clone())?;
+            if let Some(request) = self.most_urgent_request(cx, member) {
+                self.check_availability(cx, member, &request)?;
             }
         }
         Ok(())
     }
 
+    /// Returns the pending request of `member` that has the earliest deadline.
+    fn most_urgent_request(&self, cx: &Context, member: MemberId) -> Option<PendingRequest> {
+        let pending = cx.machines.process(member).pending.values();
+        let with_deadlines = pending.filter_map(|request| {
+            let deadline_ns = self.deadline_ns(member, request)?;
+            Some((deadline_ns, request))
+        });
+        let (_, request) = with_deadlines.min_by_key(|(deadline_ns, _)| *deadline_ns)?;
+        Some(request.clone())
+    }
+
+    /// Returns the time by which `member` must respond to `request`, if a bound applies.
     fn deadline_ns(&self, member: MemberId, request: &PendingRequest) -> Option<u64> {
         let episode = self.episode.as_ref()?;
-        let latency_ns = match episode.failure {
-            Failure::Disk if episode.is_faulty(member) => self.usual_latency_ns() + BYPASS_NS,
-            _ => self.usual_latency_ns(),
-        };
-        let from_ns = episode.serves_from_ns(member).max(request.arrived_ns);
-        // An older request is the victim of an earlier fault.
-        let is_recent = request.arrived_ns + self.usual_latency_ns() >= episode.began_ns;
-        (request.has_timeout() && is_recent && from_ns < NEVER_NS).then_some(from_ns + latency_ns)
+        if !request.has_timeout() {
+            return None;
+        }
+        // A request that was overdue when the episode began is the victim of an earlier fault.
+        if request.arrived_ns + self.usual_latency_ns() < episode.began_ns {
+            return None;
+        }
+        let from_ns = episode.serves_from_ns(member, request.arrived_ns)?;
+        let mut latency_ns = self.usual_latency_ns();
+        if episode.failure == Failure::Disk && episode.is_faulty(member) {
+            latency_ns += BYPASS_NS;
+        }
+        Some(from_ns + latency_ns)
     }
 
     /// Checks that `request`, which has been pending until now, is not overdue.
@@ -286,8 +408,10 @@ impl Majority {
         member: MemberId,
         request: &PendingRequest,
     ) -> Checked {
-        let deadline_ns = self.deadline_ns(member, request);
-        let (Some(deadline_ns), Some(episode)) = (deadline_ns, &self.episode) else {
+        let Some(episode) = &self.episode else {
+            return Ok(());
+        };
+        let Some(deadline_ns) = self.deadline_ns(member, request) else {
             return Ok(());
         };
         cx.checks
@@ -303,4 +427,22 @@ impl Majority {
                 )
             })
     }
+}
+
+/// Returns the number of entries by which the shortest Raft log trails that of `leader`.
+fn most_missed_entries(cx: &Context, leader: MemberId) -> u64 {
+    let last_index = |id| cx.checks.raft.shadow(id).memory.last();
+    let shortest = cx.machines.members().into_iter().map(last_index).min();
+    last_index(leader) - shortest.unwrap_or(0)
+}
+
+/// Returns whether the entries of `leader` from index `first` on are too large for its log cache.
+fn exceeds_log_cache(cx: &Context, leader: MemberId, first: u64) -> bool {
+    let log = &cx.checks.raft.shadow(leader).memory;
+    let bytes: usize = (first..=log.last())
+        .filter_map(|index| log.entry(index))
+        .map(|entry| entry.payload().len() + CACHED_ENTRY_BYTES)
+        .sum();
+    let storage = &cx.machines[&leader].settings.storage;
+    bytes > storage.log_bytes_in_memory_max
 }
