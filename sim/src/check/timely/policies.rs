@@ -96,6 +96,15 @@ struct Peer {
     lag_max: Duration,
 }
 
+/// The actual state of a member's process, whatever the leader believes.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Liveness {
+    Down,
+    /// The process runs, but has not published its name yet.
+    Starting,
+    Up,
+}
+
 impl PolicyTimers {
     pub(crate) fn new(policies: Policies, tick: Duration, election: Duration) -> Self {
         Self {
@@ -167,7 +176,8 @@ impl PolicyTimers {
             format!("{leader} {verb} early: it chose {subject}, but {objection}")
         })?;
         if let Some(tenure) = &mut self.tenure {
-            (tenure.acted_at, tenure.steady_since) = (step.previous, step.now);
+            tenure.acted_at = step.previous;
+            tenure.steady_since = step.now;
         }
         Ok(())
     }
@@ -369,19 +379,20 @@ impl PolicyTimers {
         })
     }
 
-    /// Checks that no membership change is overdue on the leader. `is_up` returns whether a member
-    /// is running and has published its name, or `None` if it runs but has not published it yet.
+    /// Checks that no membership change is overdue on the leader.
     pub(crate) fn poll(
         &mut self,
         facts: &mut Facts,
         health: &Health,
         step: &NodeStep<'_>,
         members: &Members,
-        is_up: impl Fn(MemberId) -> Option<bool>,
+        liveness: impl Fn(MemberId) -> Liveness,
     ) -> Checked {
         let is_judged =
             self.is_enabled() && health.is_fast(step.now_ns) && step.now >= self.suspended_until;
-        let due = is_judged.then(|| self.due_change(members, is_up)).flatten();
+        let due = is_judged
+            .then(|| self.due_change(members, liveness))
+            .flatten();
         let cooldown = self.election * CHANGE_COOLDOWN_TIMEOUTS;
         let wait = due.map(|(_, wait)| wait + cooldown);
         let is_late = self.change.is_late(health, step.now_ns, wait);
@@ -399,11 +410,17 @@ impl PolicyTimers {
     fn due_change(
         &self,
         members: &Members,
-        is_up: impl Fn(MemberId) -> Option<bool>,
+        liveness: impl Fn(MemberId) -> Liveness,
     ) -> Option<(&'static str, Duration)> {
         let voters = members.voters.len();
-        let up = members.voters.iter().map(|id| is_up(*id).map(usize::from));
-        let up = up.sum::<Option<usize>>()?;
+        let mut up = 0;
+        for id in &members.voters {
+            match liveness(*id) {
+                Liveness::Down => {}
+                Liveness::Starting => return None,
+                Liveness::Up => up += 1,
+            }
+        }
         if up < voters && voters.is_multiple_of(2) {
             let has_margin = up > voters / 2;
             return has_margin.then_some(("remove a dead voter", self.dead_after()?));
@@ -412,7 +429,10 @@ impl PolicyTimers {
             true => self.dead_after()?,
             false => enabled(self.policies.promote_learners_after)?,
         };
-        let has_learner = members.learners.iter().any(|id| is_up(*id) == Some(true));
+        let has_learner = members
+            .learners
+            .iter()
+            .any(|id| liveness(*id) == Liveness::Up);
         has_learner.then_some(("promote a learner", wait))
     }
 }

@@ -12,7 +12,7 @@ use super::checkpoints::CheckpointSchedule;
 use super::hash_checks::HashCheckSchedule;
 use super::health::Health;
 use super::leases::{LeaseClock, LeaseTimers};
-use super::policies::PolicyTimers;
+use super::policies::{Liveness, PolicyTimers};
 use super::purges::Retention;
 use super::watches::OwedResponses;
 use crate::case::options::ComparisonOptions;
@@ -224,7 +224,7 @@ fn a_learner_is_promoted_after_the_configured_time() {
 
     let mut poll = |at_ms| {
         let now = step(at_ms, true, &[]);
-        idle.poll(facts, &healthy(), &now, members, |_| Some(true))
+        idle.poll(facts, &healthy(), &now, members, |_| Liveness::Up)
     };
     poll(0).unwrap();
     poll(7_000).unwrap();

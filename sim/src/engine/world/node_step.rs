@@ -91,10 +91,15 @@ impl World {
             }
         }
         self.observe_step(member, &outputs, &promotions)?;
-        let at = (now_ns, mishandled_messages(&self.cx));
-        self.cx
-            .checks
-            .check_step_timing(at, &self.cx.machines, member, &outputs, &decisions)?;
+        let mishandled = mishandled_messages(&self.cx);
+        self.cx.checks.check_step_timing(
+            now_ns,
+            mishandled,
+            &self.cx.machines,
+            member,
+            &outputs,
+            &decisions,
+        )?;
         for output in outputs.drain(..) {
             if matches!(output, Output::Space(SpaceCommand::RecordAlarm(false))) {
                 self.cx.count("alarm ended with its shortage");

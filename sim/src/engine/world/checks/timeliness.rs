@@ -1,4 +1,8 @@
 //! Feeds each member's inputs and steps to the checkers in `crate::check::timely`.
+//!
+//! [`Checkers::check_step_timing`] is the entry point for a step. Every step is checked for actions
+//! that come too early. Once per tick, and only while the cluster is healthy, a member is also
+//! *polled* for actions that are overdue.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +24,7 @@ use crate::check::timely::checkpoints::CheckpointSchedule;
 use crate::check::timely::hash_checks::HashCheckSchedule;
 use crate::check::timely::health::{CLOCK_RATES, DELAY_NS_MIN, Health, Pending};
 use crate::check::timely::leases::{LeaseClock, LeaseTimers};
-use crate::check::timely::policies::PolicyTimers;
+use crate::check::timely::policies::{Liveness, PolicyTimers};
 use crate::check::timely::purges::Retention;
 use crate::check::timely::watches::OwedResponses;
 use crate::check::{exemptions, show};
@@ -40,12 +44,14 @@ pub(crate) struct Timeliness {
     pub(crate) health: Health,
     /// The end of the last message or WAL operation that took longer than `outlier_ns`.
     pub(crate) delayed_until_ns: u64,
+    /// The length above which a delay is unusual for this run.
     pub(crate) outlier_ns: u64,
     leases: LeaseTimers,
     /// The timers of each member's latest process.
     pub(super) processes: MemberMap<ProcessTimers>,
     /// The commit time of the entry with the index `i + 1` is at position `i`.
     committed_ns: Vec<u64>,
+    /// The number of processes that have exited so far.
     exits: u64,
     /// The number of automatic leadership transfers and early elections so far.
     pub(crate) moves: u32,
@@ -57,15 +63,17 @@ pub(crate) struct Timeliness {
     pub(super) watch_reads_ns: BTreeMap<usize, u64>,
 }
 
+/// The checkers' state for one process. A restart resets it.
 pub(super) struct ProcessTimers {
     /// The time of the last step, on the member's clock.
     pub(super) stepped_at: Time,
+    /// The member's Raft state after the last step.
     position: Position,
     /// The checks for overdue actions run once per tick. This is the time of their next run.
     poll_at: Time,
     /// The number of consecutive steps that ended in the middle of applying a request.
     backlog_steps: u64,
-    /// Whether a compaction was in progress after the last step.
+    /// Whether a compaction may have been in progress after the last step.
     was_compacting: bool,
     /// The wait for the member to publish its name, or `None` once it has.
     publication: Option<Pending>,
@@ -124,6 +132,11 @@ impl Timeliness {
         self.committed_ns.partition_point(|it| *it <= at_ns) as u64
     }
 
+    /// Returns when the entry at `index` was committed, or `None` if it is not committed yet.
+    fn commit_time_ns(&self, index: u64) -> Option<u64> {
+        self.committed_ns.get(index as usize - 1).copied()
+    }
+
     pub(super) fn on_exit(&mut self) {
         self.exits += 1;
     }
@@ -156,15 +169,36 @@ impl Timeliness {
     }
 }
 
+impl ProcessTimers {
+    /// Tells the checkers about the storage events that change their bounds: an installed snapshot,
+    /// damaged files, and a shortage of disk space or memory.
+    fn observe_storage(&mut self, process: &Process, step: &NodeStep<'_>) {
+        if step.installed_snapshot().is_some() {
+            for stream in self.streams.values_mut() {
+                stream.retention.on_snapshot();
+            }
+        }
+        for damage in &process.damage_search.reported {
+            self.retention.on_damage(damage);
+        }
+        if !process.node.damage().is_empty() {
+            self.checkpoints.on_damage();
+        }
+        let is_short = process.pressure > Pressure::None;
+        self.checkpoints.is_short = is_short;
+        self.retention.is_short = is_short;
+    }
+}
+
 impl Checkers {
     /// Starts the timers of a process that has just created its node.
     pub(crate) fn start_timers(&mut self, now_ns: u64, machine: &Machine, policies: Policies) {
-        let (Process { member, node, .. }, options) = (machine.process(), &self.setup.options);
-        let (now, applied) = (machine.clock.read(now_ns), node.applied().0);
-        let (bytes_min, bytes) = (
-            options.storage.checkpoint_bytes_min,
-            node.view().size_bytes(),
-        );
+        let Process { member, node, .. } = machine.process();
+        let options = &self.setup.options;
+        let now = machine.clock.read(now_ns);
+        let applied = node.applied().0;
+        let bytes_min = options.storage.checkpoint_bytes_min;
+        let store_bytes = node.view().size_bytes();
         let timers = ProcessTimers {
             stepped_at: now,
             position: Position {
@@ -176,7 +210,7 @@ impl Checkers {
             was_compacting: node.counts().is_compacting,
             publication: Some(Pending::default()),
             removed_at: None,
-            checkpoints: CheckpointSchedule::new(bytes_min, applied, bytes),
+            checkpoints: CheckpointSchedule::new(bytes_min, applied, store_bytes),
             retention: Retention::new(machine.purge_delay().time),
             hash_checks: HashCheckSchedule::new(options.comparisons, now),
             policies: PolicyTimers::new(policies, options.tick, options.election()),
@@ -192,63 +226,56 @@ impl Checkers {
     /// network has not delivered exactly once and in order.
     pub(crate) fn check_step_timing(
         &mut self,
-        (now_ns, mishandled): (u64, u64),
+        now_ns: u64,
+        mishandled: u64,
         machines: &Machines,
         member: MemberId,
         outputs: &[Output],
         decisions: &[Decision],
     ) -> Checked {
-        let (machine, after) = (&machines[&member], self.raft.position(member));
-        let now = machine.clock.read(now_ns);
+        let machine = &machines[&member];
+        let process = machine.process();
+        let checkpoint = process.node.checkpoint_in_progress();
         let timers = &mut self.timeliness.processes[&member];
         let step = &NodeStep {
             member,
             now_ns,
-            now,
-            previous: std::mem::replace(&mut timers.stepped_at, now),
-            before: std::mem::replace(&mut timers.position, after),
-            after,
+            now: machine.clock.read(now_ns),
+            previous: timers.stepped_at,
+            before: timers.position,
+            after: self.raft.position(member),
             outputs,
-            checkpoint: machine
-                .process()
-                .node
-                .checkpoint_in_progress()
-                .map(|it| it.0),
+            checkpoint: checkpoint.map(|index| index.0),
         };
-        let is_poll_due = now >= timers.poll_at;
+        timers.stepped_at = step.now;
+        timers.position = step.after;
+        let is_poll_due = step.now >= timers.poll_at;
         if is_poll_due {
-            timers.poll_at = now.after(self.setup.options.tick);
+            timers.poll_at = step.now.after(self.setup.options.tick);
         }
-        let incidents = mishandled + self.raft.history.changes() as u64 + self.timeliness.exits;
-        let is_new = std::mem::replace(&mut self.timeliness.incidents, incidents) != incidents;
-        let is_blocked = self.has_corrupt_alarm() || machine.process().awaits_values();
-        self.coverage
-            .exempts(is_blocked, exemptions::BLOCKED_BY_DAMAGE);
-        if self.has_corrupt_alarm() {
-            self.timeliness.corrupt_index = Some(self.ledger.last());
-        }
-        // A member that catches up can apply an alarm and its end in one step.
-        let may_replay_alarm = Some(step.before.applied) <= self.timeliness.corrupt_index;
-        if self.setup.auto_rejoin
-            && self.corruption.any_altered()
-            && (may_replay_alarm || !machine.process().node.status().alarms.is_empty())
-        {
-            self.timeliness.processes[&member].hash_checks.on_repair();
-        }
-        if is_new || !decisions.is_empty() || is_blocked {
-            self.timeliness.health.on_disturbance(now_ns);
-        }
+
+        // The checks below depend on whether the cluster is healthy, so that is updated first.
+        self.observe_disturbances(process, step, mishandled, decisions);
+        self.observe_corruption(process, step);
         self.update_health(machines, step)?;
-        self.check_commits(machine, step)?;
-        self.check_tokens(machine.process(), step)?;
-        self.check_timers(machine.process(), step, decisions)?;
-        if is_poll_due && step.after.leads {
-            self.check_lease_timers(machine.process(), step)?;
+
+        self.track_apply_backlog(process, step);
+        self.record_commits(machine, now_ns)?;
+        self.check_apply_latency(step)?;
+        self.check_tokens(process, step)?;
+        self.check_timers(process, step, decisions)?;
+        if !is_poll_due {
+            return Ok(());
         }
-        if is_poll_due && self.timeliness.health.since_ns().is_some() && !self.is_removed(member) {
+
+        if step.after.leads {
+            self.check_lease_timers(process, step)?;
+        }
+        let is_healthy = self.timeliness.health.since_ns().is_some();
+        if is_healthy && !self.is_removed(member) {
             // An outage also delays the timers, but a client would notice its own request first.
             self.poll_timers(machines, step)
-                .map_err(|it| self.stalled_request(now_ns, machines).unwrap_or(it))?;
+                .map_err(|overdue| self.stalled_request(now_ns, machines).unwrap_or(overdue))?;
         }
         Ok(())
     }
@@ -258,6 +285,47 @@ impl Checkers {
         self.ledger.model().has_alarm(pb::AlarmType::Corrupt)
     }
 
+    /// Ends the healthy period after a new incident or a policy decision, or while damaged data
+    /// blocks the member.
+    fn observe_disturbances(
+        &mut self,
+        process: &Process,
+        step: &NodeStep<'_>,
+        mishandled: u64,
+        decisions: &[Decision],
+    ) {
+        let incidents = mishandled + self.raft.history.changes() as u64 + self.timeliness.exits;
+        let has_new_incident = incidents != self.timeliness.incidents;
+        self.timeliness.incidents = incidents;
+
+        let is_blocked = self.has_corrupt_alarm() || process.awaits_values();
+        if is_blocked {
+            self.coverage.count(exemptions::BLOCKED_BY_DAMAGE);
+        }
+        if has_new_incident || !decisions.is_empty() || is_blocked {
+            self.timeliness.health.on_disturbance(step.now_ns);
+        }
+    }
+
+    /// Allows hash comparisons outside of the schedule if the member may be reacting to an alarm
+    /// about altered data.
+    fn observe_corruption(&mut self, process: &Process, step: &NodeStep<'_>) {
+        if self.has_corrupt_alarm() {
+            self.timeliness.corrupt_index = Some(self.ledger.last());
+        }
+        let may_repair = self.setup.auto_rejoin && self.corruption.any_altered();
+        if !may_repair {
+            return;
+        }
+        // A member that catches up can apply an alarm and its end in one step.
+        let corrupt_index = self.timeliness.corrupt_index;
+        let may_replay_alarm = corrupt_index.is_some_and(|index| step.before.applied <= index);
+        if may_replay_alarm || !process.node.status().alarms.is_empty() {
+            let timers = &mut self.timeliness.processes[&step.member];
+            timers.hash_checks.on_repair();
+        }
+    }
+
     /// Ends or begins a healthy period, and checks that the step does not unsettle the leadership.
     fn update_health(&mut self, machines: &Machines, step: &NodeStep<'_>) -> Checked {
         let NodeStep { member, now_ns, .. } = *step;
@@ -265,66 +333,69 @@ impl Checkers {
             return Ok(()); // The members ignore a removed member, however often it campaigns.
         }
         let health = &mut self.timeliness.health;
-        let has_stepped_down = step.before.leads && !step.after.leads;
-        let mut change = has_stepped_down.then_some("stepped down as leader");
-        for output in step.outputs {
-            match output {
-                Output::Send { message, .. } => match message.kind() {
-                    Ok(MessageType::MsgPreVote | MessageType::MsgVote) => {
-                        change = Some("started an election");
-                    }
-                    Ok(MessageType::MsgTimeoutNow) => health.on_disturbance(now_ns),
-                    _ => {}
-                },
-                Output::SendSnapshot { .. } | Output::ReadEntries { .. } => {
-                    health.on_disturbance(now_ns);
-                }
-                _ => {}
-            }
+        if step.outputs.iter().any(is_disturbance) {
+            health.on_disturbance(now_ns);
         }
+        let change = leadership_change(step);
         if change.is_some() || step.after.leads {
             health.check_leadership(&mut self.facts, now_ns, member, change)?;
         }
-        if (step.before.term, step.before.leads) != (step.after.term, step.after.leads) {
+        // This follows the check, which would not apply once the healthy period has ended.
+        if step.before.term != step.after.term || step.before.leads != step.after.leads {
             health.on_disturbance(now_ns);
         }
         if step.after.leads {
-            let (members, last) = (self.raft.history.last(), self.ledger.last());
-            let runs = |id| machines.get(&id).is_some_and(|it| it.process.is_some());
-            let mut ids = members.voters.iter().chain(&members.learners);
-            let is_settled = |id: &MemberId| follows(&machines[id], step, last);
-            health.begin_if(now_ns, || {
-                members.have_quorum(runs) && ids.all(|id| !runs(*id) || is_settled(id))
-            });
+            let members = self.raft.history.last();
+            let last_index = self.ledger.last();
+            health.begin_if(now_ns, || is_settled(machines, members, step, last_index));
         }
         Ok(())
     }
 
-    /// Checks the newly committed entries, and the oldest entry that the member had not applied.
-    fn check_commits(&mut self, machine: &Machine, step: &NodeStep<'_>) -> Checked {
-        let NodeStep { member, now_ns, .. } = *step;
-        let (clock, is_removed) = (self.lease_clock(now_ns, machine), self.is_removed(member));
-        let (facts, timely) = (&mut self.facts, &mut self.timeliness);
-        let timers = &mut timely.processes[&member];
-        if machine.process().node.has_apply_backlog() {
+    /// Counts the consecutive steps that a member spends on applying requests as one growing delay.
+    fn track_apply_backlog(&mut self, process: &Process, step: &NodeStep<'_>) {
+        let timers = &mut self.timeliness.processes[&step.member];
+        if process.node.has_apply_backlog() {
             timers.backlog_steps += 1;
             let length_ns = timers.backlog_steps * DELAY_NS_MIN;
-            timely.health.on_delay(now_ns + DELAY_NS_MIN, length_ns);
+            let end_ns = step.now_ns + DELAY_NS_MIN;
+            self.timeliness.health.on_delay(end_ns, length_ns);
         } else {
             timers.backlog_steps = 0;
         }
-        while let Some(committed) = self.ledger.get(timely.committed_ns.len() as u64 + 1) {
-            timely.committed_ns.push(now_ns);
-            let leases = &mut timely.leases;
-            leases.on_committed(facts, &timely.health, clock, committed)?;
+    }
+
+    /// Records the commit time of each newly committed entry, and passes it to the lease checker.
+    fn record_commits(&mut self, machine: &Machine, now_ns: u64) -> Checked {
+        let clock = self.lease_clock(now_ns, machine);
+        let Timeliness {
+            health,
+            leases,
+            committed_ns,
+            ..
+        } = &mut self.timeliness;
+        loop {
+            let next_index = committed_ns.len() as u64 + 1;
+            let Some(committed) = self.ledger.get(next_index) else {
+                return Ok(());
+            };
+            committed_ns.push(now_ns);
+            leases.on_committed(&mut self.facts, health, clock, committed)?;
         }
-        match timely.committed_ns.get(step.before.applied as usize) {
-            Some(committed_ns) if !is_removed => {
-                let entry = (step.before.applied + 1, *committed_ns);
-                timely.health.check_apply(facts, now_ns, member, entry)
-            }
-            _ => Ok(()),
+    }
+
+    /// Checks the wait of the oldest committed entry that the member had not applied before `step`.
+    fn check_apply_latency(&mut self, step: &NodeStep<'_>) -> Checked {
+        let NodeStep { member, now_ns, .. } = *step;
+        if self.is_removed(member) {
+            return Ok(());
         }
+        let index = step.before.applied + 1;
+        let Some(committed_ns) = self.timeliness.commit_time_ns(index) else {
+            return Ok(());
+        };
+        let health = &self.timeliness.health;
+        health.check_apply(&mut self.facts, now_ns, member, (index, committed_ns))
     }
 
     fn lease_clock(&self, now_ns: u64, leader: &Machine) -> LeaseClock {
@@ -342,77 +413,84 @@ impl Checkers {
         step: &NodeStep<'_>,
         decisions: &[Decision],
     ) -> Checked {
-        let (node, applied) = (&process.node, step.after.applied);
-        let (facts, ledger, history) = (&mut self.facts, &self.ledger, &self.raft.history);
+        self.timeliness.processes[&step.member].observe_storage(process, step);
+        self.check_checkpoint_schedule(process, step)?;
+        let retention = &mut self.timeliness.processes[&step.member].retention;
+        retention.on_step(&mut self.facts, step)?;
+        self.check_hash_schedule(process, step)?;
+        self.check_policy_timers(step, decisions)?;
+        self.check_exit(step)
+    }
+
+    fn check_checkpoint_schedule(&mut self, process: &Process, step: &NodeStep<'_>) -> Checked {
+        let node = &process.node;
+        let ledger = &self.ledger;
         let timers = &mut self.timeliness.processes[&step.member];
+
+        let compacted_at = |index| ledger.revisions_at(index).map(|(_, compacted)| compacted);
+        let may_have_compacted = timers.was_compacting
+            || compacted_at(step.before.applied) != compacted_at(step.after.applied);
+        let is_still_compacting = may_have_compacted && node.counts().is_compacting;
+        timers.was_compacting = is_still_compacting || step.installed_snapshot().is_some();
+
         // The store still has the size that a new checkpoint saw, unless the step has changed it
         // since, by applying entries or by compacting.
-        let compacted = |index| ledger.revisions_at(index).map(|(_, compacted)| compacted);
-        let may_compact =
-            timers.was_compacting || compacted(step.before.applied) != compacted(applied);
-        timers.was_compacting =
-            may_compact && node.counts().is_compacting || step.installed_snapshot().is_some();
-        if step.installed_snapshot().is_some() {
-            timers
-                .streams
-                .values_mut()
-                .for_each(|it| it.retention.on_snapshot());
-        }
-        let store_bytes = |index| {
-            let is_unchanged = index == applied && !may_compact && !node.has_apply_backlog();
-            is_unchanged.then(|| node.view().size_bytes())
+        let store_bytes_at = |index| {
+            let has_applied_more = index != step.after.applied || node.has_apply_backlog();
+            if has_applied_more || may_have_compacted {
+                None
+            } else {
+                Some(node.view().size_bytes())
+            }
         };
-        for damage in &process.damage_search.reported {
-            timers.retention.on_damage(damage);
-        }
-        if !node.damage().is_empty() {
-            timers.checkpoints.on_damage();
-        }
-        timers.checkpoints.is_short = process.pressure > Pressure::None;
-        timers.retention.is_short = timers.checkpoints.is_short;
         timers
             .checkpoints
-            .on_step(facts, ledger, step, store_bytes)?;
-        timers.retention.on_step(facts, step)?;
-        let hashes = || node.view().compaction_hashes();
-        timers.hash_checks.on_step(facts, step, hashes)?;
-        let is_alone = |it: &Members| it.voters.len() + it.learners.len() == 1;
-        if applied != step.before.applied && is_alone(history.at(step.before.applied)) {
-            timers.hash_checks.on_alone(step.now);
+            .on_step(&mut self.facts, ledger, step, store_bytes_at)
+    }
+
+    fn check_hash_schedule(&mut self, process: &Process, step: &NodeStep<'_>) -> Checked {
+        let schedule = &mut self.timeliness.processes[&step.member].hash_checks;
+        let hashes = || process.node.view().compaction_hashes();
+        schedule.on_step(&mut self.facts, step, hashes)?;
+        let has_applied_entries = step.after.applied != step.before.applied;
+        if has_applied_entries && member_count(self.raft.history.at(step.before.applied)) == 1 {
+            schedule.on_alone(step.now);
         }
+        Ok(())
+    }
+
+    fn check_policy_timers(&mut self, step: &NodeStep<'_>, decisions: &[Decision]) -> Checked {
+        let policies = &mut self.timeliness.processes[&step.member].policies;
         for decision in decisions {
-            let members = history.at(step.before.applied);
-            timers
-                .policies
-                .on_action(facts, step, members, decision.step)?;
+            let members_before = self.raft.history.at(step.before.applied);
+            policies.on_action(&mut self.facts, step, members_before, decision.step)?;
         }
-        if timers.policies.is_enabled() {
-            timers.policies.moves = self.timeliness.moves;
-            let term = ledger.get(step.after.committed).map(|it| it.entry.term);
-            let is_active = step.after.leads && term == Some(step.after.term);
-            timers
-                .policies
-                .on_step(facts, step, history.at(applied), is_active)?;
+        if !policies.is_enabled() {
+            return Ok(());
         }
-        self.check_exit(step)
+        policies.moves = self.timeliness.moves;
+        // A leader's policies become active once it has committed an entry of its own term.
+        let last_committed = self.ledger.get(step.after.committed);
+        let has_committed_own = last_committed.is_some_and(|it| it.entry.term == step.after.term);
+        let is_active = step.after.leads && has_committed_own;
+        let members_after = self.raft.history.at(step.after.applied);
+        policies.on_step(&mut self.facts, step, members_after, is_active)
     }
 
     /// Checks that the leader will expire no lease early. A deposed or lagging leader is exempt,
     /// because it may not know of a grant or renewal.
     fn check_lease_timers(&mut self, leader: &Process, step: &NodeStep<'_>) -> Checked {
-        if step.after.term < self.raft.newest_leader_term()
-            || step.after.applied < self.ledger.last()
-        {
+        let is_deposed = step.after.term < self.raft.newest_leader_term();
+        let is_lagging = step.after.applied < self.ledger.last();
+        if is_deposed || is_lagging {
             return Ok(());
         }
-        leader
-            .node
-            .lease_expiries()
-            .try_for_each(|(lease, expiry)| {
-                let remaining = expiry.since(step.now);
-                self.leases
-                    .check_timer(&mut self.facts, step.now_ns, lease.0, remaining)
-            })
+        for (lease, expiry) in leader.node.lease_expiries() {
+            let remaining = expiry.since(step.now);
+            self.leases
+                .check_timer(&mut self.facts, step.now_ns, lease.0, remaining)?;
+        }
+        Ok(())
     }
 
     /// Checks that a member exits `EXIT_DELAY` after it has applied its own removal.
@@ -421,28 +499,31 @@ impl Checkers {
             return Ok(());
         }
         let is_removed_at = |index| {
-            self.raft
-                .history
-                .at(index)
-                .removed()
-                .any(|it| it == step.member)
+            let members = self.raft.history.at(index);
+            members.removed().any(|it| it == step.member)
         };
+        let is_newly_removed =
+            !is_removed_at(step.before.applied) && is_removed_at(step.after.applied);
         let timers = &mut self.timeliness.processes[&step.member];
-        if !is_removed_at(step.before.applied)
-            && is_removed_at(step.after.applied)
-            && step.installed_snapshot().is_none()
-        {
+        // A member that learns of its removal from a snapshot has not applied that entry.
+        if is_newly_removed && step.installed_snapshot().is_none() {
             timers.removed_at = Some(step.now);
         }
-        let Some(waited) = timers.removed_at.map(|at| step.now.since(at)) else {
+        let Some(removed_at) = timers.removed_at else {
             return Ok(());
         };
+        let waited = step.now.since(removed_at);
+        let is_due = waited >= EXIT_DELAY;
         let exits = step.outputs.iter().any(|it| matches!(it, Output::Stop(_)));
         if exits {
             timers.removed_at = None;
         }
-        self.facts.check("timely.lifecycle", exits == (waited >= EXIT_DELAY), || {
-            let how = if exits { "exited early" } else { "is overdue to exit" };
+        self.facts.check("timely.lifecycle", exits == is_due, || {
+            let how = if exits {
+                "exited early"
+            } else {
+                "is overdue to exit"
+            };
             format!(
                 "{} {how}: it applied its removal {waited:?} ago, and the delay is {EXIT_DELAY:?}",
                 show::member(step.member)
@@ -450,25 +531,35 @@ impl Checkers {
         })
     }
 
-    /// Describes a request that has been pending for longer than a healthy cluster needs.
+    /// Describes a request that has been pending for longer than a healthy cluster needs: the
+    /// oldest such write, or else the oldest such request.
     fn stalled_request(&self, now_ns: u64, machines: &Machines) -> Option<DiagnosedViolation> {
-        let processes = machines.values().filter_map(|it| it.process.as_ref());
-        let pending =
-            processes.flat_map(|it| it.pending.values().map(|request| (it.member, request)));
         let health = &self.timeliness.health;
-        let is_write = |it: &PendingRequest| matches!(it.call, Call::Propose(_));
-        let (member, request) = pending
-            .filter(|(id, it)| {
-                !self.is_removed(*id) && it.has_timeout() && health.covers(it.arrived_ns)
-            })
-            .filter(|(_, it)| now_ns - it.arrived_ns > health.latency_ns(it.arrived_ns))
-            .min_by_key(|(_, it)| (!is_write(it), it.arrived_ns))?;
-        let symptom = if is_write(request) {
-            Symptom::WriteOutage
+        let mut writes = Vec::new();
+        let mut others = Vec::new();
+        for process in machines.values().filter_map(|it| it.process.as_ref()) {
+            if self.is_removed(process.member) {
+                continue;
+            }
+            for request in process.pending.values() {
+                let arrived_ns = request.arrived_ns;
+                let has_bound = request.has_timeout() && health.covers(arrived_ns);
+                if has_bound && now_ns - arrived_ns > health.latency_ns(arrived_ns) {
+                    match request.call {
+                        Call::Propose(_) => writes.push((process.member, request)),
+                        _ => others.push((process.member, request)),
+                    }
+                }
+            }
+        }
+        let (symptom, stalled) = if writes.is_empty() {
+            ("timely.request".into(), others)
         } else {
-            "timely.request".into()
+            (Symptom::WriteOutage, writes)
         };
-        let (member, time) = (show::member(member), show::time(request.arrived_ns));
+        let (member, request) = stalled.into_iter().min_by_key(|(_, it)| it.arrived_ns)?;
+        let member = show::member(member);
+        let time = show::time(request.arrived_ns);
         let detail = format!(
             "{member} has not responded in a healthy cluster to a request ({}) from {time}",
             request.call
@@ -481,29 +572,36 @@ impl Checkers {
         let NodeStep { member, now_ns, .. } = *step;
         let node = &machines.process(member).node;
         let clock = self.lease_clock(now_ns, &machines[&member]);
-        let (facts, health) = (&mut self.facts, &self.timeliness.health);
+        let facts = &mut self.facts;
+        let health = &self.timeliness.health;
         let timers = &mut self.timeliness.processes[&member];
         timers.checkpoints.poll(facts, health, step)?;
-        timers.publication.take_if(|_| node.status().is_published);
-        let publication = timers.publication.as_mut();
-        let is_late = publication.is_some_and(|it| it.is_late(health, now_ns, Some(PUBLISH_RETRY)));
+
+        if timers.publication.is_some() && node.status().is_published {
+            timers.publication = None;
+        }
+        let is_late = match &mut timers.publication {
+            Some(publication) => publication.is_late(health, now_ns, Some(PUBLISH_RETRY)),
+            None => false,
+        };
         facts.check(Symptom::LatePublication, !is_late, || {
             let member = show::member(member);
             format!("{member} is overdue to publish its name and client URLs in a healthy cluster")
         })?;
+
+        // Only a leader runs the remaining timers.
         if !step.after.leads {
             return Ok(());
         }
         let members = self.raft.history.last();
-        if members.voters.len() + members.learners.len() > 1 {
+        if member_count(members) > 1 {
             let hashes = || node.view().compaction_hashes();
             timers.hash_checks.poll(facts, health, step, hashes)?;
         }
-        let is_up = |id| match machines.get(&id).and_then(|it| it.process.as_ref()) {
-            Some(process) => process.node.status().is_published.then_some(true),
-            None => Some(false),
-        };
-        timers.policies.poll(facts, health, step, members, is_up)?;
+        let liveness_of = |id| liveness(machines, id);
+        timers
+            .policies
+            .poll(facts, health, step, members, liveness_of)?;
         self.coverage.mark("run with a healthy period");
         self.timeliness.leases.poll(facts, health, clock)
     }
@@ -521,7 +619,8 @@ impl Checkers {
             return Ok(());
         }
         let clock = self.lease_clock(now_ns, machine);
-        let (facts, Timeliness { health, leases, .. }) = (&mut self.facts, &mut self.timeliness);
+        let facts = &mut self.facts;
+        let Timeliness { health, leases, .. } = &mut self.timeliness;
         match (&pending.call, result) {
             (Call::Renew(lease), Ok(Response::LeaseRenewed { ttl })) if *ttl > 0 => {
                 leases.on_renewed(now_ns, *lease);
@@ -554,13 +653,76 @@ impl Checkers {
     }
 }
 
+/// Returns whether `output` ends a healthy period: it starts a leadership transfer, or serves a
+/// follower that has fallen behind the leader's log cache.
+fn is_disturbance(output: &Output) -> bool {
+    match output {
+        Output::Send { message, .. } => message.kind() == Ok(MessageType::MsgTimeoutNow),
+        Output::SendSnapshot { .. } | Output::ReadEntries { .. } => true,
+        _ => false,
+    }
+}
+
+fn is_vote_request(output: &Output) -> bool {
+    let Output::Send { message, .. } = output else {
+        return false;
+    };
+    matches!(
+        message.kind(),
+        Ok(MessageType::MsgPreVote | MessageType::MsgVote)
+    )
+}
+
+/// Describes what the member did in `step` to challenge or give up the leadership, if anything.
+fn leadership_change(step: &NodeStep<'_>) -> Option<&'static str> {
+    if step.outputs.iter().any(is_vote_request) {
+        Some("started an election")
+    } else if step.before.leads && !step.after.leads {
+        Some("stepped down as leader")
+    } else {
+        None
+    }
+}
+
+/// Returns whether a quorum is running, and every running member follows the leader that took
+/// `step`.
+fn is_settled(
+    machines: &Machines,
+    members: &Members,
+    step: &NodeStep<'_>,
+    last_index: u64,
+) -> bool {
+    let is_running = |id| machines.get(&id).is_some_and(|it| it.process.is_some());
+    if !members.have_quorum(is_running) {
+        return false;
+    }
+    let ids = members.voters.iter().chain(&members.learners);
+    ids.filter(|id| is_running(**id))
+        .all(|id| follows(&machines[id], step, last_index))
+}
+
 /// Returns whether a running member keeps time, follows the leader that took `step`, and has
-/// applied the log up to `last`.
-fn follows(machine: &Machine, step: &NodeStep<'_>, last: u64) -> bool {
-    let (node, clock) = (&machine.process().node, &machine.clock);
-    node.applied().0 == last
+/// applied the log up to `last_index`.
+fn follows(machine: &Machine, step: &NodeStep<'_>, last_index: u64) -> bool {
+    let node = &machine.process().node;
+    node.applied().0 == last_index
         && node.term().0 == step.after.term
         && !machine.is_paused
-        && clock.runs_within(CLOCK_RATES)
+        && machine.clock.runs_within(CLOCK_RATES)
         && node.status().leader == Some(step.member)
+}
+
+fn liveness(machines: &Machines, member: MemberId) -> Liveness {
+    let Some(process) = machines.get(&member).and_then(|it| it.process.as_ref()) else {
+        return Liveness::Down;
+    };
+    if process.node.status().is_published {
+        Liveness::Up
+    } else {
+        Liveness::Starting
+    }
+}
+
+fn member_count(members: &Members) -> usize {
+    members.voters.len() + members.learners.len()
 }
