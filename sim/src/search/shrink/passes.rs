@@ -1,6 +1,7 @@
 //! The passes of the shrinker, which minimizes a failing test case. Each pass proposes simpler
 //! variants of the case, starting with the variant that simplifies the most.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use quorate_core::policy::Policies;
@@ -11,7 +12,7 @@ use super::knobs::Knob;
 use crate::case::load::{Group, Target as ClientTarget, Work};
 use crate::case::options::{Case, Options, normalize, without_faults};
 use crate::case::plan::{Action, Direction, Shape, Target, Trigger};
-use crate::runtime::decisions::{RandomSources, SOURCES};
+use crate::runtime::decisions::SOURCES;
 use crate::scenario::plain;
 
 /// A shrinking pass: a function that returns simpler variants (candidates) of the current failing
@@ -42,23 +43,34 @@ pub(super) fn candidate(failing: &Failing, change: impl FnOnce(&mut Options)) ->
     (case != failing.case).then_some(case)
 }
 
+/// Proposes to remove all faults, then those that start after the failure, then ever shorter ranges
+/// of the plan.
 fn fewer_faults(failing: &Failing) -> Vec<Case> {
     let plan = &failing.case.options.plan;
-    let without = |is_removed: &dyn Fn(usize) -> bool| {
-        candidate(failing, |options| {
-            options.plan = without_faults(&options.plan, is_removed);
-        })
-    };
-    let end_ns = failing.simulated_ns;
+    let mut simpler = Vec::new();
+    simpler.extend(remove_faults(failing, |_| true));
+
     // A fault that starts after the failure cannot have contributed to it.
+    let end_ns = failing.simulated_ns;
     let is_late = |index: usize| matches!(plan[index].from, Trigger::At(at_ns) if at_ns > end_ns);
-    let all = without(&|_| true);
-    let chunks = chunks(plan.len()).into_iter().skip(1);
-    let chunks = chunks.filter_map(|chunk| without(&|index| chunk.contains(&index)));
-    all.into_iter()
-        .chain(without(&is_late))
-        .chain(chunks)
-        .collect()
+    simpler.extend(remove_faults(failing, is_late));
+
+    for chunk in partial_chunks(plan.len()) {
+        simpler.extend(remove_faults(failing, |index| chunk.contains(&index)));
+    }
+    simpler
+}
+
+/// Returns the candidate that lacks the faults whose index in the plan satisfies `is_removed`.
+fn remove_faults(failing: &Failing, is_removed: impl Fn(usize) -> bool) -> Option<Case> {
+    candidate(failing, |options| {
+        options.plan = without_faults(&options.plan, is_removed);
+    })
+}
+
+/// Returns the ranges of [`chunks`] except for the first, which covers all `count` items.
+fn partial_chunks(count: usize) -> impl Iterator<Item = Range<usize>> {
+    chunks(count).into_iter().skip(1)
 }
 
 /// Returns a copy of the failing case that keeps the workload but has no faults. The copy also uses
@@ -79,84 +91,118 @@ pub(super) fn fault_free(failing: &Failing) -> Option<Case> {
 /// `defaults`.
 type ResetSetting = fn(&mut Options, &Options);
 
-macro_rules! resets {
-    ($($($($path:ident).+)&+),+) => {
-        &[$(|options, defaults| { $(options.$($path).+ = defaults.$($path).+;)+ }),+]
-    };
-}
+/// The settings that the shrinker tries to reset. Neighbors in this list are tried together.
+pub(super) const RESETS: &[ResetSetting] = &[
+    |it, defaults| it.quota_room_bytes = defaults.quota_room_bytes,
+    |it, defaults| it.comparisons.at_start = defaults.comparisons.at_start,
+    |it, defaults| it.comparisons.everything = defaults.comparisons.everything,
+    |it, defaults| it.comparisons.compactions = defaults.comparisons.compactions,
+    |it, defaults| it.final_power_loss = defaults.final_power_loss,
+    |it, defaults| it.core_first = defaults.core_first,
+    |it, defaults| it.pre_vote = defaults.pre_vote,
+    |it, defaults| it.clocks = defaults.clocks,
+    |it, defaults| it.network.loss_ppm = defaults.network.loss_ppm,
+    |it, defaults| it.network.repeat_ppm = defaults.network.repeat_ppm,
+    |it, defaults| it.network.overtake_ppm = defaults.network.overtake_ppm,
+    |it, defaults| it.network.hold = defaults.network.hold,
+    |it, defaults| it.network.bandwidth = defaults.network.bandwidth,
+    |it, defaults| it.network.queue_max = defaults.network.queue_max,
+    |it, defaults| it.network.delay_ns = defaults.network.delay_ns,
+    |it, defaults| it.disk.stall_ppm = defaults.disk.stall_ppm,
+    |it, defaults| it.disk.torn_ppm = defaults.disk.torn_ppm,
+    |it, defaults| it.disk.write_ns = defaults.disk.write_ns,
+    |it, defaults| it.disk.sync_ns = defaults.disk.sync_ns,
+    |it, defaults| it.restart_ns = defaults.restart_ns,
+    |it, defaults| it.storage.turn_ns = defaults.storage.turn_ns,
+    |it, defaults| it.storage.prepares_segments = defaults.storage.prepares_segments,
+    |it, defaults| it.storage.segment_bytes = defaults.storage.segment_bytes,
+    |it, defaults| it.storage.append_bytes_max = defaults.storage.append_bytes_max,
+    |it, defaults| it.storage.log_bytes_in_memory_max = defaults.storage.log_bytes_in_memory_max,
+    |it, defaults| it.storage.checkpoint_bytes_min = defaults.storage.checkpoint_bytes_min,
+    |it, defaults| it.load.watch_response_bytes_max = defaults.load.watch_response_bytes_max,
+    // These settings depend on each other.
+    |it, defaults| {
+        it.tick = defaults.tick;
+        it.election_ticks = defaults.election_ticks;
+        it.request_timeout = defaults.request_timeout;
+    },
+];
 
-/// The settings that `&` joins depend on each other, and are reset together.
-pub(super) const RESETS: &[ResetSetting] = resets! {
-    quota_room_bytes, comparisons.at_start, comparisons.everything, comparisons.compactions,
-    final_power_loss, core_first, pre_vote, clocks, network.loss_ppm, network.repeat_ppm,
-    network.overtake_ppm, network.hold, network.bandwidth, network.queue_max, network.delay_ns,
-    disk.stall_ppm, disk.torn_ppm, disk.write_ns, disk.sync_ns, restart_ns, storage.turn_ns,
-    storage.prepares_segments, storage.segment_bytes, storage.append_bytes_max,
-    storage.log_bytes_in_memory_max, storage.checkpoint_bytes_min, load.watch_response_bytes_max,
-    tick & election_ticks & request_timeout
-};
-
+/// Proposes to reset all settings, then ever shorter ranges of [`RESETS`].
 fn default_settings(failing: &Failing) -> Vec<Case> {
     let defaults = plain();
-    let chunks = chunks(RESETS.len()).into_iter().filter_map(|chunk| {
-        candidate(failing, |options| {
-            for set in &RESETS[chunk] {
-                set(options, &defaults);
+    let mut simpler = Vec::new();
+    for chunk in chunks(RESETS.len()) {
+        simpler.extend(candidate(failing, |options| {
+            for reset in &RESETS[chunk] {
+                reset(options, &defaults);
             }
-        })
-    });
-    chunks.collect()
+        }));
+    }
+    simpler
 }
 
+/// Proposes to disable one automatic policy at a time. A threshold of zero disables a policy.
 fn fewer_policies(failing: &Failing) -> Vec<Case> {
     let disablers: [fn(&mut Policies); 3] = [
         |it| it.promote_learners_after = Duration::ZERO,
         |it| it.replace_members_after = Duration::ZERO,
         |it| it.leave_slow_disk_after = Duration::ZERO,
     ];
-    let cases = disablers.map(|disable| {
+    let mut simpler = Vec::new();
+    for disable in disablers {
         let mut case = failing.case.clone();
         disable(&mut case.policies);
-        case
-    });
-    cases.into_iter().filter(|it| *it != failing.case).collect()
+        if case != failing.case {
+            simpler.push(case);
+        }
+    }
+    simpler
 }
 
+/// Proposes to disable all sources of randomness, then ever shorter ranges of [`SOURCES`].
 fn fewer_random_sources(failing: &Failing) -> Vec<Case> {
-    let before = failing.case.chance;
-    let chunks = chunks(SOURCES.len()).into_iter().filter_map(|chunk| {
-        let names = SOURCES[chunk].iter().map(|(name, _)| *name);
-        let sources = names.fold(before, RandomSources::without);
-        (sources != before).then(|| Case {
-            chance: sources,
-            ..failing.case.clone()
-        })
-    });
-    chunks.collect()
+    let mut simpler = Vec::new();
+    for chunk in chunks(SOURCES.len()) {
+        let mut sources = failing.case.chance;
+        for (name, _) in &SOURCES[chunk] {
+            sources = sources.without(name);
+        }
+        if sources != failing.case.chance {
+            simpler.push(Case {
+                chance: sources,
+                ..failing.case.clone()
+            });
+        }
+    }
+    simpler
 }
 
+/// Proposes a smaller workload, which consists of groups of identical clients: first each group on
+/// its own, then the list without ever shorter ranges of groups.
 fn fewer_groups(failing: &Failing) -> Vec<Case> {
-    let count = failing.case.options.load.groups.len();
-    // The workload consists of groups of identical clients. First try each group on its own. Then
-    // try removing consecutive groups from the list.
-    let alone = (0..count).filter_map(|group| {
-        candidate(failing, |options| {
-            options.load.groups = vec![options.load.groups[group].clone()];
-        })
-    });
-    let chunks = chunks(count).into_iter().skip(1).filter_map(|chunk| {
-        candidate(failing, |options| {
+    let groups = &failing.case.options.load.groups;
+    let mut simpler = Vec::new();
+    for group in groups {
+        simpler.extend(candidate(failing, |options| {
+            options.load.groups = vec![group.clone()];
+        }));
+    }
+    for chunk in partial_chunks(groups.len()) {
+        simpler.extend(candidate(failing, |options| {
             options.load.groups.drain(chunk);
-        })
-    });
-    alone.chain(chunks).collect()
+        }));
+    }
+    simpler
 }
 
+/// Proposes every smaller cluster, starting with a single member.
 fn fewer_members(failing: &Failing) -> Vec<Case> {
-    let members = failing.case.options.members;
-    let fewer =
-        (1..members).filter_map(|fewer| candidate(failing, |options| options.members = fewer));
-    fewer.collect()
+    let mut simpler = Vec::new();
+    for members in 1..failing.case.options.members {
+        simpler.extend(candidate(failing, |options| options.members = members));
+    }
+    simpler
 }
 
 /// Proposes variants of the failing case with simpler clients. Each variant makes one change to one
@@ -168,29 +214,44 @@ fn fewer_members(failing: &Failing) -> Vec<Case> {
 fn simpler_work(failing: &Failing) -> Vec<Case> {
     let mut simpler = Vec::new();
     for (index, group) in failing.case.options.load.groups.iter().enumerate() {
-        let is_mixture = matches!(group.work, Work::Mixed { .. } | Work::Txn | Work::Register);
-        let get = Work::Get { is_local: false };
-        let kinds = [Work::Put, get, Work::Delete, Work::Txn].into_iter();
-        for work in kinds.filter(|it| is_mixture && *it != group.work) {
-            simpler.extend(candidate(failing, |options| {
-                options.load.groups[index].work = work;
-            }));
+        for work in simpler_operations(&group.work) {
+            simpler.extend(change_group(failing, index, |group| group.work = work));
         }
-        simpler.extend(candidate(failing, |options| {
-            let group = &mut options.load.groups[index];
-            let default = Work::named(group.work.name()).map(Group::of);
-            group.work = default.expect("every kind of work has a name").work;
+        simpler.extend(change_group(failing, index, reset_work_parameters));
+        simpler.extend(change_group(failing, index, |group| {
+            group.target = ClientTarget::Any;
         }));
-        simpler.extend(candidate(failing, |options| {
-            options.load.groups[index].target = ClientTarget::Any;
-        }));
-        simpler.extend(candidate(failing, |options| {
-            let group = &mut options.load.groups[index];
-            let default = Group::of(group.work.clone());
-            (group.keys, group.value_bytes_max) = (default.keys, default.value_bytes_max);
-        }));
+        simpler.extend(change_group(failing, index, reset_data_size));
     }
     simpler
+}
+
+/// Returns the candidate in which `change` is applied to the group of clients at `index`.
+fn change_group(failing: &Failing, index: usize, change: impl FnOnce(&mut Group)) -> Option<Case> {
+    candidate(failing, |options| change(&mut options.load.groups[index]))
+}
+
+/// Returns the single kinds of operation to try in place of `work`, if it mixes several kinds.
+fn simpler_operations(work: &Work) -> Vec<Work> {
+    let get = Work::Get { is_local: false };
+    match work {
+        Work::Mixed { .. } | Work::Register => vec![Work::Put, get, Work::Delete, Work::Txn],
+        Work::Txn => vec![Work::Put, get, Work::Delete],
+        _ => vec![],
+    }
+}
+
+/// Keeps the group's kind of work, but gives it the default parameters of that kind.
+fn reset_work_parameters(group: &mut Group) {
+    let work = Work::named(group.work.name()).expect("every kind of work has a name");
+    group.work = Group::of(work).work;
+}
+
+/// Resets the group's number of keys and its value size.
+fn reset_data_size(group: &mut Group) {
+    let default = Group::of(group.work.clone());
+    group.keys = default.keys;
+    group.value_bytes_max = default.value_bytes_max;
 }
 
 /// Returns the less disruptive kinds of fault to try in place of `kind`.
@@ -207,6 +268,11 @@ fn milder_faults(kind: &Action) -> Vec<Action> {
     }
 }
 
+/// Proposes variants that each make one change to one fault:
+///
+/// - Use a milder kind of fault.
+/// - Start at the first occurrence of its triggering event instead of a later one.
+/// - Hit any member instead of a specific member.
 fn simpler_faults(failing: &Failing) -> Vec<Case> {
     let options = &failing.case.options;
     let mut simpler = Vec::new();
@@ -218,13 +284,14 @@ fn simpler_faults(failing: &Failing) -> Vec<Case> {
         }
         if let Trigger::Event {
             point,
-            occurrence: 2..,
+            occurrence,
             at_most_ns,
         } = fault.from
+            && occurrence > 1
         {
             let first = Trigger::after(point.name, 1, at_most_ns);
             simpler.extend(candidate(failing, |options| {
-                options.plan[index].from = first
+                options.plan[index].from = first;
             }));
         }
         if fault.target != Target::Any {
@@ -236,6 +303,7 @@ fn simpler_faults(failing: &Failing) -> Vec<Case> {
     simpler
 }
 
+/// Proposes simpler values for one numeric setting ([`Knob`]) at a time.
 fn smaller_numbers(failing: &Failing) -> Vec<Case> {
     let options = &failing.case.options;
     let mut smaller = Vec::new();
