@@ -66,7 +66,8 @@ impl Record {
                     }
                 }
                 EventKind::Moves(it) if it.leads && outage.contested.contains(&it.term) => {
-                    if outage.won.insert(it.term) {
+                    let is_new_victory = outage.won.insert(it.term);
+                    if is_new_victory {
                         outage.victory_ns = Some(*at_ns);
                         outage.elections.push(index);
                     }
