@@ -137,7 +137,8 @@ fn unpersisted_promotions_do_not_elect_a_second_leader() {
 fn members_missing_from_the_bucket_of_etcd_3_4_do_not_elect_a_second_leader() {
     assert_membership_is_repaired(|contents, own_id| {
         contents.members.retain(|member| member.id == own_id);
-        (contents.conf_state, contents.term) = (ConfState::default(), Term(0));
+        contents.conf_state = ConfState::default();
+        contents.term = Term(0);
     });
 }
 

@@ -151,10 +151,12 @@ impl Options {
     fn to_engine(&self) -> crate::case::options::Options {
         let mut options = crate::scenario::plain();
         options.members = self.members as u64;
-        (options.tick, options.election_ticks) = (self.heartbeat, 10);
+        options.tick = self.heartbeat;
+        options.election_ticks = 10;
         options.request_timeout = self.call_timeout;
         options.network.delay_ns = nanos(self.delay.1);
-        (options.disk.sync_ns, options.disk.torn_ppm) = (nanos(self.sync), 500_000);
+        options.disk.sync_ns = nanos(self.sync);
+        options.disk.torn_ppm = 500_000;
         // The sizes are small, so that even a short test uses several segments and checkpoints.
         options.storage.checkpoint_bytes_min = 64 << 10;
         options.storage.log_bytes_in_memory_max = 1 << 20;

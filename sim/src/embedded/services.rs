@@ -272,7 +272,8 @@ impl Handler {
         header: fn(&mut R) -> &mut Option<pb::ResponseHeader>,
     ) -> Result<(), Status> {
         let (node, header) = (self.node()?, header(&mut response).get_or_insert_default());
-        (header.member_id, header.raft_term) = (self.member.0, node.term().0);
+        header.member_id = self.member.0;
+        header.raft_term = node.term().0;
         header.cluster_id = self.shared.world.borrow().cluster_id().0;
         if header.revision == 0 {
             header.revision = node.view().revision().0;

@@ -303,12 +303,15 @@ pub(crate) fn run_observed(
     };
     if let Some(mut world) = world {
         *feedback = world.feedback.take();
-        (report.injected, report.availability) = (world.injected_faults(), world.availability());
+        report.injected = world.injected_faults();
+        report.availability = world.availability();
         report.operations = world.operations();
         let outcome = world.finish(None);
         report.hash = (!has_panicked).then_some(outcome.hash);
-        (report.events, report.simulated_ns) = (outcome.events, outcome.simulated_ns);
-        (report.facts, report.counts) = (outcome.facts, outcome.counts);
+        report.events = outcome.events;
+        report.simulated_ns = outcome.simulated_ns;
+        report.facts = outcome.facts;
+        report.counts = outcome.counts;
     }
     budget::on_run(report.events);
     report

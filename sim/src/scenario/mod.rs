@@ -197,7 +197,8 @@ impl Scenario {
         let groups = (1..).zip(&self.loads);
         let groups = groups.map(|(number, load)| load.group(sampler, &format!("load.{number}")));
         options.load.groups = groups.collect();
-        (options.plan, _) = plan::plan(&self.faults, sampler, options.safety_ns);
+        let (faults, _) = plan::plan(&self.faults, sampler, options.safety_ns);
+        options.plan = faults;
         if let Some(swarm) = &self.swarm {
             let swarm_faults = swarm.plan(sampler, options.members, options.safety_ns);
             options.plan.extend(swarm_faults);

@@ -17,12 +17,12 @@ impl Options {
     pub(crate) fn remove_background_faults(&mut self) {
         let delay_ns = self.election_ns() / DELAYS_PER_ELECTION;
         let network = &mut self.network;
-        (network.loss_ppm, network.bandwidth, network.queue_max) = (0, 0, u32::MAX);
-        (
-            network.repeat_ppm,
-            network.overtake_ppm,
-            self.disk.stall_ppm,
-        ) = (0, 0, 0);
+        network.loss_ppm = 0;
+        network.bandwidth = 0;
+        network.queue_max = u32::MAX;
+        network.repeat_ppm = 0;
+        network.overtake_ppm = 0;
+        self.disk.stall_ppm = 0;
         for it in [
             &mut network.delay_ns,
             &mut self.disk.sync_ns,

@@ -60,21 +60,30 @@ pub(super) fn recover_case(seed: u64) -> Case {
 
 fn idle_cluster(seed: u64) -> Options {
     let mut options = Options::sample_without_faults(seed);
-    (options.members, options.load) = (3, Load::of(Vec::new()));
+    options.members = 3;
+    options.load = Load::of(Vec::new());
     // A script ends the run's first phase itself.
     options.safety_ns = 600 * SECOND;
     options.set_heartbeat(HEARTBEAT, 10);
-    (options.pre_vote, options.clocks.forget) = (true, false);
+    options.pre_vote = true;
+    options.clocks.forget = false;
     options.comparisons = ComparisonOptions::NEVER;
     let (storage, disk, network) = (
         &mut options.storage,
         &mut options.disk,
         &mut options.network,
     );
-    (storage.checkpoint_bytes_min, storage.segment_bytes) = (1 << 40, 256 << 10);
-    (disk.sync_ns, disk.stall_ppm, storage.turn_ns) = (MILLISECOND, 0, 50_000);
-    (network.delay_ns, network.loss_ppm, network.overtake_ppm) = (MILLISECOND / 4, 0, 0);
-    (network.hold, network.bandwidth, network.queue_max) = (false, 0, u32::MAX);
+    storage.checkpoint_bytes_min = 1 << 40;
+    storage.segment_bytes = 256 << 10;
+    disk.sync_ns = MILLISECOND;
+    disk.stall_ppm = 0;
+    storage.turn_ns = 50_000;
+    network.delay_ns = MILLISECOND / 4;
+    network.loss_ppm = 0;
+    network.overtake_ppm = 0;
+    network.hold = false;
+    network.bandwidth = 0;
+    network.queue_max = u32::MAX;
     options
 }
 

@@ -203,7 +203,8 @@ impl Options {
     }
 
     pub(super) fn set_heartbeat(&mut self, tick: Duration, election_ticks: u32) {
-        (self.tick, self.election_ticks) = (tick, election_ticks);
+        self.tick = tick;
+        self.election_ticks = election_ticks;
         self.request_timeout = Duration::from_secs(2) + 2 * self.election();
     }
 

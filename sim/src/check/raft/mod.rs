@@ -584,7 +584,8 @@ fn log_ending_at(
             break; // The entries that add the initial members may be missing from `entries`.
         };
         found.push(entry.clone());
-        (index, term) = (index - 1, *before);
+        index -= 1;
+        term = *before;
     }
     found.reverse();
     found

@@ -65,9 +65,13 @@ impl CheckpointSchedule {
     }
 
     fn restart(&mut self, index: u64, store_bytes: Option<u64>) {
-        (self.index, self.counted_index, self.log_bytes) = (index, index, 0);
-        (self.store_bytes, self.unsaved_since) = (store_bytes, None);
-        (self.by_size, self.by_age) = Default::default();
+        self.index = index;
+        self.counted_index = index;
+        self.log_bytes = 0;
+        self.store_bytes = store_bytes;
+        self.unsaved_since = None;
+        self.by_size = Pending::default();
+        self.by_age = Pending::default();
     }
 
     pub(crate) fn on_input(&mut self, input: &Input) {
@@ -145,7 +149,9 @@ impl CheckpointSchedule {
             format!("{member} started a checkpoint early, at index {index}: {why}")
         })?;
         self.restart(index, None);
-        (self.is_writing, self.is_requested, self.has_damage) = (true, false, false);
+        self.is_writing = true;
+        self.is_requested = false;
+        self.has_damage = false;
         Ok(())
     }
 

@@ -173,7 +173,8 @@ impl HashCheckSchedule {
 impl Timer {
     fn on_started(&mut self, facts: &mut Facts, step: &NodeStep<'_>) -> Checked {
         let waited = step.now.since(self.started_at);
-        (self.started_at, self.pending) = (step.now, Pending::default());
+        self.started_at = step.now;
+        self.pending = Pending::default();
         let is_due = self.interval.is_some_and(|interval| waited >= interval);
         facts.check("timely.hash-check", is_due, || {
             let interval = self

@@ -119,7 +119,8 @@ impl LeaseTimers {
 
     pub(crate) fn on_renewed(&mut self, now_ns: u64, lease: i64) {
         if let Some(timer) = self.leases.get_mut(&lease) {
-            (timer.started_ns, timer.checkpointed_ns) = (now_ns, None);
+            timer.started_ns = now_ns;
+            timer.checkpointed_ns = None;
         }
     }
 

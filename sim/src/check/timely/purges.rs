@@ -133,7 +133,8 @@ impl Retention {
         let mut most = recent.filter(is_owed).fold(index + 1, first_kept);
         if !self.delay.is_zero() {
             self.owed.push((step.now.after(self.delay), least - 1));
-            (least, most) = (self.released_before, most.min(self.previous));
+            least = self.released_before;
+            most = most.min(self.previous);
         }
         self.previous = index;
         let most = most.max(self.released_before);

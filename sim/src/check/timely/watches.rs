@@ -177,7 +177,8 @@ pub(crate) struct OwedRetention {
 
 impl OwedRetention {
     pub(crate) fn on_drained(&mut self, now: Time) {
-        (self.is_protected, self.read_at) = (true, Some(now));
+        self.is_protected = true;
+        self.read_at = Some(now);
     }
 
     /// A snapshot may lack the history that the stream needs.

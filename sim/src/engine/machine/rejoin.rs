@@ -63,7 +63,8 @@ impl<S, E> Machine<S, E> {
         initial_members: &[MemberRecord],
     ) {
         let mut settings = rejoin::Settings::default();
-        (settings.name, settings.peer_urls) = (own.name.clone(), own.peer_urls.clone());
+        settings.name = own.name.clone();
+        settings.peer_urls = own.peer_urls.clone();
         let peers = initial_members.iter().map(|it| it.peer_urls.clone());
         settings.initial_peers = peers.collect();
         settings.may_bootstrap = !self.joins;

@@ -67,7 +67,8 @@ impl World {
         let original = Some(&self.cx.machines[&member]).filter(|it| !it.may_see_corruption())?;
         let (settings, stream) = (original.settings.clone(), original.choices.clone());
         let mut copy = Machine::<(), Task>::new(member, original.number, settings, stream);
-        (copy.disk, copy.joins) = (original.disk.durable_copy(), original.joins);
+        copy.disk = original.disk.durable_copy();
+        copy.joins = original.joins;
         let config = self.cx.setup.node_config(member, original, 0);
         let startup = copy.open(config, &self.cx.setup.initial_members).ok()?;
         copy.start(0, startup, ());

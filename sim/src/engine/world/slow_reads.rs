@@ -115,7 +115,8 @@ pub(super) fn maybe_start(cx: &mut Context, member: MemberId, call: &Call) -> Ch
     let view = machine.process().node.view();
     let (mut request, choices) = (request.clone(), &mut machine.choices);
     if choices.chance(500_000) {
-        (request.key, request.range_end) = ("\0".into(), "\0".into());
+        request.key = "\0".into();
+        request.range_end = "\0".into();
     }
     let (revision, compacted) = (view.revision().0, view.compact_revision().0);
     let Ok(expected) = cx

@@ -34,7 +34,8 @@ impl Solo {
     pub(super) fn new(mut machine: Machine) -> Self {
         // A slow disk could make a request time out, and drills expect requests to succeed.
         let disk = &mut machine.settings.disk;
-        (disk.sync_ns, disk.stall_ppm) = (disk.write_ns, 0);
+        disk.sync_ns = disk.write_ns;
+        disk.stall_ppm = 0;
         Self {
             machine,
             queue: EventQueue::default(),
@@ -90,7 +91,8 @@ impl Solo {
         let mut request = pb::InternalRaftRequest::default();
         let auth_revision = self.node().auth().rules().revision();
         let header = request.header.insert(pb::RequestHeader::default());
-        (header.username, header.auth_revision) = ("root".to_owned(), auth_revision);
+        header.username = "root".to_owned();
+        header.auth_revision = auth_revision;
         fill(&mut request);
         self.machine.request(self.now_ns, |ticket| {
             request.header.get_or_insert_default().id = ticket.0;

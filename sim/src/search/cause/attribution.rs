@@ -123,7 +123,8 @@ impl Replay {
         origin::run_while(case, |world| {
             let is_running = member.is_some_and(|it| world.node(it).is_some());
             if done + 1 == step {
-                (was_running, replay.is_drill) = (is_running, world.is_drill_next());
+                was_running = is_running;
+                replay.is_drill = world.is_drill_next();
                 replay.has_leader = world.has_leader();
                 replay.is_revocation_denied = is_revocation_denied(world.reference().ledger);
                 if replay.is_drill {

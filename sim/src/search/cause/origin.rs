@@ -103,7 +103,8 @@ pub(super) struct Located {
 pub(super) fn locate(case: &Case, budget: Budget<'_>) -> Option<Located> {
     let (mut steps, mut step_kind) = (0_u64, StepKind::Other);
     let (failure, finished) = run_while(case, |world| {
-        (steps, step_kind) = (steps + 1, world.next_step_kind());
+        steps += 1;
+        step_kind = world.next_step_kind();
         !budget.is_stopped()
     });
     let failure = failure?;
@@ -122,7 +123,8 @@ pub(super) fn locate(case: &Case, budget: Budget<'_>) -> Option<Located> {
     let before_failure = steps.checked_sub(1);
     if let Some(mut earliest) = before_failure.and_then(|it| find_latent_damage(case, it, budget)) {
         let (member, damage) = earliest.damaged.swap_remove(0);
-        (located.step, located.member) = (earliest.step, Some(member));
+        located.step = earliest.step;
+        located.member = Some(member);
         located.origin = Origin {
             event: earliest.event,
             occasion: earliest.step_kind,
@@ -179,7 +181,9 @@ fn inspect(case: &Case, steps: &[u64], budget: Budget<'_>) -> Vec<Inspection> {
                 damaged: damaged_members(world),
             });
         }
-        (step, event, step_kind) = (step + 1, world.events() + 1, world.next_step_kind());
+        step += 1;
+        event = world.events() + 1;
+        step_kind = world.next_step_kind();
         inspected.len() < steps.len() && !budget.is_stopped()
     });
     inspected

@@ -98,7 +98,8 @@ fn drop_members(options: &mut Options, stream: &mut Stream) {
 fn drop_settings(options: &mut Options, stream: &mut Stream) {
     let defaults = plain();
     if stream.chance(500_000) {
-        (options.comparisons, options.core_first) = (ComparisonOptions::NEVER, false);
+        options.comparisons = ComparisonOptions::NEVER;
+        options.core_first = false;
     }
     for reset in RESETS.iter().filter(|_| stream.chance(200_000)) {
         reset(options, &defaults);
@@ -126,7 +127,8 @@ fn longer_ticks(options: &mut Options, stream: &mut Stream) {
 /// Reaches a new WAL segment and a checkpoint in fewer writes.
 fn fill_storage_sooner(options: &mut Options, stream: &mut Stream) {
     let (can_fill_up, storage) = (options.can_fill_up(), &mut options.storage);
-    (storage.segment_bytes, storage.log_bytes_in_memory_max) = (SEGMENT_BYTES_MIN, 0);
+    storage.segment_bytes = SEGMENT_BYTES_MIN;
+    storage.log_bytes_in_memory_max = 0;
     if stream.chance(500_000) {
         storage.checkpoint_bytes_min = storage.checkpoint_bytes_min.min(1_000);
     }

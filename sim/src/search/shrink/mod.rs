@@ -227,7 +227,8 @@ impl Search<'_, '_> {
                 self.variants = end;
                 return best;
             };
-            (current, self.variants) = (failing, first + number + 1);
+            current = failing;
+            self.variants = first + number + 1;
             if current.events < self.events_min * 9 / 10 {
                 end = self.variants + tries;
             }

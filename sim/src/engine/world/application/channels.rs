@@ -121,7 +121,8 @@ impl World {
         let now = self.cx.read_clock(member);
         let stream = self.cx.machines.process_mut(member).hub.open(now);
         let channel = self.channel(id);
-        (channel.member, channel.stream) = (Some(member), Some(stream));
+        channel.member = Some(member);
+        channel.stream = Some(stream);
     }
 
     pub(crate) fn send_watch_request(&mut self, id: ChannelId, request: pb::WatchRequest) {

@@ -39,7 +39,8 @@ impl World {
         record::add(|record| *record = Record::default());
         let mut world = Self::create(seed, options, false);
         let setup = &mut world.cx.setup;
-        (setup.lease_checkpoints, setup.strict_reconfig_check) = (false, true);
+        setup.lease_checkpoints = false;
+        setup.strict_reconfig_check = true;
         setup.learners_max = 1;
         world.cx.checks = Checkers::new(setup);
         world.cx.checks.raft.learners_max = setup.learners_max;

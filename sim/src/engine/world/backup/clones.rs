@@ -77,7 +77,8 @@ pub(super) fn copy(backups: &mut Backups, source: usize, only: Option<usize>) ->
         source.schedule,
     );
     let site = add(backups, schedule, disks);
-    (site.history, site.log) = (history, log);
+    site.history = history;
+    site.log = log;
     Some(())
 }
 

@@ -99,7 +99,8 @@ impl Driver {
             && let Some(response) = machine.take_response(*request)
         {
             if response.is_ok() {
-                (confirmed, self.confirmed_at_ms) = (Some(self.clock(*started)), started.ms);
+                confirmed = Some(self.clock(*started));
+                self.confirmed_at_ms = started.ms;
             }
             self.confirmation = None;
             self.confirm_at_ms = now.ms + Observation::CONFIRM_INTERVAL.as_millis() as u64;

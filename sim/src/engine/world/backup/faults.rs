@@ -169,7 +169,8 @@ impl Backups {
             }
         }
         let store = &mut *self.store.borrow_mut();
-        (store.flaky_until_ms, store.outage_until_ms) = (0, 0);
+        store.flaky_until_ms = 0;
+        store.outage_until_ms = 0;
         store.stalled_until_ms.clear();
         store.listings_stalled_until_ms = 0;
         store.objects.retain(|_, object| !object.is_damaged);

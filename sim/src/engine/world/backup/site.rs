@@ -285,7 +285,8 @@ impl Site {
                 };
                 let promise = self.promises.entry(timeline.clone()).or_insert(new);
                 if index >= promise.last {
-                    (promise.last, promise.at_ms) = (index, now_ms);
+                    promise.last = index;
+                    promise.at_ms = now_ms;
                 }
             }
             if (process.shutdown).is_some_and(|(_, at_ms)| is_stopped || now_ms >= at_ms) {

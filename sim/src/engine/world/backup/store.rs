@@ -159,7 +159,8 @@ impl Store {
             0 => content.truncate(at),
             _ => content[at] ^= 1 << self.random.below(8),
         }
-        (object.content, object.is_damaged) = (content.into(), true);
+        object.content = content.into();
+        object.is_damaged = true;
         self.tampered.insert(path.to_owned());
     }
 

@@ -41,7 +41,8 @@ impl Drill<'_> {
             let index = self.append(solo, &[publish], false)?[0].index;
             rewrite_as_etcd(&mut solo.machine.disk, |contents| {
                 if contents.consistent_index.0 + 1 == index {
-                    (contents.consistent_index.0, contents.term) = (index, Term(0));
+                    contents.consistent_index.0 = index;
+                    contents.term = Term(0);
                 }
             });
         } else {

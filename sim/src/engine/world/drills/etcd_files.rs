@@ -124,7 +124,8 @@ impl Drill<'_> {
         }
         let wrong = *self.stream.pick(&[spare.id, LEARNER]);
         rewrite_as_etcd(&mut spare.disk, |contents| {
-            (contents.consistent_index, contents.term) = (index, Term(term));
+            contents.consistent_index = index;
+            contents.term = Term(term);
             for member in &mut contents.members {
                 member.is_learner ^= member.id == wrong;
             }

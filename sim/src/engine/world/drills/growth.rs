@@ -25,7 +25,8 @@ impl Drill<'_> {
         };
         let disk = || SimDisk::new(self.stream.clone(), DiskFaults::default());
         let (mut restored, mut joining) = (self.spare(disk()), self.spare(disk()));
-        (joining.id, joining.joins) = (LEARNER, true);
+        joining.id = LEARNER;
+        joining.joins = true;
         let written = backup.restore(restored.disk.clone(), &plan, &mut approve());
         step("snapshot restore", written)?;
 

@@ -141,7 +141,8 @@ impl<'a> Drill<'a> {
             self.original.settings.clone(),
             self.stream.clone(),
         );
-        (spare.disk, spare.joins) = (disk, self.original.joins);
+        spare.disk = disk;
+        spare.joins = self.original.joins;
         spare
     }
 

@@ -43,10 +43,8 @@ impl World {
             cx.machines[&member].failed_initial_check = false;
             cx.boot_later(member);
         }
-        (
-            self.cx.checks.corruption.is_repaired,
-            self.cx.checks.is_quota_bypassed,
-        ) = (true, false);
+        self.cx.checks.corruption.is_repaired = true;
+        self.cx.checks.is_quota_bypassed = false;
         self.cx.count("altered data restored");
         Ok(())
     }

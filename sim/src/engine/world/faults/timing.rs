@@ -21,7 +21,8 @@ impl World {
         cx.network.set_delay(options.network.delay_ns);
         for member in Vec::from_iter(cx.machines.keys().copied()) {
             let settings = &mut cx.machines[&member].settings;
-            (settings.disk, settings.storage) = (options.disk, options.storage.clone());
+            settings.disk = options.disk;
+            settings.storage = options.storage.clone();
         }
         let requests = STABLE_REQUESTS * options.members;
         let think_ns = cx.setup.election_ns() * self.workload.clients.len() as u64 / requests;

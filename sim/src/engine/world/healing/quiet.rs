@@ -39,11 +39,13 @@ impl Healing {
     pub(super) fn begin_quiet_phase(&mut self, cx: &mut Context) {
         cx.network.set_delay(LATENCY_NS);
         let options = &mut cx.setup.options;
-        (options.disk.write_ns, options.disk.sync_ns) = (LATENCY_NS, LATENCY_NS);
+        options.disk.write_ns = LATENCY_NS;
+        options.disk.sync_ns = LATENCY_NS;
         options.storage.turn_ns = STEP_NS;
         for member in cx.machines.members() {
             let settings = &mut cx.machines[&member].settings;
-            (settings.disk, settings.storage) = (options.disk, options.storage.clone());
+            settings.disk = options.disk;
+            settings.storage = options.storage.clone();
         }
         let wait_ns = cx.checks.timeliness.health.recovery_ns() + cx.setup.election_ns();
         self.phase = Phase::Quiet(Quiet {

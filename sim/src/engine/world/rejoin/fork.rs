@@ -43,7 +43,8 @@ impl Rejoins {
         let (mut settings, stream) = (host.settings.clone(), host.choices.clone());
         settings.disk.stall_ppm = 0;
         let mut machine = Machine::new(startup.member(), host.number, settings, stream);
-        (machine.disk, machine.incarnation) = (host.disk.clone(), host.incarnation);
+        machine.disk = host.disk.clone();
+        machine.incarnation = host.incarnation;
         machine.start(cx.now_ns, startup, ());
         self.site_mut(cx, member).fork = Some(Box::new(Fork {
             machine,

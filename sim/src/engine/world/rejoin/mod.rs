@@ -202,7 +202,8 @@ impl Rejoins {
     fn change_id(&mut self, cx: &mut Context, old: MemberId, new: MemberId) -> Command {
         cx.recorder.note(Note::Replaced, old, new.0);
         cx.machines.swap(old, new);
-        (cx.machines[&old].id, cx.machines[&new].id) = (old, new);
+        cx.machines[&old].id = old;
+        cx.machines[&new].id = new;
         self.site_mut(cx, new).own.id = new;
         cx.network.copy_faults(old, new);
         Command::FollowNewId { old, new }
@@ -217,7 +218,9 @@ impl Rejoins {
         }
         let id = MemberId(number << 48);
         let mut site = Site::new(site.own.clone(), site.listed.clone());
-        (site.own.id, site.newest_id, site.is_duplicate) = (id, id, true);
+        site.own.id = id;
+        site.newest_id = id;
+        site.is_duplicate = true;
         self.sites.insert(number, site);
         cx.create_machine(id);
         cx.machines[&id].is_lost = true;

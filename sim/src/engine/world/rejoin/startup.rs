@@ -56,7 +56,8 @@ impl Rejoins {
         startup: Box<StartupState>,
     ) -> Commands {
         let (id, site) = (startup.member(), self.site_mut(cx, member));
-        (site.data, site.attempt) = (Data::InUse, Attempt::default());
+        site.data = Data::InUse;
+        site.attempt = Attempt::default();
         let mut commands = Vec::from_iter((id != member).then(|| self.change_id(cx, member, id)));
         commands.push(Command::CheckAndStart(id, startup));
         commands
@@ -73,7 +74,8 @@ impl Rejoins {
         let machine = &mut cx.machines[&member];
         // Only the files that were set aside can be damaged, and they must excuse nothing.
         machine.disk.repair();
-        (machine.has_lost_files, machine.checkpoint_index) = (false, 0);
+        machine.has_lost_files = false;
+        machine.checkpoint_index = 0;
         self.start_at_site(cx, member, startup)
     }
 
@@ -191,7 +193,8 @@ impl Rejoins {
     /// Records the files that the process of a condemned member has left behind.
     pub(crate) fn on_condemned_exit(&mut self, cx: &Context, member: MemberId) {
         let site = self.site_mut(cx, member);
-        (site.attempt.files, site.data) = (cx.machines[&member].files(), Data::Discarded);
+        site.attempt.files = cx.machines[&member].files();
+        site.data = Data::Discarded;
     }
 
     /// Returns whether the machine of a removed member must stay on, because it can rejoin.

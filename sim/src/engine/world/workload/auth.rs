@@ -179,7 +179,10 @@ impl Client {
         match (self.kv.stream.below(40), &mut perm) {
             (0, _) => perm = None,
             (1, Some(perm)) => perm.key.clear(),
-            (2 | 3, Some(perm)) => (perm.key, perm.range_end) = ("\0".into(), "\0".into()),
+            (2 | 3, Some(perm)) => {
+                perm.key = "\0".into();
+                perm.range_end = "\0".into();
+            }
             _ => {}
         }
         let grant = pb::AuthRoleGrantPermissionRequest { name, perm };

@@ -167,7 +167,8 @@ impl Generator {
         let mut range = self.sample_plain_range();
         // Sorting and filtering are trivial for a single key.
         if self.stream.chance(600_000) {
-            (range.key, range.range_end) = (self.key(0), self.key(self.keys));
+            range.key = self.key(0);
+            range.range_end = self.key(self.keys);
         }
         let seen = self.revision_seen.max(1);
         let known: Vec<_> = self.mod_revisions.values().copied().chain([seen]).collect();

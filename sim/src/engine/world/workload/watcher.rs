@@ -121,7 +121,8 @@ impl Watcher {
     /// watcher to receive a new event. If `progress_notify` is set, the check also waits for a
     /// progress notification.
     pub(crate) fn reset_probe(&mut self) {
-        (self.events, self.awaits_progress) = (0, self.progress_notify);
+        self.events = 0;
+        self.awaits_progress = self.progress_notify;
     }
 
     /// A resumed watch gets no progress notification before the next write, so a probe needs one.

@@ -127,7 +127,8 @@ fn decode_password(text: &str) -> Result<Bytes, RequestError> {
     for symbol in symbols {
         let value = ALPHABET.iter().position(|known| *known == symbol);
         let value = value.ok_or_else(unreadable_password)?;
-        (rest, bits) = (rest << 6 | value as u32, bits + 6);
+        rest = rest << 6 | value as u32;
+        bits += 6;
         if bits >= 8 {
             bits -= 8;
             bytes.push((rest >> bits) as u8);
