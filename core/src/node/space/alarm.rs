@@ -1,8 +1,11 @@
 //! Raises and clears the node's NOSPACE alarms.
 //!
-//! An alarm for a shortage ends with its cause. Any other waits for an operator, as in etcd. The
-//! entry that raises the first kind repeats its ID in the legacy `ID` field, which changes nothing
-//! for etcd. A checkpoint does not keep that distinction, so a marker file does.
+//! A member *owns* an alarm that it raised for a shortage of disk space or memory, and clears it
+//! when the shortage ends. Any other alarm, such as one for the quota, waits for an operator, as in
+//! etcd.
+//!
+//! The entry that raises an owned alarm repeats its ID in the legacy `ID` field, which changes
+//! nothing for etcd. A checkpoint does not keep that distinction, so a *marker* file does.
 
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{self as pb, AlarmType};
@@ -17,96 +20,201 @@ use crate::types::{MemberId, Time};
 /// timeouts. After a restart, their reports are missing for a moment.
 const SETTLING_TIMEOUTS: u32 = 3;
 
+/// The state of this member's NOSPACE alarm that is not replicated.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Alarm {
     /// Whether this member's alarm, raised or proposed, is due to a shortage.
-    pub(super) is_owned: bool,
-    /// Whether the marker file exists, and when to ask for it again if that is wrong.
-    is_recorded: bool,
-    record_due: Time,
+    is_owned: bool,
+    /// The durable copy of `is_owned`.
+    marker: Marker,
     /// Whether a write has exceeded the quota, and no alarm has been raised since.
-    pub(in crate::node) is_over_quota: bool,
-    /// When a shortage last needed the alarm.
+    is_over_quota: bool,
+    /// When the severity was last [`Severity::NeedsAlarm`].
     needed_at: Time,
-    proposal_due: Time,
+    proposer: Proposer,
+}
+
+/// What this member's shortage of disk space or memory means for the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Severity {
+    NoShortage,
+    /// The member has a shortage, but the cluster can keep accepting writes.
+    Tolerable,
+    /// The shortage must stop the growth of the cluster's data.
+    NeedsAlarm,
+}
+
+/// The marker file, which the driver creates and deletes on request.
+#[derive(Debug, Default)]
+struct Marker {
+    /// Whether the file exists, as last reported by the driver.
+    exists: bool,
+    /// When to repeat the request that the driver has not confirmed yet, if there is one.
+    retry_at: Option<Time>,
+}
+
+/// Whether the node may propose a change to an alarm. Either wait ends early when the driver
+/// reports on the marker, or when an entry changes this member's alarm.
+#[derive(Clone, Copy, Debug, Default)]
+enum Proposer {
+    #[default]
+    Ready,
+    /// The marker should be durable before the alarm is raised. The wait is bounded, because a full
+    /// disk may have no space for the marker.
+    AwaitingMarker { until: Time },
+    /// A proposal is in flight, and is retried if it has had no effect by then.
+    AwaitingEntry { until: Time },
 }
 
 impl Alarm {
+    /// Takes ownership of the alarm at startup, because the marker exists.
     pub(super) fn adopt(&mut self, now: Time) {
-        (self.is_owned, self.is_recorded, self.needed_at) = (true, true, now);
+        self.is_owned = true;
+        self.marker.exists = true;
+        self.needed_at = now;
     }
 
+    pub(super) fn is_owned(&self) -> bool {
+        self.is_owned
+    }
+
+    /// Records that a write has exceeded the quota, so that [`Self::maintain`] raises the alarm.
+    pub(in crate::node) fn on_quota_exceeded(&mut self) {
+        self.is_over_quota = true;
+    }
+
+    /// Handles the driver's report of whether the marker exists.
     pub(in crate::node) fn on_recorded(&mut self, exists: bool) {
-        (self.is_recorded, self.record_due, self.proposal_due) = (exists, Time(0), Time(0));
+        self.marker = Marker {
+            exists,
+            retry_at: None,
+        };
+        self.proposer = Proposer::Ready;
     }
 
-    /// Call this just before `request` is applied.
+    /// Tracks the entries that raise or clear NOSPACE. Call this just before `request` is applied.
     pub(in crate::node) fn on_entry(&mut self, cx: &Context, request: &pb::InternalRaftRequest) {
-        let Some(alarm) = request.alarm.filter(|it| it.alarm() == AlarmType::Nospace) else {
+        let Some(alarm) = request.alarm else {
             return;
         };
-        self.is_over_quota &= alarm.action() != AlarmAction::Activate;
-        // A marker already reflects the replayed entries, including those of older versions.
-        let is_known = self.is_recorded && cx.is_replaying();
-        if !is_known && alarm.action() != AlarmAction::Get && alarm.member_id == cx.config.member.0
-        {
-            let is_for_shortage = request.id != 0 && request.header.is_some();
-            crate::museum::failpoint!(AlarmCleared => let is_for_shortage = alarm.action() == AlarmAction::Activate);
-            self.is_owned = is_for_shortage && (self.is_owned || !is_raised(cx));
-            self.proposal_due = Time(0);
+        if alarm.alarm() != AlarmType::Nospace || alarm.action() == AlarmAction::Get {
+            return;
         }
+        if alarm.action() == AlarmAction::Activate {
+            self.is_over_quota = false;
+        }
+        if alarm.member_id != cx.config.member.0 {
+            return;
+        }
+        // A marker already reflects the replayed entries, including those of older versions.
+        if self.marker.exists && cx.is_replaying() {
+            return;
+        }
+        let is_for_shortage = request.id != 0 && request.header.is_some();
+        crate::museum::failpoint!(AlarmCleared => let is_for_shortage = alarm.action() == AlarmAction::Activate);
+        // A shortage does not take over an alarm that already waits for an operator.
+        let awaits_operator = !self.is_owned && is_raised(cx);
+        self.is_owned = is_for_shortage && !awaits_operator;
+        self.proposer = Proposer::Ready;
     }
 
-    /// Proposes at most one change. `is_needed` says whether a shortage must stop all growth.
+    /// Brings the marker and the alarms in line with `severity`. Proposes at most one change.
     pub(super) fn maintain(
         &mut self,
         cx: &mut Context,
-        (has_shortage, is_needed): (bool, bool),
+        severity: Severity,
         health: Option<&HealthMonitor>,
     ) {
-        let (me, timeout) = (cx.config.member, cx.config.election_timeout());
-        let must_raise = is_needed && !is_raised(cx);
-        if is_needed {
+        if severity == Severity::NeedsAlarm {
             self.needed_at = cx.now;
         }
-        if must_raise && !std::mem::replace(&mut self.is_owned, true) && !self.is_recorded {
-            // The marker should be durable first, but a full disk may have no space for it.
-            self.proposal_due = cx.now.after(timeout);
+        let must_raise = severity == Severity::NeedsAlarm && !is_raised(cx);
+        if must_raise && !self.is_owned {
+            self.take_ownership(cx);
         }
-        if self.is_owned != self.is_recorded && cx.now >= self.record_due {
-            self.record_due = cx.now.after(timeout);
-            cx.out
-                .push(Output::Space(SpaceCommand::RecordAlarm(self.is_owned)));
-        }
-        if cx.now < self.proposal_due {
+        self.marker.request(cx, self.is_owned);
+        if !self.proposer.is_ready(cx.now) {
             return;
         }
-        let is_over = !has_shortage || cx.now.since(self.needed_at) >= timeout * SETTLING_TIMEOUTS;
-        // If the cause of an abandoned alarm remains, a write or the member's return raises it again.
-        let has_ended = |id: &MemberId| match *id == me {
-            true => self.is_owned && is_over,
-            false => {
-                cx.consensus.is_leader()
-                    && (cx.state.membership.is_removed(*id)
-                        || health.is_some_and(|it| it.has_abandoned_alarm(*id)))
+
+        let obsolete = alarmed_members(cx).find(|&member| {
+            if member == cx.config.member {
+                self.may_clear_own_alarm(cx, severity)
+            } else {
+                may_clear_peer_alarm(cx, member, health)
             }
-        };
-        let ended = alarmed_members(cx).find(has_ended);
-        match ended {
-            _ if self.is_over_quota => cx.raise_alarm(me, AlarmType::Nospace),
-            _ if must_raise => cx.raise_shortage_alarm(),
-            Some(member) => cx.clear_alarm(member, AlarmType::Nospace),
-            None => return,
+        });
+        if self.is_over_quota {
+            cx.raise_alarm(cx.config.member, AlarmType::Nospace);
+        } else if must_raise {
+            cx.raise_shortage_alarm();
+        } else if let Some(member) = obsolete {
+            cx.clear_alarm(member, AlarmType::Nospace);
+        } else {
+            return;
         }
-        self.proposal_due = cx.now.after(PROPOSAL_RETRY);
+        let until = cx.now.after(PROPOSAL_RETRY);
+        self.proposer = Proposer::AwaitingEntry { until };
+    }
+
+    fn take_ownership(&mut self, cx: &Context) {
+        self.is_owned = true;
+        if !self.marker.exists {
+            let until = cx.now.after(cx.config.election_timeout());
+            self.proposer = Proposer::AwaitingMarker { until };
+        }
+    }
+
+    fn may_clear_own_alarm(&self, cx: &Context, severity: Severity) -> bool {
+        if !self.is_owned {
+            return false;
+        }
+        let settling_time = cx.config.election_timeout() * SETTLING_TIMEOUTS;
+        severity == Severity::NoShortage || cx.now.since(self.needed_at) >= settling_time
     }
 }
 
-pub(super) fn is_raised(cx: &Context) -> bool {
-    alarmed_members(cx).any(|it| it == cx.config.member)
+impl Marker {
+    /// Tells the driver to create or delete the file if needed, and retries every election timeout.
+    fn request(&mut self, cx: &mut Context, should_exist: bool) {
+        let is_pending = self.retry_at.is_some_and(|at| cx.now < at);
+        if self.exists == should_exist || is_pending {
+            return;
+        }
+        self.retry_at = Some(cx.now.after(cx.config.election_timeout()));
+        let command = SpaceCommand::RecordAlarm(should_exist);
+        cx.out.push(Output::Space(command));
+    }
 }
 
+impl Proposer {
+    fn is_ready(self, now: Time) -> bool {
+        match self {
+            Self::Ready => true,
+            Self::AwaitingMarker { until } | Self::AwaitingEntry { until } => now >= until,
+        }
+    }
+}
+
+/// The leader clears the alarm of a peer that was removed or has abandoned it. If the cause
+/// remains, a write or the peer's return raises the alarm again.
+fn may_clear_peer_alarm(cx: &Context, peer: MemberId, health: Option<&HealthMonitor>) -> bool {
+    if !cx.consensus.is_leader() {
+        return false;
+    }
+    cx.state.membership.is_removed(peer) || health.is_some_and(|it| it.has_abandoned_alarm(peer))
+}
+
+/// Returns whether the applied state has a NOSPACE alarm for this member.
+pub(super) fn is_raised(cx: &Context) -> bool {
+    alarmed_members(cx).any(|member| member == cx.config.member)
+}
+
+/// Returns the members that have a NOSPACE alarm in the applied state.
 fn alarmed_members(cx: &Context) -> impl Iterator<Item = MemberId> {
-    let alarms = cx.state.alarms.iter();
-    alarms.filter_map(|it| (it.1 == AlarmType::Nospace as i32).then_some(MemberId(it.0)))
+    cx.state
+        .alarms
+        .iter()
+        .filter(|&&(_, kind)| kind == AlarmType::Nospace as i32)
+        .map(|&(member, _)| MemberId(member))
 }

@@ -15,58 +15,103 @@ const EVICTION_TIME: Duration = Duration::from_secs(1);
 /// The node stops delaying entries, and is full, once nothing has been released for this long.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The node's reaction to the memory pressure that the driver measures.
 #[derive(Debug, Default)]
 pub(in crate::node) struct MemoryRelief {
     pressure: MemoryPressure,
-    has_changed: bool,
+    /// Whether `pressure` has changed since the last [`Self::update`].
+    has_pressure_changed: bool,
     /// When a checkpoint was last seen in progress.
     checkpointed_at: Time,
-    /// While the pressure is critical: the smallest size of the cache, and when that or a
-    /// checkpoint last showed progress.
-    progress: Option<(usize, Time)>,
-    is_full: bool,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Stage {
+    /// The pressure is below critical.
+    #[default]
+    Normal,
+    /// The pressure is critical, and entries wait while memory is being released.
+    Releasing {
+        /// The smallest size of the value cache during this stage.
+        lowest_cached_bytes: usize,
+        /// When the cache last reached a new low, or a checkpoint was last making progress.
+        progressed_at: Time,
+    },
+    /// Releasing memory cannot help, or has stopped helping. The member rejects writes.
+    Full,
 }
 
 impl MemoryRelief {
     pub(in crate::node) fn set_pressure(&mut self, pressure: MemoryPressure) {
-        self.has_changed |= std::mem::replace(&mut self.pressure, pressure) != pressure;
+        if pressure != self.pressure {
+            self.pressure = pressure;
+            self.has_pressure_changed = true;
+        }
     }
 
     /// Returns whether [`Self::is_full`] or [`Self::holds_entries`] may have changed.
     pub(super) fn update(&mut self, cx: &Context, checkpoints: &Checkpoints) -> bool {
-        if self.pressure == MemoryPressure::None && !self.has_changed {
+        let has_pressure_changed = std::mem::take(&mut self.has_pressure_changed);
+        if self.pressure == MemoryPressure::None && !has_pressure_changed {
             return false;
         }
         if checkpoints.is_writing() {
             self.checkpointed_at = cx.now;
         }
-        let was_full = self.is_full;
-        if self.pressure == MemoryPressure::Critical {
-            let cached = cx.state.store.view().value_usage().cached_bytes();
-            let (lowest, at) = self.progress.get_or_insert((cached, cx.now));
-            if cached < *lowest || checkpoints.is_writing() && !checkpoints.keeps_failing() {
-                (*lowest, *at) = (cached.min(*lowest), cx.now);
-            }
-            self.is_full |= cx.now.since(*at) >= PROGRESS_TIMEOUT;
-        } else {
-            (self.progress, self.is_full) = (None, self.pressure == MemoryPressure::Exhausted);
-        }
-        std::mem::take(&mut self.has_changed) || self.is_full != was_full
+        let was_full = self.is_full();
+        self.stage = match self.pressure {
+            MemoryPressure::None | MemoryPressure::Releasable => Stage::Normal,
+            MemoryPressure::Critical => self.next_critical_stage(cx, checkpoints),
+            MemoryPressure::Exhausted => Stage::Full,
+        };
+        has_pressure_changed || self.is_full() != was_full
     }
 
+    /// Returns the stage that follows the current one while the pressure is critical.
+    fn next_critical_stage(&self, cx: &Context, checkpoints: &Checkpoints) -> Stage {
+        let cached_bytes = cx.state.store.view().value_usage().cached_bytes();
+        let is_checkpointing = checkpoints.is_writing() && !checkpoints.keeps_failing();
+        match self.stage {
+            Stage::Normal => Stage::Releasing {
+                lowest_cached_bytes: cached_bytes,
+                progressed_at: cx.now,
+            },
+            Stage::Releasing {
+                lowest_cached_bytes,
+                progressed_at,
+            } => {
+                if cached_bytes < lowest_cached_bytes || is_checkpointing {
+                    Stage::Releasing {
+                        lowest_cached_bytes: cached_bytes.min(lowest_cached_bytes),
+                        progressed_at: cx.now,
+                    }
+                } else if cx.now.since(progressed_at) >= PROGRESS_TIMEOUT {
+                    Stage::Full
+                } else {
+                    self.stage
+                }
+            }
+            Stage::Full => Stage::Full,
+        }
+    }
+
+    /// Returns whether to start a checkpoint, so that more values can be evicted.
     pub(super) fn wants_checkpoint(&self, now: Time) -> bool {
-        matches!(
+        let can_evict = matches!(
             self.pressure,
             MemoryPressure::Releasable | MemoryPressure::Critical
-        ) && now.since(self.checkpointed_at) >= EVICTION_TIME
+        );
+        can_evict && now.since(self.checkpointed_at) >= EVICTION_TIME
     }
 
-    /// A full member accepts entries again, because only those can delete keys.
+    /// Returns whether new entries must wait. A full member accepts entries again, because only
+    /// those can delete keys.
     pub(super) fn holds_entries(&self) -> bool {
-        self.pressure == MemoryPressure::Critical && !self.is_full
+        self.pressure == MemoryPressure::Critical && !self.is_full()
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.is_full
+        matches!(self.stage, Stage::Full)
     }
 }
