@@ -20,15 +20,43 @@ const NOTIFY_DELAY: Duration = Duration::from_micros(500);
 pub(super) struct CommitNotifier {
     /// The commit index last sent to all followers.
     notified_index: u64,
-    /// The last index in the log when a follower last forwarded a request.
-    wanted_index: u64,
-    /// The end of the wait that began when the commit index first passed `notified_index`.
-    wait_until: Time,
-    is_waiting: bool,
-    /// Whether the last proposal came in time for that wait, so that the next one probably will.
+    /// When a newer commit index must be sent. `None` unless the leader is delaying one.
+    deadline: Option<Time>,
+    /// The latest `deadline`, which is kept after the commit index has been sent.
+    latest_deadline: Time,
+    /// Whether the last proposal came by `latest_deadline`, so that the next one probably will too.
     is_busy: bool,
-    /// The term and index of this member's last acknowledgment.
-    acknowledged: (u64, u64),
+    /// The last index in the log when a follower last forwarded a request. That follower's client
+    /// waits until the follower learns that this index is committed.
+    forwarded_index: u64,
+    /// Whether a follower with a waiting client may have missed `notified_index`. raft-rs sends
+    /// nothing to a follower whose window of appends is full. The next notification or forwarded
+    /// request resets this.
+    may_have_missed_follower: bool,
+    /// This member's last acknowledgment as a follower.
+    last_acknowledgment: Acknowledgment,
+}
+
+/// The content of a successful response to an append.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Acknowledgment {
+    term: u64,
+    index: u64,
+}
+
+impl CommitNotifier {
+    /// Returns whether a follower's client may be waiting for the next notification.
+    fn is_client_waiting(&self) -> bool {
+        self.notified_index < self.forwarded_index || self.may_have_missed_follower
+    }
+
+    /// Starts the delay of a new commit index, unless one is running. Returns its deadline.
+    fn start_delay(&mut self, now: Time) -> Time {
+        let deadline = self.deadline.unwrap_or(now.after(NOTIFY_DELAY));
+        self.deadline = Some(deadline);
+        self.latest_deadline = deadline;
+        deadline
+    }
 }
 
 impl Consensus {
@@ -36,12 +64,9 @@ impl Consensus {
     pub(crate) fn notify_commit(&mut self) {
         let committed = self.committed().0;
         if self.is_leader() && committed > self.notifier.notified_index {
-            let notifier = &mut self.notifier;
-            if !std::mem::replace(&mut notifier.is_waiting, true) {
-                notifier.wait_until = self.now.after(NOTIFY_DELAY);
-            }
-            let is_wanted = notifier.notified_index < notifier.wanted_index;
-            if notifier.is_busy && !is_wanted && self.now < notifier.wait_until {
+            let deadline = self.notifier.start_delay(self.now);
+            let may_delay = self.notifier.is_busy && !self.notifier.is_client_waiting();
+            if may_delay && self.now < deadline {
                 return;
             }
             self.raw.raft.bcast_append();
@@ -51,53 +76,57 @@ impl Consensus {
 
     /// Returns the deadline for the next call to [`Self::notify_commit`].
     pub(super) fn notify_deadline(&self) -> Time {
-        match self.notifier.is_waiting {
-            true => self.notifier.wait_until,
-            false => Time::NEVER,
-        }
+        self.notifier.deadline.unwrap_or(Time::NEVER)
     }
 
     /// Records that the appends of a new proposal carry the commit index.
     pub(super) fn on_proposed(&mut self) {
         // A sole member has nobody to wait for.
         let has_followers = self.raw.raft.prs().iter().len() > 1;
-        self.notifier.is_busy = has_followers && self.now <= self.notifier.wait_until;
+        self.notifier.is_busy = has_followers && self.now <= self.notifier.latest_deadline;
         self.mark_notified();
     }
 
     /// Records that a follower's client waits for the entries that are now in the log.
     pub(super) fn on_forwarded(&mut self) {
-        self.notifier.wanted_index = self.last_index().0;
+        self.notifier.forwarded_index = self.last_index().0;
+        self.notifier.may_have_missed_follower = false;
     }
 
+    /// Records that the current commit index needs no further notification.
     fn mark_notified(&mut self) {
-        let (committed, notifier) = (self.committed().0, &mut self.notifier);
-        // A follower whose window of appends is full got no message, so it may still be waiting.
-        if notifier.notified_index < notifier.wanted_index.min(committed)
-            && self.raw.raft.prs().iter().any(|(_, it)| it.ins.full())
-        {
-            notifier.wanted_index = notifier.wanted_index.max(committed + 1);
+        let committed = self.committed().0;
+        if committed > self.notifier.notified_index {
+            self.notifier.may_have_missed_follower =
+                self.notifier.is_client_waiting() && self.is_any_append_window_full();
         }
-        (notifier.notified_index, notifier.is_waiting) = (committed, false);
+        self.notifier.notified_index = committed;
+        self.notifier.deadline = None;
     }
 
-    /// Passes a peer's message to raft-rs, and returns whether raft-rs accepted it.
+    fn is_any_append_window_full(&self) -> bool {
+        let mut members = self.raw.raft.prs().iter();
+        members.any(|(_, progress)| progress.ins.full())
+    }
+
+    /// Passes a peer's message to raft-rs, and returns whether raft-rs accepted it. Drops the
+    /// acknowledgment of a commit index notification if it only repeats the last one.
     ///
     /// To the leader, a dropped acknowledgment is a lost duplicate. If the original was lost too,
     /// the leader probes after the next heartbeat. That probe commits nothing, so it gets a reply.
     pub(super) fn step_message(&mut self, message: Message) -> bool {
-        let (committed, queued) = (self.committed(), self.raw.raft.msgs.len());
-        let is_empty = message.entries.is_empty();
+        let committed_before = self.committed();
+        let queued_before = self.raw.raft.msgs.len();
+        let has_entries = !message.entries.is_empty();
         let is_accepted = self.raw.step(message).is_ok();
-        if let [reply] = &self.raw.raft.msgs[queued..]
-            && reply.get_msg_type() == MessageType::MsgAppendResponse
-            && !reply.reject
-        {
-            let acknowledged = (reply.term, reply.index);
-            let is_repeat = acknowledged == self.notifier.acknowledged;
-            self.notifier.acknowledged = acknowledged;
+
+        let replies = &self.raw.raft.msgs[queued_before..];
+        if let Some(acknowledgment) = sole_acknowledgment(replies) {
+            let is_repeat = acknowledgment == self.notifier.last_acknowledgment;
+            self.notifier.last_acknowledgment = acknowledgment;
+            let is_notification = !has_entries && self.committed() > committed_before;
             // While a write is in flight, the reply is the source of receipts.
-            if is_empty && is_repeat && self.committed() > committed && self.writes.are_durable() {
+            if is_notification && is_repeat && self.writes.are_durable() {
                 self.raw.raft.msgs.pop();
             }
         }
@@ -105,10 +134,11 @@ impl Consensus {
     }
 
     pub(super) fn check_notifier(&self) {
-        let (notified, committed) = (self.notifier.notified_index, self.committed().0);
+        let notified = self.notifier.notified_index;
+        let committed = self.committed().0;
         assert!(notified <= committed, "notified_not_beyond_committed");
         assert_eq!(
-            self.notifier.is_waiting,
+            self.notifier.deadline.is_some(),
             notified < committed,
             "unsent_commit_index_has_a_deadline"
         );
@@ -117,4 +147,18 @@ impl Consensus {
             "commit_index_is_sent_when_due"
         );
     }
+}
+
+/// Returns the acknowledgment in `replies`, if they consist of exactly one.
+fn sole_acknowledgment(replies: &[Message]) -> Option<Acknowledgment> {
+    let [reply] = replies else {
+        return None;
+    };
+    if reply.get_msg_type() != MessageType::MsgAppendResponse || reply.reject {
+        return None;
+    }
+    Some(Acknowledgment {
+        term: reply.term,
+        index: reply.index,
+    })
 }
