@@ -16,7 +16,7 @@ mod files;
 mod tests;
 
 pub use self::budget::CacheBudget;
-use self::files::BackingFiles;
+use self::files::{BackingFiles, NewestSnap};
 use crate::disk::Disk;
 use crate::mvcc::{OffloadHandle, Relocator, SizeClass, Tier, ValueUsage, View};
 use crate::types::Index;
@@ -54,7 +54,7 @@ pub struct Offloader<D> {
     ///
     /// The name is tracked only while there are unfinished range responses, and is `None`
     /// otherwise.
-    newest_snap: Option<String>,
+    newest_snap: Option<NewestSnap>,
 }
 
 impl<D: Disk> Offloader<D> {
@@ -76,7 +76,8 @@ impl<D: Disk> Offloader<D> {
 
     /// Sets the budget to zero, and moves even the tiniest and newest values, for tests.
     pub fn eager(mut self) -> Self {
-        (self.is_eager, self.budget) = (true, CacheBudget::new(0));
+        self.is_eager = true;
+        self.budget = CacheBudget::new(0);
         self
     }
 
