@@ -2,6 +2,9 @@
 //!
 //! As in etcdctl, setting both a flag and its variable is a fatal error, and a variable with an
 //! invalid value is ignored.
+//!
+//! [`GlobalFlags`] holds the flags as parsed. Every command receives them in a [`Context`], whose
+//! `open` methods apply the environment, resolve the endpoints and create the client.
 
 use std::time::Duration;
 
@@ -149,6 +152,15 @@ impl GlobalFlags {
         Ok(())
     }
 
+    /// Prints every flag as an environment variable, for `--debug`.
+    fn print_all(&self) {
+        for name in FLAG_NAMES {
+            let variable = env_var_name(name);
+            let value = self.format_value(name);
+            print_stderr(format_args!("{variable}={value}"));
+        }
+    }
+
     /// Returns the value of the flag `name` as `--debug` prints it.
     fn format_value(&self, name: &str) -> String {
         let optional = |value: &Option<String>| value.clone().unwrap_or_default();
@@ -178,6 +190,7 @@ impl GlobalFlags {
         }
     }
 
+    /// Returns the endpoints of all `--endpoints` flags, each of which is a comma-separated list.
     fn endpoint_list(&self) -> Vec<String> {
         let texts = self.endpoints.iter().flat_map(|text| text.split(','));
         // etcdctl parses the list as CSV, so it accepts quotes that the shell did not remove.
@@ -213,16 +226,19 @@ impl GlobalFlags {
             ("key", &self.key),
             ("cacert", &self.cacert),
         ];
-        let empty = |(name, file): &(&str, &Option<String>)| {
-            (file.as_deref() == Some(""))
-                .then(|| format!("empty string is passed to --{name} option"))
-        };
-        if let Some(message) = files.iter().find_map(empty) {
-            return Err(Failure::arguments(message));
+        for (name, file) in files {
+            if file.as_deref() == Some("") {
+                let message = format!("empty string is passed to --{name} option");
+                return Err(Failure::arguments(message));
+            }
         }
-        let is_given = files.iter().any(|(_, file)| file.is_some());
-        let is_given = is_given || !self.server_name().is_empty();
-        if !is_given && self.insecure_transport && !self.insecure_skip_tls_verify {
+        let has_files = files.iter().any(|(_, file)| file.is_some());
+        let has_server_name = !self.server_name().is_empty();
+        let uses_tls = has_files
+            || has_server_name
+            || !self.insecure_transport
+            || self.insecure_skip_tls_verify;
+        if !uses_tls {
             return Ok(Security::default());
         }
         let text = |file: &Option<String>| file.clone().unwrap_or_default();
@@ -244,44 +260,40 @@ impl GlobalFlags {
 
     /// Returns the endpoints from DNS SRV discovery, or from `--endpoints` if discovery is off or
     /// finds no usable endpoint.
-    async fn resolve_endpoints(
-        &self,
-        resolver: impl FnOnce() -> SrvResolver,
-    ) -> Result<Vec<String>, Failure> {
+    async fn resolve_endpoints(&self) -> Result<Vec<String>, Failure> {
         if self.discovery_srv.is_empty() {
             return Ok(self.endpoint_list());
         }
+        let mut endpoints = self.discover_endpoints().await?;
+        if !self.insecure_discovery {
+            endpoints = without_insecure_endpoints(endpoints);
+        }
+        if endpoints.is_empty() {
+            return Ok(self.endpoint_list());
+        }
+        Ok(endpoints)
+    }
+
+    /// Looks up the SRV records for TLS and for plaintext. Fails only if both lookups fail.
+    async fn discover_endpoints(&self) -> Result<Vec<String>, Failure> {
+        let resolver = SrvResolver::system();
         let mut endpoints = Vec::new();
         let mut errors = Vec::new();
-        let resolver = resolver();
-        for (is_tls, scheme) in [(true, "https"), (false, "http")] {
+        for scheme in ["https", "http"] {
+            let is_tls = scheme == "https";
             let service = service_name("etcd-client", is_tls, &self.discovery_srv_name);
             match resolver.lookup(&service, &self.discovery_srv).await {
-                Ok(records) => endpoints.extend(
-                    records
-                        .iter()
-                        .map(|record| format!("{scheme}://{}:{}", record.host, record.port)),
-                ),
+                Ok(records) => {
+                    for record in records {
+                        endpoints.push(format!("{scheme}://{}:{}", record.host, record.port));
+                    }
+                }
                 Err(error) => errors.push(error.to_string()),
             }
         }
-        if let [secure, plain] = &errors[..] {
-            let message = format!("dns lookup errors: {secure} and {plain}");
+        if let [tls_error, plaintext_error] = &errors[..] {
+            let message = format!("dns lookup errors: {tls_error} and {plaintext_error}");
             return Err(Failure::general(message));
-        }
-        if !self.insecure_discovery {
-            endpoints.retain(|endpoint| {
-                let is_plain = endpoint.starts_with("http://");
-                if is_plain {
-                    print_stderr(format_args!(
-                        "ignoring discovered insecure endpoint {endpoint:?}"
-                    ));
-                }
-                !is_plain
-            });
-        }
-        if endpoints.is_empty() {
-            endpoints = self.endpoint_list();
         }
         Ok(endpoints)
     }
@@ -296,6 +308,32 @@ impl GlobalFlags {
             &self.discovery_srv
         }
     }
+
+    /// Returns the client certificate and the CA bundle, as far as they are set.
+    fn certificate_files(&self) -> Vec<CertificateFile> {
+        let mut files = Vec::new();
+        for (flag, path) in [("--cert", &self.cert), ("--cacert", &self.cacert)] {
+            if let Some(path) = path.clone() {
+                files.push(CertificateFile { flag, path });
+            }
+        }
+        files
+    }
+}
+
+/// Drops the plaintext endpoints, and prints a warning for each.
+fn without_insecure_endpoints(endpoints: Vec<String>) -> Vec<String> {
+    let mut secure = Vec::new();
+    for endpoint in endpoints {
+        if endpoint.starts_with("http://") {
+            print_stderr(format_args!(
+                "ignoring discovered insecure endpoint {endpoint:?}"
+            ));
+        } else {
+            secure.push(endpoint);
+        }
+    }
+    secure
 }
 
 /// The timeout that a command applies to each RPC.
@@ -335,23 +373,35 @@ pub(crate) struct DiagnosisSession {
     pub(crate) with_user: Client,
     pub(crate) anonymous: Client,
     pub(crate) printer: Printer,
-    pub(crate) certificates: CertificateFiles,
+    pub(crate) certificates: Vec<CertificateFile>,
 }
 
-/// The certificate files in use, each with its flag.
-pub(crate) type CertificateFiles = Vec<(&'static str, String)>;
-
-fn certificate_files(flags: GlobalFlags) -> CertificateFiles {
-    let files = [("--cert", flags.cert), ("--cacert", flags.cacert)].into_iter();
-    files.filter_map(|it| Some((it.0, it.1?))).collect()
+/// A certificate file that the command uses.
+#[derive(Debug)]
+pub(crate) struct CertificateFile {
+    /// The flag that names the file, such as `--cacert`.
+    pub(crate) flag: &'static str,
+    pub(crate) path: String,
 }
 
-/// Connection settings for a second cluster, the destination of `make-mirror`.
+/// The validated settings of a command, with the environment variables applied.
+struct Settings {
+    flags: GlobalFlags,
+    printer: Printer,
+    config: Config,
+}
+
+/// Connection settings for a second cluster, the destination of `make-mirror`. An empty string
+/// means that the setting is unset.
 #[derive(Debug)]
 pub(crate) struct Destination {
     pub(crate) endpoint: String,
-    /// Paths of the client certificate, its key and the CA bundle. An empty path means unset.
-    pub(crate) files: [String; 3],
+    /// The path of the client certificate.
+    pub(crate) cert: String,
+    /// The path of the client certificate's key.
+    pub(crate) key: String,
+    /// The path of the CA bundle.
+    pub(crate) cacert: String,
     pub(crate) insecure_transport: bool,
     pub(crate) user: String,
     pub(crate) password: String,
@@ -363,10 +413,10 @@ impl Context {
         let is_given = |name: &&str| {
             matches.value_source(&name.replace('-', "_")) == Some(ValueSource::CommandLine)
         };
-        let given = FLAG_NAMES.into_iter().filter(is_given).collect();
+        let explicit_flags = FLAG_NAMES.into_iter().filter(is_given).collect();
         Self {
             flags,
-            explicit_flags: given,
+            explicit_flags,
         }
     }
 
@@ -374,38 +424,43 @@ impl Context {
     /// password removed. `check migration` adds these flags to the commands that it suggests, so
     /// that the suggested commands can connect to the same servers.
     pub(crate) fn connection_flags(&self) -> Vec<String> {
-        let needed = ["cacert", "cert", "key", "insecure-skip-tls-verify", "user"];
-        let given = needed
-            .into_iter()
-            .filter(|name| self.explicit_flags.contains(name));
-        let flag = |name| {
-            let value = self.flags.format_value(name);
-            let value = match name {
-                "user" => value.split(':').next().unwrap_or_default(),
-                _ => &value,
+        let mut arguments = Vec::new();
+        for name in ["cacert", "cert", "key", "insecure-skip-tls-verify", "user"] {
+            if !self.is_explicit(name) {
+                continue;
+            }
+            let value = if name == "user" {
+                without_password(&self.flags.user).to_owned()
+            } else {
+                self.flags.format_value(name)
             };
-            format!("--{name}={value}")
-        };
-        given.map(flag).collect()
+            arguments.push(format!("--{name}={value}"));
+        }
+        arguments
+    }
+
+    /// Returns whether the global flag `name` was set on the command line.
+    fn is_explicit(&self, name: &str) -> bool {
+        self.explicit_flags.contains(&name)
     }
 
     /// Returns `--command-timeout` only if it was set on the command line, for commands that have
     /// no timeout by default.
     pub(crate) fn explicit_command_timeout(&self) -> Option<Duration> {
-        let is_given = self.explicit_flags.contains(&"command-timeout");
+        let is_given = self.is_explicit("command-timeout");
         is_given.then_some(self.flags.command_timeout)
     }
 
     /// Returns `--write-out` only if it was set on the command line.
     pub(crate) fn explicit_format(&self) -> Option<&str> {
-        let is_given = self.explicit_flags.contains(&"write-out");
+        let is_given = self.is_explicit("write-out");
         is_given.then_some(&self.flags.write_out)
     }
 
     /// Returns the user name from `ETCDCTL_USER` or `--user`, or an empty string if neither is set.
     pub(crate) fn user_name(&self) -> String {
         let user = std::env::var(env_var_name("user")).unwrap_or_else(|_| self.flags.user.clone());
-        user.split(':').next().unwrap_or_default().to_owned()
+        without_password(&user).to_owned()
     }
 
     /// Applies the environment variables, validates the settings and creates a session. The client
@@ -422,62 +477,68 @@ impl Context {
         timeout: CallTimeout,
         known_variables: &[&str],
     ) -> Result<Session, Failure> {
-        let (flags, printer, config) = self.prepare(timeout, known_variables).await?;
+        let settings = self.settings(timeout, known_variables).await?;
         Ok(Session {
-            client: connect(config).await?,
-            printer,
-            dial_timeout: flags.dial_timeout,
+            client: connect(settings.config).await?,
+            printer: settings.printer,
+            dial_timeout: settings.flags.dial_timeout,
         })
     }
 
     /// Like [`Context::open`], but does not log in.
     pub(crate) async fn open_for_diagnosis(&self) -> Result<DiagnosisSession, Failure> {
-        let (flags, printer, config) = self.prepare(CallTimeout::FromFlag, &[]).await?;
+        let settings = self.settings(CallTimeout::FromFlag, &[]).await?;
+        let anonymous_config = Config {
+            user: None,
+            ..settings.config.clone()
+        };
         Ok(DiagnosisSession {
-            with_user: Client::new(config.clone()).map_err(connection_failure)?,
-            anonymous: Client::new(Config {
-                user: None,
-                ..config
-            })
-            .map_err(connection_failure)?,
-            printer,
-            certificates: certificate_files(flags),
+            with_user: Client::new(settings.config).map_err(connection_failure)?,
+            anonymous: Client::new(anonymous_config).map_err(connection_failure)?,
+            printer: settings.printer,
+            certificates: settings.flags.certificate_files(),
         })
     }
 
-    /// Returns a client without a call timeout. Its login may time out, as without a quorum.
-    pub(crate) async fn open_without_quorum(&self) -> Result<(Client, CertificateFiles), Failure> {
-        let (flags, _, config) = self.prepare(CallTimeout::Unlimited, &[]).await?;
-        let client = Client::new(config).map_err(connection_failure)?;
-        match client.log_in().await {
-            Err(error) if error.code() != tonic::Code::DeadlineExceeded => {
-                Err(connection_failure(error))
-            }
-            _ => Ok((client, certificate_files(flags))),
+    /// Returns a client without a call timeout, and the certificate files that it uses. A login
+    /// that times out is not an error, because a cluster without a quorum cannot complete one.
+    pub(crate) async fn open_without_quorum(
+        &self,
+    ) -> Result<(Client, Vec<CertificateFile>), Failure> {
+        let settings = self.settings(CallTimeout::Unlimited, &[]).await?;
+        let client = Client::new(settings.config).map_err(connection_failure)?;
+        let login = client.log_in().await;
+        if let Err(error) = login
+            && error.code() != tonic::Code::DeadlineExceeded
+        {
+            return Err(connection_failure(error));
         }
+        Ok((client, settings.flags.certificate_files()))
     }
 
-    async fn prepare(
+    /// Applies the environment variables, resolves the endpoints and validates the result.
+    async fn settings(
         &self,
         timeout: CallTimeout,
         known_variables: &[&str],
-    ) -> Result<(GlobalFlags, Printer, Config), Failure> {
-        let mut flags = self.flags.clone();
-        self.apply_environment(&mut flags, known_variables)?;
+    ) -> Result<Settings, Failure> {
+        let flags = self.flags_with_environment()?;
+        warn_of_unknown_variables(known_variables);
         if flags.debug {
-            for name in FLAG_NAMES {
-                let (variable, value) = (env_var_name(name), flags.format_value(name));
-                print_stderr(format_args!("{variable}={value}"));
-            }
+            flags.print_all();
         }
         let printer = Printer {
             format: Format::parse(&flags.write_out)?,
             is_hex: flags.hex,
             values_only: false,
         };
-        let endpoints = flags.resolve_endpoints(SrvResolver::system).await?;
-        let config = config(&flags, &endpoints, timeout)?;
-        Ok((flags, printer, config))
+        let endpoints = flags.resolve_endpoints().await?;
+        let config = client_config(&flags, &endpoints, timeout)?;
+        Ok(Settings {
+            flags,
+            printer,
+            config,
+        })
     }
 
     /// Creates a client for a second cluster, reusing the global dial timeout, keepalive settings
@@ -486,38 +547,34 @@ impl Context {
         &self,
         destination: Destination,
     ) -> Result<Client, Failure> {
-        let mut flags = self.flags.clone();
-        self.apply_environment(&mut flags, &[])?;
-        let [cert, key, cacert] = destination
-            .files
-            .map(|file| Some(file).filter(|file| !file.is_empty()));
+        let source_flags = self.flags_with_environment()?;
+        warn_of_unknown_variables(&[]);
         let flags = GlobalFlags {
-            cert,
-            key,
-            cacert,
+            cert: non_empty(destination.cert),
+            key: non_empty(destination.key),
+            cacert: non_empty(destination.cacert),
             insecure_transport: destination.insecure_transport,
             insecure_skip_tls_verify: false,
             discovery_srv: String::new(),
             auth_jwt_token: String::new(),
             user: destination.user,
             password: destination.password,
-            ..flags
+            ..source_flags
         };
-        let config = config(&flags, &[destination.endpoint], CallTimeout::Unlimited)?;
+        let config = client_config(&flags, &[destination.endpoint], CallTimeout::Unlimited)?;
         connect(config).await
     }
 
-    fn apply_environment(
-        &self,
-        flags: &mut GlobalFlags,
-        known_variables: &[&str],
-    ) -> Result<(), Failure> {
+    /// Returns the flags with the values of their environment variables. Fails if a flag is set
+    /// both ways.
+    fn flags_with_environment(&self) -> Result<GlobalFlags, Failure> {
+        let mut flags = self.flags.clone();
         for name in FLAG_NAMES {
             let variable = env_var_name(name);
             let Some(value) = std::env::var_os(&variable) else {
                 continue;
             };
-            if self.explicit_flags.contains(&name) {
+            if self.is_explicit(name) {
                 let message = "conflicting environment variable is shadowed by corresponding command-line flag \
                                (either unset environment variable or disable flag))";
                 log_line("fatal", message, "environment-variable", &variable);
@@ -530,19 +587,23 @@ impl Context {
                 let _ = flags.set(name, &value);
             }
         }
-        let is_known = |name: &str| {
-            FLAG_NAMES.iter().any(|flag| env_var_name(flag) == name)
-                || known_variables.contains(&name)
-        };
-        for (name, value) in std::env::vars_os() {
-            let name = name.to_string_lossy();
-            if name.starts_with("ETCDCTL_") && !is_known(&name) {
-                let value = format!("{name}={}", value.to_string_lossy());
-                let message = "unrecognized environment variable";
-                log_line("warn", message, "environment-variable", &value);
-            }
+        Ok(flags)
+    }
+}
+
+/// Logs a warning for each `ETCDCTL_*` variable that neither belongs to a global flag nor is in
+/// `known_variables`.
+fn warn_of_unknown_variables(known_variables: &[&str]) {
+    let is_known = |name: &str| {
+        FLAG_NAMES.iter().any(|flag| env_var_name(flag) == name) || known_variables.contains(&name)
+    };
+    for (name, value) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        if name.starts_with("ETCDCTL_") && !is_known(&name) {
+            let assignment = format!("{name}={}", value.to_string_lossy());
+            let message = "unrecognized environment variable";
+            log_line("warn", message, "environment-variable", &assignment);
         }
-        Ok(())
     }
 }
 
@@ -550,13 +611,31 @@ fn env_var_name(name: &str) -> String {
     format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_"))
 }
 
-fn config(flags: &GlobalFlags, texts: &[String], timeout: CallTimeout) -> Result<Config, Failure> {
+/// Returns the name in a `--user` value, which has the form `name[:password]`.
+fn without_password(user: &str) -> &str {
+    match user.split_once(':') {
+        Some((name, _password)) => name,
+        None => user,
+    }
+}
+
+fn non_empty(text: String) -> Option<String> {
+    if text.is_empty() { None } else { Some(text) }
+}
+
+/// Returns the limit that a size flag sets, or `None` if the flag is zero or negative.
+fn size_limit(flag: i64) -> Option<usize> {
+    usize::try_from(flag).ok().filter(|&bytes| bytes > 0)
+}
+
+/// Builds the client's configuration. This may prompt for a password.
+fn client_config(
+    flags: &GlobalFlags,
+    endpoints: &[String],
+    timeout: CallTimeout,
+) -> Result<Config, Failure> {
     let endpoints: Result<Vec<Endpoint>, EndpointError> =
-        texts.iter().map(|text| text.parse()).collect();
-    let limit = |value: i64, default: usize| match usize::try_from(value) {
-        Ok(0) | Err(_) => default,
-        Ok(value) => value,
-    };
+        endpoints.iter().map(|text| text.parse()).collect();
     let defaults = Config::default();
     Ok(Config {
         endpoints: endpoints.map_err(Failure::arguments)?,
@@ -567,9 +646,10 @@ fn config(flags: &GlobalFlags, texts: &[String], timeout: CallTimeout) -> Result
             CallTimeout::Unlimited => None,
         },
         keep_alive: Some((flags.keepalive_time, flags.keepalive_timeout)),
-        request_bytes_max: limit(flags.max_request_bytes, defaults.request_bytes_max),
-        response_bytes_max: limit(flags.max_recv_bytes, defaults.response_bytes_max),
-        token: Some(flags.auth_jwt_token.clone()).filter(|token| !token.is_empty()),
+        request_bytes_max: size_limit(flags.max_request_bytes)
+            .unwrap_or(defaults.request_bytes_max),
+        response_bytes_max: size_limit(flags.max_recv_bytes).unwrap_or(defaults.response_bytes_max),
+        token: non_empty(flags.auth_jwt_token.clone()),
         security: flags.security()?,
         user: flags.credentials()?,
     })

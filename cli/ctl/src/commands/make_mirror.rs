@@ -83,7 +83,9 @@ impl MakeMirror {
         }
         let destination = Destination {
             endpoint: destination.to_string_lossy().into_owned(),
-            files: [self.dest_cert, self.dest_key, self.dest_cacert],
+            cert: self.dest_cert,
+            key: self.dest_key,
+            cacert: self.dest_cacert,
             insecure_transport: self.dest_insecure_transport,
             user: self.dest_user,
             password: self.dest_password,

@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use super::members::{MEMBER_TIMEOUT, MemberClients};
 use super::overview::Overview;
 use super::response::{ApiError, Body, stream};
+use crate::globals::CertificateFile;
 use crate::health::{
     ClientUsage, Examination, Finding, StatusError, Unchecked, by_cpu_usage,
     check_own_certificates, examine, unix_now,
@@ -95,7 +96,7 @@ pub(crate) struct SpaceResponse {
 pub(crate) async fn status(
     client: &Arc<Client>,
     clients: &MemberClients,
-    certificates: &[(&str, String)],
+    certificates: &[CertificateFile],
 ) -> Result<Cluster, ApiError> {
     let (list, responder) = clients.list(client).await?;
     let mut members = join_all(list.members.iter().map(|it| clients.connect(client, it))).await;

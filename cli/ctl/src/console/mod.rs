@@ -44,7 +44,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
-use crate::globals::CertificateFiles;
+use crate::globals::CertificateFile;
 use cluster::Maintenance;
 use guard::Guard;
 use import_export::FileFormat;
@@ -75,7 +75,7 @@ pub(crate) struct About {
 #[derive(Debug)]
 pub(crate) struct Console {
     client: Arc<Client>,
-    certificates: CertificateFiles,
+    certificates: Vec<CertificateFile>,
     members: MemberClients,
     guard: Guard,
     about: About,
@@ -120,7 +120,7 @@ impl Console {
     /// Creates a console with a new random access token. Call [`Console::serve`] to start it.
     pub(crate) fn new(
         client: Client,
-        certificates: CertificateFiles,
+        certificates: Vec<CertificateFile>,
         about: About,
         options: &ListenOptions,
     ) -> Self {

@@ -6,6 +6,7 @@ use quorate_net::tls::Validity;
 
 use super::finding::{Finding, finding};
 use super::metrics::Metrics;
+use crate::globals::CertificateFile;
 
 const RENEW: &str =
     "replace the certificate and key files; the member reloads them without a restart";
@@ -63,9 +64,9 @@ pub(super) fn check(metrics: &Metrics<'_>, now: i64) -> Vec<Finding> {
     findings
 }
 
-/// Checks this command's certificate files, each of which is paired with its flag.
-pub(crate) fn check_own_certificates(files: &[(&str, String)], now: i64) -> Vec<Finding> {
-    let check = |(flag, path): &(&str, String)| check_own_certificate(flag, path, now);
+/// Checks this command's certificate files.
+pub(crate) fn check_own_certificates(files: &[CertificateFile], now: i64) -> Vec<Finding> {
+    let check = |file: &CertificateFile| check_own_certificate(file.flag, &file.path, now);
     files.iter().filter_map(check).collect()
 }
 
@@ -118,6 +119,7 @@ mod tests {
             ("--cacert", ca.path("bundle.pem")),
             ("--cert", ca.path("old.pem")),
         ];
+        let files = files.map(|(flag, path)| CertificateFile { flag, path });
         let findings = check_own_certificates(&files, unix_now());
         let warnings: Vec<_> = findings.iter().map(|it| it.is_warning).collect();
         assert_eq!(warnings, [false, true, true]);
