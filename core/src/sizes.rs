@@ -23,7 +23,8 @@ impl Size {
     pub const fn new(name: &str, value: usize) -> Self {
         let (mut salt, mut rest) = (0_u64, name.as_bytes());
         while let [byte, tail @ ..] = rest {
-            (salt, rest) = ((salt ^ *byte as u64).wrapping_mul(ODD_FACTOR), tail);
+            salt = (salt ^ *byte as u64).wrapping_mul(ODD_FACTOR);
+            rest = tail;
         }
         Self {
             salt,

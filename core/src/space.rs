@@ -88,7 +88,8 @@ impl<D: Disk> SpaceMonitor<D> {
         }
         // A file that was created or deleted meanwhile must not count as free space too.
         let after = free()?;
-        (space.free, space.wal_free) = (before.0.min(after.0), before.1.min(after.1));
+        space.free = before.0.min(after.0);
+        space.wal_free = before.1.min(after.1);
         Some(space)
     }
 

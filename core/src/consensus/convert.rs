@@ -133,7 +133,8 @@ pub(super) fn snapshot_at(
 ) -> eraftpb::Snapshot {
     let mut converted = eraftpb::Snapshot::default();
     let metadata = converted.mut_metadata();
-    (metadata.index, metadata.term) = (index, term);
+    metadata.index = index;
+    metadata.term = term;
     metadata.set_conf_state(conf_state);
     converted
 }

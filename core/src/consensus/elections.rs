@@ -24,7 +24,8 @@ impl Consensus {
     pub(crate) fn pre_vote_at_bootstrap(&mut self) {
         let raft = &mut self.raw.raft;
         if !raft.pre_vote && raft.term == 1 {
-            (raft.pre_vote, self.is_pre_vote_temporary) = (true, true);
+            raft.pre_vote = true;
+            self.is_pre_vote_temporary = true;
         }
     }
 

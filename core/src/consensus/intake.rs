@@ -71,7 +71,8 @@ impl Consensus {
     /// may have missed those.
     pub(crate) fn set_intake(&mut self, soft_bytes: u64, hard_bytes: u64) {
         let intake = &mut self.intake;
-        (intake.soft_bytes, intake.hard_bytes) = (soft_bytes, hard_bytes);
+        intake.soft_bytes = soft_bytes;
+        intake.hard_bytes = hard_bytes;
         intake.used_bytes = intake.unsynced_bytes;
         // The proposals that have waited here come before this member's own.
         self.release_held();

@@ -9,7 +9,8 @@ use crate::types::{Term, Time};
 /// If `VoteForgotten` is injected, drops the term and vote that were recovered from the WAL.
 pub(crate) fn forget_vote(mut log: LogContents) -> LogContents {
     if log.hard_state.term != 0 && strikes(Bug::VoteForgotten) {
-        (log.hard_state.term, log.hard_state.vote) = (0, 0);
+        log.hard_state.term = 0;
+        log.hard_state.vote = 0;
     }
     log
 }
@@ -23,6 +24,7 @@ pub(crate) fn retry_with_old_context(
     term: Term,
 ) -> Option<[u8; 8]> {
     let round = newest.filter(|_| strikes(Bug::ReadContextUsedAgain))?;
-    (round.started_at, round.term) = (now, term);
+    round.started_at = now;
+    round.term = term;
     Some(round.context)
 }

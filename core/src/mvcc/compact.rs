@@ -280,7 +280,8 @@ impl HashState {
     /// Adds a segment whose rows are all old, kept and live.
     fn add_unchanged(&mut self, checksum: Hasher) {
         self.hasher.append(checksum);
-        (self.if_nothing_kept, self.keeps_live_key) = (None, true);
+        self.if_nothing_kept = None;
+        self.keeps_live_key = true;
     }
 }
 

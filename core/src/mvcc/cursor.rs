@@ -95,7 +95,8 @@ impl RangeCursor {
         if let (false, Some(last)) = (self.ended, rows.last_key()) {
             self.remaining.key = [last, b"\0"].concat().into();
             self.resize(rows.encoded_len());
-            (rows.more, rows.count) = (false, 0);
+            rows.more = false;
+            rows.count = 0;
             Ok((None, rows))
         } else {
             self.ended = true;

@@ -75,8 +75,8 @@ fn hash_pinned(
     let mut hasher = Hasher::new();
     let mut next = Some((0, 0));
     while let Some(from) = next.filter(|(main, _)| *main <= revision) {
-        let rows;
-        (rows, next) = pin.read_batch(from, PIN_BATCH_ROWS.get())?;
+        let (rows, after_batch) = pin.read_batch(from, PIN_BATCH_ROWS.get())?;
+        next = after_batch;
         // The hasher uses the stored checksums of file-backed values, which would hide damage.
         if let Some(value) = rows.damaged_values().first() {
             pin.find_damaged_value();

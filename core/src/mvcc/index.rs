@@ -118,7 +118,8 @@ impl Index {
             let leaf = Leaf::from_sorted(arena, part, prefix_len);
             let live = count_live(&leaf.rows);
             if number == 0 {
-                (index.leaves[0], index.live[0]) = (leaf, live);
+                index.leaves[0] = leaf;
+                index.live[0] = live;
             } else {
                 index.insert_separator(number, arena.key(part[0].row));
                 index.leaves.push(leaf);

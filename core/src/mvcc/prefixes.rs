@@ -71,7 +71,10 @@ impl PrefixSizes {
                 Some(rows) if rows.is_empty() => return &self.sizes,
                 Some(rows) => rows.iter().for_each(|row| self.add(row)),
                 // A snapshot has replaced the store.
-                None => (pin, self.compacted) = (view.pin(), None),
+                None => {
+                    pin = view.pin();
+                    self.compacted = None;
+                }
             }
         }
     }

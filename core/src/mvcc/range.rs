@@ -186,7 +186,8 @@ impl RangeScan {
             let lacks_count = self.known_count.is_none() && self.total == TotalCount::Exact;
             if self.batch.len() == wanted && lacks_count {
                 self.scan.rewind();
-                (self.is_counting, self.seen) = (true, 0);
+                self.is_counting = true;
+                self.seen = 0;
             }
         }
         if self.is_counting {

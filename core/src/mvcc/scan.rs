@@ -50,7 +50,8 @@ impl Scan {
 
     /// Returns to the start of the range.
     pub(super) fn rewind(&mut self) {
-        (self.resume, self.is_done) = (None, false);
+        self.resume = None;
+        self.is_done = false;
     }
 
     /// Appends the records of the next batch of keys to `records`. The scan ends early if the batch
@@ -100,7 +101,8 @@ impl Scan {
 
     /// Pins the scan's revision if more batches follow. The store's lock must still be held.
     fn end_batch(&mut self, shared: &Arc<Shared>, resume: Option<Bytes>) {
-        (self.is_done, self.resume) = (resume.is_none(), resume);
+        self.is_done = resume.is_none();
+        self.resume = resume;
         if !self.is_done && self.pinned_in.is_none() {
             shared.pin(self.revision);
             self.pinned_in = Some(Arc::clone(shared));

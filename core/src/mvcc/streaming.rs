@@ -263,7 +263,8 @@ impl OpenResponse {
                 return None;
             }
             if !is_idle {
-                (self.pass, self.holds_files) = (Some(Pass::copying()), false);
+                self.pass = Some(Pass::copying());
+                self.holds_files = false;
             }
         }
         if self.ticks.is_multiple_of(pass_ticks) {

@@ -66,15 +66,17 @@ impl Agreement {
             .iter()
             .any(|it| it.answer == Err(PeerHashError::FutureRevision));
         self.earlier = own.filter(|_| is_early && !tally.is_confirmed && self.earlier.is_none());
-        let delay;
-        (delay, self.failures) = match tally.is_confirmed {
-            true => (cx.config.election_timeout() * VALID_TIMEOUTS, 0),
-            false => (
-                cx.config.tick * (1 << self.failures),
-                BACKOFF_STEPS.min(self.failures + 1),
-            ),
+        let delay = if tally.is_confirmed {
+            self.failures = 0;
+            cx.config.election_timeout() * VALID_TIMEOUTS
+        } else {
+            let backoff = cx.config.tick * (1 << self.failures);
+            self.failures = BACKOFF_STEPS.min(self.failures + 1);
+            backoff
         };
-        (self.due, self.is_wanted, self.tally) = (cx.now.after(delay), false, Some(tally));
+        self.due = cx.now.after(delay);
+        self.is_wanted = false;
+        self.tally = Some(tally);
     }
 }
 

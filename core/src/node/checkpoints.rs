@@ -121,7 +121,8 @@ impl Checkpoints {
             "a snapshot was installed while a checkpoint was being written"
         );
         self.adopt(cx, true, is_stale);
-        (self.recorded_index, self.written_bytes) = (cx.state.index, None);
+        self.recorded_index = cx.state.index;
+        self.written_bytes = None;
         self.forget_repaired_damage();
     }
 
@@ -387,7 +388,8 @@ impl Checkpoints {
         if index == self.durable_index {
             cx.state.store.on_checkpoint_rewritten(index);
         }
-        (self.durable_index, self.recorded_index) = (index, index);
+        self.durable_index = index;
+        self.recorded_index = index;
         self.written_bytes = Some(self.started_bytes);
         self.record = Some(record.clone());
         // Dropping a damaged segment is worth another snapshot for a follower that needs it.

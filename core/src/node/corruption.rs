@@ -120,7 +120,8 @@ impl CorruptionChecks {
             cx.config.election_timeout(),
         );
         if !has_alarm && self.disputed_by.is_none() {
-            (*due, *count) = (cx.now, 0);
+            *due = cx.now;
+            *count = 0;
             return false;
         }
         self.disputed_by.take_if(|_| has_alarm);

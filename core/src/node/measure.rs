@@ -71,7 +71,8 @@ impl NodeMetrics {
     /// `is_timed` for entries that are replayed from the WAL at startup, because they were already
     /// measured before the restart.
     pub(super) fn begin_batch(&mut self, is_timed: bool) {
-        (self.previous_end, self.is_untimed) = (None, !is_timed);
+        self.previous_end = None;
+        self.is_untimed = !is_timed;
     }
 
     /// Returns the time from which to measure the apply latency of the next request in the current

@@ -112,7 +112,10 @@ impl CompactionSchedule {
                 last_compaction,
                 compacted,
                 ..
-            } => (*last_compaction, *compacted) = (now, revision),
+            } => {
+                *last_compaction = now;
+                *compacted = revision;
+            }
             Mode::Revisions { compacted, .. } => *compacted = revision,
         }
     }

@@ -381,7 +381,8 @@ impl Joiner {
             // Keep only one copy, so that repeated damage cannot fill the disk.
             remove_old_files(disk, wal)?;
         }
-        (self.journal.new_id, self.journal.replaces) = (Some(new_id), replaces);
+        self.journal.new_id = Some(new_id);
+        self.journal.replaces = replaces;
         self.journal.save(disk)?;
         journal::set_aside(disk, wal, keep)?;
         if keep && may_delete_old_files(&self.journal.cause) {

@@ -127,7 +127,8 @@ impl Iterator for Entries<'_> {
         while let ParsedFrame::Frame { record, next } = frame::read(self.content, self.offset) {
             let decoded = record::decode(self.content.slice(record), self.checksum);
             let (record, after) = decoded.map_err(|fault| self.error = Some(fault)).ok()?;
-            (self.offset, self.checksum) = (next, Some(after));
+            self.offset = next;
+            self.checksum = Some(after);
             if let RecordBody::Entry(entry) = record {
                 return Some(entry);
             }

@@ -62,7 +62,8 @@ impl<D: Disk> Recovered<D> {
         self.entries = wal.read_entries(begin.next(), Index(u64::MAX), u64::MAX)?;
         self.older = wal.log.terms_up_to(begin);
         self.snapshots.truncate(at + 1);
-        (wal.snapshot_durable, wal.snapshot_appended) = (begin, begin);
+        wal.snapshot_durable = begin;
+        wal.snapshot_appended = begin;
         Ok(())
     }
 }

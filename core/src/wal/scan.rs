@@ -164,7 +164,8 @@ impl Scan {
                 let length = offset as u64;
                 return Ok(Tail { length, torn: None });
             };
-            (start, self.checksum) = (chain.start, Some(chain.checksum));
+            start = chain.start;
+            self.checksum = Some(chain.checksum);
         }
     }
 

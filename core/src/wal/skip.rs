@@ -106,7 +106,8 @@ fn blank_in_segment(
             }
             found += 1;
         }
-        (offset, running_crc) = (next, read.crc);
+        offset = next;
+        running_crc = read.crc;
     }
     Ok((changed, found))
 }

@@ -58,8 +58,10 @@ impl SegmentVerifier {
                     if matches!(body, RecordBody::Metadata(_)) != (self.frames == 1) {
                         return Err(Mismatch::new("metadata only in the header", "another type"));
                     }
-                    (self.checksum, self.frames) = (Some(checksum), self.frames + 1);
-                    (at, self.offset) = (next, start + next as u64);
+                    self.checksum = Some(checksum);
+                    self.frames += 1;
+                    at = next;
+                    self.offset = start + next as u64;
                 }
                 ParsedFrame::Truncated if at > 0 => return Ok(()),
                 ParsedFrame::Truncated | ParsedFrame::Malformed(_) => {

@@ -331,7 +331,8 @@ impl Reader<'_> {
                 || row.sub > start && self.is_cold(view, &row)
             {
                 batch.events.truncate(events);
-                (batch.bytes, batch.large) = (bytes, Some(Span { main, start, end }));
+                batch.bytes = bytes;
+                batch.large = Some(Span { main, start, end });
                 return false;
             }
             match events::to_event(view, row, self.source.prev_kv, self.source.reach) {

@@ -31,8 +31,8 @@ impl LargeRevision {
         let mut response = watch_response(self.watch_id, main);
         let mut from = (main, start);
         while from < (main, end) {
-            let rows;
-            (rows, from) = events::read_until(view, from, main, PULL_ROWS_MAX.get());
+            let (rows, next) = events::read_until(view, from, main, PULL_ROWS_MAX.get());
+            from = next;
             for row in rows.into_iter().filter(|it| source.wants(&self.keys, it)) {
                 let event = events::to_event(view, row, source.prev_kv, source.reach)?;
                 response.events.push(event);
@@ -69,7 +69,8 @@ impl Hub {
         self.scan
             .set_refillable(key, backlog.is_refillable(horizon));
         let has_caught_up = backlog.next() > horizon;
-        (watcher.queued, watcher.idle) = (false, false);
+        watcher.queued = false;
+        watcher.idle = false;
         let turn = self.stream_mut(id).pop();
         let is_own = matches!(turn, Some(QueueItem::Events(it)) if it == key);
         assert!(is_own, "a watcher keeps its turn during a large revision");

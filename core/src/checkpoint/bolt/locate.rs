@@ -38,8 +38,8 @@ impl BlockSums {
     pub(super) fn update(&mut self, mut data: &[u8]) {
         while !data.is_empty() {
             let left_in_block = self.block_bytes - self.bytes % self.block_bytes;
-            let part;
-            (part, data) = data.split_at(left_in_block.min(data.len() as u64) as usize);
+            let (part, rest) = data.split_at(left_in_block.min(data.len() as u64) as usize);
+            data = rest;
             self.hasher.update(part);
             self.bytes += part.len() as u64;
             if self.bytes.is_multiple_of(self.block_bytes) {
@@ -99,7 +99,8 @@ impl BlockSums {
             let mut hasher = crc32fast::Hasher::new_with_initial(before);
             hasher.update(&data[start..end]);
             damaged.extend((hasher.finalize() != sum).then_some(start..end));
-            (start, before) = (end, sum);
+            start = end;
+            before = sum;
         }
         damaged
     }

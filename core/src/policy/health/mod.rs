@@ -135,7 +135,9 @@ impl HealthMonitor {
             peer.round_trip = Some(now.0.saturating_sub(echo).saturating_sub(report.echo_age));
             peer.unanswered = Duration::ZERO;
         }
-        (peer.report, peer.received_at, peer.unreported) = (report, now, Duration::ZERO);
+        peer.report = report;
+        peer.received_at = now;
+        peer.unreported = Duration::ZERO;
         peer.has_disconnected = false;
     }
 
