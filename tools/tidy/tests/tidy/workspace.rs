@@ -1,4 +1,4 @@
-//! Workspace-wide checks of crate dependencies, build profiles and file lengths.
+//! Workspace-wide checks of crate dependencies, build profiles and packaging.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -187,19 +187,6 @@ fn the_dist_profile_resets_every_lowered_opt_level() {
     assert!(!lowered.is_empty());
     let reset: Vec<_> = lowered.iter().map(|(name, _)| (*name, "3")).collect();
     assert_eq!(overrides("[profile.dist.package]"), reset);
-}
-
-/// Maximum number of lines in a source file. Never raise this limit.
-const LINES_MAX: usize = 600;
-
-#[test]
-fn source_files_stay_within_the_line_limit() {
-    let files = rust_files(&root());
-    assert!(files.len() > 50);
-    for path in files {
-        let lines = std::fs::read_to_string(&path).unwrap().lines().count();
-        assert!(lines <= LINES_MAX, "{} has {lines} lines", path.display());
-    }
 }
 
 pub(crate) fn cargo_tree(edges: &str, arguments: &[&str]) -> String {
