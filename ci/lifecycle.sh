@@ -4,11 +4,12 @@
 #
 #   lifecycle   adds, replaces, restarts, partitions and removes members, and exhausts the quota
 #   repair      damages the files of a cluster, which must repair itself
-#   migration   moves etcd 3.5, 3.6 and 3.7 to Quorate and back, as `quoratectl check migration` plans
-#   seeded      does so with the faults that each of SEEDS (default: "1 2 3") chooses
+#   migration   moves etcd 3.7 to Quorate and back by replacing its members, and then etcd 3.5, 3.6
+#               and 3.7 in place, as `quoratectl check migration` plans
+#   seeded      migrates in place with the faults that each of SEEDS (default: "1 2 3") chooses
 #
-# If ETCD names etcd's binary, it runs the same lifecycle as a baseline, and is migrated too. SEED
-# selects the load. QUORATE_BIN names a directory of built binaries.
+# If ETCD names etcd's binary, `lifecycle` also runs it as a baseline, and `migration` uses it for
+# the member replacement. SEED selects the load. QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source ci/lib/tools.sh
@@ -31,7 +32,11 @@ repair() {
 }
 
 migration() {
-    [ -z "${ETCD:-}" ] || "$bin/quorate-bench" migrate "${options[@]}" --etcd "$ETCD"
+    # A local variable, so that a later `lifecycle` part does not gain a baseline.
+    local ETCD=${ETCD:-}
+    require_etcd
+    echo "etcd by replacing its members"
+    "$bin/quorate-bench" migrate "${options[@]}" --etcd "$ETCD"
     require_go
     between=$(ci/etcd.sh 3.6.17)
     for version in 3.5.36 3.6.17 "$REFERENCE_ETCD"; do
