@@ -102,7 +102,7 @@ slow_tests() {
     with_test_build cargo test --no-fail-fast --test 'slow_*' --bins -- --test-threads "$((2 * $(nproc)))" "$@"
 }
 
-# The slow suites mark a test as ignored if it needs etcd, age, OpenSSL, namespaces or IPv6.
+# The slow suites mark a test as ignored if it needs etcd, age, OpenSSL, namespaces, mlock or IPv6.
 ignored_tests() {
     require_network_namespaces
     require_etcd
@@ -110,7 +110,12 @@ ignored_tests() {
     debian_tool openssl openssl
     # Debian's age is too old for post-quantum keys.
     conda_tool age-keygen age || skip "cannot install age; install age 1.3 or micromamba"
-    slow_tests --ignored --skip ipv6
+    local excluded=(--skip ipv6)
+    if ! can_lock_memory; then
+        report_skip "the mlock test needs CAP_IPC_LOCK or an unlimited memlock limit"
+        excluded+=(--skip mlock_pins_neither_freed_memory_nor_mapped_files)
+    fi
+    slow_tests --ignored "${excluded[@]}"
 }
 
 ipv6_tests() {

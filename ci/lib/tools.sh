@@ -61,6 +61,13 @@ require_network_namespaces() {
     has_network_namespaces || skip "network namespaces are not permitted here"
 }
 
+# Whether a member may start with --memory-mlock.
+can_lock_memory() {
+    local capabilities cap_ipc_lock=14
+    capabilities=0x$(sed -n 's/^CapEff:\s*//p' /proc/self/status)
+    [ "$(ulimit -l)" = unlimited ] || ((capabilities & (1 << cap_ipc_lock)))
+}
+
 require_releases() {
     local commit
     for commit in "${RELEASES[@]}"; do

@@ -157,9 +157,19 @@ mod tests {
         assert!(reserved_bytes() >= Some(1 << 20));
     }
 
+    /// With the process's clock, one busy thread would make all threads look busy. With the
+    /// fallback value of zero, no thread would ever release its memory.
     #[test]
-    fn thread_cpu_time_advances() {
-        let before = thread_cpu_time();
-        while thread_cpu_time() < before + Duration::from_millis(1) {}
+    fn thread_cpu_time_reads_the_clock_of_the_calling_thread() {
+        let thread_clock = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
+        // A coarse clock reads zero until its first tick, which would hide the fallback value.
+        while thread_clock().is_zero() {}
+        let before = thread_clock();
+        let measured = thread_cpu_time();
+        let expected = before..=thread_clock();
+        assert!(
+            expected.contains(&measured),
+            "{measured:?} is outside {expected:?}"
+        );
     }
 }

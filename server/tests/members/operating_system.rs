@@ -85,10 +85,9 @@ async fn mlock_locks_memory_or_fails_startup_if_not_permitted() {
 }
 
 #[tokio::test]
+#[ignore = "needs CAP_IPC_LOCK or an unlimited memlock limit"]
 async fn mlock_pins_neither_freed_memory_nor_mapped_files() {
-    if quorate_server::memory::check().is_err() {
-        return; // The previous test covers a host that does not permit locking.
-    }
+    quorate_server::memory::check().unwrap();
     let flags = ["--memory-mlock", "--unsafe-no-fsync", "--max-txn-ops=1000"];
     let member = Member::single().with_args(&flags).started();
     for batch in 0..100 {
