@@ -183,7 +183,11 @@ impl Run {
             }
         }
         let names: Vec<_> = servers.iter().map(|server| &*server.name).collect();
-        let comparison = compare(&rows, &cases, &names).write(&self.out)?;
+        // `--cut` shortens only the real runs, so their figures would not be comparable.
+        let comparison = match self.cut {
+            Some(_) => None,
+            None => compare(&rows, &cases, &names).write(&self.out)?,
+        };
         if self.json {
             for row in rows.iter().filter(|row| row.skipped.is_some()) {
                 let line = json!({"scenario": row.name, "seed": row.seed, "verdict": "skipped", "message": row.skipped});

@@ -54,6 +54,7 @@ impl Comparison {
         entry.runs += 1;
         entry.failed += u64::from(has_failed);
         entry.row.result = match entry.failed {
+            0 if scenario.has_bounds() => "bounds not checked".to_owned(),
             0 => "passed".to_owned(),
             failed => format!("{failed} of {} failed", entry.runs),
         };

@@ -68,7 +68,7 @@ pub(crate) struct Summary {
     pub(crate) figures: Figures,
     pub(crate) rates: Rates,
     /// Whether the scenario has bounds, which mean nothing unless its load reached its rate.
-    has_bounds: bool,
+    needs_rates: bool,
 }
 
 impl Summary {
@@ -81,7 +81,7 @@ impl Summary {
 
     /// Returns the unreached rates that fail the batch.
     pub(crate) fn missed_rates(&self) -> Vec<String> {
-        match self.has_bounds {
+        match self.needs_rates {
             true => self.rates.shortfalls(),
             false => Vec::new(),
         }
@@ -185,7 +185,7 @@ impl<'a> Report<'a> {
         {
             let names = scenario.fault_names(report.seed);
             summary.fault_coverage.add(names, &report.injected);
-            summary.has_bounds = scenario.has_bounds();
+            summary.needs_rates = scenario.bounds_requests();
             if report
                 .failure
                 .as_ref()
@@ -384,7 +384,7 @@ impl<'a> Report<'a> {
             let is_minor = |gap| summary.has_few_seeds && !faults.contains(gap);
             let gaps = summary.unmet.iter().filter(|it| is_minor(*it) == is_rest);
             // In a suite of scenarios, a rate that fails nothing is a detail.
-            let is_detail = !summary.has_bounds && self.batch.sources.len() > 1;
+            let is_detail = !summary.needs_rates && self.batch.sources.len() > 1;
             let rates = summary.rates.shortfalls();
             let rates = rates.iter().filter(|_| is_detail == is_rest);
             for gap in gaps

@@ -24,6 +24,12 @@ pub struct Availability {
     pub(crate) lost_leases: Vec<Range<u64>>,
     /// The leases that are still alive, each with the time of its last renewal.
     pub(crate) leases: BTreeMap<u64, u64>,
+    /// The time from the first failed request's start until the last one's end.
+    pub(crate) failures_ns: Option<Range<u64>>,
+    /// The start and the end of the slowest request that succeeded.
+    pub(crate) slowest_ns: Option<Range<u64>>,
+    /// When a fault began, if that was before the open-loop clients had started.
+    pub(crate) early_fault_ns: Option<u64>,
     /// The planned end of the workload, once it has passed. Later requests only end the outage.
     overtime_from_ns: Option<u64>,
     /// The start of the current write outage.
@@ -76,9 +82,10 @@ impl Availability {
         };
         if self.is_counted(sent_ns) {
             self.requests += 1;
-            match has_failed {
-                true => self.failed += 1,
-                false => self.latencies.add(now_ns - sent_ns),
+            if has_failed {
+                self.on_failure(sent_ns..now_ns);
+            } else {
+                self.on_success(sent_ns..now_ns);
             }
         }
         if !has_failed && bytes.is_some_and(|it| it > 0 || !self.lacks_space) {
@@ -123,6 +130,24 @@ impl Availability {
         let abandoned = waiting.filter(|it| self.is_counted(it.sent_ns)).count() as u64;
         self.requests += abandoned;
         self.failed += abandoned;
+    }
+
+    fn on_failure(&mut self, request_ns: Range<u64>) {
+        self.failed += 1;
+        let all_ns = self.failures_ns.get_or_insert(request_ns.clone());
+        *all_ns = all_ns.start.min(request_ns.start)..request_ns.end;
+    }
+
+    fn on_success(&mut self, request_ns: Range<u64>) {
+        let length = |it: &Range<u64>| it.end - it.start;
+        self.latencies.add(length(&request_ns));
+        if self
+            .slowest_ns
+            .as_ref()
+            .is_none_or(|it| length(it) < length(&request_ns))
+        {
+            self.slowest_ns = Some(request_ns);
+        }
     }
 
     fn is_counted(&self, sent_ns: u64) -> bool {

@@ -1,20 +1,23 @@
 //! The bounds in `[expect]`, which every run of a scenario must meet.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use super::availability::Availability;
 use super::source::Parsed;
 use super::table::{Table, Value};
+use crate::runtime::record::outage::Focus;
 use crate::runtime::units::Unit;
 
 const WRITE_OUTAGE: &str = "expect.max_write_outage";
 const FAILED_REQUESTS: &str = "expect.max_failed_requests";
 const LATENCY: &str = "expect.max_latency";
 const LOST_LEASES: &str = "expect.max_lost_leases";
+/// Every scenario with `[[traffic]]` has this bound.
+const FIRST_ELECTION: &str = "expect.first_election";
 
 /// The value of `Failure::checker` for each bound, and the name of the anomaly.
-const ANOMALIES: [(&str, &str); 4] = [
+const ANOMALIES: [(&str, &str); 5] = [
+    (FIRST_ELECTION, "Fault before the first election"),
     (WRITE_OUTAGE, "Write outage"),
     (FAILED_REQUESTS, "Too many failed requests"),
     (LATENCY, "High latency"),
@@ -40,19 +43,30 @@ pub(crate) fn anomaly(checker: &str) -> Option<&'static str> {
     found.map(|(_, anomaly)| *anomaly)
 }
 
-/// Returns the period on which the report of a missed `bound` centers: its name and its times.
-pub(crate) fn focus(bound: &str, seen: &Availability) -> Option<(&'static str, Range<u64>)> {
-    if bound == LOST_LEASES {
-        return Some((
+/// Returns the period on which the report of a missed `bound` centers.
+pub(crate) fn focus(bound: &str, seen: &Availability) -> Option<Focus> {
+    let (name, times_ns) = match bound {
+        FIRST_ELECTION => ("the cluster's start", 0..seen.early_fault_ns?),
+        FAILED_REQUESTS => ("the failed requests", seen.failures_ns.clone()?),
+        LATENCY => ("the slowest request", seen.slowest_ns.clone()?),
+        LOST_LEASES => (
             "the gap in a lease's renewals",
             seen.lost_leases.first()?.clone(),
-        ));
-    }
-    let outage = seen.outage?;
-    Some((
-        "the write outage",
-        outage.from_ns..outage.from_ns + outage.length_ns,
-    ))
+        ),
+        _ => {
+            let outage = seen.outage?;
+            (
+                "the write outage",
+                outage.from_ns..outage.from_ns + outage.length_ns,
+            )
+        }
+    };
+    let is_outage = [WRITE_OUTAGE, LOST_LEASES].contains(&bound);
+    Some(Focus {
+        name,
+        times_ns,
+        is_outage,
+    })
 }
 
 impl Bounds {
@@ -70,10 +84,16 @@ impl Bounds {
         *self == Self::default()
     }
 
+    /// Returns whether a bound is on a share of the requests, which an unreached rate distorts.
+    pub(crate) fn counts_requests(&self) -> bool {
+        self.failed_ppm.is_some() || self.latencies.iter().any(Option::is_some)
+    }
+
     /// Returns the first bound that `seen` does not meet, and the evidence. A run in which nothing
     /// was measured meets no bound.
     pub(crate) fn check(&self, seen: &Availability) -> Option<(&'static str, String)> {
         let results = [
+            (FIRST_ELECTION, check_start(seen)),
             (WRITE_OUTAGE, self.check_outage(seen)),
             (FAILED_REQUESTS, self.check_failures(seen)),
             (LATENCY, self.check_latencies(seen)),
@@ -139,6 +159,16 @@ impl Bounds {
         (lost > max)
             .then(|| format!("{lost} of {all} leases were lost; `max_lost_leases` is {max}"))
     }
+}
+
+/// Traffic starts after the first election, so it would miss an earlier fault. Such a fault also has
+/// no leader to hit.
+fn check_start(seen: &Availability) -> Option<String> {
+    let at = Duration::from_nanos(seen.early_fault_ns?);
+    Some(format!(
+        "a fault began at {at:.3?}, before the cluster had its first leader and the traffic had \
+         started; set its `from` to at least three election timeouts"
+    ))
 }
 
 fn read_duration(table: &mut Table<'_>, key: &'static str) -> Parsed<Option<Duration>> {

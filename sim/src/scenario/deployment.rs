@@ -13,7 +13,7 @@ const REGIONS_MAX: usize = 16;
 const RTT: Unit = Unit::Duration(10_000);
 const JITTER: Unit = Unit::Duration(0);
 const DEADLINE: Unit = Unit::Duration(1_000_000);
-const TTL: Unit = Unit::Seconds(2, 3600);
+const TTL: Unit = Unit::Seconds(2, 600);
 
 /// The values of `region` in a fault that name no region.
 pub(super) const CHOSEN_REGIONS: [&str; 2] = ["leader", "any"];

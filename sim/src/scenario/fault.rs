@@ -117,7 +117,13 @@ impl FaultSpec {
             faults: &faults,
             ..context.names
         };
-        let until = read_until(&mut table, kind_spec, &names, &from)?;
+        let until = read_until(
+            &mut table,
+            kind_spec,
+            &names,
+            &from,
+            context.topology.is_some(),
+        )?;
         let p_ppm = match table.take("p") {
             Some(value) => match value.number(Unit::Fraction)? {
                 Number::Fixed(ppm) => ppm,
@@ -392,6 +398,7 @@ fn read_until(
     kind_spec: &Spec,
     names: &Names<'_>,
     from: &Start,
+    is_deployment: bool,
 ) -> Parsed<Until> {
     if !kind_spec.duration.is_configurable() {
         return Ok(Until::End); // This kind of fault has no duration to configure. Return without reading `for` and `until`, so that `Table::finish` rejects them as unknown settings.
@@ -426,6 +433,12 @@ fn read_until(
     if found.len() > 1 {
         return Err(table.error(
             "the fault has more than one end: use only one of `for`, `until` and `restart_after`",
+        ));
+    }
+    // The short default downtime would make the loss of a region look harmless.
+    if is_deployment && found.is_empty() && kind_spec.duration == FaultDuration::Downtime {
+        return Err(table.error(
+            "say how long the members stay down: set `for`, such as \"30s\", or \"1h\" for good",
         ));
     }
     Ok(found.pop().unwrap_or(match kind_spec.name {

@@ -218,6 +218,11 @@ impl Scenario {
         !self.bounds.is_empty()
     }
 
+    /// Returns whether `[expect]` bounds the failed requests or their latency.
+    pub(crate) fn bounds_requests(&self) -> bool {
+        self.bounds.counts_requests()
+    }
+
     /// Returns whether the scenario is run for its figures, and not only for its verdict.
     #[doc(hidden, alias = "unstable")]
     pub fn is_measured(&self) -> bool {

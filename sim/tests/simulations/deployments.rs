@@ -113,6 +113,15 @@ fn clients_leave_a_dead_process_but_not_a_machine_without_power() {
 }
 
 #[test]
+fn a_lease_that_is_never_granted_is_lost() {
+    let body = "traffic = [{ kind = 'keep-alive', ttl = '3s' }]\nlink = [{ rtt = '60ms' }]
+        fault = [{ do = 'pause', node = ['m1', 'm2', 'm3'], from = { when = 'leader.applied >= 4' }, for = '1h' }]";
+    let row = &compare("no-grant", body)[0];
+    assert_eq!(row["lost_leases"], 1.0, "{row:#}");
+    assert_eq!(row["leases"], 30, "{row:#}");
+}
+
+#[test]
 fn a_graceful_stop_fails_no_write_and_a_crash_does() {
     let body = "link = [{ rtt = '10ms' }]\ntraffic = [{ kind = 'put', rate = 300 }]
         fault = [{ do = { compare = ['stop', 'crash'] }, node = 'leader', from = '3s', for = '2s' }]";
@@ -159,6 +168,10 @@ fn contradictions_are_named() {
         (
             "fault = [{ do = 'lost-disk', from = '1s', region = 'east' }]",
             "one member at a time",
+        ),
+        (
+            "fault = [{ do = 'crash', from = '1s', region = 'east' }]",
+            "how long the members stay down",
         ),
         ("time.safety = '1d'", "the limit is 200000"),
         (

@@ -63,7 +63,7 @@ fn bounds_apply_from_the_first_election_to_the_end_of_the_last_outage() {
 }
 
 #[test]
-fn an_unreached_rate_is_reported_and_fails_a_scenario_with_bounds() {
+fn an_unreached_rate_is_reported_and_fails_a_bound_on_requests() {
     let load = "network.delay = '30ms'\nload = [{ kind = 'put', rate = 1000 }]";
     check(
         &scenario("rate", load),
@@ -71,7 +71,14 @@ fn an_unreached_rate_is_reported_and_fails_a_scenario_with_bounds() {
         0,
         "load 1 reached only",
     );
-    let bounded = format!("{load}\nexpect.max_write_outage = '9s'");
+    let outage = format!("{load}\nexpect.max_write_outage = '9s'");
+    check(
+        &scenario("rate", &outage),
+        "--seed 0",
+        0,
+        "load 1 reached only",
+    );
+    let bounded = format!("{load}\nexpect.max_failed_requests = 0.5");
     check(
         &scenario("rate", &bounded),
         "--seed 0",
@@ -110,6 +117,35 @@ fn the_report_of_a_missed_bound_centers_on_the_outage() {
         simulator(&["debug", "0", &path])
             .1
             .contains("failed: Write outage")
+    );
+}
+
+#[test]
+fn traffic_does_not_miss_a_fault_before_the_first_election() {
+    let body = "base = 'production'\ntime.safety = '3s'\ntraffic = [{ kind = 'put', rate = 20 }]
+        fault = [{ do = 'power-loss', node = ['m1', 'm2'], from = '10ms', for = '2s' }]";
+    check(
+        &scenario("early", body),
+        "--seed 0",
+        1,
+        "Fault before the first election",
+    );
+}
+
+#[test]
+fn a_report_names_the_member_that_failed_requests_under_a_stable_leader() {
+    let body = "base = 'production'\ntime.safety = '8s'
+        region = [{ name = 'a', members = 4 }, { name = 'b', members = 1 }]
+        traffic = [{ kind = 'put', rate = 20, region = 'b', endpoints = 'local', deadline = '1s' }]
+        fault = [{ do = 'pause', region = 'b', from = '4s', for = '3s' }]
+        expect.max_failed_requests = 0.01";
+    let path = scenario("local", body);
+    check(&path, "--seed 0", 1, "the failed requests from ");
+    check(
+        &path,
+        "--seed 0",
+        1,
+        "Requests without a result went to m5 (",
     );
 }
 

@@ -69,8 +69,8 @@ pub struct Record {
     pub registers: History,
     /// The run's random choices. Empty unless the run was wrapped in `decisions::record`.
     pub draws: Vec<RandomChoice>,
-    /// The name and the times of the outage that best explains a missed bound.
-    pub(crate) focus: Option<(&'static str, std::ops::Range<u64>)>,
+    /// The period that best explains a missed bound.
+    pub(crate) focus: Option<outage::Focus>,
     /// The simulator's text log of the run, with one line per simulation event. Events are numbered
     /// from 1, so `lines[0]` describes event 1.
     lines: Vec<Box<str>>,

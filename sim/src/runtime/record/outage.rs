@@ -1,7 +1,8 @@
 //! Divides an outage into its phases, and selects the events that mark them.
 
-use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Range, RangeInclusive};
 
 use quorate_proto::raftpb::MessageType;
 
@@ -10,9 +11,21 @@ use super::{Event, EventIndex, EventKind, Record};
 /// The most elections whose events are listed. The first and the last ones tell the story.
 const ELECTION_EVENTS_MAX: usize = 16;
 
-/// The outage that best explains why a run has missed a bound.
+/// The period on which the report of a missed bound centers.
+#[derive(Clone, Debug)]
+pub(crate) struct Focus {
+    pub(crate) name: &'static str,
+    pub(crate) times_ns: Range<u64>,
+    /// Whether nothing succeeded in the period, so that it can be divided into phases.
+    pub(crate) is_outage: bool,
+}
+
+/// The analysis of a [`Focus`].
 pub(crate) struct Outage {
     name: &'static str,
+    has_phases: bool,
+    /// The members that left requests without a result, with their counts.
+    unserved: String,
     from_ns: u64,
     to_ns: u64,
     /// The event at which the outage ended.
@@ -32,11 +45,17 @@ pub(crate) struct Outage {
 impl Record {
     /// Analyzes the outage on which a report should center, if there is one.
     pub(crate) fn outage(&self) -> Option<Outage> {
-        let (name, times_ns) = self.focus.clone()?;
+        let Focus {
+            name,
+            times_ns,
+            is_outage,
+        } = self.focus.clone()?;
         let (from_ns, to_ns) = (times_ns.start, times_ns.end);
         let (start, end) = (self.at_time(from_ns), self.at_time(to_ns));
         let mut outage = Outage {
             name,
+            has_phases: is_outage,
+            unserved: self.unserved_requests(start..=end),
             from_ns,
             to_ns,
             end,
@@ -78,6 +97,23 @@ impl Record {
         Some(outage)
     }
 
+    /// Lists the members that received requests during `events` and did not serve them, as in
+    /// "m2 (40), m1 (3)".
+    fn unserved_requests(&self, events: RangeInclusive<EventIndex>) -> String {
+        let mut counts = BTreeMap::<String, u64>::new();
+        for operation in &self.operations {
+            if events.contains(&operation.began) && operation.answer.is_none() {
+                *counts.entry(self.name(operation.member)).or_default() += 1;
+            }
+        }
+        let mut counts = Vec::from_iter(counts);
+        counts.sort_by_key(|(_, count)| Reverse(*count));
+        let parts = counts
+            .iter()
+            .map(|(name, count)| format!("{name} ({count})"));
+        Vec::from_iter(parts).join(", ")
+    }
+
     /// Returns the start of each fault that had not ended before `events`.
     fn faults_during(&self, events: RangeInclusive<EventIndex>) -> Vec<EventIndex> {
         let mut faults = Vec::new();
@@ -105,27 +141,40 @@ impl Outage {
         events.into_iter().collect()
     }
 
-    /// Names the phases and their lengths, in one line.
-    pub(crate) fn phases(&self) -> String {
-        let length = |from_ns: u64, to_ns: u64| seconds(to_ns.saturating_sub(from_ns));
+    /// Describes the period in one line: its elections, and the members that failed requests.
+    pub(crate) fn summary(&self) -> String {
         let (from, to) = (seconds(self.from_ns), seconds(self.to_ns));
-        let start = format!("{} from {from} to {to}", self.name);
+        let text = format!("{} from {from} to {to}: {}", self.name, self.phases());
+        match &*self.unserved {
+            "" => text,
+            members => format!("{text}. Requests without a result went to {members}"),
+        }
+    }
+
+    fn phases(&self) -> String {
         let Some(campaign_ns) = self.campaign_ns else {
-            return format!("{start}, in which no member campaigned");
+            return "no member campaigned".to_owned();
         };
-        let detection = length(self.from_ns, campaign_ns);
         let rounds = match (self.contested.len(), self.won.len()) {
             (0, _) => "no pre-vote reached a quorum".to_owned(),
             (1, 1) => "1 term".to_owned(),
             (1, _) => "1 term, without a winner".to_owned(),
             (terms, won) => format!("{terms} terms, {} without a winner", terms - won),
         };
-        let elections = length(campaign_ns, self.victory_ns.unwrap_or(self.to_ns));
-        let text = format!("{start}: detection {detection}, elections {elections} ({rounds})");
-        match self.victory_ns {
-            Some(victory_ns) => format!("{text}, catch-up {}", length(victory_ns, self.to_ns)),
-            None => text,
+        // An isolated member also campaigns while the others keep their leader.
+        let Some(victory_ns) = self.victory_ns else {
+            return format!("no new leader ({rounds})");
+        };
+        if !self.has_phases {
+            return format!("a new leader at {} ({rounds})", seconds(victory_ns));
         }
+        let length = |from_ns: u64, to_ns: u64| seconds(to_ns.saturating_sub(from_ns));
+        format!(
+            "detection {}, elections {} ({rounds}), catch-up {}",
+            length(self.from_ns, campaign_ns),
+            length(campaign_ns, victory_ns),
+            length(victory_ns, self.to_ns)
+        )
     }
 }
 

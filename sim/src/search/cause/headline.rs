@@ -54,7 +54,7 @@ impl Headline {
             _ => record.simplify(&failure.message),
         };
         let (faults, hint) = match record.outage() {
-            Some(outage) => (faults_during(record, &outage), outage.phases()),
+            Some(outage) => (faults_during(record, &outage), outage.summary()),
             None => {
                 let hint = panic_location(failure).unwrap_or_else(|| NOT_ANALYZED.to_owned());
                 (not_analyzed(record), hint)

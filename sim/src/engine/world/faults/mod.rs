@@ -43,6 +43,13 @@ impl World {
         if !cx.is_injecting_faults || !self.faults.leave_stage(number, FaultStage::Pending) {
             return Ok(());
         }
+        let has_traffic = !cx.setup.options.deployment.traffic.is_empty();
+        if has_traffic && cx.recorder.is_bootstrapping && self.faults.has_injected_failure() {
+            cx.recorder
+                .availability
+                .early_fault_ns
+                .get_or_insert(cx.now_ns);
+        }
         let leader = cx.leader();
         let Some(member) = self.faults.choose_target(number, &cx.machines, leader) else {
             return Ok(());

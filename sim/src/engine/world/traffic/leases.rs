@@ -21,6 +21,9 @@ impl OpenLoop {
         let (client, id) = (&mut self.clients[index], FIRST_ID + index as i64);
         let (server, call) = match &mut client.lease {
             Lease::Lost => return,
+            Lease::Wanted if self.started_ns + TICK_NS + ttl * SECOND < cx.now_ns => {
+                return self.lose_lease(cx, index);
+            }
             Lease::Wanted => (client.balancer.pick(), grant_lease(id, ttl as i64)),
             Lease::Held { expiry_ns, .. } if *expiry_ns < cx.now_ns => {
                 return self.lose_lease(cx, index);

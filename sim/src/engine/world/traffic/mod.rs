@@ -32,6 +32,9 @@ const RETRY_DELAY_NS: u64 = 25_000_000;
 /// The clients start this long after they have begun to connect, plus the longest round trip.
 const CONNECT_NS: u64 = 1_000_000;
 
+/// In overtime, requests only find the end of an outage, so a high rate would just cost CPU time.
+const OVERTIME_INTERVAL_NS: u64 = 10_000_000;
+
 /// The open-loop clients of a run.
 pub(crate) struct OpenLoop {
     clients: Vec<Client>,
@@ -41,6 +44,7 @@ pub(crate) struct OpenLoop {
     attempts: BTreeMap<u64, Attempt>,
     /// The latest number of a request or an attempt.
     sequence: u64,
+    started_ns: u64,
     /// The processes that have begun to close their connections gracefully.
     draining: BTreeSet<Server>,
     /// The machines whose latest process ended in a power loss.
@@ -94,6 +98,7 @@ impl OpenLoop {
             requests: BTreeMap::new(),
             attempts: BTreeMap::new(),
             sequence: 0,
+            started_ns: 0,
             draining: BTreeSet::new(),
             powered_off: BTreeSet::new(),
         }
@@ -101,6 +106,7 @@ impl OpenLoop {
 
     /// Connects the clients, and schedules their first requests.
     pub(super) fn start(&mut self, cx: &mut Context) {
+        self.started_ns = cx.now_ns;
         for index in 0..self.clients.len() {
             let mut start_ns = 0;
             for endpoint in self.clients[index].balancer.endpoints() {
@@ -109,6 +115,10 @@ impl OpenLoop {
             let client = &mut self.clients[index];
             if let TrafficWork::Leases { .. } = client.settings.work {
                 start_ns += client.stream.below(leases::TICK_NS);
+                // A lease that is never granted must count as lost.
+                cx.recorder
+                    .availability
+                    .on_lease_renewed(cx.now_ns, index as u64);
             }
             Self::schedule(cx, start_ns + CONNECT_NS, TrafficEvent::Tick(index));
         }
@@ -144,7 +154,11 @@ impl OpenLoop {
         cx.recorder
             .availability
             .on_request(cx.now_ns, number, settings.value_bytes);
-        Self::schedule(cx, settings.interval_ns(stream), TrafficEvent::Tick(client));
+        let mut interval_ns = settings.interval_ns(stream);
+        if cx.now_ns > cx.setup.options.safety_ns {
+            interval_ns = interval_ns.max(OVERTIME_INTERVAL_NS);
+        }
+        Self::schedule(cx, interval_ns, TrafficEvent::Tick(client));
         Self::schedule(cx, settings.deadline_ns, TrafficEvent::Deadline(number));
         let attempts = 0;
         self.requests.insert(
