@@ -74,6 +74,7 @@ background simulation
 
 allow_skip "the advisory database is unreachable" "some CI machines reach only package registries"
 allow_skip "this host has no IPv6 loopback address" "containers often disable IPv6"
+allow_skip "the mlock test needs CAP_IPC_LOCK or an unlimited memlock limit" "containers often lack both"
 allow_skip "btrfs cannot be mounted here" "it needs root and a kernel with btrfs"
 allow_skip "systemd cannot boot here, so the units' sandbox is untested" "it needs nested containers"
 
