@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints the workspace twice: with every feature, and as `cargo sim-shell` compiles it, without features.
+# Lints the workspace twice: with every feature, and as `cargo sim-server` compiles it, without features.
 set -euo pipefail
 
 # Cargo calls this script as its compiler wrapper. RUSTFLAGS would rebuild every dependency, although only madsim's

@@ -7,10 +7,10 @@ cd "$(dirname "$0")/../.."
 seeds=${SEEDS:-180}
 jobs=$(nproc)
 began=$SECONDS
-cargo sim-shell run --seeds 0..1
-cargo sim-shell-test
+cargo sim-server run --seeds 0..1
+cargo sim-server-test
 echo "built in $((SECONDS - began)) s"
-cargo sim-shell run --seeds "0..$seeds" --jobs "$jobs"
+cargo sim-server run --seeds "0..$seeds" --jobs "$jobs"
 # Seeds that have failed, in conditions that no scenario file can express.
 regressions=(
     8000017  # Slow links in the final check of every service.
@@ -52,10 +52,10 @@ regressions=(
     88000512 # A sole voter loses power before its new term is durable, and uses that term again.
 )
 for seed in "${regressions[@]}"; do
-    cargo sim-shell run --seeds "$seed..$((seed + 1))"
+    cargo sim-server run --seeds "$seed..$((seed + 1))"
 done
-cargo sim-shell run scenarios/ --seeds 0..2 --jobs "$jobs"
-cargo sim-shell check-determinism --seeds "0..$((seeds / 4))" --jobs "$jobs"
+cargo sim-server run scenarios/ --seeds 0..2 --jobs "$jobs"
+cargo sim-server check-determinism --seeds "0..$((seeds / 4))" --jobs "$jobs"
 if [ -n "${FRESH:-}" ]; then
-    cargo sim-shell run --seeds "$FRESH..$((FRESH + seeds))" --jobs "$jobs"
+    cargo sim-server run --seeds "$FRESH..$((FRESH + seeds))" --jobs "$jobs"
 fi

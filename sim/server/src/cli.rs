@@ -1,4 +1,4 @@
-//! The command line of `cargo sim-shell`. The exit code is 0 on success, 1 if a correctness
+//! The command line of `cargo sim-server`. The exit code is 0 on success, 1 if a correctness
 //! property is violated and 2 for invalid usage.
 
 use std::collections::BTreeMap;

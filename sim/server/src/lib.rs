@@ -8,8 +8,8 @@
 //!                                         simulated disk
 //! ```
 //!
-//! `quorate-sim` drives only the sans-IO core. This crate also covers the code around the core (the
-//! *shell*): the production server and client library run unchanged, and only sockets, time,
+//! `quorate-sim` drives only the sans-IO core. This crate also covers the code around the core, as
+//! the *server tier*: the production server and client library run unchanged, and only sockets, time,
 //! entropy and the disk are simulated. This crate is slower than `quorate-sim`. It follows the same
 //! fault plans, and reports the faults that it cannot apply.
 //!
@@ -21,9 +21,9 @@
 //! The crate is empty unless it is built with `--cfg madsim`, so use it through its Cargo alias:
 //!
 //! ```sh
-//! cargo sim-shell run --seeds 0..100                  # random clusters, workloads and faults
-//! cargo sim-shell run leader-isolated --seeds 0..2    # one scenario
-//! cargo sim-shell repro 7                             # print the trace of one seed
+//! cargo sim-server run --seeds 0..100                  # random clusters, workloads and faults
+//! cargo sim-server run leader-isolated --seeds 0..2    # one scenario
+//! cargo sim-server repro 7                             # print the trace of one seed
 //! ```
 #![cfg(madsim)]
 #![deny(unsafe_code)]

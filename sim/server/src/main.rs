@@ -1,5 +1,5 @@
 //! The `quorate-sim-shell` binary, which simulates complete servers on the madsim runtime. Run it
-//! with `cargo sim-shell`.
+//! with `cargo sim-server`.
 
 #[cfg(madsim)]
 fn main() -> std::process::ExitCode {
@@ -8,6 +8,6 @@ fn main() -> std::process::ExitCode {
 
 #[cfg(not(madsim))]
 fn main() -> std::process::ExitCode {
-    eprintln!("quorate-sim-shell must be built with --cfg madsim; run it with `cargo sim-shell`");
+    eprintln!("quorate-sim-shell must be built with --cfg madsim; run it with `cargo sim-server`");
     std::process::ExitCode::from(2)
 }

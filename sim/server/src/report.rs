@@ -37,13 +37,13 @@ pub(crate) fn report(case: &Case, result: &Value) -> FailureReport {
     let anomaly = result["anomaly"].as_str().or(own.map(|it| it.1));
     let evidence = Record::default().simplify(&failure.message);
     let mut headline = Report::new(
-        format!("madsim, {}", case.scenario.as_deref().unwrap_or("random")),
+        format!("server tier, {}", case.scenario.as_deref().unwrap_or("random")),
         anomaly.unwrap_or(failure.anomaly()),
         evidence
             .chars()
             .take(EVIDENCE_CHARS_MAX)
             .collect::<String>(),
-        format!("cargo sim-shell repro {}", case.arguments().join(" ")),
+        format!("cargo sim-server repro {}", case.arguments().join(" ")),
     );
     if let Some(hint) = result["analysis"]["hint"].as_str() {
         headline = headline.hint(hint);

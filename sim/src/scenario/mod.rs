@@ -78,8 +78,8 @@ pub struct Scenario {
     /// The reason that `cargo sim` must skip this scenario, if any. That command simulates only
     /// Raft and the store, not the whole server.
     pub skipped_in_simulation: Option<String>,
-    /// If set, `cargo sim-shell` skips this scenario, and the string gives the reason.
-    /// `cargo sim-shell` simulates the whole server.
+    /// If set, `cargo sim-server` skips this scenario, and the string gives the reason.
+    /// `cargo sim-server` simulates the whole server.
     pub skipped_in_shell: Option<String>,
     /// The seed to run unless the command line specifies seeds.
     pub seed: Option<u64>,
