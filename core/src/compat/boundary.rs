@@ -2,17 +2,17 @@
 
 use quorate_proto::raftpb::{Entry, Message};
 
-use crate::apply::ReceivedSnapshot;
-use crate::auth::TokenChange;
-use crate::checkpoint::{Install, Job};
-use crate::corruption::Finding;
-use crate::error::{RequestError, core_error::CoreError};
-use crate::interface;
-pub use crate::interface::{
+use crate::decisions::corruption::Finding;
+use crate::files::checkpoint::{Install, Job};
+use crate::primitives::error::{RequestError, core_error::CoreError};
+use crate::primitives::types::{Index, MemberId, Revision, Ticket, WriteNumber};
+use crate::protocol::interface;
+pub use crate::protocol::interface::{
     APPEND_BYTES_MAX, Config, GatheredHashes, MembersChange, Peer, Request, RequestIds, Response,
     SnapshotRecord, Write,
 };
-use crate::types::{Index, MemberId, Revision, Ticket, WriteNumber};
+use crate::state::apply::ReceivedSnapshot;
+use crate::state::auth::TokenChange;
 
 #[doc(hidden)]
 #[deprecated = "use `GatheredHashes`"]

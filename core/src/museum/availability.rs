@@ -5,7 +5,7 @@ use quorate_proto::raftpb::{Message, MessageType};
 pub use super::compat::released_availability::*;
 use super::registry::Bug;
 use super::switch::planted;
-use crate::availability::Extension;
+use crate::decisions::availability::Extension;
 
 pub(crate) fn misread(message: Message) -> Message {
     match Extension::of(&message) {

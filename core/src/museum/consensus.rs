@@ -7,8 +7,8 @@ use raft::{RawNode, ReadOnlyOption, ReadState, StateRole};
 
 use super::registry::Bug;
 use super::switch::{planted, strikes};
-use crate::consensus::log::Log;
-use crate::consensus::{conf_change_payload, convert, is_conf_change};
+use crate::protocol::consensus::log::Log;
+use crate::protocol::consensus::{conf_change_payload, convert, is_conf_change};
 
 type Raft = raft::Raft<Log>;
 

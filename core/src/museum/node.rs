@@ -2,9 +2,9 @@
 
 use super::registry::Bug;
 use super::switch::strikes;
-use crate::node::LogContents;
-use crate::node::reads::ReadRound;
-use crate::types::{Term, Time};
+use crate::machine::node::LogContents;
+use crate::machine::node::reads::ReadRound;
+use crate::primitives::types::{Term, Time};
 
 /// If `VoteForgotten` is injected, drops the term and vote that were recovered from the WAL.
 pub(crate) fn forget_vote(mut log: LogContents) -> LogContents {

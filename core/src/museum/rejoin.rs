@@ -3,7 +3,7 @@
 pub use super::compat::released_rejoin::*;
 use super::registry::Bug;
 use super::switch::planted;
-use crate::repair::Verdict;
+use crate::primitives::repair::Verdict;
 
 pub(crate) fn reuse_old_id(verdict: Verdict) -> Verdict {
     match verdict {

@@ -3,11 +3,11 @@
 
 use super::registry::Bug;
 use super::switch::strikes;
-use crate::apply::kv::{Branch, Operation, ResponseMode};
-use crate::disk::{DiskError, DiskFile};
-use crate::types::{Index, Revision};
-use crate::wal::log::EntryIndex;
-use crate::wal::segment::Segment;
+use crate::files::wal::log::EntryIndex;
+use crate::files::wal::segment::Segment;
+use crate::primitives::disk::{DiskError, DiskFile};
+use crate::primitives::types::{Index, Revision};
+use crate::state::apply::kv::{Branch, Operation, ResponseMode};
 
 /// Implements the injected bug `SuffixDeletedFirst`, and does nothing unless that bug is enabled.
 /// The bug zeroes the tail of the WAL segment, syncs the file, and writes the tail back without

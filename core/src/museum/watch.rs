@@ -3,8 +3,8 @@
 
 use super::registry::Bug;
 use super::switch::strikes;
-use crate::mvcc::View;
-use crate::watch::{Hub, NO_WATCH, StreamId, watch_response};
+use crate::store::mvcc::View;
+use crate::store::watch::{Hub, NO_WATCH, StreamId, watch_response};
 
 /// Simulates a mishandled snapshot installation, if one of three watch bugs is injected. Depending
 /// on the bug, a synced watcher replays old events, starts before its requested revision, or stops

@@ -8,8 +8,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use super::power_loss::{Directory, File, Loss, Random, Survivors};
-use crate::disk::DiskErrorKind::{Failed, Full, NotFound};
-use crate::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile, write_synced};
+use crate::primitives::disk::DiskErrorKind::{Failed, Full, NotFound};
+use crate::primitives::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile, write_synced};
 
 /// A handle to an in-memory disk. Clones share the same state.
 #[derive(Clone, Debug, Default)]

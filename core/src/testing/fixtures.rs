@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use quorate_proto::raftpb::ConfState;
 
-use crate::checkpoint::{Contents, MemberRecord, STORAGE_VERSION};
-use crate::interface::{Config, RequestIds};
-use crate::types::{ClusterId, Index, MemberId, Term};
+use crate::files::checkpoint::{Contents, MemberRecord, STORAGE_VERSION};
+use crate::primitives::types::{ClusterId, Index, MemberId, Term};
+use crate::protocol::interface::{Config, RequestIds};
 
 /// Returns the configuration of member 1, which sends at most one entry per append message.
 pub(crate) fn config() -> Config {

@@ -11,10 +11,10 @@ use quorate_proto::walpb::Record;
 use quorate_proto::{etcdserverpb, raftpb};
 
 use super::TestDisk;
-use crate::checkpoint::bolt::{Bucket, Database, Item, MemoryFile, fix_meta_checksums};
-use crate::checkpoint::{DatabaseError, load, write_database};
-use crate::interface::Write;
-use crate::wal::{Options, WalError, recover};
+use crate::files::checkpoint::bolt::{Bucket, Database, Item, MemoryFile, fix_meta_checksums};
+use crate::files::checkpoint::{DatabaseError, load, write_database};
+use crate::files::wal::{Options, WalError, recover};
+use crate::protocol::interface::Write;
 
 /// A fuzz target that recovers a WAL from arbitrary segment files. If recovery succeeds, the WAL
 /// must be consistent and must accept a further append.

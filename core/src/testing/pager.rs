@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use super::TestDisk;
-use crate::checkpoint::{Contents, Job};
-use crate::disk::{Content, Pager};
-use crate::mvcc::View;
-use crate::replica::Offloader;
+use crate::files::checkpoint::{Contents, Job};
+use crate::machine::replica::Offloader;
+use crate::primitives::disk::{Content, Pager};
+use crate::store::mvcc::View;
 
 /// A page cache that never holds about half of all values. Only polling changes its state, so a
 /// checker's reads do not affect a simulation.

@@ -37,7 +37,10 @@ pub(crate) fn report(case: &Case, result: &Value) -> FailureReport {
     let anomaly = result["anomaly"].as_str().or(own.map(|it| it.1));
     let evidence = Record::default().simplify(&failure.message);
     let mut headline = Report::new(
-        format!("server tier, {}", case.scenario.as_deref().unwrap_or("random")),
+        format!(
+            "server tier, {}",
+            case.scenario.as_deref().unwrap_or("random")
+        ),
         anomaly.unwrap_or(failure.anomaly()),
         evidence
             .chars()

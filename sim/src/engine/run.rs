@@ -167,7 +167,7 @@ impl Failure {
     /// source location.
     pub fn signature(&self) -> String {
         if [PANICKED, ASSERTED].contains(&&*self.checker) {
-            // The message looks like `panicked at core/src/node/mod.rs:1:2: text`.
+            // The message looks like `panicked at core/src/machine/node/mod.rs:1:2: text`.
             let mut words = self.message.split_whitespace();
             let location = words.find(|word| word.contains(".rs:"));
             return location.unwrap_or_default().to_owned();

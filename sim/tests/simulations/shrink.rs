@@ -316,7 +316,7 @@ fn many_unanalyzed_failures_share_one_report_that_says_so() {
     let [anomaly, evidence, faults, hint, command] = headline(&text);
     assert!(faults.starts_with("unknown"), "{text}");
     assert!(
-        hint.contains("recovery: core/src/node (recover.rs)"),
+        hint.contains("recovery: core/src/machine/node (recover.rs)"),
         "{text}"
     );
     let build = detail(&text, "Simulator:");

@@ -21,7 +21,7 @@ use crate::spec::{
     Action, Body, Command, Event, Id, Member, Message, NEW_ID, Role, Spec, State, rejoin_changes,
 };
 
-/// These two timers of `core/src/consensus` expire within a step.
+/// These two timers of `core/src/protocol/consensus` expire within a step.
 const BYPASS_DELAY: Duration = Duration::from_millis(20);
 const COMMIT_WRITE_DELAY: Duration = Duration::from_millis(100);
 

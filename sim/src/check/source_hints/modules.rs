@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// A top-level module of the core, and optionally the file in it that is most likely involved.
+/// A module in one of the core's layers, and optionally the file in it that is most likely involved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Module {
     pub(super) path: &'static str,
@@ -13,24 +13,24 @@ const fn module(path: &'static str) -> Module {
     Module { path, file: None }
 }
 
-pub(crate) const APPLY: Module = module("core/src/apply");
-pub(crate) const AUTH: Module = module("core/src/auth");
+pub(crate) const APPLY: Module = module("core/src/state/apply");
+pub(crate) const AUTH: Module = module("core/src/state/auth");
 pub(crate) const BACKUP: Module = module("lib/backup/src");
-pub(crate) const CHECKPOINT: Module = module("core/src/checkpoint");
-pub(crate) const CONSENSUS: Module = module("core/src/consensus");
-pub(crate) const CORRUPTION: Module = module("core/src/corruption.rs");
-pub(crate) const LEASE: Module = module("core/src/lease");
-pub(crate) const MEMBER: Module = module("core/src/member");
-pub(crate) const MVCC: Module = module("core/src/mvcc");
-pub(crate) const NODE: Module = module("core/src/node");
-pub(crate) const OFFLINE: Module = module("core/src/offline");
-pub(crate) const POLICY: Module = module("core/src/policy");
-pub(crate) const REJOIN: Module = module("core/src/rejoin");
-pub(crate) const REPLICA: Module = module("core/src/replica");
-pub(crate) const REQUEST: Module = module("core/src/request");
-pub(crate) const REQUEST_IDS: Module = module("core/src/request_ids.rs");
-pub(crate) const WAL: Module = module("core/src/wal");
-pub(crate) const WATCH: Module = module("core/src/watch");
+pub(crate) const CHECKPOINT: Module = module("core/src/files/checkpoint");
+pub(crate) const CONSENSUS: Module = module("core/src/protocol/consensus");
+pub(crate) const CORRUPTION: Module = module("core/src/decisions/corruption.rs");
+pub(crate) const LEASE: Module = module("core/src/store/lease");
+pub(crate) const MEMBER: Module = module("core/src/state/member");
+pub(crate) const MVCC: Module = module("core/src/store/mvcc");
+pub(crate) const NODE: Module = module("core/src/machine/node");
+pub(crate) const OFFLINE: Module = module("core/src/maintenance/offline");
+pub(crate) const POLICY: Module = module("core/src/decisions/policy");
+pub(crate) const REJOIN: Module = module("core/src/maintenance/rejoin");
+pub(crate) const REPLICA: Module = module("core/src/machine/replica");
+pub(crate) const REQUEST: Module = module("core/src/store/request");
+pub(crate) const REQUEST_IDS: Module = module("core/src/primitives/request_ids.rs");
+pub(crate) const WAL: Module = module("core/src/files/wal");
+pub(crate) const WATCH: Module = module("core/src/store/watch");
 
 #[rustfmt::skip]
 const ALL: [Module; 18] = [
@@ -80,7 +80,11 @@ impl Module {
 
     /// The module's name, such as `wal`.
     pub fn name(self) -> &'static str {
-        let name = self.path.trim_start_matches("core/src/");
+        let in_layer = self
+            .path
+            .strip_prefix("core/src/")
+            .and_then(|it| it.split_once('/'));
+        let name = in_layer.map_or(self.path, |(_, name)| name);
         name.trim_end_matches(".rs")
     }
 
@@ -100,7 +104,7 @@ impl Module {
     }
 }
 
-/// Prints the module, as in "core/src/node (leases.rs)".
+/// Prints the module, as in "core/src/machine/node (leases.rs)".
 impl fmt::Display for Module {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.file {
@@ -115,9 +119,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_belongs_to_its_top_level_module() {
-        assert_eq!(Module::of_file("core/src/node/leases.rs:1:2"), Some(NODE));
-        let ids = Module::of_file("core/src/request_ids.rs:1:2");
+    fn a_file_belongs_to_its_module() {
+        assert_eq!(
+            Module::of_file("core/src/machine/node/leases.rs:1:2"),
+            Some(NODE)
+        );
+        let ids = Module::of_file("core/src/primitives/request_ids.rs:1:2");
         assert_eq!(ids.map(Module::name), Some("request_ids"));
         assert_eq!(Module::of_file("sim/src/engine/run.rs"), None);
     }

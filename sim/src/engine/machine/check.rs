@@ -1,4 +1,4 @@
-//! Runs the core's checks of its own invariants. `core/src/node/check.rs` describes them.
+//! Runs the core's checks of its own invariants. `core/src/machine/node/check.rs` describes them.
 
 use quorate_core::types::Index;
 

@@ -1,4 +1,4 @@
-//! Checks the offline tools of `core/src/offline` against the model: snapshot status and restore,
+//! Checks the offline tools of `core/src/maintenance/offline` against the model: snapshot status and restore,
 //! defragmentation and storage version changes. Each tool that writes also runs with a power loss
 //! at a random disk operation.
 

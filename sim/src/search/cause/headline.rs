@@ -264,11 +264,14 @@ mod tests {
 
     #[test]
     fn a_panic_points_to_its_source_location() {
-        let headline = headline(PANICKED, "panicked at core/src/node/mod.rs:1:2: oops");
+        let headline = headline(
+            PANICKED,
+            "panicked at core/src/machine/node/mod.rs:1:2: oops",
+        );
         assert_eq!(headline.anomaly, "Panic");
         assert_eq!(
             headline.hint,
-            "core/src/node/mod.rs:1:2 (location of the panic)"
+            "core/src/machine/node/mod.rs:1:2 (location of the panic)"
         );
     }
 }

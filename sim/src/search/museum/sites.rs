@@ -38,38 +38,38 @@ pub fn site(bug: Bug) -> &'static str {
         Bug::SingleVoterCommitsUnsynced
         | Bug::AnswerBeforeSync
         | Bug::VoteUnsynced
-        | Bug::ConfigurationAtAppend => "core/src/consensus/durability.rs",
+        | Bug::ConfigurationAtAppend => "core/src/protocol/consensus/durability.rs",
         Bug::ReadBeforeFirstCommit
         | Bug::ReadByLease
         | Bug::EarlierTermsCommitted
         | Bug::CommitIndexUnsorted
         | Bug::VoteByLengthFirst
-        | Bug::NewVoterNotCounted => "core/src/consensus/mod.rs",
-        Bug::ChangeBeforeCommit => "core/src/consensus/proposals.rs",
-        Bug::SnapshotWithLiveMembers => "core/src/consensus/log.rs",
-        Bug::ReadContextUsedAgain => "core/src/node/reads.rs",
-        Bug::VoteForgotten => "core/src/node/recover.rs",
-        Bug::CheckpointDuringInstall => "core/src/node/snapshots.rs",
-        Bug::RevocationPassedOn | Bug::EndedLeaseRenewed => "core/src/node/leases.rs",
+        | Bug::NewVoterNotCounted => "core/src/protocol/consensus/mod.rs",
+        Bug::ChangeBeforeCommit => "core/src/protocol/consensus/proposals.rs",
+        Bug::SnapshotWithLiveMembers => "core/src/protocol/consensus/log.rs",
+        Bug::ReadContextUsedAgain => "core/src/machine/node/reads.rs",
+        Bug::VoteForgotten => "core/src/machine/node/recover.rs",
+        Bug::CheckpointDuringInstall => "core/src/machine/node/snapshots.rs",
+        Bug::RevocationPassedOn | Bug::EndedLeaseRenewed => "core/src/machine/node/leases.rs",
         Bug::SuffixDeletedFirst | Bug::FailedSyncRepeated | Bug::SegmentNameUnsynced => {
-            "core/src/wal/write.rs"
+            "core/src/files/wal/write.rs"
         }
-        Bug::ChecksumIgnored => "core/src/wal/record.rs",
-        Bug::ImageOverwritten => "core/src/checkpoint/job/mod.rs",
-        Bug::SnapshotsShareFile | Bug::LogBeforeImage => "core/src/checkpoint/install/mod.rs",
-        Bug::IndexBeforeRows | Bug::RowsBeforeIndex => "core/src/checkpoint/schema/encode.rs",
-        Bug::RevisionFromRows | Bug::LoneDeletionUnindexed => "core/src/mvcc/restore.rs",
-        Bug::DeletionAtBoundaryCompacted => "core/src/mvcc/compact.rs",
-        Bug::RangesCheckedByOneMember => "core/src/apply/kv/txn.rs",
-        Bug::LeasedKeysUnordered => "core/src/apply/kv/operations.rs",
-        Bug::RevisionDeliveredTwice => "core/src/watch/backlog.rs",
-        Bug::ProgressBeforeEvents => "core/src/watch/mod.rs",
-        Bug::ProgressBeforeStart => "core/src/watch/watcher.rs",
+        Bug::ChecksumIgnored => "core/src/files/wal/record.rs",
+        Bug::ImageOverwritten => "core/src/files/checkpoint/job/mod.rs",
+        Bug::SnapshotsShareFile | Bug::LogBeforeImage => "core/src/files/checkpoint/install/mod.rs",
+        Bug::IndexBeforeRows | Bug::RowsBeforeIndex => "core/src/files/checkpoint/schema/encode.rs",
+        Bug::RevisionFromRows | Bug::LoneDeletionUnindexed => "core/src/store/mvcc/restore.rs",
+        Bug::DeletionAtBoundaryCompacted => "core/src/store/mvcc/compact.rs",
+        Bug::RangesCheckedByOneMember => "core/src/state/apply/kv/txn.rs",
+        Bug::LeasedKeysUnordered => "core/src/state/apply/kv/operations.rs",
+        Bug::RevisionDeliveredTwice => "core/src/store/watch/backlog.rs",
+        Bug::ProgressBeforeEvents => "core/src/store/watch/mod.rs",
+        Bug::ProgressBeforeStart => "core/src/store/watch/watcher.rs",
         Bug::WatchBeginsAgain | Bug::FutureWatchLowered | Bug::WatchUnindexed => {
-            "core/src/watch/dispatch.rs"
+            "core/src/store/watch/dispatch.rs"
         }
-        Bug::SlowWatchSkips => "core/src/watch/deliver.rs",
-        Bug::PermissionsUnmerged => "core/src/auth/rules.rs",
+        Bug::SlowWatchSkips => "core/src/store/watch/deliver.rs",
+        Bug::PermissionsUnmerged => "core/src/state/auth/rules.rs",
         // This bug is in the simulated client, so naming any module of the core is wrong.
         Bug::LockUnconfirmed => "sim/src/engine/world/workload/sessions.rs",
     }

@@ -55,7 +55,7 @@ fn lost_wakeup_is_found() {
 #[test]
 fn report_names_the_line_at_which_the_race_occurs() {
     let (_, report) = run("--fail-fast --shrink-limit 1h --inject EarlyUnlock");
-    let race = "the consensus thread is preempted before core/src/mvcc/store.rs:";
+    let race = "the consensus thread is preempted before core/src/store/mvcc/store.rs:";
     assert!(report.contains(race), "{report}");
 }
 

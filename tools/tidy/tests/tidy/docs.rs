@@ -204,8 +204,8 @@ fn every_listed_etcd_bug_has_a_regression_test() {
 fn the_architecture_diagram_shows_every_input_and_output() {
     let page = read("docs/architecture.md");
     let diagram = page.split("```").nth(1).unwrap();
-    let input = read("core/src/interface/input.rs");
-    let output = read("core/src/interface/output.rs");
+    let input = read("core/src/protocol/interface/input.rs");
+    let output = read("core/src/protocol/interface/output.rs");
     for source in [input, output] {
         let body = source
             .split_once("pub enum ")

@@ -270,6 +270,10 @@ fn find_entry_points(
         match words[at].to_string().as_str() {
             // These modules hold old names, injected bugs and test support.
             "mod" if ["compat", "museum", "testing"].contains(&name.as_str()) => {}
+            // Public paths omit the layer.
+            "mod" if owner.is_empty() && crate::layers::of("core").contains(&name) => {
+                find_entry_points(&body, owner, false, found);
+            }
             "mod" if !owner.is_empty() => find_entry_points(&body, owner, false, found),
             "mod" | "impl" => find_entry_points(&body, &name, false, found),
             "trait" if is_public => find_entry_points(&body, &name, true, found),

@@ -94,12 +94,12 @@ fn every_import_syntax_is_detected() {
 }
 
 /// The dependency graph between the top-level modules of one crate.
-struct ImportGraph {
-    modules: BTreeSet<String>,
+pub(crate) struct ImportGraph {
+    pub(crate) modules: BTreeSet<String>,
     /// Maps each name that the crate root re-exports to the module that defines it.
     reexports: BTreeMap<String, String>,
     /// Maps each (importing module, imported module) pair to a file that contains such an import.
-    edges: BTreeMap<(String, String), PathBuf>,
+    pub(crate) edges: BTreeMap<(String, String), PathBuf>,
 }
 
 /// The module that is being scanned.
@@ -112,7 +112,7 @@ struct ModuleScope<'a> {
 }
 
 impl ImportGraph {
-    fn read(root: &Path) -> Self {
+    pub(crate) fn read(root: &Path) -> Self {
         Self::from_tokens(&parse(root), root)
     }
 

@@ -5,6 +5,7 @@ mod docs;
 mod entry_points;
 mod features;
 mod imports;
+mod layers;
 mod tokens;
 mod workspace;
 

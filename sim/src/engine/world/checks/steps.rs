@@ -416,7 +416,7 @@ impl Checkers {
         for revision in [0, current / 8 * 8] {
             let at = if revision == 0 { current } else { revision };
             // Skip a revision at which the store is empty, because etcd's hash then depends on
-            // timing (see core/src/mvcc/hash.rs).
+            // timing (see core/src/store/mvcc/hash.rs).
             if self.ledger.model().is_empty_at(at) {
                 continue;
             }
@@ -493,7 +493,7 @@ impl Checkers {
     /// Returns the revision halfway between the compact revision and the current revision, together
     /// with the store's hash at that midpoint. Returns `None` if the store had no keys at the
     /// midpoint, because the hash then depends on whether the member has compacted yet (see
-    /// `core/src/mvcc/hash.rs`).
+    /// `core/src/store/mvcc/hash.rs`).
     fn earlier_hash(&self, view: &View) -> Option<(i64, u32)> {
         let (now, compacted) = (view.revision().0, view.compact_revision().0);
         let at = (now + compacted.max(1)) / 2;

@@ -39,7 +39,7 @@ before(async () => {
     data.verdict = {
       anomaly: "Lost write (durable.ack)",
       faults: "m1 is cut off",
-      hint: "try core/src/wal",
+      hint: "try core/src/files/wal",
       property: "durable.ack",
       rule: "an acknowledged write is on the disks of a quorum",
       seen: MARKUP,
@@ -138,7 +138,7 @@ test("the evidence is told in steps, each of which shows what the members were",
   const labels = await page.locator("header dt").allInnerTexts();
   assert.deepEqual(labels, ["Anomaly", "Evidence", "Faults needed", "Where to look", "Reproduce"]);
   const values = await page.locator("header dd").allInnerTexts();
-  assert.deepEqual(values.slice(1, 4), [MARKUP, "m1 is cut off", "try core/src/wal"]);
+  assert.deepEqual(values.slice(1, 4), [MARKUP, "m1 is cut off", "try core/src/files/wal"]);
   assert.match(values[4]!, /repro 5 --standard/);
   const steps = page.locator(".step");
   assert.equal(await steps.count(), 3);

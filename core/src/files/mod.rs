@@ -1,0 +1,4 @@
+//! etcd's file formats: the checkpoint and the WAL.
+
+pub(crate) mod checkpoint;
+pub(crate) mod wal;

@@ -1,0 +1,511 @@
+//! Carries out the plan for disk space (`policy/space`), and handles shortages of space or memory.
+//!
+//! Each measurement of the disk runs these steps:
+//!
+//! 1. Make a new [`Plan`], and tell the driver to free the space that the plan needs.
+//! 2. Run one transition of the [`SpaceState`], which sets the *allowance*: the bytes of entries
+//!    that the member accepts until the next measurement.
+//! 3. Combine the result with the memory pressure (`memory`) into a [`SpaceStatus`].
+//!
+//! The node's background work then raises or clears NOSPACE to match that status (`alarm`).
+
+mod alarm;
+mod memory;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::AlarmType;
+
+use self::alarm::{Alarm, Severity};
+use self::memory::MemoryRelief;
+use super::Node;
+use super::checkpoints::Advice;
+use super::context::Context;
+use crate::decisions::policy::health::{PeerSpace, SpaceReport};
+use crate::decisions::policy::space::{Demand, DiskSpace, Facts, Plan, Planner, SpaceState};
+use crate::primitives::repair::Cause;
+use crate::primitives::types::Time;
+use crate::protocol::interface::{Output, SpaceCommand, StopReason};
+use crate::state::apply::{entry, quota_cost};
+
+/// A member is stalled once it has admitted no entry for this many election timeouts.
+const STALL_TIMEOUTS: u32 = 3;
+/// A member rejoins once only its own WAL has kept it full for this many election timeouts.
+const REJOIN_TIMEOUTS: u32 = 10;
+/// A member whose checkpoints fail counts as full once its WAL is this many times as large as the
+/// WAL that makes a checkpoint due. Every start replays that WAL.
+const OVERDUE_FACTOR: u64 = 4;
+/// A full member needs room for the data to grow by one part in this many before it recovers, so
+/// that the alarm is not raised and cleared in quick succession.
+const HYSTERESIS_DIVISOR: u64 = 50;
+/// Slow readers lose the space that they hold once the data can grow by only one part in this many.
+const RECLAIM_DIVISOR: u64 = 8;
+
+/// The reason why a member cannot take more data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    /// The data leaves too little free space for the WAL and the next checkpoint.
+    Disk,
+    /// Checkpoints fail or stall, so the WAL cannot be purged.
+    Checkpoints,
+    /// Memory is near its limit, and neither eviction nor a checkpoint releases enough.
+    Memory,
+}
+
+/// A node's disk space and memory, for reports. Its commands are [`SpaceCommand`] values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SpaceStatus {
+    /// The state of the disk space.
+    pub state: SpaceState,
+    /// The reason why this member cannot take more data, if there is one.
+    pub shortage: Option<Shortage>,
+    /// Whether the member rejects the requests that add data.
+    pub rejects_writes: bool,
+    /// Whether even deletes have been waiting for disk space for several election timeouts.
+    pub is_stalled: bool,
+    /// How much the data can grow before the member is full. `None` if the space is unknown.
+    pub room_bytes: Option<u64>,
+    /// The bytes of entries that the member accepts until the next measurement.
+    pub allowance_bytes: u64,
+    /// The space for buffering a snapshot for a slow client. `None` if the space is unknown.
+    pub spool_bytes: Option<u64>,
+}
+
+/// The node's state for disk space and memory.
+#[derive(Debug, Default)]
+pub(super) struct Space {
+    planner: Planner,
+    /// The latest plan, or `None` if the driver measures nothing.
+    plan: Option<Plan>,
+    /// When the allowance last had room for an entry.
+    admitted_at: Time,
+    /// When the member last replaced or purged a file.
+    replaced_at: Time,
+    rejoin: Rejoin,
+    pub(super) memory: MemoryRelief,
+    pub(super) alarm: Alarm,
+    /// Whether a shortage of this member must stop the cluster's writes.
+    needs_alarm: bool,
+    /// Whether the member stores no entries, but has space for a snapshot from the leader.
+    wants_snapshot: bool,
+    /// The size of the committed writes that NOSPACE has rejected since the last checkpoint.
+    pub(super) rejected_bytes: u64,
+    pub(super) status: SpaceStatus,
+}
+
+/// Whether the member may stop and rejoin its cluster when its WAL traps it. See
+/// [`Space::is_trapped`].
+#[derive(Clone, Copy, Debug, Default)]
+enum Rejoin {
+    #[default]
+    Disabled,
+    Enabled {
+        /// When the member was last seen not to be trapped.
+        viable_at: Time,
+    },
+}
+
+impl Node {
+    /// Returns the state of the node's disk space and memory.
+    #[doc(hidden, alias = "unstable")]
+    pub fn space(&self) -> SpaceStatus {
+        self.space.status
+    }
+
+    /// Declares, before the first input, that the marker of [`SpaceCommand::RecordAlarm`] exists.
+    #[doc(hidden, alias = "unstable")]
+    pub fn adopt_alarm(&mut self) {
+        self.space.alarm.adopt(self.cx.now);
+    }
+
+    /// Lets the node stop for a rejoin if its data fits its volume, but no longer beside its WAL.
+    #[doc(hidden, alias = "unstable")]
+    pub fn enable_rejoin_for_space(&mut self) {
+        self.space.rejoin = Rejoin::Enabled {
+            viable_at: self.cx.now,
+        };
+    }
+
+    /// Makes a new plan, frees the space that it needs, and updates the status.
+    pub(super) fn on_space_measured(&mut self, measured: DiskSpace) {
+        if self.checkpoints.is_writing() || self.cx.consensus.is_restoring() {
+            self.space.on_files_replaced(&self.cx);
+        }
+        self.space.planner.on_measured(self.cx.now, measured);
+        let peers = self.peer_space();
+        let demand = self.demand(peers);
+        // A second snapshot waits for the first, and could hold the space that installing it needs.
+        if self.cx.consensus.is_restoring() && !self.space.planner.fits(demand.data) {
+            self.snapshots.discard_incoming(&mut self.cx);
+        }
+
+        let plan = self.space.planner.plan(demand);
+        let previous_plan = self.space.plan.replace(plan);
+        if previous_plan.is_none() {
+            self.space.admitted_at = self.cx.now;
+        }
+        self.purge_wal_if_short(plan, measured);
+        self.delete_expendable_files(plan, previous_plan, measured);
+        self.reclaim_from_slow_readers(plan, demand);
+        self.update_space_status(peers);
+        self.space.rejoin_if_trapped(&mut self.cx, plan, peers);
+    }
+
+    fn purge_wal_if_short(&mut self, plan: Plan, measured: DiskSpace) {
+        self.checkpoints.purges.is_space_short = plan.is_short;
+        if plan.is_short && measured.closed_segments > 0 {
+            let is_purging = self.checkpoints.purge_covered_wal(&mut self.cx);
+            if is_purging {
+                self.space.on_files_replaced(&self.cx);
+            }
+        }
+    }
+
+    /// Gives up the preallocated WAL segment, the optional files and the spools, as far as `plan`
+    /// needs their space. Preallocation resumes once a plan no longer does.
+    fn delete_expendable_files(
+        &mut self,
+        plan: Plan,
+        previous_plan: Option<Plan>,
+        measured: DiskSpace,
+    ) {
+        let preallocates = !plan.drops_spare;
+        let was_preallocating = previous_plan.is_none_or(|it| !it.drops_spare);
+        if preallocates != was_preallocating {
+            self.emit_space_command(SpaceCommand::Preallocate(preallocates));
+        }
+        if plan.is_short && measured.optional > 0 {
+            self.emit_space_command(SpaceCommand::DeleteOptionalFiles);
+        }
+        if plan.drops_spools {
+            self.emit_space_command(SpaceCommand::DeleteSpools);
+        }
+    }
+
+    /// When little room is left, cancels the readers that keep replaced files open or that block a
+    /// compaction.
+    fn reclaim_from_slow_readers(&mut self, plan: Plan, demand: Demand) {
+        let room_min = (demand.data / RECLAIM_DIVISOR) as i64;
+        let if_files_stay = self.space.planner.plan_without_releases(demand);
+        if if_files_stay.room < room_min || if_files_stay.allowance == 0 {
+            let checkpoint = self.checkpoints.durable_index();
+            self.emit_space_command(SpaceCommand::ReleaseReplacedFiles(checkpoint));
+        }
+        if plan.room < room_min && self.cx.state.store.is_compaction_blocked() {
+            self.emit_space_command(SpaceCommand::ReleaseHistory);
+        }
+    }
+
+    fn emit_space_command(&mut self, command: SpaceCommand) {
+        self.cx.out.push(Output::Space(command));
+    }
+
+    /// Reacts to memory pressure, and raises or clears alarms.
+    pub(super) fn handle_shortages(&mut self) {
+        // Without measurements, nothing else would notice that a peer's shortage has ended.
+        let may_be_outdated = self.space.plan.is_none() && self.space.status.rejects_writes;
+        let has_memory_changed = self.space.memory.update(&self.cx, &self.checkpoints);
+        if has_memory_changed || may_be_outdated {
+            self.update_space_status(self.peer_space());
+        }
+        // Before its publication, a restarted member may not have applied the latest alarms.
+        if self.cx.can_propose_internal() && self.upkeep.is_published() {
+            let health = self.adaptive.as_ref().map(|it| &it.monitor);
+            let severity = self.space.severity();
+            self.space.alarm.maintain(&mut self.cx, severity, health);
+        }
+    }
+
+    /// Decides how many entries to admit, and whether a shortage means NOSPACE.
+    fn update_space_status(&mut self, peers: PeerSpace) {
+        let mut status = match self.space.plan {
+            Some(plan) => self.advance_disk_state(plan, peers),
+            None => SpaceStatus {
+                allowance_bytes: u64::MAX,
+                ..SpaceStatus::default()
+            },
+        };
+        let cx = &mut self.cx;
+        let space = &mut self.space;
+        if space.memory.holds_entries() {
+            status.allowance_bytes = 0;
+        }
+        let wal_limit = space.plan.map_or(u64::MAX, |plan| plan.wal_limit);
+        cx.consensus.set_intake(status.allowance_bytes, wal_limit);
+
+        space.needs_alarm = status.state.needs_alarm(peers.has_quorum_with_room)
+            && cx.consensus.is_voter(cx.config.member);
+        if space.memory.is_full() {
+            status.shortage = Some(Shortage::Memory);
+            space.needs_alarm = true;
+        }
+        // A write that the alarm rejects when it is applied still takes space in every WAL.
+        let protects_peer = peers.is_any_stuck && cx.state.has_alarm(AlarmType::Nospace);
+        status.rejects_writes = space.needs_alarm || protects_peer;
+        space.status = status;
+    }
+
+    /// Runs one transition of the [`SpaceState`], and returns the status that the disk alone
+    /// implies. The caller adds memory pressure and `rejects_writes`.
+    fn advance_disk_state(&mut self, plan: Plan, peers: PeerSpace) -> SpaceStatus {
+        let demand = self.demand(peers);
+        let lacks_room = self.space.lacks_room(plan, demand);
+        let facts = self.disk_facts(plan, demand, peers);
+        let state = self.space.status.state.next(facts);
+        let allowance = self.allowance_in(state, plan, demand);
+
+        let space = &mut self.space;
+        let disk = space.planner.space;
+        let admits_entries = allowance > 0 && plan.wal_limit >= disk.floor() as u64;
+        if admits_entries {
+            space.admitted_at = self.cx.now;
+        }
+        let snapshot_fits = demand.leader_data.is_some_and(|bytes| bytes < disk.free);
+        space.wants_snapshot = state == SpaceState::Aside && snapshot_fits;
+
+        let lacks_space = match state {
+            SpaceState::Normal | SpaceState::Stalled => false,
+            SpaceState::Full => lacks_room,
+            SpaceState::Overdrawn | SpaceState::Aside | SpaceState::LastResort => {
+                let fails_despite_space = self.checkpoints.keeps_failing() && plan.will_fit;
+                lacks_room || !fails_despite_space
+            }
+        };
+        let shortage = if state == SpaceState::Normal {
+            None
+        } else if lacks_space {
+            Some(Shortage::Disk)
+        } else {
+            Some(Shortage::Checkpoints)
+        };
+        let room = if lacks_space { 0 } else { plan.room.max(0) };
+        SpaceStatus {
+            state,
+            shortage,
+            rejects_writes: false,
+            is_stalled: !admits_entries && space.is_admission_overdue(&self.cx),
+            room_bytes: Some(room as u64),
+            allowance_bytes: allowance.min(plan.wal_limit),
+            spool_bytes: Some(plan.spool_room),
+        }
+    }
+
+    /// Collects the inputs of [`SpaceState::next`].
+    fn disk_facts(&self, plan: Plan, demand: Demand, peers: PeerSpace) -> Facts {
+        let cx = &self.cx;
+        let space = &self.space;
+
+        let checkpoints_fail = self.checkpoints.keeps_failing();
+        let checkpoint_due_bytes = demand.data.max(cx.config.checkpoint_bytes_min);
+        let wal_bytes = space.planner.space.closed_segments;
+        let is_wal_overdue = checkpoints_fail && wal_bytes / OVERDUE_FACTOR > checkpoint_due_bytes;
+        let checkpoint_will_start = plan.wants_checkpoint && !checkpoints_fail;
+
+        let was_replacing = space.planner.was_replacing(cx.now);
+        let progressed_at = space.admitted_at.max(space.replaced_at);
+        let has_recent_progress = cx.now.since(progressed_at) < cx.config.election_timeout();
+        let has_no_allowance = space.status.allowance_bytes == 0 && plan.allowance == 0;
+
+        let is_needed = !peers.has_quorum_storing;
+        crate::museum::failpoint!(NeededAside if is_needed => let is_needed = false);
+        Facts {
+            is_outgrown: space.lacks_room(plan, demand) || is_wal_overdue,
+            is_shrinking: was_replacing && cx.state.store.is_compacting(),
+            can_cycle: plan.allowance > 0 || self.checkpoints.is_writing() || checkpoint_will_start,
+            is_purging: was_replacing && has_recent_progress,
+            can_overdraw: space.planner.overdraft(demand) > 0,
+            is_stalled: space.is_admission_overdue(cx) && has_no_allowance,
+            is_leader: cx.consensus.is_leader(),
+            is_needed,
+        }
+    }
+
+    /// Returns the bytes of entries that a member in `state` accepts, before the WAL's own limit.
+    fn allowance_in(&self, state: SpaceState, plan: Plan, demand: Demand) -> u64 {
+        match state {
+            SpaceState::Normal | SpaceState::Stalled | SpaceState::Full => {
+                // A segment is purged only by a checkpoint that reaches into the next one, so that
+                // checkpoint may need one more entry. Any allowance above zero admits an entry.
+                let checkpoint_needs_entry = plan.wants_checkpoint
+                    && self.checkpoints.is_current(&self.cx)
+                    && !awaits_commit(&self.cx);
+                if checkpoint_needs_entry {
+                    plan.allowance.max(1)
+                } else {
+                    plan.allowance
+                }
+            }
+            SpaceState::Overdrawn => self.space.planner.overdraft(demand),
+            SpaceState::Aside => 0,
+            SpaceState::LastResort => self.space.planner.last_resort(demand),
+        }
+    }
+
+    /// Collects the sizes that the planner must find space for.
+    fn demand(&self, peers: PeerSpace) -> Demand {
+        let data = self.cx.state.size_bytes();
+        let checkpoints = &self.checkpoints;
+        Demand {
+            data,
+            leader_data: peers.leader_data_bytes,
+            writing: checkpoints.writing_bytes(),
+            shrinkage: checkpoints.shrinkage(self.space.planner.space.checkpoint, data),
+            serves_snapshot: self
+                .snapshots
+                .is_serving(checkpoints.durable_index(), self.cx.now),
+            rejected: self.space.rejected_bytes,
+        }
+    }
+
+    /// Summarizes the peers' reports about their disk space.
+    fn peer_space(&self) -> PeerSpace {
+        let Some(adaptive) = &self.adaptive else {
+            // Without health reports, a member must assume that the cluster needs it.
+            return PeerSpace::default();
+        };
+        let voters: Vec<_> = self.cx.state.membership.voters().map(|it| it.id).collect();
+        let is_connected = |id| self.reconfiguration.is_connected(id);
+        let leader = self.cx.consensus.leader();
+        adaptive.monitor.peer_space(&voters, leader, is_connected)
+    }
+}
+
+impl Space {
+    /// Records that a checkpoint or a purge makes the latest plan outdated.
+    pub(super) fn on_files_replaced(&mut self, cx: &Context) {
+        self.planner.on_replacing(cx.now, cx.state.size_bytes());
+        self.replaced_at = cx.now;
+        if let Some(plan) = &mut self.plan {
+            plan.wants_checkpoint = false;
+        }
+    }
+
+    /// Until the next measurement, the replaced checkpoint is presumed to keep its space.
+    pub(super) fn on_checkpoint_written(&mut self, cx: &mut Context) {
+        self.on_files_replaced(cx);
+        self.rejected_bytes = 0;
+        let free = &mut self.planner.space.free;
+        *free = free.saturating_sub(cx.state.size_bytes());
+        cx.out.push(Output::Space(SpaceCommand::Measure));
+    }
+
+    /// Returns whether the data has reached its limit. A full member needs a margin to recover.
+    fn lacks_room(&self, plan: Plan, demand: Demand) -> bool {
+        let room_min = if self.status.state >= SpaceState::Full {
+            (demand.data / HYSTERESIS_DIVISOR) as i64
+        } else {
+            0
+        };
+        plan.room < room_min
+    }
+
+    /// Returns whether no entry has fitted for [`STALL_TIMEOUTS`] election timeouts.
+    fn is_admission_overdue(&self, cx: &Context) -> bool {
+        cx.now.since(self.admitted_at) >= cx.config.election_timeout() * STALL_TIMEOUTS
+    }
+
+    fn severity(&self) -> Severity {
+        if self.needs_alarm {
+            Severity::NeedsAlarm
+        } else if self.status.shortage.is_some() {
+            Severity::Tolerable
+        } else {
+            Severity::NoShortage
+        }
+    }
+
+    /// Stops the node for a rejoin once it has been trapped for [`REJOIN_TIMEOUTS`] election
+    /// timeouts.
+    fn rejoin_if_trapped(&mut self, cx: &mut Context, plan: Plan, peers: PeerSpace) {
+        let Rejoin::Enabled { viable_at } = self.rejoin else {
+            return;
+        };
+        if !self.is_trapped(plan, peers) {
+            self.rejoin = Rejoin::Enabled { viable_at: cx.now };
+        } else if cx.now.since(viable_at) >= cx.config.election_timeout() * REJOIN_TIMEOUTS {
+            let cause = Cause::Damaged("the WAL leaves no space for a checkpoint".into());
+            cx.lifecycle.stop(StopReason::LostState(cause), &mut cx.out);
+        }
+    }
+
+    /// Returns whether only a rejoin can free this member's space, and the cluster can afford one.
+    /// Only a checkpoint or a snapshot frees the WAL, so a WAL that has taken their space stays.
+    fn is_trapped(&self, plan: Plan, peers: PeerSpace) -> bool {
+        let is_stuck = matches!(self.status.state, SpaceState::Overdrawn | SpaceState::Aside);
+        if !is_stuck || plan.will_fit || !peers.has_quorum_with_room {
+            return false;
+        }
+        let Some(leader_data) = peers.leader_data_bytes else {
+            return false;
+        };
+        let after_rejoin = Demand {
+            data: leader_data,
+            ..Demand::default()
+        };
+        let snapshot_fits_now = self.planner.fits(leader_data);
+        !snapshot_fits_now && self.planner.plan(after_rejoin).room >= 0
+    }
+
+    /// Returns whether to reject the encoded request `data`, because it adds data.
+    pub(super) fn rejects(&self, data: &Bytes) -> bool {
+        if !self.status.rejects_writes {
+            return false;
+        }
+        let cost = entry::with_request(data, quota_cost);
+        matches!(cost, Ok(Some(bytes)) if bytes > 0)
+    }
+
+    /// Tells the checkpoint schedule whether a checkpoint fits, and whether a shortage needs one.
+    pub(super) fn advice(&self, cx: &Context) -> Advice {
+        let plan = self.plan.unwrap_or_default();
+        let store = &cx.state.store;
+        let data = cx.state.size_bytes();
+        let is_shrinking = store.is_compacting() && !store.is_compaction_blocked();
+        let may_fit_later =
+            self.status.state < SpaceState::Overdrawn || plan.will_fit || is_shrinking;
+        if self.plan.is_none() || self.planner.fits(data) {
+            let is_needed = plan.wants_checkpoint || self.memory.wants_checkpoint(cx.now);
+            Advice::Fits { is_needed }
+        } else if may_fit_later {
+            Advice::Wait
+        } else if self.planner.barely_fits(data) {
+            Advice::OnRequest
+        } else {
+            Advice::Refuse
+        }
+    }
+
+    pub(super) fn check(&self) {
+        let status = self.status;
+        assert_eq!(
+            status.shortage.is_some(),
+            self.memory.is_full() || status.state != SpaceState::Normal,
+            "status_shows_the_shortage"
+        );
+        if self.needs_alarm {
+            assert!(
+                status.shortage.is_some() && status.rejects_writes,
+                "alarm_needs_a_shortage"
+            );
+        }
+        if self.memory.holds_entries() {
+            assert!(status.allowance_bytes == 0, "memory_pressure_holds_entries");
+        }
+    }
+
+    /// Returns the part of this member's health report that concerns disk space.
+    pub(super) fn report(&self, cx: &Context) -> SpaceReport {
+        SpaceReport {
+            is_full: self.status.state != SpaceState::Normal,
+            is_stuck: self.status.state >= SpaceState::Overdrawn,
+            owns_alarm: self.alarm.is_owned() && (self.needs_alarm || alarm::is_raised(cx)),
+            data_bytes: cx.consensus.is_leader().then(|| cx.state.size_bytes()),
+            wants_snapshot: self.wants_snapshot,
+        }
+    }
+}
+
+/// Returns whether the log has entries that can be committed and applied without a further entry.
+fn awaits_commit(cx: &Context) -> bool {
+    let raft = &cx.consensus;
+    raft.last_index() > cx.state.index && raft.last_term() == raft.term()
+}

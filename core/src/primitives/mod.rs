@@ -1,0 +1,11 @@
+//! Identifiers, errors, locks, the disk traits, and the vocabulary of damage and repair.
+
+pub mod disk;
+pub mod error;
+pub(crate) mod repair;
+pub(crate) mod request_ids;
+#[doc(hidden)]
+pub mod sizes;
+#[doc(hidden)]
+pub mod sync;
+pub mod types;

@@ -1,0 +1,145 @@
+//! Applies key-value requests: puts, deletes, transactions, compactions and lease revocations.
+//!
+//! Each operation is a deterministic function of the store, the leases and the request. All
+//! validation runs before the first write, so no rollback is needed.
+//!
+//! Every member applies each request, but only the member that received it from the client needs a
+//! response. The other members pass [`ResponseMode::Unwanted`], which skips the reads that build
+//! the response. Validation is never skipped.
+//!
+//! The `poll_` functions apply a request in steps of limited work, so that Raft can keep running in
+//! between. The result does not depend on where the steps end.
+
+mod operations;
+#[cfg(test)]
+mod step_tests;
+#[cfg(test)]
+mod tests;
+mod txn;
+
+use std::task::Poll;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb as pb;
+
+use crate::primitives::error::RequestError;
+use crate::primitives::error::core_error::CoreError;
+use crate::primitives::types::{LeaseId, Revision};
+use crate::store::lease::Lessor;
+use crate::store::mvcc::{Budget, Store, header};
+pub use operations::ResponseMode;
+pub(crate) use operations::{Progress, Step};
+pub(crate) use txn::poll_txn;
+#[cfg(feature = "museum")]
+pub(crate) use txn::{Branch, Operation};
+
+/// Applies a put.
+pub fn put(
+    store: &mut Store,
+    lessor: &mut Lessor,
+    request: &pb::PutRequest,
+) -> Result<pb::PutResponse, RequestError> {
+    in_one_step(lessor, ResponseMode::Wanted, |step| {
+        poll_put(store, step, request)
+    })
+}
+
+/// Applies a put, unless it has to wait for a cold or damaged value.
+pub(crate) fn poll_put(
+    store: &mut Store,
+    step: &mut Step<'_>,
+    request: &pb::PutRequest,
+) -> Poll<Result<pb::PutResponse, CoreError>> {
+    operations::check_put(store, step.lessor, request)?;
+    operations::put_in_txn(&mut store.begin(), step, request)
+}
+
+/// Applies a `DeleteRange` request.
+pub fn delete_range(
+    store: &mut Store,
+    lessor: &mut Lessor,
+    request: &pb::DeleteRangeRequest,
+    response_mode: ResponseMode,
+) -> Result<pb::DeleteRangeResponse, RequestError> {
+    in_one_step(lessor, response_mode, |step| {
+        poll_delete_range(store, step, request)
+    })
+}
+
+/// Applies one step of a `DeleteRange` request.
+pub(crate) fn poll_delete_range(
+    store: &mut Store,
+    step: &mut Step<'_>,
+    request: &pb::DeleteRangeRequest,
+) -> Poll<Result<pb::DeleteRangeResponse, CoreError>> {
+    let polled = step.write(store, |step, txn| step.delete_range(txn, request));
+    polled.map_ok(|(response, _)| response)
+}
+
+/// Applies a transaction.
+///
+/// All compares, including nested ones, are evaluated against the state before the transaction. The
+/// operations of the chosen branch are validated against that same state. Once they pass
+/// validation, executing them cannot fail.
+pub fn txn(
+    store: &mut Store,
+    lessor: &mut Lessor,
+    request: &pb::TxnRequest,
+    response_mode: ResponseMode,
+) -> Result<pb::TxnResponse, RequestError> {
+    in_one_step(lessor, response_mode, |step| poll_txn(store, step, request))
+}
+
+/// Applies a compaction. From now on, reads below the compaction revision fail. The compacted key
+/// versions are removed later, incrementally.
+pub fn compact(
+    store: &mut Store,
+    request: &pb::CompactionRequest,
+) -> Result<pb::CompactionResponse, RequestError> {
+    store.compact(Revision(request.revision))?;
+    Ok(pb::CompactionResponse {
+        header: Some(header(store.revision().0)),
+    })
+}
+
+/// Deletes the keys of a revoked lease, in byte order and in one revision. Returns the store's
+/// revision, which is unchanged if none of the keys exists.
+pub fn delete_leased_keys(
+    store: &mut Store,
+    lessor: &mut Lessor,
+    mut keys: Vec<Bytes>,
+) -> Revision {
+    keys.sort_unstable();
+    let mut txn = store.begin();
+    operations::delete_keys(&mut txn, lessor, keys, None);
+    txn.end()
+}
+
+/// Applies one step of a lease revocation, which deletes the lease's keys like
+/// [`delete_leased_keys`]. The lease exists until the last step.
+pub(crate) fn poll_revoke(
+    store: &mut Store,
+    step: &mut Step<'_>,
+    id: LeaseId,
+) -> Poll<Result<pb::LeaseRevokeResponse, CoreError>> {
+    let polled = step.write(store, |step, txn| step.revoke(txn, id));
+    polled.map_ok(|((), revision)| pb::LeaseRevokeResponse {
+        header: Some(header(revision.0)),
+    })
+}
+
+fn in_one_step<T>(
+    lessor: &mut Lessor,
+    mode: ResponseMode,
+    poll: impl FnOnce(&mut Step<'_>) -> Poll<Result<T, CoreError>>,
+) -> Result<T, RequestError> {
+    let result = Budget::unlimited(|budget| {
+        poll(&mut Step {
+            lessor,
+            mode,
+            progress: &mut Progress::default(),
+            budget,
+        })
+    });
+    result.map_err(CoreError::into_client_error)
+}

@@ -1,0 +1,75 @@
+//! Checks the order of the core's and the server's top-level modules against the tables in
+//! `docs/architecture.md`.
+
+use std::collections::BTreeSet;
+
+use crate::imports::ImportGraph;
+
+/// The modules that the tables leave out: entry points, re-exports and injected bugs.
+const UNLISTED: [&str; 6] = [
+    "compat",
+    "embed",
+    "internal",
+    "museum",
+    "program",
+    "simulated",
+];
+
+/// Returns the first column of the table for the crate in `directory`.
+pub(crate) fn of(directory: &str) -> Vec<String> {
+    let page = std::fs::read_to_string(crate::root().join("docs/architecture.md")).unwrap();
+    let (_, section) = page.split_once(&format!("## The {directory}'s ")).unwrap();
+    let section = section.lines().take_while(|line| !line.starts_with("## "));
+    let names = section.filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+    names.map(str::to_owned).collect()
+}
+
+#[test]
+fn a_module_imports_only_those_above_it_in_the_architecture_table() {
+    for directory in ["core", "server"] {
+        let layers = of(directory);
+        let imports = ImportGraph::read(&crate::root().join(directory).join("src/lib.rs"));
+        let listed = imports
+            .modules
+            .iter()
+            .filter(|it| !UNLISTED.contains(&it.as_str()));
+        assert_eq!(BTreeSet::from_iter(listed), BTreeSet::from_iter(&layers));
+
+        let position = |module: &String| layers.iter().position(|it| it == module);
+        let upward = imports.edges.iter().filter(|((user, used), _)| {
+            position(user).is_some_and(|user| position(used).is_none_or(|used| used > user))
+        });
+        let upward: Vec<_> = upward.collect();
+        assert!(upward.is_empty(), "these imports run upward: {upward:#?}");
+    }
+}
+
+/// This file adds released methods to `Node`, whose private fields they need.
+const ADAPTER: &str = "machine/node/compat.rs";
+
+#[test]
+fn the_layers_of_the_core_use_no_released_path() {
+    let sources = crate::root().join("core/src");
+    let layers = of("core");
+    let is_allowed = |module: &str| {
+        layers.iter().any(|it| it == module) || ["museum", "internal"].contains(&module)
+    };
+    for file in layers
+        .iter()
+        .flat_map(|it| crate::workspace::rust_files(&sources.join(it)))
+    {
+        if file.ends_with(ADAPTER) {
+            continue;
+        }
+        let text = std::fs::read_to_string(&file).unwrap();
+        for path in text.split("crate::").skip(1) {
+            let module = path
+                .split(|it: char| !it.is_alphanumeric() && it != '_')
+                .next();
+            assert!(
+                is_allowed(module.unwrap()),
+                "{file:?} uses crate::{module:?}"
+            );
+        }
+    }
+}
