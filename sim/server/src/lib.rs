@@ -9,9 +9,9 @@
 //! ```
 //!
 //! `quorate-sim` drives only the sans-IO core. This crate also covers the code around the core, as
-//! the *server tier*: the production server and client library run unchanged, and only sockets, time,
-//! entropy and the disk are simulated. This crate is slower than `quorate-sim`. It follows the same
-//! fault plans, and reports the faults that it cannot apply.
+//! the *server tier*: the production server and client library run unchanged, and only sockets,
+//! time, entropy and the disk are simulated. This crate is slower than `quorate-sim`. It follows
+//! the same fault plans, and reports the faults that it cannot apply.
 //!
 //! [`run::run`] executes one seed. It starts a [`cluster::Cluster`] and its clients, injects
 //! [`faults`], heals the cluster, and checks the clients' history against the members' Raft logs.

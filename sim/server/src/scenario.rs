@@ -154,17 +154,17 @@ pub(crate) fn approximations(scenario: &Scenario, seed: u64) -> BTreeSet<&'stati
 
 fn check_options(requested: &CoreOptions) -> Result<(), String> {
     let reason = if requested.deployment != Deployment::default() {
-        "the shell tier has no regions, [[traffic]] or production base"
+        "the server tier has no regions, [[traffic]] or production base"
     } else if requested.network.overtake_ppm > 0 {
-        "the shell tier uses TCP, which does not reorder messages"
+        "the server tier uses TCP, which does not reorder messages"
     } else if requested.clocks.rate_ppm > 0 || requested.clocks.forget {
-        "all members share one clock in the shell tier"
+        "all members share one clock in the server tier"
     } else if requested.core_first {
-        "the shell tier cannot heal only a quorum (`core_first`)"
+        "the server tier cannot heal only a quorum (`core_first`)"
     } else if requested.election_ticks < 5 || requested.election() > Duration::from_secs(50) {
         "the server requires an election timeout of at least 5 ticks and at most 50 s"
     } else if Duration::from_nanos(requested.safety_ns) > SAFETY_MAX {
-        "the shell tier limits a run to ten minutes"
+        "the server tier limits a run to ten minutes"
     } else {
         return Ok(());
     };
@@ -175,7 +175,7 @@ fn check_fault(fault: &Fault) -> Result<(), String> {
     support::obstacle(fault).map_or(Ok(()), |reason| {
         let (name, kind) = (&fault.id, fault.action.name());
         Err(format!(
-            "the shell tier cannot apply fault {name} ({kind}), because {reason}"
+            "the server tier cannot apply fault {name} ({kind}), because {reason}"
         ))
     })
 }

@@ -1,5 +1,5 @@
 //! Serves the gRPC calls of `quorate-client` from simulated members: the KV, Watch and Lease
-//! services, and `MemberList`. The server's own handlers are tested in the madsim tier.
+//! services, and `MemberList`. The server's own handlers are tested in the server tier.
 
 use std::cell::Ref;
 use std::rc::Rc;
