@@ -223,8 +223,9 @@ pub struct InitialHash {
     /// The leader's hash.
     pub hash: HashKv,
     /// Whether healthy members are guaranteed to have equal hashes at the hashed revision (see
-    /// [`crate::store::mvcc::View::is_hash_comparable_at`]). If `false`, the corruption check compares
-    /// only revisions: no peer's revision or compact revision is allowed to exceed the leader's.
+    /// [`crate::store::mvcc::View::is_hash_comparable_at`]). If `false`, the corruption check
+    /// compares only revisions: no peer's revision or compact revision is allowed to exceed the
+    /// leader's.
     pub is_telling: bool,
 }
 

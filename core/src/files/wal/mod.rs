@@ -1,4 +1,5 @@
-//! The write-ahead log (WAL), in etcd's format, on top of the [`Disk`](crate::primitives::disk::Disk) trait.
+//! The write-ahead log (WAL), in etcd's format, on top of the
+//! [`Disk`](crate::primitives::disk::Disk) trait.
 //!
 //! This module owns the files in `member/wal`: their names, frames, records and checksums, crash
 //! recovery, and the order of writes, syncs and renames. The caller decides what to write and when

@@ -1,4 +1,5 @@
-//! The node's part of [`crate::decisions::availability`]: exchanges health reports and acts on them.
+//! The node's part of [`crate::decisions::availability`]: exchanges health reports and acts on
+//! them.
 
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;

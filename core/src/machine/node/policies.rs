@@ -1,6 +1,6 @@
 //! Executes the leader's automatic actions: membership changes and leadership transfers.
-//! [`crate::decisions::policy`] chooses the actions. Each action passes the same checks and produces the same
-//! Raft entries as if an operator had requested it.
+//! [`crate::decisions::policy`] chooses the actions. Each action passes the same checks and
+//! produces the same Raft entries as if an operator had requested it.
 
 use super::context::Context;
 use super::membership::Reconfiguration;

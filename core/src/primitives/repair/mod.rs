@@ -7,7 +7,8 @@
 //!   purged. [`crate::maintenance::scrub`] looks for such damage in the background.
 //! - A damaged value that the store reads from a file has no copy in memory. The node fetches it
 //!   from a peer (`node/values.rs`), and then makes a local repair.
-//! - A member that has lost state must *rejoin* its cluster under a new ID. See [`crate::maintenance::rejoin`].
+//! - A member that has lost state must *rejoin* its cluster under a new ID. See
+//!   [`crate::maintenance::rejoin`].
 //!
 //! No repair may end a working quorum, discard a copy that could be the last correct one, hide an
 //! unresolved problem, or undo what an operator did.

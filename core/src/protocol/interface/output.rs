@@ -131,7 +131,8 @@ pub enum StopReason {
     /// The member was removed from its cluster. This is not a failure.
     #[error("{REMOVED}")]
     Removed,
-    /// The member must not run under its ID again; see [`crate::maintenance::rejoin::Journal::condemn`].
+    /// The member must not run under its ID again; see
+    /// [`crate::maintenance::rejoin::Journal::condemn`].
     #[error("{}", .0.with_remedy())]
     LostState(Cause),
     /// The member was restored from a snapshot, but its peers were not.

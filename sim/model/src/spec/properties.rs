@@ -60,7 +60,8 @@ pub(crate) const FRESH_READ: Property = always("Stale read", |_, State { history
     history.read_saw.is_none_or(is_fresh)
 });
 
-/// Recovery rejects other files (`core/src/machine/replica/pairing.rs`, `core/src/machine/node/recover.rs`).
+/// Recovery rejects other files (`core/src/machine/replica/pairing.rs`,
+/// `core/src/machine/node/recover.rs`).
 pub(crate) const RESTARTABLE: Property = always("Failed restart", |_, state| {
     state.members.iter().all(
         |Member {

@@ -1,6 +1,6 @@
-//! Checks the offline tools of `core/src/maintenance/offline` against the model: snapshot status and restore,
-//! defragmentation and storage version changes. Each tool that writes also runs with a power loss
-//! at a random disk operation.
+//! Checks the offline tools of `core/src/maintenance/offline` against the model: snapshot status
+//! and restore, defragmentation and storage version changes. Each tool that writes also runs with a
+//! power loss at a random disk operation.
 
 use bytes::Bytes;
 use quorate_core::checkpoint::{DATABASE, Job, SharedJob};

@@ -15,7 +15,7 @@ use crate::tokens::{
 };
 
 /// The graph node for items that are defined in the crate root itself.
-const ROOT: &str = "(root)";
+pub(crate) const ROOT: &str = "(root)";
 
 #[test]
 fn modules_have_no_dependency_cycles() {

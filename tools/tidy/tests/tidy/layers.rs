@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::imports::ImportGraph;
+use crate::imports::{ImportGraph, ROOT};
 
 /// The modules that the tables leave out: entry points, re-exports and injected bugs.
 const UNLISTED: [&str; 6] = [
@@ -37,7 +37,9 @@ fn a_module_imports_only_those_above_it_in_the_architecture_table() {
 
         let position = |module: &String| layers.iter().position(|it| it == module);
         let upward = imports.edges.iter().filter(|((user, used), _)| {
-            position(user).is_some_and(|user| position(used).is_none_or(|used| used > user))
+            // An exported macro names its own module through the crate root.
+            let is_above = |user| used != ROOT && position(used).is_none_or(|used| used > user);
+            position(user).is_some_and(is_above)
         });
         let upward: Vec<_> = upward.collect();
         assert!(upward.is_empty(), "these imports run upward: {upward:#?}");

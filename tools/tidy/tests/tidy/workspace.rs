@@ -53,7 +53,7 @@ fn dependencies_point_down() {
         ("sim-clients", "sim net client core proto"),
         ("sim-real", "sim-clients sim testkit net core proto"),
         (
-            "sim-server",
+            "sim-shell",
             "sim-search sim-clients sim server proxy backup net client core proto",
         ),
         ("bench", "sim-real sim-clients sim testkit net core proto"),
