@@ -71,7 +71,7 @@ fn assert_one_seed_passes(scenario: &Scenario) {
 }
 
 #[test]
-fn pinned_seeds_still_need_their_exemptions() {
+fn scenarios_still_need_their_exemptions() {
     for (name, exemption) in [
         ("slow-reader-outlasts-the-faults", "a slow client reads"),
         (
