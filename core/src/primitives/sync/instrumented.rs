@@ -49,13 +49,13 @@ pub fn is_injected(name: &str) -> bool {
 #[macro_export]
 macro_rules! race {
     ($race:ident => let $name:ident = $value:expr) => {
-        let $name = match $crate::primitives::sync::is_injected(stringify!($race)) {
+        let $name = match $crate::sync::is_injected(stringify!($race)) {
             true => $value,
             false => $name,
         };
     };
     ($race:ident => $action:expr) => {
-        if $crate::primitives::sync::is_injected(stringify!($race)) {
+        if $crate::sync::is_injected(stringify!($race)) {
             $action;
         }
     };

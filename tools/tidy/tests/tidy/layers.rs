@@ -64,6 +64,8 @@ fn the_layers_of_the_core_use_no_released_path() {
             continue;
         }
         let text = std::fs::read_to_string(&file).unwrap();
+        // An exported macro expands in other crates, where only public paths resolve.
+        let text = text.replace("$crate::", "");
         for path in text.split("crate::").skip(1) {
             let module = path
                 .split(|it: char| !it.is_alphanumeric() && it != '_')
