@@ -219,7 +219,8 @@ impl Scenario {
     }
 
     /// Returns whether `[expect]` bounds the failed requests or their latency.
-    pub(crate) fn bounds_requests(&self) -> bool {
+    #[doc(hidden, alias = "unstable")]
+    pub fn bounds_requests(&self) -> bool {
         self.bounds.counts_requests()
     }
 

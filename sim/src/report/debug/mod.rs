@@ -405,7 +405,7 @@ impl Session {
         let evidence = self.record().evidence_of(failure);
         let (rule, seen) = (evidence.rule, evidence.seen);
         let outage = self.record().outage();
-        let phases = outage.map_or_else(String::new, |it| format!("phases: {}\n", it.phases()));
+        let phases = outage.map_or_else(String::new, |it| format!("phases: {}\n", it.summary()));
         Ok(format!(
             "anomaly: {} ({})\nproperty: {rule}\nevidence: {seen}\n{phases}{}",
             failure.anomaly(),
