@@ -51,6 +51,20 @@ pub use self::case::load;
 #[doc(hidden)]
 pub use self::case::points;
 #[doc(hidden)]
+pub use self::compat::modules::budget;
+#[doc(hidden)]
+pub use self::compat::modules::crash_points;
+#[doc(hidden)]
+pub use self::compat::modules::decisions;
+#[doc(hidden)]
+pub use self::compat::modules::model;
+#[doc(hidden)]
+pub use self::compat::modules::network;
+#[doc(hidden)]
+pub use self::compat::modules::record;
+#[doc(hidden)]
+pub use self::compat::modules::world;
+#[doc(hidden)]
 pub use self::compat::reports::page;
 pub use self::compat::root::*;
 #[doc(hidden)]
@@ -61,34 +75,20 @@ pub use self::compat::search::museum;
 #[doc(hidden)]
 pub use self::compat::search::shrink;
 pub use self::compat::{options, plan, run};
-#[doc(hidden)]
-pub use self::engine::world;
 pub use self::oracle::history;
-#[doc(hidden)]
-pub use self::oracle::model;
 #[doc(hidden)]
 pub use self::report::debug;
 #[doc(hidden)]
 pub use self::report::evidence;
 #[doc(hidden)]
-pub use self::runtime::budget;
-#[doc(hidden)]
 pub use self::runtime::clock;
-#[doc(hidden)]
-pub use self::runtime::decisions;
 #[doc(hidden)]
 pub use self::runtime::disk;
 #[doc(hidden)]
-pub use self::runtime::network;
-#[doc(hidden)]
 pub use self::runtime::random;
-#[doc(hidden)]
-pub use self::runtime::record;
 #[doc(hidden)]
 pub use self::runtime::trace;
 pub use self::runtime::version;
-#[doc(hidden)]
-pub use self::search::crash_points;
 #[doc(hidden)]
 pub use self::search::disaster;
 #[doc(hidden)]
@@ -102,8 +102,8 @@ pub mod internal {
     pub use crate::case::{deployment, options, plan};
     pub use crate::check::outcome::{Checked, DiagnosedViolation, Diagnosis};
     pub use crate::check::symptoms::Symptom;
+    pub use crate::engine::clients::workload::generator;
     pub use crate::engine::run;
-    pub use crate::engine::world::workload::generator;
     pub use crate::report::{comparison, page};
     pub use crate::runtime::record::notes::Note;
     pub use crate::scenario::availability::Availability;

@@ -1,8 +1,9 @@
 //! Aliases and adapters that keep the public items of earlier releases working.
 //!
-//! Each module of aliases is glob-imported by the public module of the same name. The modules in
-//! separate files are the public modules themselves: they adapt everything that exposes a fault
-//! plan to [`crate::internal`]. `ci/semver.sh` checks that no released item is missing.
+//! Each module of aliases below is glob-imported by the public module of the same name. The modules
+//! in separate files are the public modules themselves: they add old names, or adapt everything
+//! that exposes a fault plan to [`crate::internal`]. `ci/semver.sh` checks that no released item is
+//! missing.
 
 /// Declares a released struct that has the same fields as an internal one, and the conversions
 /// between the two. `=> function` converts a field whose types differ.
@@ -27,13 +28,8 @@ macro_rules! mirror {
     };
 }
 
-/// The released keys of counters. Programs read them from `--json` and `SeedReport::counts`.
-pub(crate) mod counter_keys {
-    pub(crate) const BRIDGE_PARTITION: &str = "halves cut apart but for a bridge";
-    pub(crate) const WALL_CLOCK_RESET: &str = "wall clock began anew";
-}
-
 mod checkers;
+pub(crate) mod modules;
 pub mod options;
 mod phrases;
 pub mod plan;
@@ -56,12 +52,7 @@ fn optional<T: Into<U>, U>(item: Option<T>) -> Option<U> {
 
 #[rustfmt::skip]
 pub(crate) mod root {
-    #[doc(hidden)] pub use crate::runtime::budget as effort;
-}
-
-#[rustfmt::skip]
-pub(crate) mod budget {
-    #[doc(hidden)] pub use crate::runtime::budget::events_in as worth;
+    #[doc(hidden)] pub use super::modules::budget as effort;
 }
 
 #[rustfmt::skip]
@@ -180,20 +171,6 @@ pub(crate) mod check_watch {
 }
 
 #[rustfmt::skip]
-pub(crate) mod crash_points {
-    #[doc(hidden)] pub use crate::search::crash_points::SweepResult as Swept;
-}
-
-#[rustfmt::skip]
-pub(crate) mod decisions {
-    #[doc(hidden)] pub use crate::runtime::decisions::RandomSources as Chance;
-    #[doc(hidden)] pub use crate::runtime::decisions::SOURCES as CHANCES;
-    #[doc(hidden)] pub use crate::runtime::decisions::with_random_sources as with_chance;
-    #[doc(hidden)] pub use crate::runtime::decisions::Resample as Fresh;
-    #[doc(hidden)] pub use crate::runtime::decisions::record_resampled as record_fresh;
-}
-
-#[rustfmt::skip]
 pub(crate) mod history {
     #[doc(hidden)] pub use crate::oracle::history::CompareCondition as Is;
     #[doc(hidden)] pub use crate::oracle::history::OperationResponse as Answer;
@@ -203,66 +180,10 @@ pub(crate) mod history {
 }
 
 #[rustfmt::skip]
-pub(crate) mod model {
-    #[doc(hidden)] pub use crate::oracle::model::AuthCaller as Who;
-}
-
-#[rustfmt::skip]
-pub(crate) mod network {
-    #[doc(hidden)] pub use crate::runtime::network::LinkFault as Ill;
-    #[doc(hidden)] pub use crate::runtime::network::LinkStatus as Way;
-}
-
-#[rustfmt::skip]
-pub(crate) mod record {
-    #[doc(hidden)] pub use crate::runtime::record::summary as words;
-    #[doc(hidden)] pub use crate::runtime::record::EventIndex as Moment;
-    #[doc(hidden)] pub use crate::runtime::record::RandomChoice as Draw;
-    #[doc(hidden)] pub use crate::runtime::record::EventLocation as Place;
-    #[doc(hidden)] pub use crate::runtime::record::EventKind as What;
-    #[doc(hidden)] pub use crate::runtime::record::WatchDelivery as Told;
-    #[doc(hidden)] pub use crate::runtime::record::DeliveryStatus as Fate;
-}
-
-#[rustfmt::skip]
-pub(crate) mod record_path {
-    #[doc(hidden)] pub use crate::runtime::record::path::PathSubject as Thing;
-}
-
-#[rustfmt::skip]
-pub(crate) mod record_summary {
-    #[doc(hidden)] pub use crate::runtime::record::summary::KeyRange as Span;
-    #[doc(hidden)] pub use crate::runtime::record::summary::Summary as Told;
-    #[doc(hidden)] pub use crate::runtime::record::summary::truncate as short;
-    #[doc(hidden)] pub use crate::runtime::record::summary::range_response as found;
-}
-
-#[rustfmt::skip]
 pub(crate) mod scenario {
     #[doc(hidden)] pub use crate::scenario::ObservedCoverage as Gathered;
     #[doc(hidden)] pub use super::resolved::ResolvedScenario as Concrete;
     pub use super::resolved::{ResolvedScenario, write};
-}
-
-#[rustfmt::skip]
-pub(crate) mod world {
-    #[doc(hidden)] pub use crate::engine::world::StepKind as Occasion;
-
-    #[cfg(feature = "museum")]
-    #[doc(hidden)]
-    pub mod named_bugs {
-        use quorate_core::internal::bugs::{self, Bug};
-
-        fn active() -> Option<Bug> { bugs::injected().find(|it| it.source().is_none()) }
-        pub fn names() -> Vec<&'static str> { Bug::ALL.iter().filter(|it| it.source().is_none()).map(|it| it.id()).collect() }
-        pub fn argument() -> String { active().map_or_else(String::new, |it| format!(" --bug {}", it.id())) }
-        pub fn inject_globally(name: &str) {
-            if let (None, Some(bug)) = (active(), Bug::find(name)) {
-                bugs::set_injected(bug, true);
-                bugs::share_with_new_threads();
-            }
-        }
-    }
 }
 
 #[rustfmt::skip]

@@ -9,8 +9,8 @@ use std::time::Duration;
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::types::MemberId;
 
+use crate::engine::clients::application::{ChannelId, Message};
 use crate::engine::world::World;
-use crate::engine::world::application::{ChannelId, Message};
 
 /// The state that a cluster shares with its clients.
 pub(super) struct Shared {

@@ -7,8 +7,8 @@ use quorate_core::internal::interface::{MembersChange, Response};
 
 use super::Cluster;
 use super::client::{Client, Error};
+use crate::engine::clients::application::{Call, Message};
 use crate::engine::world::World;
-use crate::engine::world::application::{Call, Message};
 use crate::runtime::initial_members::initial_members;
 
 impl Cluster {

@@ -18,7 +18,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::channel::{Channel, Shared, next_number};
 use super::client::end_request;
-use crate::engine::world::application::{Call, Message, call};
+use crate::engine::clients::application::{Call, Message, call};
 
 /// The defaults of `--max-txn-ops` and `--max-request-bytes`.
 const TXN_OPERATIONS_MAX: usize = 128;

@@ -1,7 +1,28 @@
 //! The cluster engine. Random runs, scenarios, crash points and the embedded cluster are all
-//! configurations of `world`, which hosts the `machine`s.
+//! configurations of it.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `run` | Runs one seed, and reports the result |
+//! | `world` | The event loop, and the state that all parts share |
+//! | `machine` | One machine: a disk, a clock and a member process |
+//! | `members` | The members' work, as the server's threads would do it |
+//! | `clients` | Workloads, requests and watches |
+//! | `faults` | Fault injection |
+//! | `operator` | Membership changes, and the handling of alarms |
+//! | `backup` | Automatic backups and their object store |
+//! | `recovery` | Offline tools, on copies of the disks |
+//! | `checks` | The calls to the safety and timeliness checkers in [`crate::check`] |
+//! | `liveness` | The checks of progress during and after faults |
 
+mod backup;
+mod checks;
+pub(crate) mod clients;
+mod faults;
+mod liveness;
 pub(crate) mod machine;
+mod members;
+mod operator;
+mod recovery;
 pub mod run;
-#[doc(hidden)]
-pub mod world;
+pub(crate) mod world;

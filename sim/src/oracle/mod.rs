@@ -2,4 +2,4 @@
 
 pub mod history;
 #[doc(hidden)]
-pub mod model;
+pub(crate) mod model;

@@ -7,7 +7,6 @@
 //! toward the thread that started them, but only if a sequential search would also have simulated
 //! those events. The count is therefore independent of the number of workers.
 
-pub use crate::compat::budget::*;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Mutex;

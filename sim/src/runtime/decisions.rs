@@ -23,7 +23,6 @@ use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
-pub use crate::compat::decisions::*;
 use crate::runtime::prng::{self, Purpose};
 use crate::runtime::record::{self, RandomChoice};
 

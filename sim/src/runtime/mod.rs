@@ -3,24 +3,24 @@
 
 pub(crate) mod action;
 #[doc(hidden)]
-pub mod budget;
+pub(crate) mod budget;
 #[doc(hidden)]
 pub mod clock;
 #[doc(hidden)]
-pub mod decisions;
+pub(crate) mod decisions;
 #[doc(hidden)]
 pub mod disk;
 pub(crate) mod initial_members;
 pub(crate) mod member_map;
 pub(crate) mod names;
 #[doc(hidden)]
-pub mod network;
+pub(crate) mod network;
 pub(crate) mod prng;
 pub(crate) mod queue;
 #[doc(hidden)]
 pub mod random;
 #[doc(hidden)]
-pub mod record;
+pub(crate) mod record;
 #[doc(hidden)]
 pub mod trace;
 pub(crate) mod units;

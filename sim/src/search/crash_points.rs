@@ -20,7 +20,6 @@ use std::fmt;
 use crate::case::load::{Group, Load, SessionWork, Work};
 use crate::case::options::{CrashPoint, Options};
 use crate::case::plan::{Action, Extent, Fault, RotTarget, Target, Trigger};
-pub use crate::compat::crash_points::*;
 use crate::compat::run::Failure;
 use crate::engine::run::run_options;
 use crate::runtime::record::{Record, record};

@@ -3,7 +3,7 @@
 #[doc(hidden)]
 pub mod cause;
 #[doc(hidden)]
-pub mod crash_points;
+pub(crate) mod crash_points;
 #[doc(hidden)]
 pub mod disaster;
 pub mod guide;

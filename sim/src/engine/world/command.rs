@@ -7,17 +7,23 @@ use quorate_core::internal::interface::{Input, Request};
 use quorate_core::repair::Cause;
 use quorate_core::types::MemberId;
 
+use super::World;
 use super::event::Event;
-use super::faults::bit_rot::has_lost_value;
-use super::hash_queries::HashQueryStep;
-use super::healing::POLL_NS;
 use super::trace_event::{ClusterEvent, MemberEvent};
-use super::workload::call::Call;
-use super::workload::client::OPERATOR;
-use super::{World, backup, contract, healing, lifecycle, operator, rejoin};
 use crate::check::exemptions;
 use crate::check::outcome::Checked;
+use crate::engine::backup;
+use crate::engine::clients::workload::call::Call;
+use crate::engine::clients::workload::client::OPERATOR;
+use crate::engine::faults::bit_rot::has_lost_value;
+use crate::engine::liveness::contract;
+use crate::engine::liveness::healing;
+use crate::engine::liveness::healing::POLL_NS;
 use crate::engine::machine::StartupState;
+use crate::engine::members::hash_queries::HashQueryStep;
+use crate::engine::members::lifecycle;
+use crate::engine::members::rejoin;
+use crate::engine::operator;
 use crate::runtime::network::LinkFault;
 
 /// The number under which the network knows a backup script's partition. No planned fault has it.
@@ -68,7 +74,7 @@ pub(crate) enum Command {
 pub(crate) type Commands = Vec<Command>;
 
 impl World {
-    pub(super) fn execute(&mut self, commands: impl IntoIterator<Item = Command>) -> Checked {
+    pub(crate) fn execute(&mut self, commands: impl IntoIterator<Item = Command>) -> Checked {
         for command in commands {
             match command {
                 Command::Probe(member, call) => self.probe(member, call)?,
@@ -115,14 +121,14 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn step_hash_query(&mut self, step: HashQueryStep) -> Checked {
+    pub(crate) fn step_hash_query(&mut self, step: HashQueryStep) -> Checked {
         let commands = self.hash_queries.advance(&mut self.cx, step)?;
         self.execute(commands)
     }
 
     /// Runs one step of the operator's membership changes. Each of its decisions depends on the
     /// effects of the previous one.
-    pub(super) fn reconfigure(&mut self) -> Checked {
+    pub(crate) fn reconfigure(&mut self) -> Checked {
         let (removed, leader) = (self.operator.begin_step(), self.cx.leader());
         if let Some(leader) = leader.filter(|it| !self.cx.checks.is_removed(*it)) {
             for member in removed {
@@ -141,7 +147,7 @@ impl World {
     }
 
     /// Submits the requests with which the operator responds to NOSPACE alarms.
-    pub(super) fn run_operator(&mut self) -> Checked {
+    pub(crate) fn run_operator(&mut self) -> Checked {
         let healed = self.healing.healed();
         let Some((member, is_full)) = self.operator.poll_alarms(&mut self.cx, healed) else {
             return Ok(());
@@ -153,7 +159,7 @@ impl World {
     }
 
     /// Runs the backups for one tick. Returns `false` when the run is over.
-    pub(super) fn tick_backups(&mut self) -> Checked<bool> {
+    pub(crate) fn tick_backups(&mut self) -> Checked<bool> {
         let Some(backups) = &mut self.backups else {
             return Ok(true);
         };
@@ -216,7 +222,7 @@ impl World {
 
     /// Continues the workload and the active faults past `end_ns`, until the figures are complete or
     /// the overtime is over.
-    pub(super) fn extend_workload(&mut self, end_ns: u64) {
+    pub(crate) fn extend_workload(&mut self, end_ns: u64) {
         self.faults.cancel_pending();
         let (now_ns, cx) = (self.cx.now_ns, &mut self.cx);
         let options = &mut cx.setup.options;
@@ -232,7 +238,7 @@ impl World {
 
     /// Stops the workload and ends all faults. Then starts the first of the phases in which the
     /// cluster must recover.
-    pub(super) fn heal(&mut self) -> Checked {
+    pub(crate) fn heal(&mut self) -> Checked {
         // A script ends the faults early.
         if !std::mem::take(&mut self.cx.is_injecting_faults) {
             return Ok(());
@@ -268,7 +274,7 @@ impl World {
     }
 
     /// Checks whether the cluster has recovered. Returns `false` when the run is over.
-    pub(super) fn poll_healing(&mut self) -> Checked<bool> {
+    pub(crate) fn poll_healing(&mut self) -> Checked<bool> {
         if self.healing.check_stranded(&mut self.cx) {
             return Ok(false);
         }

@@ -3,7 +3,6 @@
 use quorate_core::internal::interface::{Input, Request};
 use quorate_core::types::{MemberId, Time};
 
-use super::checks::Checkers;
 use super::event::{Event, ProcessEvent};
 use super::machine::{Machine, Machines};
 use super::recorder::Recorder;
@@ -11,6 +10,7 @@ use super::setup::Setup;
 use super::trace_event::{ClusterEvent, MemberEvent};
 use crate::check::client::{Condition, Scope};
 use crate::check::members::Members;
+use crate::engine::checks::Checkers;
 use crate::engine::machine::Task;
 use crate::runtime::network::{Delivery, LinkFault, Network};
 use crate::runtime::queue::EventQueue;
@@ -19,33 +19,33 @@ use crate::runtime::record::notes::Note;
 /// The clock, the simulated hardware and the observers of a run. It contains no component, and its
 /// methods handle no event: starting or ending a process takes a [`Command`](super::Command).
 pub(crate) struct Context {
-    pub(super) now_ns: u64,
-    pub(super) queue: EventQueue<Event>,
-    pub(super) setup: Setup,
-    pub(super) machines: Machines,
-    pub(super) network: Network,
-    pub(super) checks: Checkers,
-    pub(super) recorder: Recorder,
+    pub(crate) now_ns: u64,
+    pub(crate) queue: EventQueue<Event>,
+    pub(crate) setup: Setup,
+    pub(crate) machines: Machines,
+    pub(crate) network: Network,
+    pub(crate) checks: Checkers,
+    pub(crate) recorder: Recorder,
     /// Whether the workload and the faults are still running.
-    pub(super) is_injecting_faults: bool,
+    pub(crate) is_injecting_faults: bool,
     /// Whether the run has reached a state that no property covers.
-    pub(super) is_over: bool,
+    pub(crate) is_over: bool,
 }
 
 impl Context {
     /// Schedules `event` at `at_ns`, or immediately if that time has passed.
-    pub(super) fn schedule(&mut self, at_ns: u64, event: Event) {
+    pub(crate) fn schedule(&mut self, at_ns: u64, event: Event) {
         self.observe_scheduled(at_ns.max(self.now_ns), &event);
         self.queue.push(at_ns.max(self.now_ns), event);
     }
 
-    pub(super) fn schedule_after(&mut self, delay_ns: u64, event: Event) {
+    pub(crate) fn schedule_after(&mut self, delay_ns: u64, event: Event) {
         self.schedule(self.now_ns + delay_ns, event);
     }
 
     /// Schedules `event` for the member's current process. The event is dropped if that process
     /// exits first.
-    pub(super) fn schedule_in_process(
+    pub(crate) fn schedule_in_process(
         &mut self,
         at_ns: u64,
         member: MemberId,
@@ -56,12 +56,12 @@ impl Context {
     }
 
     /// Schedules a start of the member's process after `delay_ns`.
-    pub(super) fn schedule_boot(&mut self, delay_ns: u64, member: MemberId) {
+    pub(crate) fn schedule_boot(&mut self, delay_ns: u64, member: MemberId) {
         let incarnation = self.machines[&member].incarnation;
         self.schedule_after(delay_ns, Event::Boot(member, incarnation));
     }
 
-    pub(super) fn schedule_deliveries(&mut self, deliveries: impl IntoIterator<Item = Delivery>) {
+    pub(crate) fn schedule_deliveries(&mut self, deliveries: impl IntoIterator<Item = Delivery>) {
         for delivery in deliveries {
             self.schedule(delivery.at_ns, Event::Deliver(delivery));
         }
@@ -69,7 +69,7 @@ impl Context {
 
     /// Calls `work` with the member's machine and the current time, and queues the tasks that the
     /// machine schedules.
-    pub(super) fn drive<T>(
+    pub(crate) fn drive<T>(
         &mut self,
         member: MemberId,
         work: impl FnOnce(&mut Machine, u64) -> T,
@@ -87,7 +87,7 @@ impl Context {
     }
 
     /// Schedules a restart of the member after a random delay.
-    pub(super) fn boot_later(&mut self, member: MemberId) {
+    pub(crate) fn boot_later(&mut self, member: MemberId) {
         let restart_ns = self.setup.options.restart_ns;
         let machine = &mut self.machines[&member];
         let after_ns = machine.restart_stream.with_tail(restart_ns);
@@ -96,7 +96,7 @@ impl Context {
 
     /// Adds `input` to the member's inbox, and schedules the simulation step in which the member's
     /// Raft node processes the inbox. The input is dropped if the member is not running.
-    pub(super) fn push_input(&mut self, member: MemberId, input: Input) {
+    pub(crate) fn push_input(&mut self, member: MemberId, input: Input) {
         if self.machines.is_running(member) {
             let step_ns = self.setup.options.storage.turn_ns;
             let timeliness = &mut self.checks.timeliness;
@@ -115,19 +115,19 @@ impl Context {
     }
 
     /// If the member is running, schedules its Raft state machine to run one microsecond from now.
-    pub(super) fn wake(&mut self, member: MemberId) {
+    pub(crate) fn wake(&mut self, member: MemberId) {
         self.drive(member, |it, now_ns| it.wake(now_ns));
     }
 
     /// Ends the effects of fault `number` on the network links. If a link buffered messages while
     /// it was down, schedules their delivery.
-    pub(super) fn heal_links(&mut self, number: usize) {
+    pub(crate) fn heal_links(&mut self, number: usize) {
         let held = self.network.end_fault(self.now_ns, number);
         self.schedule_deliveries(held);
     }
 
     /// Applies `fault` to the links between `member` and `peers`, in both directions.
-    pub(super) fn degrade_links(
+    pub(crate) fn degrade_links(
         &mut self,
         number: usize,
         member: MemberId,
@@ -141,7 +141,7 @@ impl Context {
     }
 
     /// Creates the machine of a member that joins later, without starting it.
-    pub(super) fn create_machine(&mut self, member: MemberId) {
+    pub(crate) fn create_machine(&mut self, member: MemberId) {
         let number = self.machines.next_number();
         let mut machine =
             Machine::with_options(member, self.setup.seed, number, &self.setup.options);
@@ -152,7 +152,7 @@ impl Context {
     }
 
     /// Gives the member's links the latencies of its region, if the run has a topology.
-    pub(super) fn place(&mut self, member: MemberId) {
+    pub(crate) fn place(&mut self, member: MemberId) {
         let deployment = &self.setup.options.deployment;
         if deployment.topology.is_none() {
             return;
@@ -164,12 +164,12 @@ impl Context {
         }
     }
 
-    pub(super) fn count(&mut self, kind: &'static str) {
+    pub(crate) fn count(&mut self, kind: &'static str) {
         self.checks.coverage.count(kind);
     }
 
     /// Counts and records `note`. Only the trace shows its `details`.
-    pub(super) fn note(&mut self, member: MemberId, note: Note, details: &str) {
+    pub(crate) fn note(&mut self, member: MemberId, note: Note, details: &str) {
         self.count(note.id());
         self.recorder.note(note, member, 0);
         if !details.is_empty() {
@@ -179,29 +179,29 @@ impl Context {
     }
 
     /// Ends the current healthy period.
-    pub(super) fn disturb(&mut self) {
+    pub(crate) fn disturb(&mut self) {
         self.checks.timeliness.health.on_disturbance(self.now_ns);
     }
 
     /// Ends the run at a known limit of the product, which is counted as `exemption`.
-    pub(super) fn end_early(&mut self, exemption: &'static str) {
+    pub(crate) fn end_early(&mut self, exemption: &'static str) {
         self.count(exemption);
         self.recorder
             .cluster_event(ClusterEvent::EndsEarly(exemption));
         self.is_over = true;
     }
 
-    pub(super) fn leader(&self) -> Option<MemberId> {
+    pub(crate) fn leader(&self) -> Option<MemberId> {
         self.checks.leader(&self.machines)
     }
 
-    pub(super) fn applied_membership(&self, member: MemberId) -> &Members {
+    pub(crate) fn applied_membership(&self, member: MemberId) -> &Members {
         let raft = &self.checks.raft;
         raft.history.at(raft.position(member).applied)
     }
 
     /// Returns the current time on the member's own clock.
-    pub(super) fn read_clock(&self, member: MemberId) -> Time {
+    pub(crate) fn read_clock(&self, member: MemberId) -> Time {
         self.machines[&member].clock.read(self.now_ns)
     }
 

@@ -4,12 +4,12 @@ use std::fmt;
 
 use quorate_core::types::MemberId;
 
-use super::hash_queries::HashQueryStep;
 use super::machine::Machines;
-use super::rejoin::{Query, RejoinEvent};
-use super::slow_reads::SlowRead;
-use super::snapshots::{Download, SnapshotTransfer};
+use crate::engine::clients::slow_reads::SlowRead;
 use crate::engine::machine::Task;
+use crate::engine::members::hash_queries::HashQueryStep;
+use crate::engine::members::rejoin::{Query, RejoinEvent};
+use crate::engine::members::snapshots::{Download, SnapshotTransfer};
 use crate::runtime::network::Delivery;
 
 /// An event in the simulator's queue.
@@ -27,9 +27,9 @@ pub(crate) enum Event {
     /// process exits) no longer equals the given number.
     Boot(MemberId, u64),
     /// A message travels between an application and a member, or the application's timer expires.
-    Application(Box<super::application::ApplicationEvent>),
+    Application(Box<crate::engine::clients::application::ApplicationEvent>),
     /// An event of the open-loop clients.
-    Traffic(Box<super::traffic::TrafficEvent>),
+    Traffic(Box<crate::engine::clients::traffic::TrafficEvent>),
     /// The client with this index starts the operation after this one, unless it already has.
     ClientStarts(usize, u64),
     /// A request arrives at a member. The fields are the client's index and its operation number.
@@ -135,7 +135,7 @@ impl fmt::Display for StepKind {
 
 impl Event {
     /// Returns the kind of step that handles this event.
-    pub(super) fn step_kind(&self, machines: &Machines) -> StepKind {
+    pub(crate) fn step_kind(&self, machines: &Machines) -> StepKind {
         match self {
             Self::Boot(..) => StepKind::Start,
             Self::Snapshot(_) => StepKind::Snapshot,
@@ -161,7 +161,7 @@ impl Event {
     }
 
     /// Returns the member whose code handles this event, if any.
-    pub(super) fn member(&self) -> Option<MemberId> {
+    pub(crate) fn member(&self) -> Option<MemberId> {
         match self {
             Self::Process(member, ..) | Self::Boot(member, _) | Self::Rejoin(member, ..) => {
                 Some(*member)

@@ -10,9 +10,9 @@ use quorate_core::availability::Condition;
 use quorate_core::types::MemberId;
 
 use super::Context;
-use super::majority::Majority;
-use super::volumes::Pressure;
-use super::workload::call::Call;
+use crate::engine::clients::workload::call::Call;
+use crate::engine::liveness::majority::Majority;
+use crate::engine::members::volumes::Pressure;
 use crate::runtime::names::hash_name;
 use crate::runtime::random::mix;
 
@@ -49,7 +49,7 @@ impl Feedback {
     }
 
     /// Observes the effects of a simulation step. `source` is the member that took it.
-    pub(super) fn observe(
+    pub(crate) fn observe(
         &mut self,
         cx: &mut Context,
         majority: &Majority,

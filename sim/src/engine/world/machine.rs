@@ -14,17 +14,17 @@ use quorate_core::types::{Index, MemberId, Revision, Ticket, Time};
 use quorate_core::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
 
-use super::auto_compaction::AutoCompactor;
-use super::batching::HeldRequests;
 use super::event::ProcessEvent;
-use super::links::PeerLinks;
 use super::setup::progress_interval;
-use super::volumes::Pressure;
-use super::workload::call::Call;
-use super::workload::client::PROBE;
 use crate::case::options::Options;
 use crate::case::plan::Action;
+use crate::engine::clients::workload::call::Call;
+use crate::engine::clients::workload::client::PROBE;
 use crate::engine::machine::{self, Settings};
+use crate::engine::members::auto_compaction::AutoCompactor;
+use crate::engine::members::batching::HeldRequests;
+use crate::engine::members::links::PeerLinks;
+use crate::engine::members::volumes::Pressure;
 use crate::runtime::member_map::MemberMap;
 use crate::runtime::random::{Purpose, Stream};
 
@@ -40,105 +40,105 @@ pub(crate) type Process = machine::Process<ProcessState>;
 #[derive(Default)]
 pub(crate) struct ProcessState {
     /// Client requests that have no response yet.
-    pub(super) pending: BTreeMap<Ticket, PendingRequest>,
+    pub(crate) pending: BTreeMap<Ticket, PendingRequest>,
     /// Pending requests to promote a learner. Each request waits until this member has applied
     /// every entry that was committed when the request arrived.
-    pub(super) promotions: Vec<Promotion>,
-    pub(super) held_requests: HeldRequests,
-    pub(super) links: PeerLinks,
+    pub(crate) promotions: Vec<Promotion>,
+    pub(crate) held_requests: HeldRequests,
+    pub(crate) links: PeerLinks,
     /// The node's condition and adaptive actions as of its latest step.
-    pub(super) availability: Availability,
+    pub(crate) availability: Availability,
     /// When the node last handled a Raft message from each peer, in runs with `--auto-rejoin`.
-    pub(super) last_heard: MemberMap<Time>,
+    pub(crate) last_heard: MemberMap<Time>,
     /// Whether a query for a damaged value has reached a quorum of other voters.
-    pub(super) was_dispensable: bool,
+    pub(crate) was_dispensable: bool,
     /// Whether the simulator has run the Raft node at least once since this process started.
-    pub(super) has_stepped: bool,
+    pub(crate) has_stepped: bool,
     /// The index of the watcher that owns each watch stream.
-    pub(super) streams: BTreeMap<StreamId, usize>,
+    pub(crate) streams: BTreeMap<StreamId, usize>,
     /// The store's revision at the last serializable read on this member. Later reads must not see
     /// an older revision.
-    pub(super) last_read_revision: i64,
+    pub(crate) last_read_revision: i64,
     /// The database size before the Raft node started to process its current batch of inputs. It is
     /// tracked only in runs with a storage quota.
-    pub(super) size_before_step: SizeBeforeStep,
+    pub(crate) size_before_step: SizeBeforeStep,
     /// How little space or memory the member had before its latest step, and what it then decided.
-    pub(super) pressure: Pressure,
-    pub(super) space_status: SpaceStatus,
+    pub(crate) pressure: Pressure,
+    pub(crate) space_status: SpaceStatus,
     /// The latest time for which a slow client has scheduled a read of its open response.
-    pub(super) slow_read_ns: u64,
+    pub(crate) slow_read_ns: u64,
     /// Whether the latest pause came from CPU throttling.
-    pub(super) is_throttled: bool,
+    pub(crate) is_throttled: bool,
     /// Since when the member has stored no entries, although there is no quorum without it.
-    pub(super) blocks_quorum_ns: Option<u64>,
-    pub(super) auto_compactor: Option<AutoCompactor>,
+    pub(crate) blocks_quorum_ns: Option<u64>,
+    pub(crate) auto_compactor: Option<AutoCompactor>,
 }
 
 /// A member's database size and compact revision. The simulator saves them just before each step of
 /// the member's Raft state machine, and uses them to check quota enforcement.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SizeBeforeStep {
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     /// The size without the writes of a request that was partly applied by then.
-    pub(super) least_bytes: u64,
+    pub(crate) least_bytes: u64,
     compacted: Revision,
     /// Whether the database may have shrunk since `bytes` was measured, because of a compaction or
     /// an installed snapshot.
-    pub(super) may_have_shrunk: bool,
+    pub(crate) may_have_shrunk: bool,
 }
 
 /// A pending request to promote a learner to voter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Promotion {
-    pub(super) ticket: Ticket,
-    pub(super) learner: MemberId,
+    pub(crate) ticket: Ticket,
+    pub(crate) learner: MemberId,
     /// The commit index that the member handling the request had when the request arrived. That
     /// member accepts or rejects the promotion once it has applied this index.
-    pub(super) after: Index,
+    pub(crate) after: Index,
 }
 
 /// A client request that awaits a response. It also records the cluster's state at the time the
 /// request arrived, which the checkers need in order to verify the response.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingRequest {
-    pub(super) client: usize,
-    pub(super) operation: u64,
-    pub(super) call: Call,
+    pub(crate) client: usize,
+    pub(crate) operation: u64,
+    pub(crate) call: Call,
     /// The cluster's commit index when the request arrived.
-    pub(super) commit_at_arrival: u64,
+    pub(crate) commit_at_arrival: u64,
     /// The user that sent the request.
-    pub(super) identity: Identity,
+    pub(crate) identity: Identity,
     /// The newest term that had a leader at the time that the request arrived. The leader can be
     /// any member.
-    pub(super) latest_leader_term: u64,
+    pub(crate) latest_leader_term: u64,
     /// The member's term when the request arrived, if the member was leader at that time.
-    pub(super) own_leader_term: Option<u64>,
+    pub(crate) own_leader_term: Option<u64>,
     /// The simulation time at which the request arrived.
-    pub(super) arrived_ns: u64,
+    pub(crate) arrived_ns: u64,
     /// The time on the member's own clock at which its Raft node handled the request. Zero while
     /// the request has not been handled yet.
-    pub(super) handled_at: Time,
+    pub(crate) handled_at: Time,
     /// The member's database size when the request arrived, or 0 in runs without a quota.
-    pub(super) size_bytes: u64,
+    pub(crate) size_bytes: u64,
     /// The error with which the member must reject this membership change, if any.
-    pub(super) expected_rejection: Option<RequestError>,
+    pub(crate) expected_rejection: Option<RequestError>,
     /// The member's term when the client canceled this write.
-    pub(super) canceled_in_term: Option<u64>,
+    pub(crate) canceled_in_term: Option<u64>,
     /// Whether the member may have forwarded this write without a term, so that any later leader
     /// may append it.
-    pub(super) is_unfenced: bool,
+    pub(crate) is_unfenced: bool,
 }
 
 impl PendingRequest {
     /// Returns whether this is a request that batching may hold, and the node has not received.
-    pub(super) fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         use Call::{Propose, Read, ReadTxn, Renew};
         let may_be_held = matches!(self.call, Propose(_) | Read(_) | ReadTxn(_) | Renew(_));
         self.handled_at == Time(0) && may_be_held
     }
 
     /// Returns whether the request timeout applies to this request.
-    pub(super) fn has_timeout(&self) -> bool {
+    pub(crate) fn has_timeout(&self) -> bool {
         match &self.call {
             Call::Checkpoint | Call::Backup | Call::Transfer | Call::ChangeMembers(_) => false,
             // A compaction request with `physical` set has no timeout, because its response is
@@ -151,72 +151,72 @@ impl PendingRequest {
 
 impl Machines {
     /// Returns the member's process. The member must be running.
-    pub(super) fn process(&self, member: MemberId) -> &Process {
+    pub(crate) fn process(&self, member: MemberId) -> &Process {
         self[&member].process()
     }
 
-    pub(super) fn process_mut(&mut self, member: MemberId) -> &mut Process {
+    pub(crate) fn process_mut(&mut self, member: MemberId) -> &mut Process {
         self[&member].process_mut()
     }
 
-    pub(super) fn is_running(&self, member: MemberId) -> bool {
+    pub(crate) fn is_running(&self, member: MemberId) -> bool {
         self[&member].process.is_some()
     }
 
     /// Returns the cluster's members. Excludes machines that are permanently gone, and replacement
     /// machines that have not been added yet.
-    pub(super) fn members(&self) -> Vec<MemberId> {
+    pub(crate) fn members(&self) -> Vec<MemberId> {
         self.members_where(|_, _| true)
     }
 
     /// Returns the subset of [`Self::members`] that `keep` accepts.
-    pub(super) fn members_where(&self, keep: impl Fn(MemberId, &Machine) -> bool) -> Vec<MemberId> {
+    pub(crate) fn members_where(&self, keep: impl Fn(MemberId, &Machine) -> bool) -> Vec<MemberId> {
         let kept = self.iter().filter(|(id, it)| !it.is_lost && keep(**id, it));
         kept.map(|(id, _)| *id).collect()
     }
 
-    pub(super) fn running(&self) -> Vec<MemberId> {
+    pub(crate) fn running(&self) -> Vec<MemberId> {
         self.members_where(|_, machine| machine.process.is_some())
     }
 
     /// Call this while the members run without their backup writers.
-    pub(super) fn drop_unclaimed_snapshots(&mut self) {
+    pub(crate) fn drop_unclaimed_snapshots(&mut self) {
         for id in self.running() {
             self[&id].drop_unclaimed_snapshots();
         }
     }
 
     /// Returns the members whose disks have no corrupted sectors and no missing files.
-    pub(super) fn intact(&self) -> Vec<MemberId> {
+    pub(crate) fn intact(&self) -> Vec<MemberId> {
         self.members_where(|_, machine| !machine.disk.is_corrupted() && !machine.has_lost_files)
     }
 
-    pub(super) fn peers_of(&self, member: MemberId) -> Vec<MemberId> {
+    pub(crate) fn peers_of(&self, member: MemberId) -> Vec<MemberId> {
         self.members_where(|other, _| other != member)
     }
 
     /// Returns the member with this 1-based number.
-    pub(super) fn by_number(&self, number: u64) -> Option<MemberId> {
+    pub(crate) fn by_number(&self, number: u64) -> Option<MemberId> {
         let entries = self.iter().filter(|(_, machine)| machine.number == number);
         entries
             .min_by_key(|(_, machine)| machine.is_lost)
             .map(|(member, _)| *member)
     }
 
-    pub(super) fn next_number(&self) -> u64 {
+    pub(crate) fn next_number(&self) -> u64 {
         self.values().map(|it| it.number).max().unwrap_or(0) + 1
     }
 
     /// Returns whether `member` is running and has no probe pending. A probe is a request from the
     /// simulator itself, as opposed to a request from a simulated client.
-    pub(super) fn can_be_probed(&self, member: MemberId) -> bool {
+    pub(crate) fn can_be_probed(&self, member: MemberId) -> bool {
         let process = self[&member].process.as_ref();
         let is_probe = |pending: &PendingRequest| pending.client == PROBE;
         process.is_some_and(|process| !process.pending.values().any(is_probe))
     }
 
     /// Returns whether every member runs, knows that all others have run, and is not rejoining.
-    pub(super) fn is_formed(&self) -> bool {
+    pub(crate) fn is_formed(&self) -> bool {
         let members = self.members();
         let is_settled = |it: &pb::Member| {
             let id = MemberId(it.id);
@@ -230,26 +230,26 @@ impl Machines {
     }
 
     /// Returns the member's node, or `None` if the member is not running.
-    pub(super) fn node(&self, member: MemberId) -> Option<&Node> {
+    pub(crate) fn node(&self, member: MemberId) -> Option<&Node> {
         Some(&self.get(&member)?.process.as_ref()?.node)
     }
 
     /// Returns whether a fault has damaged a value of the member's running process.
-    pub(super) fn has_bit_rot(&self, member: MemberId) -> bool {
+    pub(crate) fn has_bit_rot(&self, member: MemberId) -> bool {
         let process = self[&member].process.as_ref();
         process.is_some_and(|it| it.damage_search.has_bit_rot)
     }
 }
 
 impl Machine {
-    pub(super) fn set_throttled(&mut self, is_throttled: bool) {
+    pub(crate) fn set_throttled(&mut self, is_throttled: bool) {
         if let Some(process) = &mut self.process {
             process.is_throttled = is_throttled;
         }
     }
 
     /// Creates the machine of the member `id`, whose 1-based number is `number`.
-    pub(super) fn with_options(id: MemberId, seed: u64, number: u64, options: &Options) -> Self {
+    pub(crate) fn with_options(id: MemberId, seed: u64, number: u64, options: &Options) -> Self {
         // A crash-point test runs the same seed many times, and cuts power at a different disk
         // operation each time. Mix that operation's number into the seed of the disk's random
         // stream, so that different unsynced data survives in each run.
@@ -280,7 +280,7 @@ impl Machine {
 
 impl ProcessState {
     /// Records an input that the node of `member` is about to handle.
-    pub(super) fn on_input(&mut self, member: MemberId, node: &Node, input: &Input, now: Time) {
+    pub(crate) fn on_input(&mut self, member: MemberId, node: &Node, input: &Input, now: Time) {
         if let Input::Request { ticket, request } = input {
             let waiting = self.pending.values().filter(|it| it.is_held());
             let arrived_ns = self.pending.get(ticket).map(|it| it.arrived_ns);
@@ -324,7 +324,7 @@ impl ProcessState {
 impl Process {
     /// Removes and returns the learner promotions that the node has accepted or rejected by now,
     /// because it has applied every entry that was committed when it handled them.
-    pub(super) fn take_decided_promotions(&mut self) -> Vec<Promotion> {
+    pub(crate) fn take_decided_promotions(&mut self) -> Vec<Promotion> {
         let applied = self.node.applied();
         let decided = self.promotions.extract_if(.., |it| it.after <= applied);
         let decided = decided.collect();
@@ -336,7 +336,7 @@ impl Process {
     }
 
     /// Saves the database size before a node step, for the quota checks.
-    pub(super) fn save_size_before_step(&mut self) {
+    pub(crate) fn save_size_before_step(&mut self) {
         let (view, bytes) = (self.node.view(), self.node.size_bytes());
         let unfinished = Some(self.size_before_step).filter(|_| self.node.is_mid_request());
         self.host.size_before_step = SizeBeforeStep {
@@ -350,7 +350,7 @@ impl Process {
 
     /// Records whether the database may have shrunk while the node processed its latest batch of
     /// inputs, which produced `outputs`. A compaction or a snapshot installation can shrink it.
-    pub(super) fn track_shrinking(&mut self, outputs: &[Output]) {
+    pub(crate) fn track_shrinking(&mut self, outputs: &[Output]) {
         let view = self.node.view();
         let is_install =
             |output: &Output| matches!(output, Output::Write(write) if write.install.is_some());

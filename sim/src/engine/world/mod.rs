@@ -12,51 +12,20 @@
 //!   `healing`, `majority`, `operator`, `recover` and `rejoin`. It borrows the context, or parts of
 //!   it, and returns a `Command` to start or end a process or to submit a request.
 //! - `World` owns the context and the components, routes events and executes commands (`command`).
-//!   Its handlers run the members (`lifecycle`, `node_step`, `storage`, `snapshots`), connect them
-//!   to clients (`requests`, `watches`, `traffic`, `application`), and inject faults (`faults`).
+//!   Its handlers are in the engine's modules `members`, `clients` and `faults`.
 //!
 //! A feature whose state lives in one process, such as `auto_compaction` or `slow_reads`, is a set
 //! of functions on the context.
 
-pub(crate) mod application;
-mod auto_compaction;
-mod availability;
-mod backup;
-mod batching;
-mod cancellation;
-mod checks;
-mod command;
-mod context;
-mod contract;
-mod drills;
-mod event;
-mod faults;
-mod feedback;
-mod hash_queries;
-mod healing;
-mod inspection;
-mod lifecycle;
-mod links;
-mod machine;
-mod majority;
-mod node_step;
-mod offline;
-mod operator;
-mod recorder;
-mod recover;
-mod rejoin;
-mod requests;
-mod setup;
-mod slow_reads;
-mod snapshots;
-mod solo;
-mod storage;
-mod trace_event;
-mod traffic;
-mod volumes;
-mod watch_admission;
-mod watches;
-pub(crate) mod workload;
+pub(super) mod command;
+pub(super) mod context;
+pub(super) mod event;
+pub(super) mod feedback;
+pub(super) mod inspection;
+pub(super) mod machine;
+pub(super) mod recorder;
+pub(super) mod setup;
+pub(super) mod trace_event;
 
 use std::collections::BTreeMap;
 
@@ -68,36 +37,38 @@ use crate::case::options::Options;
 use crate::check::outcome::{Checked, DiagnosedViolation, violation};
 use crate::check::symptoms::Symptom;
 use crate::check::{Facts, Violation};
+use crate::engine::backup::BackupRun;
+use crate::engine::checks::Checkers;
+use crate::engine::clients::traffic::OpenLoop;
+use crate::engine::clients::workload::Workload;
+use crate::engine::clients::workload::client::OPERATOR;
+use crate::engine::clients::{application, slow_reads};
+use crate::engine::faults::state::Faults;
+use crate::engine::liveness::contract;
+use crate::engine::liveness::healing::state::Healing;
+use crate::engine::liveness::majority::Majority;
 use crate::engine::machine::Task;
+use crate::engine::members::hash_queries::HashQueries;
+use crate::engine::members::rejoin::Rejoins;
+use crate::engine::members::{auto_compaction, node_step, snapshots};
+use crate::engine::operator::Operator;
+use crate::engine::recovery::drills::Drill;
 use crate::runtime::initial_members::initial_members;
 use crate::runtime::network::Network;
 use crate::runtime::queue::EventQueue;
 use crate::runtime::random::{Purpose, Stream};
 use crate::runtime::trace::TraceHash;
 use crate::runtime::{decisions, record};
-use backup::BackupRun;
-use checks::Checkers;
-use command::{Command, Commands};
-use context::Context;
-use drills::Drill;
 use event::{Event, ProcessEvent};
-use faults::state::Faults;
-use hash_queries::HashQueries;
-use healing::state::Healing;
 use machine::Machine;
-use majority::Majority;
-use operator::Operator;
 use recorder::Recorder;
-use rejoin::Rejoins;
 use setup::Setup;
-use traffic::OpenLoop;
-use workload::Workload;
-use workload::client::OPERATOR;
 
-pub use crate::compat::world::*;
 pub use event::StepKind;
 
-pub(crate) use backup::script_name;
+pub(crate) use crate::engine::backup::script_name;
+pub(super) use command::{Command, Commands};
+pub(super) use context::Context;
 pub(crate) use feedback::{Feedback, Sighting};
 pub(crate) use inspection::Reference;
 
@@ -108,17 +79,17 @@ const EVENTS_PER_REQUEST_MAX: u64 = 300;
 
 /// The complete state of one simulation run.
 pub struct World {
-    cx: Context,
-    workload: Workload,
-    traffic: OpenLoop,
-    application: Option<application::Application>,
-    faults: Faults,
-    operator: Operator,
-    backups: Option<BackupRun>,
-    hash_queries: HashQueries,
-    rejoins: Rejoins,
-    majority: Majority,
-    healing: Healing,
+    pub(super) cx: Context,
+    pub(super) workload: Workload,
+    pub(super) traffic: OpenLoop,
+    pub(super) application: Option<application::Application>,
+    pub(super) faults: Faults,
+    pub(super) operator: Operator,
+    pub(super) backups: Option<BackupRun>,
+    pub(super) hash_queries: HashQueries,
+    pub(super) rejoins: Rejoins,
+    pub(super) majority: Majority,
+    pub(super) healing: Healing,
     /// The observer for a guided search.
     pub(crate) feedback: Option<Feedback>,
 }
@@ -330,7 +301,7 @@ impl World {
     }
 
     /// Processes the next event. Returns `false` when the run is over.
-    fn step(&mut self) -> Checked<bool> {
+    pub(super) fn step(&mut self) -> Checked<bool> {
         let cx = &mut self.cx;
         let _sizes = cx.setup.vary_sizes();
         let Some((at_ns, event)) = cx.queue.pop() else {

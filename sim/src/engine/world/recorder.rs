@@ -11,15 +11,15 @@ use quorate_core::types::{MemberId, Ticket};
 use quorate_proto::raftpb::Message;
 
 use super::World;
-use super::checks::Checkers;
 use super::machine::Machine;
 use super::setup::Setup;
 use super::trace_event::{ClusterEvent, MemberEvent};
-use super::workload::call::{Call, Reply};
-use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
-use super::workload::watcher::Watcher;
 use crate::case::load::{Group, Work};
 use crate::check::raft::Position;
+use crate::engine::checks::Checkers;
+use crate::engine::clients::workload::call::{Call, Reply};
+use crate::engine::clients::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
+use crate::engine::clients::workload::watcher::Watcher;
 use crate::runtime::initial_members::name;
 use crate::runtime::network::{Network, NetworkCounts};
 use crate::runtime::record::history::{MemberState, WatcherState};
@@ -38,13 +38,13 @@ pub(crate) struct Recorder {
     trace: Trace,
     /// The timestamp for new events.
     now_ns: u64,
-    pub(super) availability: Availability,
+    pub(crate) availability: Availability,
     /// Whether `availability` covers the closed-loop clients. Open-loop requests replace them.
     measures_closed_loop: bool,
     /// The term of the first leader, unless a fault preceded its election.
-    pub(super) first_term: u64,
+    pub(crate) first_term: u64,
     /// Whether the cluster has yet to elect its first leader.
-    pub(super) is_bootstrapping: bool,
+    pub(crate) is_bootstrapping: bool,
 }
 
 impl World {
@@ -73,7 +73,7 @@ impl World {
 
 impl Recorder {
     /// Adds the initial members to the record, with the latency at which a message counts as late.
-    pub(super) fn new(setup: &Setup, verbose: bool) -> Self {
+    pub(crate) fn new(setup: &Setup, verbose: bool) -> Self {
         record::add(|record| {
             let members = setup.initial_members.iter();
             record.members = members.map(|it| (it.id, name(it.id))).collect();
@@ -92,11 +92,11 @@ impl Recorder {
         }
     }
 
-    pub(super) fn set_time(&mut self, now_ns: u64) {
+    pub(crate) fn set_time(&mut self, now_ns: u64) {
         self.now_ns = now_ns;
     }
 
-    pub(super) fn end_workload(&mut self, checks: &Checkers) {
+    pub(crate) fn end_workload(&mut self, checks: &Checkers) {
         self.availability.close(self.now_ns, self.elections(checks));
     }
 
@@ -107,11 +107,11 @@ impl Recorder {
             .saturating_sub(self.first_term)
     }
 
-    pub(super) fn events(&self) -> u64 {
+    pub(crate) fn events(&self) -> u64 {
         self.trace.events()
     }
 
-    pub(super) fn hash(&self) -> TraceHash {
+    pub(crate) fn hash(&self) -> TraceHash {
         self.trace.hash()
     }
 
@@ -123,7 +123,7 @@ impl Recorder {
     }
 
     /// Adds an event to the record only.
-    pub(super) fn event(&self, location: EventLocation, kind: impl FnOnce() -> EventKind) {
+    pub(crate) fn event(&self, location: EventLocation, kind: impl FnOnce() -> EventKind) {
         self.record(|record| {
             record.push(self.new_event(location, kind()));
         });
@@ -139,13 +139,13 @@ impl Recorder {
     }
 
     /// Traces and records a cluster-wide event.
-    pub(super) fn cluster_event(&mut self, event: ClusterEvent<'_>) {
+    pub(crate) fn cluster_event(&mut self, event: ClusterEvent<'_>) {
         event.trace(&mut self.trace, self.now_ns);
         self.event(EventLocation::Everywhere, || event.recorded());
     }
 
     /// Traces and records an event at `member`.
-    pub(super) fn member_event(&mut self, member: MemberId, event: MemberEvent<'_>) {
+    pub(crate) fn member_event(&mut self, member: MemberId, event: MemberEvent<'_>) {
         event.trace(&mut self.trace, self.now_ns, member);
         self.record(|record| {
             let location = match event {
@@ -159,12 +159,12 @@ impl Recorder {
     }
 
     /// Traces and records a note about `member`. The meaning of `number` depends on the note.
-    pub(super) fn note(&mut self, note: Note, member: MemberId, number: u64) {
+    pub(crate) fn note(&mut self, note: Note, member: MemberId, number: u64) {
         self.member_event(member, MemberEvent::Noted(note, number));
     }
 
     /// Traces and records a WAL write that `member` has requested.
-    pub(super) fn write(&mut self, member: MemberId, write: &Write) {
+    pub(crate) fn write(&mut self, member: MemberId, write: &Write) {
         self.member_event(member, MemberEvent::QueuesWrite(write));
         self.record(|record| {
             let event = self.new_event(EventLocation::Member(member), EventKind::Written(0));
@@ -174,7 +174,7 @@ impl Recorder {
 
     /// Records a sent message. `before` holds the network's counters from before the send.
     /// Comparing them with the current counters shows whether the message was dropped.
-    pub(super) fn sent(
+    pub(crate) fn sent(
         &self,
         (from, to): (MemberId, MemberId),
         message: &Message,
@@ -191,7 +191,7 @@ impl Recorder {
     /// Records that a message arrived or was dropped. `before` and `after` are the network's
     /// counters around the delivery attempt, and their difference shows what happened to the
     /// message.
-    pub(super) fn arrival(
+    pub(crate) fn arrival(
         &self,
         (from, to, number): (MemberId, MemberId, u64),
         (before, after): (NetworkCounts, NetworkCounts),
@@ -209,7 +209,7 @@ impl Recorder {
 
     /// Records the state of the member and of the cluster, after the member's Raft node has
     /// processed a batch of inputs.
-    pub(super) fn node_step(&self, machine: &Machine, checks: &Checkers, before: Position) {
+    pub(crate) fn node_step(&self, machine: &Machine, checks: &Checkers, before: Position) {
         if !self.trace.is_recorded() {
             return;
         }
@@ -275,14 +275,14 @@ impl Recorder {
     }
 
     /// Records that the member's process has exited.
-    pub(super) fn exit(&self, member: MemberId) {
+    pub(crate) fn exit(&self, member: MemberId) {
         self.record(|record| record.histories.members.set(record.now(), member, None));
     }
 
     /// Records that a closed-loop client has started an operation.
-    pub(super) fn operation_start(&mut self, id: OperationId, member: MemberId, call: &Call) {
+    pub(crate) fn operation_start(&mut self, id: OperationId, member: MemberId, call: &Call) {
         let bytes = match call {
-            Call::Propose(request) => Some(super::requests::cost_bytes(request)),
+            Call::Propose(request) => Some(crate::engine::clients::requests::cost_bytes(request)),
             _ => None,
         };
         if self.measures_closed_loop {
@@ -293,7 +293,7 @@ impl Recorder {
     }
 
     /// Adds the start of a call to the record only.
-    pub(super) fn call_start(&self, id: OperationId, member: MemberId, call: &Call) {
+    pub(crate) fn call_start(&self, id: OperationId, member: MemberId, call: &Call) {
         self.record(|record| {
             self.begin_operation(record, id, member, call);
         });
@@ -314,7 +314,7 @@ impl Recorder {
 
     /// Traces and records the arrival of a request at `member`. A request from the simulator or the
     /// operator is not in the record yet, so its start is recorded first.
-    pub(super) fn request(
+    pub(crate) fn request(
         &mut self,
         id: OperationId,
         member: MemberId,
@@ -335,12 +335,12 @@ impl Recorder {
     }
 
     /// Records an operation's request ID, which identifies it in the Raft log.
-    pub(super) fn ticket(&self, id: OperationId, ticket: Ticket) {
+    pub(crate) fn ticket(&self, id: OperationId, ticket: Ticket) {
         self.record(|record| record.set_ticket(client_location(id.client), id.number, ticket.0));
     }
 
     /// Traces and records a member's response.
-    pub(super) fn response(&mut self, member: MemberId, ticket: Ticket, result: &Reply) {
+    pub(crate) fn response(&mut self, member: MemberId, ticket: Ticket, result: &Reply) {
         self.member_event(member, MemberEvent::Responds(ticket, result));
         self.record(|record| {
             if let Some(index) = record.by_ticket(ticket.0) {
@@ -357,7 +357,7 @@ impl Recorder {
 
     /// Counts the client's request as served, unless `error` is the cluster's failure. An error such
     /// as "key not found" is the correct result of its request.
-    pub(super) fn served(&mut self, client: usize, error: Option<&RequestError>) {
+    pub(crate) fn served(&mut self, client: usize, error: Option<&RequestError>) {
         use Code::{FailedPrecondition, InvalidArgument, NotFound, OutOfRange, PermissionDenied};
         use RequestError::{NotCapable, NotLeader, NotSupportedForLearner};
         let has_failed = error.is_some_and(|it| match it.code() {
@@ -377,13 +377,13 @@ impl Recorder {
     }
 
     /// Records that a closed-loop client has received a result or timed out.
-    pub(super) fn operation_end(&mut self, id: OperationId, outcome: &ClientResult<'_>) {
+    pub(crate) fn operation_end(&mut self, id: OperationId, outcome: &ClientResult<'_>) {
         self.measure_result(id.client, matches!(outcome, ClientResult::Failed));
         self.call_end(id, outcome);
     }
 
     /// Adds the end of a call to the record only.
-    pub(super) fn call_end(&self, id: OperationId, outcome: &ClientResult<'_>) {
+    pub(crate) fn call_end(&self, id: OperationId, outcome: &ClientResult<'_>) {
         self.record(|record| {
             let origin = client_location(id.client);
             if let Some(index) = record.operation(origin, id.number) {
@@ -399,7 +399,7 @@ impl Recorder {
     }
 
     /// Records a watcher's current member and the next revision of each of its watches.
-    pub(super) fn watcher_state(&self, number: usize, watcher: &Watcher) {
+    pub(crate) fn watcher_state(&self, number: usize, watcher: &Watcher) {
         self.record(|record| {
             let state = watcher.connection.map(|(member, _)| {
                 let watches = watcher.watches.iter().map(|watch| {

@@ -25,38 +25,38 @@ const STRICT_RECONFIG_PPM: u32 = 600_000;
 const STRICT_RESIZE_PPM: u32 = 250_000;
 
 /// A request may take an election timeout plus this long, which covers one ReadIndex retry.
-pub(super) const RETRY_NS: u64 = 600_000_000;
+pub(crate) const RETRY_NS: u64 = 600_000_000;
 
 /// No delay exceeds this many typical delays without a fault.
-pub(super) const OUTLIER_DELAYS: u64 = 8;
+pub(crate) const OUTLIER_DELAYS: u64 = 8;
 
 /// The settings of a run.
 #[derive(Clone)]
 pub(crate) struct Setup {
-    pub(super) seed: u64,
+    pub(crate) seed: u64,
     /// The seed that lowers the batch sizes of the core, or 0.
     sizes_seed: u64,
-    pub(super) options: Options,
+    pub(crate) options: Options,
     /// Whether the run had no faults before a stable period changed its options.
-    pub(super) is_fault_free: bool,
-    pub(super) policies: Policies,
+    pub(crate) is_fault_free: bool,
+    pub(crate) policies: Policies,
     /// Whether the members run with `--auto-rejoin`.
-    pub(super) auto_rejoin: bool,
+    pub(crate) auto_rejoin: bool,
     /// The settings that give members finite volumes.
-    pub(super) volumes: Vec<Action>,
-    pub(super) cluster: ClusterId,
-    pub(super) learners_max: usize,
+    pub(crate) volumes: Vec<Action>,
+    pub(crate) cluster: ClusterId,
+    pub(crate) learners_max: usize,
     /// The initial cluster configuration, which every initial member starts with.
-    pub(super) initial_members: Vec<MemberRecord>,
+    pub(crate) initial_members: Vec<MemberRecord>,
     /// Whether the leader periodically records the remaining TTLs of long-lived leases in the Raft
     /// log (etcd's lease checkpoints).
-    pub(super) lease_checkpoints: bool,
+    pub(crate) lease_checkpoints: bool,
     /// Whether members reject a membership change if too few members are connected.
-    pub(super) strict_reconfig_check: bool,
+    pub(crate) strict_reconfig_check: bool,
 }
 
 impl Setup {
-    pub(super) fn new(
+    pub(crate) fn new(
         seed: u64,
         options: Options,
         initial_members: Vec<MemberRecord>,
@@ -89,48 +89,48 @@ impl Setup {
         }
     }
 
-    pub(super) fn policies_of(&self, machine: &Machine) -> Policies {
+    pub(crate) fn policies_of(&self, machine: &Machine) -> Policies {
         match machine.has_other_flags {
             true => Policies::default(),
             false => self.policies,
         }
     }
 
-    pub(super) fn is_adaptive(&self, machine: &Machine) -> bool {
+    pub(crate) fn is_adaptive(&self, machine: &Machine) -> bool {
         let is_off =
             |it| matches!(it, Action::NotAdaptive { members } if machine.number <= members);
         self.options.actions().any(is_off) == machine.has_other_flags
     }
 
-    pub(super) fn has_pre_vote(&self, machine: &Machine) -> bool {
+    pub(crate) fn has_pre_vote(&self, machine: &Machine) -> bool {
         self.options.pre_vote != machine.has_other_flags
     }
 
-    pub(super) fn election_ns(&self) -> u64 {
+    pub(crate) fn election_ns(&self) -> u64 {
         self.options.election().as_nanos() as u64
     }
 
-    pub(super) fn request_timeout_ns(&self) -> u64 {
+    pub(crate) fn request_timeout_ns(&self) -> u64 {
         self.options.request_timeout.as_nanos() as u64
     }
 
     /// Returns the time limit for each phase of the cluster's recovery after the faults have ended.
-    pub(super) fn convergence_timeout_ns(&self) -> u64 {
+    pub(crate) fn convergence_timeout_ns(&self) -> u64 {
         30_000_000_000 + 30 * self.election_ns() + 4 * self.request_timeout_ns()
     }
 
     /// Returns whether the Raft log up to `index` includes all bootstrap entries. A new cluster's
     /// log starts with one such entry per initial member.
-    pub(super) fn is_bootstrapped_at(&self, index: u64) -> bool {
+    pub(crate) fn is_bootstrapped_at(&self, index: u64) -> bool {
         index >= self.options.members
     }
 
     /// Applies the run's batch sizes to the core until the result is dropped.
-    pub(super) fn vary_sizes(&self) -> sizes::Varied {
+    pub(crate) fn vary_sizes(&self) -> sizes::Varied {
         sizes::vary(self.sizes_seed)
     }
 
-    pub(super) fn has_quota(&self) -> bool {
+    pub(crate) fn has_quota(&self) -> bool {
         self.options.quota_room_bytes.is_some()
     }
 
@@ -139,7 +139,7 @@ impl Setup {
     ///
     /// Runs with a quota have none, because the quota checker expects a request to be applied in
     /// the step that checks the quota.
-    pub(super) fn rows_per_flush(&self, member: MemberId) -> Option<NonZeroUsize> {
+    pub(crate) fn rows_per_flush(&self, member: MemberId) -> Option<NonZeroUsize> {
         let sample = mix(self.seed ^ mix(member.0));
         let may_be_limited = !self.has_quota() && !self.options.deployment.is_production;
         let is_limited = sample.is_multiple_of(4) && may_be_limited;
@@ -147,25 +147,25 @@ impl Setup {
     }
 
     /// Returns the quota that members are configured with, in bytes, or -1 for no quota.
-    pub(super) fn quota_bytes(&self) -> i64 {
+    pub(crate) fn quota_bytes(&self) -> i64 {
         let empty_bytes = Store::new().size_bytes();
         let free_bytes = self.options.quota_room_bytes;
         free_bytes.map_or(-1, |free_bytes| (empty_bytes + free_bytes) as i64)
     }
 
-    pub(super) fn wal_options(&self) -> wal::Options {
+    pub(crate) fn wal_options(&self) -> wal::Options {
         wal::Options {
             segment_bytes: self.options.storage.segment_bytes,
             ..wal::Options::default()
         }
     }
 
-    pub(super) fn lease_config(&self) -> lease::Config {
+    pub(crate) fn lease_config(&self) -> lease::Config {
         let options = &self.options;
         lease::Config::new(options.tick, options.election_ticks, self.lease_checkpoints)
     }
 
-    pub(super) fn node_config(
+    pub(crate) fn node_config(
         &self,
         member: MemberId,
         machine: &Machine,
@@ -197,7 +197,7 @@ impl Setup {
     }
 
     /// Returns the plan that restores a backup as `member`, with the original flags.
-    pub(super) fn restore_plan(&self, member: MemberId) -> RestorePlan {
+    pub(crate) fn restore_plan(&self, member: MemberId) -> RestorePlan {
         let cluster = self.cluster;
         RestorePlan {
             members: self.initial_members.clone(),
@@ -208,7 +208,7 @@ impl Setup {
     }
 
     /// Returns the longest typical delay of the network, the disks and the nodes.
-    pub(super) fn typical_delay_ns(&self) -> u64 {
+    pub(crate) fn typical_delay_ns(&self) -> u64 {
         let (options, disk) = (&self.options, self.options.disk);
         let local_ns = disk.sync_ns.max(disk.write_ns).max(options.storage.turn_ns);
         local_ns.max(options.network.delay_ns)
@@ -216,6 +216,6 @@ impl Setup {
 }
 
 /// Returns the interval of periodic watch progress notifications.
-pub(super) fn progress_interval(options: &Options) -> std::time::Duration {
+pub(crate) fn progress_interval(options: &Options) -> std::time::Duration {
     (options.tick * 20).max(quorate_core::watch::PROGRESS_INTERVAL_MIN)
 }

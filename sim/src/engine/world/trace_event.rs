@@ -11,10 +11,10 @@ use quorate_core::types::{MemberId, Ticket};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 
-use super::workload::call::{Call, Reply};
-use super::workload::client::{OPERATOR, OperationId, PROBE};
 use crate::check::raft::Position;
 use crate::check::show;
+use crate::engine::clients::workload::call::{Call, Reply};
+use crate::engine::clients::workload::client::{OPERATOR, OperationId, PROBE};
 use crate::runtime::action::fault_label;
 use crate::runtime::initial_members::name;
 use crate::runtime::network::{Delivery, Sent};
@@ -24,7 +24,7 @@ use crate::runtime::trace::{Trace, line};
 
 /// An event at one member.
 #[derive(Clone, Copy)]
-pub(super) enum MemberEvent<'a> {
+pub(crate) enum MemberEvent<'a> {
     /// A node step has ended at this position, and produced this number of outputs.
     Step(Position, usize),
     Sends(MemberId, &'a Message, &'a Sent),
@@ -68,7 +68,7 @@ pub(super) enum MemberEvent<'a> {
 
 /// An event that concerns the whole cluster.
 #[derive(Clone, Copy)]
-pub(super) enum ClusterEvent<'a> {
+pub(crate) enum ClusterEvent<'a> {
     FaultsStop,
     AllHeal,
     /// The run ends at a known limit of the product, which is counted under this name.
@@ -78,7 +78,7 @@ pub(super) enum ClusterEvent<'a> {
 }
 
 impl MemberEvent<'_> {
-    pub(super) fn trace(self, trace: &mut Trace, now_ns: u64, member: MemberId) {
+    pub(crate) fn trace(self, trace: &mut Trace, now_ns: u64, member: MemberId) {
         let mut add = |words: &[u64], bytes: &[u8], columns: &dyn Fn() -> (String, String)| {
             trace.event(now_ns, words, bytes, || {
                 let (event, details) = columns();
@@ -209,7 +209,7 @@ impl MemberEvent<'_> {
 
     /// Returns the event as the record stores it, if it belongs there and refers to no other part
     /// of the record.
-    pub(super) fn recorded(self) -> Option<EventKind> {
+    pub(crate) fn recorded(self) -> Option<EventKind> {
         match self {
             Self::NotifiesWatcher(number, response) => {
                 Some(EventKind::Told(WatchDelivery::new(number, response)))
@@ -240,7 +240,7 @@ impl MemberEvent<'_> {
 }
 
 impl ClusterEvent<'_> {
-    pub(super) fn trace(self, trace: &mut Trace, now_ns: u64) {
+    pub(crate) fn trace(self, trace: &mut Trace, now_ns: u64) {
         let (tag, event, details, content): (_, _, _, &[u8]) = match self {
             Self::FaultsStop => (9, Note::FaultsStop.describe(0).0, "", &[]),
             Self::AllHeal => (12, Note::AllHeal.describe(0).0, "", &[]),
@@ -251,7 +251,7 @@ impl ClusterEvent<'_> {
         trace.event(now_ns, &[tag], &bytes, || line("all", event, details));
     }
 
-    pub(super) fn recorded(self) -> EventKind {
+    pub(crate) fn recorded(self) -> EventKind {
         match self {
             Self::FaultsStop => Note::FaultsStop.recorded(0),
             Self::AllHeal => Note::AllHeal.recorded(0),

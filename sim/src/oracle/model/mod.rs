@@ -24,7 +24,6 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::raftpb::{Entry, EntryType};
 use quorate_proto::{decode, etcdserverpb as pb};
 
-pub use crate::compat::model::*;
 pub use auth::{Auth, AuthCaller, unreadable_password};
 
 /// The result of applying a request.

@@ -30,7 +30,6 @@ use quorate_core::availability::Extension;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
 
-pub use crate::compat::network::*;
 use crate::runtime::random::{Purpose, Stream};
 
 /// The limit on a message's delay on a link with limited bandwidth. The limit applies separately to

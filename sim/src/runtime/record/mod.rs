@@ -20,9 +20,9 @@ mod describe;
 pub mod history;
 pub(crate) mod notes;
 pub(crate) mod outage;
-pub mod path;
+pub(crate) mod path;
 mod simplify;
-pub mod summary;
+pub(crate) mod summary;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -31,7 +31,6 @@ use std::fmt;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::MessageType;
 
-pub use crate::compat::record::*;
 use crate::oracle::history::History;
 use history::Histories;
 use summary::KeyRange;

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use quorate_core::types::MemberId;
 
 use super::{EventIndex, EventKind, EventLocation, Operation, Record};
-pub use crate::compat::record_path::*;
 
 /// An operation, Raft entry or key to look up with [`Record::path`], which returns all recorded
 /// events that involve it.

@@ -16,7 +16,6 @@ use quorate_proto::raftpb::{self, ConfChange, ConfChangeType, EntryType};
 use quorate_sim_search::output::printable;
 
 use super::Entry;
-pub use crate::compat::record_summary::*;
 
 /// Maximum number of characters shown of a key or value.
 const CHARACTERS_MAX: usize = 32;

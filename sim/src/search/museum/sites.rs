@@ -71,6 +71,6 @@ pub fn site(bug: Bug) -> &'static str {
         Bug::SlowWatchSkips => "core/src/store/watch/deliver.rs",
         Bug::PermissionsUnmerged => "core/src/state/auth/rules.rs",
         // This bug is in the simulated client, so naming any module of the core is wrong.
-        Bug::LockUnconfirmed => "sim/src/engine/world/workload/sessions.rs",
+        Bug::LockUnconfirmed => "sim/src/engine/clients/workload/sessions.rs",
     }
 }
