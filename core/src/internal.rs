@@ -1,17 +1,16 @@
 //! Internal: the items that only this workspace uses. They can change in any release.
 
-pub use crate::decisions::policy::space::{
-    DiskSpace, SpaceState, migration_bytes_min, volume_bytes_min,
-};
 pub use crate::files::wal::salvage::{last_intact_index, owner_of};
 pub use crate::machine::node::phases::PhaseStart;
 pub use crate::machine::node::purges::PurgeDelay;
+pub use crate::machine::node::space::plan::{SpaceState, migration_bytes_min, volume_bytes_min};
 pub use crate::machine::node::space::{Shortage, SpaceStatus};
 pub use crate::machine::replica::checkpoints::run_repairing_checkpoint;
 pub use crate::machine::replica::open::OpenFailure;
-pub use crate::maintenance::migration::{MissingSpace, check_migration_space};
 pub use crate::maintenance::space::SpaceMonitor;
+pub use crate::maintenance::space::migration::{MissingSpace, check_migration_space};
 pub use crate::primitives::error::core_error::CoreError;
+pub use crate::protocol::interface::DiskSpace;
 pub use crate::store::mvcc::prefixes::{PrefixSet, PrefixSizes};
 pub use crate::store::mvcc::transaction::ListedTxn;
 pub use crate::store::mvcc::version_scan::{VersionScan, VersionSize};

@@ -1,6 +1,7 @@
 //! Aliases and adapters that keep the public items of earlier releases working.
 //!
-//! The crate root re-exports `boundary` and the contents of `modules`.
+//! The crate root re-exports `boundary` and the contents of `modules`. `machine::node` declares
+//! `node.rs`.
 //! The workspace uses only the current names. `ci/semver.sh` checks for missing released names.
 //!
 //! Rust ignores `#[deprecated]` on a `pub use`. The aliases that remain in that form need it: a

@@ -97,10 +97,11 @@ pub mod node {
     #[doc(hidden)] #[expect(deprecated, reason = "both paths must name one item")] pub use super::apply::ReceivedImage;
 }
 
-/// Re-exports `maintenance::offline`.
+/// Re-exports `maintenance::offline` and `maintenance::repair::salvage`.
 #[rustfmt::skip]
 pub mod offline {
     pub use crate::maintenance::offline::*;
+    pub use crate::maintenance::repair::salvage::{Doubt, SalvageError, SalvageSource, Salvaged, salvage};
     #[doc(hidden)] #[deprecated = "use `DiskSummary`"] pub type Holding = crate::maintenance::offline::DiskSummary;
     #[doc(hidden)] #[deprecated = "use `RestorePlan`"] pub type Plan = crate::maintenance::offline::RestorePlan;
     #[doc(hidden)] pub use crate::maintenance::offline::RestoreObserver as Overseer;

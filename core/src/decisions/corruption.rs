@@ -1,8 +1,8 @@
 //! Corruption detection: compares the members' key-value hashes by etcd's rules.
 //!
 //! This module only compares hashes and identifies corrupt members; it never raises an alarm. The
-//! node (`node/corruption.rs`) schedules the periodic checks, and the server runs the initial check
-//! before the member starts.
+//! node (`node/repair/corruption.rs`) schedules the periodic checks, and the server runs the
+//! initial check before the member starts.
 //!
 //! Two hashes are comparable only if they cover the same key-value history, which requires the same
 //! revision and the same compact revision.

@@ -1,4 +1,4 @@
-//! Pure policies: leadership moves, membership, compaction, disk space and hash comparisons.
+//! Pure policies: leadership moves, membership, compaction and hash comparisons.
 
 pub mod availability;
 pub(crate) mod corruption;

@@ -1,10 +1,7 @@
-//! Work around the node: start and stop, scrubbing, rejoins, disk space, migration and offline
-//! tools.
+//! Work around the node: start and stop, repair, measuring disk space, and offline tools.
 
 #[doc(hidden)]
 pub(crate) mod lifecycle;
-pub(crate) mod migration;
 pub(crate) mod offline;
-pub mod rejoin;
-pub mod scrub;
+pub(crate) mod repair;
 pub(crate) mod space;

@@ -20,8 +20,8 @@ mod mappings;
 mod ownership;
 mod pager;
 mod quota;
+pub(crate) mod reserve;
 pub(crate) mod sigbus;
-pub(crate) mod space;
 mod truncation;
 mod uncached;
 mod zeros;
@@ -298,7 +298,7 @@ impl Disk for MmapDisk {
     fn free_bytes(&self, directory: &str) -> Option<u64> {
         let hidden = self.quota(directory).and_then(|it| it.free_bytes());
         let directory = self.locate(directory).open(OFlags::RDONLY).ok()?;
-        let reported = space::available(platform::volume_stats(directory)?)?;
+        let reported = reserve::available(platform::volume_stats(directory)?)?;
         Some(reported.min(hidden.unwrap_or(u64::MAX)))
     }
 
@@ -406,7 +406,7 @@ impl Disk for MmapDisk {
     }
 
     fn wait_for_space(&mut self, retries: u32) -> bool {
-        space::wait(retries)
+        reserve::wait(retries)
     }
 }
 
@@ -514,9 +514,9 @@ impl MmapFile {
     /// is reserved for the WAL. A small file is allowed to use that space. It needs little, and
     /// finishing a checkpoint can free space, because old WAL segments can then be deleted.
     fn check_reserve(&self, end: u64) -> io::Result<()> {
-        let reserve = space::CHECKPOINT_RESERVE_BYTES;
+        let reserve = reserve::CHECKPOINT_RESERVE_BYTES;
         if end > self.length.max(reserve / 4) && self.path.starts_with(checkpoint::DIRECTORY) {
-            return space::check(&self.file, end - self.length, reserve);
+            return reserve::check(&self.file, end - self.length, reserve);
         }
         Ok(())
     }

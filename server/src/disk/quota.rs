@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{OFlags, Stat};
 
 use super::handles::Handles;
-use super::space;
+use super::reserve;
 use crate::host::{lock, platform};
 
 /// The precision of a probe. It also leaves this much of a volume to other programs.
@@ -75,7 +75,7 @@ impl Quota {
         let next = used + (used + AMPLE_BYTES) / 4;
         self.next_probe_bytes.store(next, Relaxed);
         let trial = self.scratch_file().and_then(|file| {
-            let reported = platform::volume_stats(&file).and_then(space::available);
+            let reported = platform::volume_stats(&file).and_then(reserve::available);
             let bytes = (2 * used + AMPLE_BYTES).min(reported.unwrap_or(0) / 2);
             platform::allocate(&file, 0, bytes)
         });
@@ -106,7 +106,7 @@ impl Quota {
             return Some((self.allocated_bytes(), Instant::now() + PROBE_INTERVAL));
         }
         let file = file.ok()?;
-        let reported = platform::volume_stats(&file).and_then(space::available)?;
+        let reported = platform::volume_stats(&file).and_then(reserve::available)?;
         let wanted = reported
             .saturating_sub(STEP_BYTES)
             .min(2 * used + AMPLE_BYTES);

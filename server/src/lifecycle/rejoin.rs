@@ -20,7 +20,7 @@ use tracing::{info, warn};
 use super::bootstrap::{BootstrapError, BootstrapState, create_cluster, lease_config};
 use super::start_error::StartError;
 use crate::config::{MemberConfig, resolve, texts};
-use crate::disk::space;
+use crate::disk::reserve;
 use crate::host;
 use crate::host::clock::Clock;
 
@@ -149,7 +149,7 @@ fn keep_old_files_if_they_fit(
     let size = |path| host::file_bytes(&config.data_dir.join(path));
     let bytes: u64 = paths.iter().map(size).sum();
     let directories = [config.snap_dir(), config.wal_dir()];
-    let check = |directory| space::check(&directory, 2 * bytes, 2 * log.segment_bytes).is_ok();
+    let check = |directory| reserve::check(&directory, 2 * bytes, 2 * log.segment_bytes).is_ok();
     let fits = host::has_space(|| directories.iter().all(|it| File::open(it).is_ok_and(check)));
     if paths.is_empty() {
         Ok(())

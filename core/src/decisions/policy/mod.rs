@@ -12,7 +12,6 @@
 mod compaction;
 pub(crate) mod health;
 mod move_limit;
-pub(crate) mod space;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

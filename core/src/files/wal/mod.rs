@@ -39,6 +39,7 @@
 //! lose it in a power failure. Recovery therefore rewrites and syncs everything from the last CRC
 //! record on before it returns.
 
+mod allocation;
 pub(crate) mod append;
 mod chain;
 mod closed;
@@ -52,12 +53,13 @@ pub(crate) mod salvage;
 mod scan;
 pub(crate) mod segment;
 mod skip;
-mod space;
 #[cfg(test)]
 mod tests;
 mod verify;
 mod write;
 
+pub use allocation::SegmentRequest;
+pub(crate) use allocation::{is_temporary, segment_bytes};
 pub(crate) use closed::{ClosedSegment, closed_segments, entries_in};
 pub use error::{Damage, WalError};
 pub(crate) use frame::LENGTH_BYTES as FRAME_ALIGNMENT;
@@ -66,8 +68,6 @@ pub use recover::{Recovered, Repair, exists, recover};
 pub(crate) use salvage::{IntactEntries, owner_of};
 pub(crate) use segment::{is_live_segment, is_segment_file};
 pub use skip::skip_entry;
-pub use space::SegmentRequest;
-pub(crate) use space::{is_temporary, segment_bytes};
 pub(crate) use verify::SegmentVerifier;
 pub(crate) use write::encoded_bytes_max;
 pub use write::{Purge, Wal};

@@ -8,13 +8,13 @@ use prost::Message;
 use quorate_proto::etcdserverpb;
 use quorate_proto::raftpb::{Entry, HardState};
 
+use super::allocation::{Spare, SyncCount, is_temporary, next_segment_bytes};
 use super::append::SnapshotRecord;
 use super::error::{Damage, WalError};
 use super::frame::{self, ZEROS};
 use super::record::{Encoder, Mismatch};
 use super::scan::{Scan, Tail};
 use super::segment::{self, Segment};
-use super::space::{Spare, SyncCount, is_temporary, next_segment_bytes};
 use super::write::Wal;
 use super::{Metadata, Options};
 use crate::primitives::disk::{Disk, DiskErrorKind, DiskFile, remove_on_error, write_synced};

@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quorate_proto::raftpb::{ConfState, HardState};
 
+use super::allocation::{SPARE_FALLBACK, Spare, SyncCount, activate, next_segment_bytes};
 use super::append::{SnapshotRecord, Write};
 use super::error::{Damage, WalError};
 use super::log::{EntryIndex, Position};
 use super::record::{ENTRY_OVERHEAD_BYTES, Encoder, STATE_BYTES_MAX};
 use super::segment::{self, Segment};
-use super::space::{SPARE_FALLBACK, Spare, SyncCount, activate, next_segment_bytes};
 use super::{Metadata, Options};
 use crate::museum::failpoint;
 use crate::primitives::disk::{Disk, DiskError, DiskFile, remove_if_exists, remove_on_error};

@@ -9,8 +9,9 @@ use quorate_proto::{decode, raftpb};
 use raft::eraftpb;
 
 use super::backlog::PausedRequest;
+use super::repair::lost_state;
 use super::snapshots::Restored;
-use super::{Node, Phase, lost_state, measure, versions};
+use super::{Node, Phase, measure, versions};
 use crate::primitives::error::RequestError;
 use crate::primitives::types::{Index, MemberId, Term, Ticket, Time};
 use crate::protocol::consensus::{self, JOINT_CONSENSUS_UNSUPPORTED};

@@ -9,7 +9,7 @@ use super::Node;
 use super::context::Context;
 use crate::decisions::availability::{Availability, Condition, Extension};
 use crate::decisions::policy::health::{HealthMonitor, LocalSample, Report, is_hung};
-use crate::decisions::policy::space::SpaceState;
+use crate::machine::node::space::plan::SpaceState;
 use crate::primitives::types::{MemberId, Term};
 use crate::protocol::interface::Output;
 

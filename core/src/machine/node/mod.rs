@@ -16,16 +16,14 @@
 //! them.
 //!
 //! The node delegates most work to its fields. Each field is a component that keeps its own state
-//! private, and whose methods receive the shared `Context`. Seven other modules implement parts of
-//! `Node`: `applying.rs` passes committed entries to the components, `repair.rs` passes on damage
+//! private, and whose methods receive the shared `Context`. Six other modules implement parts of
+//! `Node`: `applying.rs` passes committed entries to the components, `repair` handles damage
 //! reports and rejoin requests, `availability.rs` exchanges health reports, `space` handles
-//! shortages of disk space and memory, `status.rs` and
-//! `check.rs` only read the node's state, and `compat.rs` holds the methods of earlier releases.
+//! shortages of disk space and memory, and `status.rs` and `check.rs` only read the node's state.
 //!
 //! Invariant: the node's only clock is the `now` passed to `handle_input`. After the driver stalls,
 //! the node catches up on the missed Raft ticks, but on no more than one election timeout's worth.
 
-mod agreement;
 mod announcer;
 mod applying;
 mod availability;
@@ -33,14 +31,12 @@ mod backlog;
 mod batching;
 mod check;
 mod checkpoints;
-mod compat;
+// Part of the crate's facade. It is declared here because it needs the node's private fields.
 mod context;
-mod corruption;
 mod force_new_cluster;
 mod leadership;
 mod leases;
 mod lifecycle;
-mod lost_state;
 mod measure;
 mod membership;
 pub(crate) mod phases;
@@ -51,13 +47,13 @@ pub(crate) mod purges;
 mod queries;
 pub(crate) mod reads;
 mod recover;
+#[path = "../../compat/node.rs"]
+mod released;
 mod repair;
-mod replacement;
 mod snapshots;
 pub(crate) mod space;
 mod status;
 mod upkeep;
-mod values;
 mod versions;
 
 use std::num::NonZeroUsize;
@@ -92,7 +88,6 @@ use availability::Adaptive;
 use backlog::Backlog;
 use checkpoints::Checkpoints;
 use context::Context;
-use corruption::CorruptionChecks;
 use leadership::Leadership;
 use leases::Leases;
 use membership::Reconfiguration;
@@ -100,11 +95,13 @@ use policies::Automation;
 use promotion::Promotion;
 use queries::{Queries, Query};
 use reads::ReadPurpose;
-use replacement::Replacements;
+use repair::corruption::CorruptionChecks;
+use repair::lost_state;
+use repair::replacement::Replacements;
+use repair::values::ValueRepairs;
 use snapshots::Snapshots;
 use space::Space;
 use upkeep::{COMPACT_INTERVAL, Upkeep};
-use values::ValueRepairs;
 use versions::Versions;
 
 /// The limit on pending proposals and reads. Further requests fail with `too many requests`.

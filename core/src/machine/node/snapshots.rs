@@ -17,7 +17,7 @@ use quorate_proto::raftpb;
 
 use super::checkpoints::{Checkpoints, snapshot_record};
 use super::context::Context;
-use super::lost_state;
+use super::repair::lost_state;
 use crate::museum::failpoint;
 use crate::primitives::types::{Index, MemberId, Term, Time};
 use crate::protocol::consensus::convert::sorted;

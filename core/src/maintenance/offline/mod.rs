@@ -18,7 +18,6 @@
 mod probe;
 mod recovery_check;
 mod replay;
-mod salvage;
 mod survivor;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,13 +44,12 @@ use crate::store::mvcc::{self, Row};
 pub use probe::{AddressKind, PortState, ProbeResult};
 pub use recovery_check::{Evidence, PeerStatus, Refusal, check_recovery};
 pub use replay::Replay;
-pub use salvage::{Doubt, SalvageError, SalvageSource, Salvaged, salvage};
 pub use survivor::{DiskSummary, Survivor};
 
 /// The subdirectory of the WAL directory in which a restore builds the new WAL.
 pub const WAL_STAGING: &str = "restoring";
 
-const KEY: &[u8] = b"key";
+pub(super) const KEY: &[u8] = b"key";
 const META: &[u8] = b"meta";
 const STORAGE_VERSION: &[u8] = b"storageVersion";
 const TERM: &[u8] = b"term";
@@ -537,7 +535,7 @@ fn pairs(
 
 /// Decodes the key of a stored `KeyValue`. The key can be empty, because a restore with
 /// `--bump-revision` adds a placeholder row with an empty key.
-fn key_of(row: &Row) -> Result<Bytes, DatabaseError> {
+pub(super) fn key_of(row: &Row) -> Result<Bytes, DatabaseError> {
     let decoded: Result<KeyValue, _> = prost::Message::decode(row.key_value.clone());
     Ok(decoded.map_err(|_| invalid_row_error(row))?.key)
 }

@@ -20,7 +20,7 @@ const NO_QUOTA: i64 = -1;
 /// A state machine that applies log entries offline.
 #[derive(Debug)]
 pub struct Replay {
-    pub(super) state: State,
+    pub(crate) state: State,
     learners_max: usize,
 }
 

@@ -6,7 +6,6 @@ use quorate_proto::raftpb;
 use super::Output;
 use super::Request;
 use crate::decisions::corruption::{MemberHash, PeerHash};
-use crate::decisions::policy::space::DiskSpace;
 use crate::primitives::error::RequestError;
 use crate::primitives::repair::{FileDamage, RejoinRequest, ValueCopy, ValueId};
 use crate::primitives::types::{Index, MemberId, Ticket, WriteNumber};
@@ -141,4 +140,31 @@ pub enum MemoryPressure {
     Critical,
     /// Usage would be above the threshold even without those values.
     Exhausted,
+}
+
+/// One measurement of a member's files and volumes, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// The free space on the checkpoint's volume.
+    pub free: u64,
+    /// The free space on the WAL's volume, if that is another one.
+    pub wal_free: Option<u64>,
+    /// The checkpoint.
+    pub checkpoint: u64,
+    /// The checkpoint that is being written, and the snapshots that are not installed yet.
+    pub unfinished: u64,
+    /// The files on the checkpoint's volume that the member deletes when space is short.
+    pub optional: u64,
+    /// The files that buffer snapshots for slow clients. Deleting them makes those backups fail.
+    pub spools: u64,
+    /// The WAL segments before the active one.
+    pub closed_segments: u64,
+    /// The active WAL segment.
+    pub active_segment: u64,
+    /// The unused end of the active segment.
+    pub tail: u64,
+    /// The preallocated next segment.
+    pub spare_segment: u64,
+    /// The size of a new segment on a volume with ample space.
+    pub segment_max: u64,
 }

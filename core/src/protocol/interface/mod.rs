@@ -18,7 +18,7 @@ mod request;
 
 pub use config::{APPEND_BYTES_MAX, Config};
 pub use in_flight::InFlight;
-pub use input::{GatheredHashes, Input, MemoryPressure};
+pub use input::{DiskSpace, GatheredHashes, Input, MemoryPressure};
 pub use output::{Applied, Output, REMOVED, SpaceCommand, StopReason};
 pub use request::Request;
 

@@ -132,7 +132,7 @@ pub enum StopReason {
     #[error("{REMOVED}")]
     Removed,
     /// The member must not run under its ID again; see
-    /// [`crate::maintenance::rejoin::Journal::condemn`].
+    /// [`crate::maintenance::repair::rejoin::Journal::condemn`].
     #[error("{}", .0.with_remedy())]
     LostState(Cause),
     /// The member was restored from a snapshot, but its peers were not.

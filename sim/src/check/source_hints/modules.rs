@@ -25,7 +25,7 @@ pub(crate) const MVCC: Module = module("core/src/store/mvcc");
 pub(crate) const NODE: Module = module("core/src/machine/node");
 pub(crate) const OFFLINE: Module = module("core/src/maintenance/offline");
 pub(crate) const POLICY: Module = module("core/src/decisions/policy");
-pub(crate) const REJOIN: Module = module("core/src/maintenance/rejoin");
+pub(crate) const REJOIN: Module = module("core/src/maintenance/repair/rejoin");
 pub(crate) const REPLICA: Module = module("core/src/machine/replica");
 pub(crate) const REQUEST: Module = module("core/src/store/request");
 pub(crate) const REQUEST_IDS: Module = module("core/src/primitives/request_ids.rs");
@@ -46,7 +46,7 @@ pub(crate) const NODE_ANNOUNCER: Module = NODE.at("announcer.rs");
 pub(crate) const NODE_APPLYING: Module = NODE.at("applying.rs");
 pub(crate) const NODE_BATCHING: Module = NODE.at("batching.rs");
 pub(crate) const NODE_CHECKPOINTS: Module = NODE.at("checkpoints.rs");
-pub(crate) const NODE_CORRUPTION: Module = NODE.at("corruption.rs");
+pub(crate) const NODE_CORRUPTION: Module = NODE.at("repair/corruption.rs");
 pub(crate) const NODE_FORCE_NEW_CLUSTER: Module = NODE.at("force_new_cluster.rs");
 pub(crate) const NODE_LEADERSHIP: Module = NODE.at("leadership.rs");
 pub(crate) const NODE_LEASES: Module = NODE.at("leases.rs");
@@ -57,7 +57,7 @@ pub(crate) const NODE_PROPOSALS: Module = NODE.at("proposals.rs");
 pub(crate) const NODE_QUERIES: Module = NODE.at("queries.rs");
 pub(crate) const NODE_READS: Module = NODE.at("reads.rs");
 pub(crate) const NODE_RECOVER: Module = NODE.at("recover.rs");
-pub(crate) const NODE_REPLACEMENT: Module = NODE.at("replacement.rs");
+pub(crate) const NODE_REPLACEMENT: Module = NODE.at("repair/replacement.rs");
 pub(crate) const NODE_SNAPSHOTS: Module = NODE.at("snapshots.rs");
 pub(crate) const NODE_UPKEEP: Module = NODE.at("upkeep.rs");
 pub(crate) const REPLICA_OFFLOAD: Module = REPLICA.at("offload");
@@ -83,7 +83,7 @@ impl Module {
         let in_layer = self
             .path
             .strip_prefix("core/src/")
-            .and_then(|it| it.split_once('/'));
+            .and_then(|it| it.rsplit_once('/'));
         let name = in_layer.map_or(self.path, |(_, name)| name);
         name.trim_end_matches(".rs")
     }

@@ -46,9 +46,6 @@ fn a_module_imports_only_those_above_it_in_the_architecture_table() {
     }
 }
 
-/// This file adds released methods to `Node`, whose private fields they need.
-const ADAPTER: &str = "machine/node/compat.rs";
-
 #[test]
 fn the_layers_of_the_core_use_no_released_path() {
     let sources = crate::root().join("core/src");
@@ -60,9 +57,6 @@ fn the_layers_of_the_core_use_no_released_path() {
         .iter()
         .flat_map(|it| crate::workspace::rust_files(&sources.join(it)))
     {
-        if file.ends_with(ADAPTER) {
-            continue;
-        }
         let text = std::fs::read_to_string(&file).unwrap();
         // An exported macro expands in other crates, where only public paths resolve.
         let text = text.replace("$crate::", "");

@@ -1,4 +1,4 @@
-//! Carries out the plan for disk space (`policy/space`), and handles shortages of space or memory.
+//! Carries out the plan for disk space (`plan`), and handles shortages of space or memory.
 //!
 //! Each measurement of the disk runs these steps:
 //!
@@ -11,20 +11,21 @@
 
 mod alarm;
 mod memory;
+pub(crate) mod plan;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::AlarmType;
 
 use self::alarm::{Alarm, Severity};
 use self::memory::MemoryRelief;
+use self::plan::{Demand, Facts, Plan, Planner, SpaceState};
 use super::Node;
 use super::checkpoints::Advice;
 use super::context::Context;
 use crate::decisions::policy::health::{PeerSpace, SpaceReport};
-use crate::decisions::policy::space::{Demand, DiskSpace, Facts, Plan, Planner, SpaceState};
 use crate::primitives::repair::Cause;
 use crate::primitives::types::Time;
-use crate::protocol::interface::{Output, SpaceCommand, StopReason};
+use crate::protocol::interface::{DiskSpace, Output, SpaceCommand, StopReason};
 use crate::state::apply::{entry, quota_cost};
 
 /// A member is stalled once it has admitted no entry for this many election timeouts.

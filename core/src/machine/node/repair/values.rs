@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::context::Context;
 use crate::files::checkpoint::DATABASE;
+use crate::machine::node::context::Context;
 use crate::primitives::error::core_error::CoreError;
 use crate::primitives::repair::{Cause, DamagedData, FileDamage, ValueCopy, ValueId, ValueQuery};
 use crate::primitives::sizes::Size;
@@ -36,7 +36,7 @@ const SOLE_MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The schedule of the queries for damaged values.
 #[derive(Debug, Default)]
-pub(super) struct ValueRepairs {
+pub(in crate::machine::node) struct ValueRepairs {
     /// The size of the copies that were fetched since the last checkpoint.
     copied_bytes: usize,
     in_flight: usize,
@@ -48,7 +48,7 @@ pub(super) struct ValueRepairs {
 
 impl ValueRepairs {
     /// Returns the next queries. `stalled_on` is the value that a committed entry waits for.
-    pub(super) fn take_queries(
+    pub(in crate::machine::node) fn take_queries(
         &mut self,
         cx: &Context,
         stalled_on: Option<&FileDamage>,
@@ -80,12 +80,12 @@ impl ValueRepairs {
         queries
     }
 
-    pub(super) fn is_wide(&self) -> bool {
+    pub(in crate::machine::node) fn is_wide(&self) -> bool {
         self.copied_bytes >= COPIED_BYTES_MAX.get()
     }
 
     /// Records that a checkpoint holds the copies, and all values that it fetched itself.
-    pub(super) fn on_checkpoint(&mut self, cx: &Context) {
+    pub(in crate::machine::node) fn on_checkpoint(&mut self, cx: &Context) {
         if self.is_wide() {
             cx.state.store.damage().clear();
             self.missing.clear();
@@ -94,12 +94,12 @@ impl ValueRepairs {
         self.copied_bytes = 0;
     }
 
-    pub(super) fn is_missing(&self, id: ValueId) -> bool {
+    pub(in crate::machine::node) fn is_missing(&self, id: ValueId) -> bool {
         self.missing.contains_key(&id)
     }
 
     /// Ends a query. Returns the damaged file if the store no longer needs it for this value.
-    pub(super) fn on_copies(
+    pub(in crate::machine::node) fn on_copies(
         &mut self,
         cx: &mut Context,
         id: ValueId,
@@ -131,7 +131,11 @@ impl ValueRepairs {
 
     /// Rejects a proposal that needs a value which no member could supply. Once committed, it would
     /// stall all later entries, or lose its response.
-    pub(super) fn check_proposal(&self, cx: &Context, data: &Bytes) -> Result<(), CoreError> {
+    pub(in crate::machine::node) fn check_proposal(
+        &self,
+        cx: &Context,
+        data: &Bytes,
+    ) -> Result<(), CoreError> {
         if self.missing.is_empty() {
             return Ok(());
         }
@@ -150,7 +154,7 @@ impl ValueRepairs {
         Ok(())
     }
 
-    pub(super) fn check(&self, cx: &Context, in_flight: &InFlight) {
+    pub(in crate::machine::node) fn check(&self, cx: &Context, in_flight: &InFlight) {
         let (queries, damage) = (&in_flight.value_queries, cx.state.store.damage());
         assert_eq!(self.in_flight, queries.len(), "value_queries_are_counted");
         assert!(
@@ -173,7 +177,7 @@ impl ValueRepairs {
 /// Handles a failed query on a stalled member. If the peers have moved on, waiting cannot help. The
 /// member then stops, but only if a quorum without it has just responded and is undamaged. A member
 /// without peers stops once it has `waited` too long for its own disk to recover.
-pub(super) fn give_up_if_gone(
+pub(in crate::machine::node) fn give_up_if_gone(
     cx: &mut Context,
     id: ValueId,
     copies: &[(MemberId, ValueCopy)],

@@ -4,8 +4,8 @@
 //! that has lost state therefore never runs Raft under its old ID. Instead, its [`Joiner`] polls
 //! the peers:
 //!
-//! 1. The leader checks that replacing the member is safe (`node/replacement.rs`), and responds
-//!    with [`Verdict::Ready`].
+//! 1. The leader checks that replacing the member is safe (`node/repair/replacement.rs`), and
+//!    responds with [`Verdict::Ready`].
 //! 2. The joiner writes its [`Journal`] and sets the old files aside. Until then it changes
 //!    nothing, so the files stay in place if the cluster has no quorum.
 //! 3. The leader removes the old ID, adds the new ID as a learner, and responds with

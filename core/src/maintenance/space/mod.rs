@@ -1,11 +1,13 @@
 //! Measures a member's disk space for the node, and carries out the node's decisions about files
-//! outside the WAL. `policy/space` describes the plan.
+//! outside the WAL. `node/space/plan` describes the plan.
 
-use crate::decisions::policy::space::DiskSpace;
+pub(crate) mod migration;
+
 use crate::files::checkpoint::{self, DATABASE, DIRECTORY};
 use crate::files::wal;
-use crate::maintenance::rejoin;
+use crate::maintenance::repair::rejoin;
 use crate::primitives::disk::{Disk, DiskError, remove_if_exists};
+use crate::protocol::interface::DiskSpace;
 
 /// This empty file exists while the member's NOSPACE alarm is due to a shortage of disk space or
 /// memory. An alarm survives a restart, but does not record its cause. Released versions, which

@@ -16,10 +16,10 @@ use bytes::Bytes;
 use quorate_proto::raftpb::Entry;
 
 use self::rows::Scanned;
-use super::{OfflineError, Replay};
 use crate::files::checkpoint;
 use crate::files::checkpoint::bolt::{Database, Packing};
 use crate::files::wal::{self, IntactEntries};
+use crate::maintenance::offline::{OfflineError, Replay};
 use crate::primitives::disk::{Disk, DiskError, DiskFile as _};
 use crate::store::lease;
 

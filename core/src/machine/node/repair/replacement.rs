@@ -2,7 +2,7 @@
 //!
 //! The next step of a replacement follows from the request and the applied membership, so requests
 //! can be lost or repeated, and the leader can change at any time.
-//! [`crate::maintenance::rejoin`] describes the whole protocol.
+//! [`crate::maintenance::repair::rejoin`] describes the whole protocol.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use std::time::Duration;
 use quorate_proto::etcdserverpb as pb;
 
 use super::agreement::Agreement;
-use super::context::Context;
 use super::corruption::corrupt_members;
-use super::membership::{check_urls, proposal};
 use crate::files::checkpoint::MemberRecord;
+use crate::machine::node::context::Context;
+use crate::machine::node::membership::{check_urls, proposal};
 use crate::primitives::repair::{Cause, RejoinRequest, Verdict, is_rejoining_voter};
 use crate::primitives::types::{Index, MemberId, Term, Ticket, Time};
 use crate::state::member::{MembersChange, quorum};
@@ -31,7 +31,7 @@ const NO_QUORUM: &str = "the leader is waiting for a healthy quorum without this
 
 /// The state of the replacements that this member handles as leader.
 #[derive(Debug, Default)]
-pub(super) struct Replacements {
+pub(in crate::machine::node) struct Replacements {
     observation: Option<Observation>,
     /// The requester whose old ID is being removed, by its new ID, and the time of its last request.
     active: Option<(u64, Time)>,
@@ -59,7 +59,7 @@ struct Attempts {
 
 impl Replacements {
     /// Records that a Raft message from `from` has arrived.
-    pub(super) fn on_message(&mut self, cx: &Context, from: MemberId) {
+    pub(in crate::machine::node) fn on_message(&mut self, cx: &Context, from: MemberId) {
         if let Some(observation) = &mut self.observation {
             if cx.now.since(observation.last_request_at) > REQUESTER_TIMEOUT {
                 self.observation = None;
@@ -70,13 +70,13 @@ impl Replacements {
     }
 
     /// Returns whether a member is between the removal of its old ID and the grant of its new one.
-    pub(super) fn is_active(&self, cx: &Context) -> bool {
+    pub(in crate::machine::node) fn is_active(&self, cx: &Context) -> bool {
         self.active
             .is_some_and(|(_, at)| cx.now.since(at) <= REQUESTER_TIMEOUT)
     }
 
     /// `is_at_address` says whether the requester has proved that its peer URLs lead to it.
-    pub(super) fn on_request(
+    pub(in crate::machine::node) fn on_request(
         &mut self,
         cx: &mut Context,
         agreement: &mut Agreement,
@@ -93,7 +93,11 @@ impl Replacements {
 
     /// Adds the learner as soon as the old ID is removed, without waiting for the next request. In
     /// between, only the requester's journal shows that it belongs to the cluster.
-    pub(super) fn add_once_removed(&mut self, cx: &mut Context, agreement: &mut Agreement) {
+    pub(in crate::machine::node) fn add_once_removed(
+        &mut self,
+        cx: &mut Context,
+        agreement: &mut Agreement,
+    ) {
         if let Some(observation) = &mut self.observation
             && observation.term == cx.consensus.term()
             && let Some(request) = observation.removing.take_if(|_| is_settled(cx))

@@ -21,19 +21,19 @@ use std::time::Duration;
 use quorate_proto::etcdserverpb as pb;
 
 use super::agreement::Agreement;
-use super::context::Context;
-use super::reads::ReadPurpose;
 use crate::decisions::corruption::{
     CompactionAgreement, Finding, InitialHash, MemberHash, PeerHash, PeerHashError,
     compare_compaction, compare_with_leader, find_divergence,
 };
+use crate::machine::node::context::Context;
+use crate::machine::node::reads::ReadPurpose;
 use crate::primitives::types::{MemberId, Revision, Term, Ticket, Time};
 use crate::protocol::interface::{GatheredHashes, InFlight, Output, StopReason};
 use crate::store::mvcc::HashKv;
 
 /// The schedule and progress of the periodic corruption checks.
 #[derive(Debug)]
-pub(super) struct CorruptionChecks {
+pub(in crate::machine::node) struct CorruptionChecks {
     full_check_due: Time,
     compaction_check_due: Time,
     /// The sequence number of the latest hash request. Responses to earlier requests are ignored.
@@ -48,7 +48,7 @@ pub(super) struct CorruptionChecks {
     disputed_by: Option<MemberId>,
     /// This member's hash, while the peers are asked again for a hash that is not cached.
     own_hash: Option<MemberHash>,
-    pub(super) agreement: Agreement,
+    pub(in crate::machine::node) agreement: Agreement,
 }
 
 #[derive(Debug)]
@@ -74,7 +74,7 @@ enum Stage {
 }
 
 impl CorruptionChecks {
-    pub(super) fn new(cx: &Context) -> Self {
+    pub(in crate::machine::node) fn new(cx: &Context) -> Self {
         let after =
             |interval: Option<Duration>| interval.map_or(Time::NEVER, |it| cx.now.after(it));
         let full_interval = Some(cx.config.corrupt_check_interval).filter(|it| !it.is_zero());
@@ -91,18 +91,18 @@ impl CorruptionChecks {
         }
     }
 
-    pub(super) fn enable_self_check(&mut self) {
+    pub(in crate::machine::node) fn enable_self_check(&mut self) {
         self.self_check = Some((Time(0), 0));
     }
 
-    pub(super) fn on_dispute(&mut self, peer: MemberId) {
+    pub(in crate::machine::node) fn on_dispute(&mut self, peer: MemberId) {
         self.enable_self_check();
         self.disputed_by = Some(peer);
     }
 
     /// Returns whether a snapshot could spread corruption, after which a self-check would stop a
     /// correct member.
-    pub(super) fn must_withhold_snapshots(&mut self, cx: &Context) -> bool {
+    pub(in crate::machine::node) fn must_withhold_snapshots(&mut self, cx: &Context) -> bool {
         self.self_check.is_some()
             && cx.state.has_alarm(pb::AlarmType::Corrupt)
             && (self.agreement.poll(cx))
@@ -141,7 +141,7 @@ impl CorruptionChecks {
     /// Starts a corruption check if one is due and this member is the leader. If both are due, the
     /// one that has waited longer starts. Otherwise, a full check that takes longer than its
     /// interval, for example because a peer times out, would starve the compaction check.
-    pub(super) fn start_when_due(&mut self, cx: &mut Context) {
+    pub(in crate::machine::node) fn start_when_due(&mut self, cx: &mut Context) {
         if !matches!(self.stage, Stage::Idle) {
             return;
         }
@@ -172,7 +172,11 @@ impl CorruptionChecks {
 
     /// Advances the running corruption check with the hashes that the driver (the code that
     /// performs this node's I/O) has collected.
-    pub(super) fn on_hashes(&mut self, cx: &mut Context, mut gathered: GatheredHashes) {
+    pub(in crate::machine::node) fn on_hashes(
+        &mut self,
+        cx: &mut Context,
+        mut gathered: GatheredHashes,
+    ) {
         if gathered.number != self.request_number || self.bypass_cached_hashes(cx, &mut gathered) {
             return;
         }
@@ -254,7 +258,7 @@ impl CorruptionChecks {
     /// Requests a second hash of the local store. A full corruption check hashes the store,
     /// performs a linearizable read and then hashes the store again. This method is called when
     /// that read completes.
-    pub(super) fn on_read_confirmed(&mut self, cx: &mut Context) {
+    pub(in crate::machine::node) fn on_read_confirmed(&mut self, cx: &mut Context) {
         let stage = std::mem::replace(&mut self.stage, Stage::Idle);
         if let Stage::ReadIndex(first, peers) = stage {
             self.stage = Stage::SecondHash(first, peers);
@@ -264,7 +268,7 @@ impl CorruptionChecks {
 
     /// Abandons the running corruption check, because the check's linearizable read timed out. Only
     /// the check that hashes the whole store makes such a read.
-    pub(super) fn on_read_timeout(&mut self) {
+    pub(in crate::machine::node) fn on_read_timeout(&mut self) {
         self.stage = Stage::Idle;
     }
 
@@ -320,7 +324,7 @@ impl CorruptionChecks {
         });
     }
 
-    pub(super) fn check(&self, cx: &Context, in_flight: &InFlight) {
+    pub(in crate::machine::node) fn check(&self, cx: &Context, in_flight: &InFlight) {
         let awaits_read = matches!(self.stage, Stage::ReadIndex(..));
         let awaits_hashes = !awaits_read && !matches!(self.stage, Stage::Idle);
         assert_eq!(
@@ -373,7 +377,7 @@ fn stop_if_outvoted(cx: &mut Context, own: HashKv, peers: &[PeerHash]) {
 }
 
 /// Returns the members that the active CORRUPT alarms name.
-pub(super) fn corrupt_members(cx: &Context) -> Vec<MemberId> {
+pub(in crate::machine::node) fn corrupt_members(cx: &Context) -> Vec<MemberId> {
     let alarms = cx.state.alarms.iter();
     let corrupt = alarms.filter(|(_, kind)| *kind == pb::AlarmType::Corrupt as i32);
     corrupt.map(|(member, _)| MemberId(*member)).collect()

@@ -1,7 +1,8 @@
 //! The plan for disk space. It keeps one invariant: the next checkpoint fits.
 //!
 //! A checkpoint is written next to the previous one, and only then can the WAL be purged. This
-//! module computes how much fits, `state` decides what follows, and `node/space` carries that out.
+//! module computes how much fits, `state` decides what follows, and the parent module carries that
+//! out.
 
 mod state;
 
@@ -11,6 +12,7 @@ pub(crate) use self::state::Facts;
 pub use self::state::SpaceState;
 use crate::files::wal;
 use crate::primitives::types::Time;
+use crate::protocol::interface::DiskSpace;
 
 /// The unwritten part of a checkpoint counts a tenth more than its size. Writing the checkpoint
 /// releases that tenth to the WAL, so clients slow down instead of stalling until the end.
@@ -30,33 +32,6 @@ const SMALL_SNAPSHOT_DIVISOR: u64 = 16;
 /// A checkpoint normally starts when the WAL has used half of its space. It would cost a follower
 /// its snapshot, so it then waits until the WAL is this many times as large as the rest.
 const SNAPSHOT_WAIT_FACTOR: i64 = 8;
-
-/// One measurement of a member's files and volumes, in bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskSpace {
-    /// The free space on the checkpoint's volume.
-    pub free: u64,
-    /// The free space on the WAL's volume, if that is another one.
-    pub wal_free: Option<u64>,
-    /// The checkpoint.
-    pub checkpoint: u64,
-    /// The checkpoint that is being written, and the snapshots that are not installed yet.
-    pub unfinished: u64,
-    /// The files on the checkpoint's volume that the member deletes when space is short.
-    pub optional: u64,
-    /// The files that buffer snapshots for slow clients. Deleting them makes those backups fail.
-    pub spools: u64,
-    /// The WAL segments before the active one.
-    pub closed_segments: u64,
-    /// The active WAL segment.
-    pub active_segment: u64,
-    /// The unused end of the active segment.
-    pub tail: u64,
-    /// The preallocated next segment.
-    pub spare_segment: u64,
-    /// The size of a new segment on a volume with ample space.
-    pub segment_max: u64,
-}
 
 /// The sizes that a member has to store.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,6 +1,18 @@
-//! The node's interface for local repair and for rejoins. See [`crate::primitives::repair`].
+//! The node's part in finding and repairing damage. [`crate::maintenance::repair`] describes the
+//! whole design.
+//!
+//! - `corruption` compares the members' hashes, and `agreement` tracks who has the leader's.
+//! - `lost_state` recognizes that this member's history is not its cluster's.
+//! - `values` fetches damaged values from peers.
+//! - `replacement` is the leader's side of a rejoin.
 
-use super::{Node, values};
+mod agreement;
+pub(super) mod corruption;
+pub(super) mod lost_state;
+pub(super) mod replacement;
+pub(super) mod values;
+
+use super::Node;
 use crate::primitives::repair::{
     DamagedData, FileDamage, PeerState, RejoinRequest, ValueCopy, ValueId, ValueQuery,
 };

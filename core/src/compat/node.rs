@@ -4,7 +4,7 @@
 use super::phases::{self, Observer};
 use super::{Applied, Node};
 use crate::boundary::{Input, Output};
-pub(super) use crate::compat::modules::node::PhaseStart;
+use crate::compat::modules::node::PhaseStart;
 use crate::decisions::policy::Decision;
 use crate::primitives::repair::{
     Cause, FileDamage, PeerState, RejoinRequest, ValueCopy, ValueId, ValueQuery,
@@ -16,7 +16,7 @@ use crate::protocol::interface::StopReason;
 impl Node {
     #[doc(hidden)] #[deprecated = "use `handle_input`"] pub fn handle(&mut self, now: Time, input: Input) { self.handle_input(now, input.into()) }
     #[doc(hidden)] #[deprecated = "use `flush_outputs`"] pub fn flush(&mut self, out: &mut Vec<Output>) { self.run_pending_work(); out.extend(self.cx.out.drain(..).filter_map(Output::from_internal)) }
-    #[doc(hidden)] #[deprecated = "use `observe_phases`"] pub fn set_observer(&mut self, observer: fn(&Self, PhaseStart<'_>)) { self.observer = Some(Observer::Released(observer)) }
+    #[doc(hidden)] #[deprecated = "use `observe_phases`"] pub fn set_observer(&mut self, observer: fn(&Self, PhaseStart<'_>)) { self.observer = Some(Observer(Box::new(move |node, start| node.notify_released(observer, start)))) }
     #[doc(hidden)] #[deprecated = "send `Input::PeerDown`"] pub fn on_peer_down(&mut self, peer: MemberId) { self.suspect_peer(peer) }
     #[doc(hidden)] #[deprecated = "send `Input::FileDamaged`"] pub fn on_damage(&mut self, damage: FileDamage) { self.repair_file(damage) }
     #[doc(hidden)] #[deprecated = "send `Input::ValueFetched`"] pub fn on_value_copies(&mut self, id: ValueId, copies: &[(MemberId, ValueCopy)]) { if !self.cx.lifecycle.is_stopped() { self.repair_value(id, copies) } }
@@ -29,11 +29,7 @@ impl Node {
 }
 
 impl Node {
-    pub(super) fn notify_released(
-        &self,
-        observer: fn(&Self, PhaseStart<'_>),
-        start: phases::PhaseStart<'_>,
-    ) {
+    fn notify_released(&self, observer: fn(&Self, PhaseStart<'_>), start: phases::PhaseStart<'_>) {
         let outputs = &Output::copies_of(start.outputs);
         let (member, phase, entry) = (start.member, start.phase, start.entry);
         observer(

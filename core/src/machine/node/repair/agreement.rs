@@ -3,8 +3,8 @@
 //! A member that copies the leader later counts as a second vote for the leader's data. The leader
 //! therefore compares hashes first. Otherwise the two could outvote the last correct member.
 
-use super::context::Context;
 use crate::decisions::corruption::{MemberHash, PeerHash, PeerHashError};
+use crate::machine::node::context::Context;
 use crate::primitives::types::{MemberId, Term, Time};
 use crate::state::member::quorum;
 use crate::store::mvcc::HashKv;
@@ -16,17 +16,17 @@ const BACKOFF_STEPS: u32 = 7;
 
 /// The result of comparing the leader's hash with those of the other members.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Tally {
+pub(in crate::machine::node) struct Tally {
     /// The members with the leader's hash, including the leader.
-    pub(super) equal: Vec<MemberId>,
-    pub(super) different: Vec<MemberId>,
+    pub(in crate::machine::node) equal: Vec<MemberId>,
+    pub(in crate::machine::node) different: Vec<MemberId>,
     /// Whether `equal` includes a quorum of voters.
-    pub(super) is_confirmed: bool,
+    pub(in crate::machine::node) is_confirmed: bool,
 }
 
 /// The latest comparison in this term, and the schedule of the next.
 #[derive(Debug, Default)]
-pub(super) struct Agreement {
+pub(in crate::machine::node) struct Agreement {
     term: Term,
     tally: Option<Tally>,
     due: Time,
@@ -34,12 +34,12 @@ pub(super) struct Agreement {
     failures: u32,
     /// A hash whose revision some peers had not reached. Under load, they may never be at the
     /// leader's latest revision, so every other attempt reuses the previous one.
-    pub(super) earlier: Option<MemberHash>,
+    pub(in crate::machine::node) earlier: Option<MemberHash>,
 }
 
 impl Agreement {
     /// Returns the latest result, and requests a comparison if one is due.
-    pub(super) fn poll(&mut self, cx: &Context) -> Option<Tally> {
+    pub(in crate::machine::node) fn poll(&mut self, cx: &Context) -> Option<Tally> {
         if self.term != cx.consensus.term() {
             *self = Self {
                 term: cx.consensus.term(),
@@ -53,12 +53,17 @@ impl Agreement {
         self.tally.clone()
     }
 
-    pub(super) fn is_wanted(&self, cx: &Context) -> bool {
+    pub(in crate::machine::node) fn is_wanted(&self, cx: &Context) -> bool {
         self.is_wanted && self.term == cx.consensus.term()
     }
 
     /// Records a comparison. `own` is `None` if this member could not hash its data.
-    pub(super) fn on_hashes(&mut self, cx: &Context, own: Option<MemberHash>, peers: &[PeerHash]) {
+    pub(in crate::machine::node) fn on_hashes(
+        &mut self,
+        cx: &Context,
+        own: Option<MemberHash>,
+        peers: &[PeerHash],
+    ) {
         let tally = own
             .map(|own| count(cx, own.hash, peers))
             .unwrap_or_default();

@@ -2,13 +2,13 @@
 
 use quorate_proto::raftpb::{Message, MessageType};
 
-use super::context::Context;
+use crate::machine::node::context::Context;
 use crate::primitives::repair::{Cause, is_restored};
 use crate::primitives::types::{Index, MemberId, Term};
 use crate::protocol::interface::StopReason;
 
 /// Stops the node if `message` is such a proof.
-pub(super) fn stop_if_proven(cx: &mut Context, message: &Message) {
+pub(in crate::machine::node) fn stop_if_proven(cx: &mut Context, message: &Message) {
     if is_from_second_leader(cx, message) {
         let problem = format!(
             "split brain: this member leads a cluster of its own, but member {:x} leads another \
@@ -54,7 +54,7 @@ fn is_from_second_leader(cx: &Context, message: &Message) -> bool {
 /// Stops the node, and returns `true`, if the committed entry at `index` and `term` cannot be among
 /// those in the `db` file. That happens if the cluster was rolled back and this file was not. Terms
 /// never decrease within one history, and the first entry after a rollback has a new term.
-pub(super) fn stop_if_forked(cx: &mut Context, index: Index, term: Term) -> bool {
+pub(in crate::machine::node) fn stop_if_forked(cx: &mut Context, index: Index, term: Term) -> bool {
     let state = &cx.state;
     // A file from etcd 3.5 or older can lack its term until the membership has caught up.
     let is_forked = index <= state.index

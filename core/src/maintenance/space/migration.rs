@@ -3,9 +3,9 @@
 //! etcd updates its `db` file in place, so it runs on volumes that cannot hold two checkpoints. A
 //! member that has run on the directory before is never refused: it can still delete data.
 
-use crate::decisions::policy::space::migration_bytes_min;
 use crate::files::checkpoint::{self, DATABASE};
 use crate::files::wal;
+use crate::machine::node::space::plan::migration_bytes_min;
 use crate::machine::replica::DryRun;
 use crate::machine::replica::open::read_file;
 use crate::maintenance::space::SpaceMonitor;
