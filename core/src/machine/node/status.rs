@@ -131,6 +131,12 @@ impl Node {
         self.checkpoints.in_progress()
     }
 
+    /// Whether Raft has a snapshot to send, and cannot use the current checkpoint for it.
+    #[doc(hidden, alias = "unstable")]
+    pub fn is_checkpoint_wanted(&self) -> bool {
+        self.cx.consensus.wants_checkpoint()
+    }
+
     /// Whether this member is the leader.
     pub fn is_leader(&self) -> bool {
         self.cx.consensus.is_leader()

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_core::internal::interface::{Input, Request};
+use quorate_core::internal::interface::{Input, Output, Request};
 use quorate_core::types::Time;
 
 use super::NodeStep;
@@ -45,6 +45,11 @@ pub(crate) struct CheckpointSchedule {
     has_damage: bool,
     /// Whether the member has little disk space or memory left.
     pub(crate) is_short: bool,
+    /// Whether Raft waits for a new checkpoint, which it will send to a follower.
+    pub(crate) is_wanted: bool,
+    /// Whether a follower has needed a snapshot or lacked space since the last checkpoint started.
+    /// A leader may then replace a checkpoint that the follower cannot install.
+    has_lagging_follower: bool,
     is_writing: bool,
     /// The outcome of the checkpoint in progress, while it waits in the node's inbox.
     outcome: Option<bool>,
@@ -77,6 +82,7 @@ impl CheckpointSchedule {
     pub(crate) fn on_input(&mut self, input: &Input) {
         match input {
             Input::Checkpointed { done, .. } => self.outcome = Some(*done),
+            Input::SnapshotSent { .. } => self.has_lagging_follower = true,
             Input::Request { request, .. } => {
                 self.is_requested |= matches!(request, Request::Checkpoint);
             }
@@ -86,6 +92,10 @@ impl CheckpointSchedule {
 
     pub(crate) fn on_damage(&mut self) {
         self.has_damage = true;
+    }
+
+    pub(crate) fn on_follower_shortage(&mut self) {
+        self.has_lagging_follower = true;
     }
 
     /// Checks that a checkpoint that starts in `step` is not early. `store_bytes` returns the store's
@@ -103,6 +113,10 @@ impl CheckpointSchedule {
         }
         if let Some(index) = step.installed_snapshot() {
             self.restart(index, None);
+        }
+        let is_snapshot = |output| matches!(output, &Output::SendSnapshot { .. });
+        if step.outputs.iter().any(is_snapshot) {
+            self.has_lagging_follower = true;
         }
         if let Some(index) = step.checkpoint.filter(|_| !self.is_writing) {
             self.on_started(facts, ledger, step, index)?;
@@ -125,12 +139,14 @@ impl CheckpointSchedule {
         self.count_entries(ledger, index);
         let age = step.now.since(self.unsaved_since.unwrap_or(step.now));
         let threshold = self.bytes_min.max(self.store_bytes.unwrap_or(0));
+        // A leader that steps down forgets what Raft was waiting for.
+        let has_stepped_down = step.before.leads && !step.after.leads;
+        let is_for_follower = self.is_wanted || self.has_lagging_follower || has_stepped_down;
         let is_due = with_margin(self.log_bytes) >= threshold
             || age >= AGE
             || self.has_damage
             || self.is_short
-            || step.before.leads // A follower may need a snapshot.
-            || step.after.leads
+            || is_for_follower
             || sets_cluster_version(ledger, self.index, index);
         let is_backing_off = self
             .failed_at
@@ -152,6 +168,7 @@ impl CheckpointSchedule {
         self.is_writing = true;
         self.is_requested = false;
         self.has_damage = false;
+        self.has_lagging_follower = false;
         Ok(())
     }
 

@@ -108,6 +108,19 @@ fn a_checkpoint_is_due_after_thirty_seconds() {
     assert_eq!(violated(poll(35_000)), "timely.checkpoint");
 }
 
+#[test]
+fn a_leader_checkpoints_early_only_for_a_follower() {
+    let ledger = ledger_of([grant(7, 5)]);
+    let start = |prepare: fn(&mut CheckpointSchedule)| {
+        let mut schedule = CheckpointSchedule::new(1 << 20, 0, 100);
+        prepare(&mut schedule);
+        schedule.on_started(&mut Facts::new(), &ledger, &step(0, true, &[]), 1)
+    };
+    assert_eq!(violated(start(|_| {})), "timely.checkpoint");
+    start(|it| it.is_wanted = true).unwrap();
+    start(CheckpointSchedule::on_follower_shortage).unwrap();
+}
+
 /// Reports a checkpoint at index 10, whose snapshot record releases the entries up to `before`.
 fn record_checkpoint(retention: &mut Retention, before: u64) -> Checked {
     let index = Index(10);

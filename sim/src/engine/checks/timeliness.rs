@@ -425,7 +425,13 @@ impl Checkers {
     fn check_checkpoint_schedule(&mut self, process: &Process, step: &NodeStep<'_>) -> Checked {
         let node = &process.node;
         let ledger = &self.ledger;
-        let timers = &mut self.timeliness.processes[&step.member];
+        let processes = &mut self.timeliness.processes;
+        let is_any_short = processes.values().any(|it| it.checkpoints.is_short);
+        let timers = &mut processes[&step.member];
+        timers.checkpoints.is_wanted = node.is_checkpoint_wanted();
+        if step.after.leads && is_any_short {
+            timers.checkpoints.on_follower_shortage();
+        }
 
         let compacted_at = |index| ledger.revisions_at(index).map(|(_, compacted)| compacted);
         let may_have_compacted = timers.was_compacting
