@@ -127,6 +127,9 @@ ipv6_tests() {
 # The suite runs every scenario once, and the first seeds of the random, backup, recover and repair suites.
 simulation() {
     cargo test --test simulations
+    local unit_tests
+    unit_tests=$(test_binary sim/src/lib.rs --lib)
+    (cd sim && CARGO_MANIFEST_DIR=$PWD "$unit_tests")
     "$target/debug/quorate-sim" check-determinism --seeds 0..30 --jobs "$(nproc)"
     "$target/debug/quorate-sim" crash-points --every 7 --jobs "$(nproc)"
 }

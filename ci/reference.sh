@@ -5,4 +5,4 @@ cd "$(dirname "$0")/.."
 
 # Selecting packages would rebuild their dependencies with other features.
 cargo test --quiet --no-run
-UPDATE_EXPECT=1 cargo test-slow --quiet --lib reference_page
+UPDATE_EXPECT=1 cargo test-slow --quiet reference_page
