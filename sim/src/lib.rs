@@ -9,9 +9,7 @@
 //! | Describe a cluster, its workload and its faults | [`scenario`], which resolves to [`options`], [`load`] and [`plan`] |
 //! | Run a seed or a scenario against all properties in [`check`] | [`run`] |
 //!
-//! The other modules are internals of the `quorate-sim` binary. The source is layered, from the
-//! bottom up: `oracle`, `runtime`, `case`, `check`, `scenario`, `engine`, `search`, `report`, and
-//! the two front ends `embedded` and `cli`.
+//! The other modules are internals of the `quorate-sim` binary. `docs/architecture.md` lists them.
 //!
 //! # Example
 //! An acknowledged write survives a power loss on every machine:

@@ -78,26 +78,27 @@ impl Endpoint {
         if let Some(scheme) = url.split(':').next().filter(|it| UNIX_SCHEMES.contains(it)) {
             // If the URL does not parse, take everything after `://` as the socket path, because a
             // socket name need not be valid URL syntax.
-            let bare = || {
+            let raw_path = || {
                 url.split_once("://")
                     .map_or("", |(_, path)| path)
                     .to_owned()
             };
-            let path = Url::parse(url).map_or_else(|_| bare(), |url| url.address());
+            let path = Url::parse(url).map_or_else(|_| raw_path(), |url| url.address());
             let endpoint = Self::unix(scheme, &path);
             return endpoint.ok_or_else(|| malformed("missing socket path".to_owned()));
         }
         // Ignore one trailing slash, which member lists written by older versions may contain.
-        let bare = url.strip_suffix('/');
-        let bare = bare.filter(|bare| bare.starts_with("http") && !bare.ends_with('/'));
-        let parsed =
-            Url::parse(bare.unwrap_or(url)).map_err(|reason| match url.split_once("://") {
-                Some((scheme, _)) if !SCHEMES.contains(&scheme) => EndpointError::Scheme {
-                    url: url.to_owned(),
-                    scheme: scheme.to_owned(),
-                },
-                _ => malformed(reason),
-            })?;
+        let trimmed = url
+            .strip_suffix('/')
+            .filter(|it| it.starts_with("http") && !it.ends_with('/'));
+        let explain = |reason: String| match url.split_once("://") {
+            Some((scheme, _)) if !SCHEMES.contains(&scheme) => EndpointError::Scheme {
+                url: url.to_owned(),
+                scheme: scheme.to_owned(),
+            },
+            _ => malformed(reason),
+        };
+        let parsed = Url::parse(trimmed.unwrap_or(url)).map_err(explain)?;
         let scheme = parsed.scheme.as_str();
         if parsed.host.is_empty() {
             return Err(malformed("missing host".to_owned()));

@@ -92,7 +92,8 @@ impl Expectations {
         unchecked.chain(absent).chain(unreached).collect()
     }
 
-    /// Returns why a required leadership move is waived: release 0.1.3 made one for these faults.
+    /// A scenario that was written for release 0.1.3 may require a leadership move that its faults
+    /// no longer cause. Returns the notice for the user if that requirement is waived.
     #[doc(hidden, alias = "unstable")]
     pub fn waiver(&self, observed: &ObservedCoverage<'_>) -> Option<String> {
         let occurred = |kind: &str| observed.counts.get(kind).is_some_and(|it| *it > 0);
@@ -109,7 +110,9 @@ impl Expectations {
             "lossy-links",
             "narrow-links",
         ];
-        (self.sometimes.contains(&MOVE) && !has_moved && faults.into_iter().any(occurred)).then(|| {
+        let lacks_required_move = self.sometimes.contains(&MOVE) && !has_moved;
+        let had_such_fault = faults.into_iter().any(occurred);
+        (lacks_required_move && had_such_fault).then(|| {
             format!(
                 "coverage point {MOVE} was not reached and is not required: leadership no longer \
                  moves for latency, or for a fault that heals before requests fail"

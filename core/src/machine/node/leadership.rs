@@ -22,8 +22,7 @@ pub(super) struct Leadership {
     elected_at: Time,
     changes: u64,
     restart_campaign: RestartCampaign,
-    /// The pending leadership transfers, as (ticket, transferee, deadline).
-    transfers: Vec<(Ticket, MemberId, Time)>,
+    transfers: Vec<Transfer>,
 }
 
 /// The state of a restarted member's early election campaign. Such a campaign starts immediately,
@@ -39,6 +38,14 @@ enum RestartCampaign {
     /// The member has started its early campaign by requesting pre-votes. It repeats the request
     /// whenever a peer connects.
     Started,
+}
+
+/// A request for a leadership transfer that waits for its result.
+#[derive(Clone, Copy, Debug)]
+struct Transfer {
+    ticket: Ticket,
+    target: MemberId,
+    deadline: Time,
 }
 
 impl Leadership {
@@ -85,14 +92,19 @@ impl Leadership {
             self.changes += 1;
             self.elected_at = cx.now;
         }
-        for (ticket, target, deadline) in std::mem::take(&mut self.transfers) {
+        for transfer in std::mem::take(&mut self.transfers) {
+            let Transfer {
+                ticket,
+                target,
+                deadline,
+            } = transfer;
             if leader == Some(target) {
                 cx.reply(ticket, Ok(Response::LeaderTransferred(target)));
             } else if deadline <= cx.now {
                 let text = errors::TIMEOUT_LEADER_TRANSFER;
                 cx.reply(ticket, Err(RequestError::Other(text.into())));
             } else {
-                self.transfers.push((ticket, target, deadline));
+                self.transfers.push(transfer);
             }
         }
         is_new
@@ -146,7 +158,11 @@ impl Leadership {
         }
         cx.consensus.transfer_leader(target);
         let deadline = cx.now.after(cx.config.election_timeout() * 3 / 2);
-        self.transfers.push((ticket, target, deadline));
+        self.transfers.push(Transfer {
+            ticket,
+            target,
+            deadline,
+        });
     }
 
     /// Chooses the same error as etcd for a proposal that timed out. The error blames the previous
@@ -164,12 +180,15 @@ impl Leadership {
 
     /// Returns the requests that wait here for their reply.
     pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> {
-        self.transfers.iter().map(|it| it.0)
+        self.transfers.iter().map(|it| it.ticket)
     }
 
     pub(super) fn check(&self, cx: &Context) {
         assert_eq!(self.leader, cx.consensus.leader(), "node_knows_the_leader");
-        for (_, target, deadline) in &self.transfers {
+        for Transfer {
+            target, deadline, ..
+        } in &self.transfers
+        {
             assert_ne!(
                 self.leader,
                 Some(*target),

@@ -125,7 +125,8 @@ impl Consensus {
             let is_repeat = acknowledgment == self.notifier.last_acknowledgment;
             self.notifier.last_acknowledgment = acknowledgment;
             let is_notification = !has_entries && self.committed() > committed_before;
-            // While a write is in flight, the reply is the source of receipts.
+            // Keep the reply during a WAL write. `slow_disk` builds a receipt from it, which tells
+            // the leader that the entries have arrived before they are durable.
             if is_notification && is_repeat && self.writes.are_durable() {
                 self.raw.raft.msgs.pop();
             }

@@ -1,4 +1,9 @@
 //! Builds watch responses. A response is built only when the driver pulls it from a stream.
+//!
+//! Two revisions limit a response. A stream's *barrier* is the revision of its first queued
+//! progress notification, which no event may overtake. The hub's *horizon* is the last revision
+//! that it has dispatched to live watchers. A watcher is *parked* while it waits for the shared
+//! scan; `backlog` explains that scan, and the *credit* that decides who needs it.
 
 use crate::primitives::error::core_error::CoreError;
 use quorate_proto::etcdserverpb as pb;
@@ -38,7 +43,7 @@ pub enum Pulled {
 }
 
 /// The result of serving one watcher.
-enum Turn {
+enum Served {
     Done(Option<WatchReply>),
     /// The budget did not admit the watcher's events.
     Denied,
@@ -118,13 +123,13 @@ impl Hub {
                 }
                 QueueItem::Events(key) => {
                     match self.serve(id, key, view, &mut budget, &mut rows_left) {
-                        Turn::Done(reply) => self.finish_serving(id, key, reply),
-                        Turn::Denied => {
-                            self.keep_turn(id, key);
+                        Served::Done(reply) => self.finish_serving(id, key, reply),
+                        Served::Denied => {
+                            self.requeue_at_front(id, key);
                             return None;
                         }
-                        Turn::Large(rows) => {
-                            self.keep_turn(id, key);
+                        Served::Large(rows) => {
+                            self.requeue_at_front(id, key);
                             return Some(Pulled::Large(self.large_revision(key, rows)));
                         }
                     }
@@ -213,13 +218,13 @@ impl Hub {
         view: &View,
         budget: &mut ReplyBudget<'_>,
         rows_left: &mut usize,
-    ) -> Turn {
+    ) -> Served {
         #[cfg(test)]
         steps::count(|steps| steps.visits += 1);
         let barrier = self.streams[&id].barrier();
         // Skip a watcher that was canceled while it was queued.
         let Some(watcher) = self.watchers.get_mut(&key) else {
-            return Turn::Done(None);
+            return Served::Done(None);
         };
         watcher.queued = false;
         if let Some(backlog) = watcher.backlog_mut() {
@@ -227,15 +232,17 @@ impl Hub {
         }
         let is_due = watcher.is_servable(self.revision)
             && watcher.next_revision().is_some_and(|next| next <= barrier);
-        match watcher.state {
-            _ if !is_due => Turn::Done(None),
-            WatchState::Live(_) => self.take_pending(key, barrier, view, budget, rows_left),
-            _ => self.catch_up(key, barrier, view, budget, rows_left),
+        if !is_due {
+            Served::Done(None)
+        } else if watcher.is_live() {
+            self.take_pending(key, barrier, view, budget, rows_left)
+        } else {
+            self.catch_up(key, barrier, view, budget, rows_left)
         }
     }
 
     /// Puts a watcher back at the front of its stream's queue.
-    fn keep_turn(&mut self, id: StreamId, key: WatcherKey) {
+    fn requeue_at_front(&mut self, id: StreamId, key: WatcherKey) {
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         watcher.queued = true;
         self.stream_mut(id).push_front(key);
@@ -260,7 +267,9 @@ impl Hub {
             }
         }
         let mut reply = reply?;
-        watcher.idle &= reply.response.events.is_empty();
+        if !reply.response.events.is_empty() {
+            watcher.idle = false;
+        }
         if watcher.fragment {
             stream.fragments = stream::fragments(reply.response, self.config.response_bytes_max);
             reply.response = stream.fragments.pop_front()?;
@@ -278,7 +287,7 @@ impl Hub {
         view: &View,
         budget: &mut ReplyBudget<'_>,
         rows_left: &mut usize,
-    ) -> Turn {
+    ) -> Served {
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         let WatchState::Live(pending) = &mut watcher.state else {
             panic!("only a live watcher has pending events")
@@ -306,11 +315,11 @@ impl Hub {
             batch.add(next.main, event);
         }
         if !(budget.admit)(batch.offer(watcher.fragment)) {
-            return Turn::Denied;
+            return Served::Denied;
         }
         pending.drain(..batch.events.len());
         self.pending -= batch.events.len();
-        Turn::Done(Some(WatchReply::new(pb::WatchResponse {
+        Served::Done(Some(WatchReply::new(pb::WatchResponse {
             events: batch.events,
             ..watch_response(watcher.id, batch.last_revision)
         })))
@@ -328,9 +337,12 @@ impl Hub {
         view: &View,
         budget: &mut ReplyBudget<'_>,
         rows_left: &mut usize,
-    ) -> Turn {
-        let (horizon, is_alone) = (self.horizon(), self.watchers().1 == 1);
+    ) -> Served {
+        let horizon = self.horizon();
+        let (_, behind_count) = self.watchers();
+        let is_alone = behind_count == 1;
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
+        // The watcher stays canceled if its events cannot be read. Every other path restores it.
         let state = std::mem::replace(&mut watcher.state, WatchState::Compacted);
         let WatchState::Behind(mut backlog) = state else {
             panic!("only a watcher that is behind catches up")
@@ -354,14 +366,15 @@ impl Hub {
         let is_lost = !view.has_events_of(first, watcher.source.reach);
         failpoint!(SlowWatchSkips if is_lost => let is_lost = false);
         let lost = is_lost.then(|| RequestError::Compacted.into());
-        if let Some(error) = lost.or(batch.error.take()).or(backlog.error.take()) {
+        let error = lost.or(batch.error.take()).or(backlog.error.take());
+        if let Some(error) = error {
             self.scan.remove(key, &watcher.keys, &backlog);
             self.compacted += 1;
-            return Turn::Done(Some(cancellation(watcher.id, &error, view)));
+            return Served::Done(Some(cancellation(watcher.id, &error, view)));
         }
         if let Some(rows) = batch.large.filter(|_| batch.events.is_empty()) {
             watcher.state = WatchState::Behind(backlog);
-            return Turn::Large(rows);
+            return Served::Large(rows);
         }
         if let Some(first) = batch.events.first().and_then(|it| it.kv.as_ref())
             && !(budget.admit)(batch.offer(watcher.fragment))
@@ -369,10 +382,14 @@ impl Hub {
             self.scan.remove(key, &watcher.keys, &backlog);
             watcher.state =
                 WatchState::Behind(Backlog::new(first.mod_revision, batch.events.len()));
-            return Turn::Denied;
+            return Served::Denied;
         }
-        let (next, id, watch_id) = (backlog.next(), watcher.stream, watcher.id);
-        let parks = backlog.needs_scan() && next <= last && (!is_alone || next == first);
+        let (id, watch_id) = (watcher.stream, watcher.id);
+        let next = backlog.next();
+        let has_more = next <= last;
+        // A watcher that is alone keeps reading by itself, as long as that moves it forward.
+        let has_moved_alone = is_alone && next != first;
+        let parks = backlog.needs_scan() && has_more && !has_moved_alone;
         self.scan
             .set_refillable(key, backlog.is_refillable(horizon));
         if parks {
@@ -391,7 +408,7 @@ impl Hub {
             events: batch.events,
             ..watch_response(watch_id, last.min(next - 1))
         };
-        Turn::Done((!response.events.is_empty()).then(|| WatchReply::new(response)))
+        Served::Done((!response.events.is_empty()).then(|| WatchReply::new(response)))
     }
 }
 

@@ -15,7 +15,9 @@ impl Hub {
         }
         if self.index.is_empty() {
             self.skip_to_current(view);
-            self.pin.take_if(|_| self.watchers.is_empty());
+            if self.watchers.is_empty() {
+                self.pin = None;
+            }
             return;
         }
         if self.pending == 0 {
@@ -104,8 +106,10 @@ impl Hub {
     ///
     /// Stops at a row whose values are still being read from the disk, and returns its revision.
     fn dispatch_rows(&mut self, view: &View, rows: Vec<StoredRow>) -> Option<(i64, i64)> {
-        let (may_be_cold, mut cold) = (view.has_out_of_line_values(), None);
-        let (mut found, mut matched) = (Vec::new(), Vec::new());
+        let may_be_cold = view.has_out_of_line_values();
+        let mut cold = None;
+        let mut found = Vec::new();
+        let mut matched = Vec::new();
         for row in rows {
             self.index.find(row.key(), &mut found);
             let needs_prev_kv = || found.iter().any(|key| self.watchers[key].source.prev_kv);
@@ -120,12 +124,14 @@ impl Hub {
         let bytes_max = CACHE_BYTES_MAX.get().min(cache_bytes);
         let mut decoded_bytes = 0;
         for it in matched {
-            // A row without recipients keeps its sequence number, with an empty event.
-            let decoded = match it.recipients {
-                0 => Some(mvccpb::Event::default()),
+            let decoded = if it.recipients == 0 {
+                // The row keeps its sequence number, with an empty event.
+                Some(mvccpb::Event::default())
+            } else if may_be_cold && decoded_bytes > bytes_max {
                 // Decoding copies a file-backed value, and the cache could not keep any more.
-                _ if may_be_cold && decoded_bytes > bytes_max => None,
-                _ => events::to_event(view, it.row, it.needs_prev_kv, Reach::Retained).ok(),
+                None
+            } else {
+                events::to_event(view, it.row, it.needs_prev_kv, Reach::Retained).ok()
             };
             let is_missing = decoded.is_none();
             let mut event = decoded.unwrap_or_default();
@@ -164,6 +170,8 @@ impl Hub {
                 recipients += 1;
                 needs_prev_kv |= watcher.source.prev_kv;
             } else {
+                // The queue is full. The watcher leaves this batch, and catches up from the
+                // history.
                 for event in pending.iter().filter(|event| event.number >= first_number) {
                     matched[(event.number - first_number) as usize].recipients -= 1;
                 }

@@ -33,10 +33,13 @@ pub(crate) fn is_cached(part: &[u8]) -> bool {
         return true;
     }
     part.chunks((PAGES_MAX - 1) * page_size()).all(|chunk| {
-        let ((start, length), mut pages) = (page_range(chunk), [1_u8; PAGES_MAX]);
+        let (start, length) = page_range(chunk);
+        // The entries that the call leaves alone, past the chunk or after a failure, count as
+        // cached.
+        let mut pages = [1_u8; PAGES_MAX];
         // SAFETY: The call writes one byte for each page, and the chunk spans at most `PAGES_MAX`.
         unsafe { libc::mincore(start, length, pages.as_mut_ptr()) };
-        pages.iter().fold(1, |all, page| all & page) == 1
+        pages.iter().all(|page| page & 1 == 1)
     })
 }
 
@@ -47,20 +50,11 @@ pub(crate) fn is_cached(part: &[u8]) -> bool {
 /// of this thread. Unlike `pread`, that needs no open descriptor for each mapped file.
 /// `MADV_POPULATE_READ` would retry an unreadable sector forever on Linux 5.14 to 6.8.
 pub(crate) fn load_pages(part: &[u8]) -> bool {
-    use rustix::fs::{MemfdFlags, memfd_create};
     use rustix::io::{Errno, pwritev, retry_on_intr};
     /// Below `IOV_MAX`, with one more byte for a chunk that starts within a page.
     const PAGES_MAX: usize = 256;
-    static SCRATCH: OnceLock<OwnedFd> = OnceLock::new();
 
-    // A failure may be temporary, as when the process is out of descriptors.
-    let create = || {
-        let is_usable = OptionalCall::MemfdCreate.is_usable() && OptionalCall::Pwritev.is_usable();
-        is_usable.then(|| memfd_create("page-loader", MemfdFlags::CLOEXEC).ok())?
-    };
-    let scratch = SCRATCH
-        .get()
-        .or_else(|| create().map(|it| SCRATCH.get_or_init(|| it)));
+    let scratch = scratch_file();
     part.chunks(PAGES_MAX * page_size()).all(|chunk| {
         let bytes = || chunk.iter().step_by(page_size()).chain(chunk.last());
         let slices: Vec<_> = bytes()
@@ -70,11 +64,28 @@ pub(crate) fn load_pages(part: &[u8]) -> bool {
             Some(Ok(copied)) => copied == slices.len(),
             Some(Err(Errno::FAULT)) => false,
             Some(Err(_)) | None => {
+                // Fallback: touch the pages directly, which can raise `SIGBUS`.
                 bytes().for_each(|byte| _ = std::hint::black_box(*byte));
                 true
             }
         }
     })
+}
+
+/// Returns the file to which [`load_pages`] copies. A failure is not remembered, because it may be
+/// temporary, as when the process is out of descriptors.
+fn scratch_file() -> Option<&'static OwnedFd> {
+    use rustix::fs::{MemfdFlags, memfd_create};
+    static SCRATCH: OnceLock<OwnedFd> = OnceLock::new();
+
+    if let Some(file) = SCRATCH.get() {
+        return Some(file);
+    }
+    if !OptionalCall::MemfdCreate.is_usable() || !OptionalCall::Pwritev.is_usable() {
+        return None;
+    }
+    let file = memfd_create("page-loader", MemfdFlags::CLOEXEC).ok()?;
+    Some(SCRATCH.get_or_init(|| file))
 }
 
 /// Returns the address and length of `part`, extended to the start of its first page.

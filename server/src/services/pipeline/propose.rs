@@ -142,23 +142,28 @@ async fn submit(
 }
 
 /// The keys that a transaction in flight compares and changes. See [`Footprint::expected`].
-struct Claims<'a>(&'a ServerState, Vec<Bytes>);
+struct Claims<'a> {
+    state: &'a ServerState,
+    keys: Vec<Bytes>,
+}
 
 impl Claims<'_> {
+    /// Returns `false` if another transaction holds `key`.
     fn claim(&mut self, key: &[u8]) -> bool {
         // A slice would keep the whole request in memory.
         let key = Bytes::copy_from_slice(key);
-        if lock(&self.0.claimed_keys).insert(key.clone()) {
-            self.1.push(key.clone());
+        let was_free = lock(&self.state.claimed_keys).insert(key.clone());
+        if was_free {
+            self.keys.push(key.clone());
         }
-        self.1.contains(&key)
+        self.keys.contains(&key)
     }
 }
 
 impl Drop for Claims<'_> {
     fn drop(&mut self) {
-        for key in &self.1 {
-            lock(&self.0.claimed_keys).remove(key);
+        for key in &self.keys {
+            lock(&self.state.claimed_keys).remove(key);
         }
     }
 }
@@ -182,10 +187,12 @@ async fn send(
     let (state, source) = (event_loop.state(), current_source());
     let (gate, responses) = (demand.gate, &state.gates.responses);
     let writes = source.for_writes();
+    // The reservation is held until the response exists.
     let memory = demand
         .response_bytes
-        .map(|bytes| responses.try_acquire(writes, bytes).ok_or(bytes));
-    if !matches!(memory, Some(Err(_)))
+        .and_then(|bytes| responses.try_acquire(writes, bytes));
+    let missing_bytes = demand.response_bytes.filter(|_| memory.is_none());
+    if missing_bytes.is_none()
         && let Some(permit) = gate.try_acquire(source, demand.cost)
     {
         return event_loop
@@ -194,9 +201,9 @@ async fn send(
     }
     let waiting = async {
         let size = demand.request_bytes;
-        let _memory = match memory {
-            Some(Err(bytes)) => Some(responses.acquire_for(writes, bytes, size).await?),
-            memory => memory.and_then(Result::ok),
+        let _memory = match missing_bytes {
+            Some(bytes) => Some(responses.acquire_for(writes, bytes, size).await?),
+            None => memory,
         };
         let permit = gate.acquire_for(source, demand.cost, size).await?;
         event_loop
@@ -241,7 +248,10 @@ fn encode(
     };
     fill(&mut internal);
     let mut footprint = Footprint::of_write(&internal, &state.view);
-    let mut claims = Claims(state, Vec::new());
+    let mut claims = Claims {
+        state,
+        keys: Vec::new(),
+    };
     if let Some(txn) = &internal.txn {
         footprint = footprint.expected(txn, &state.view, |key| claims.claim(key));
     }
@@ -267,8 +277,8 @@ pub(crate) async fn read_index(event_loop: &EventLoop) -> Result<(), Status> {
     try_read_index(event_loop).await.or_status()
 }
 
-/// Like [`read_index`], for a call that no client retries. etcd fails a waiting read after one to
-/// two request timeouts, so one would fail more of these calls than etcd does.
+/// Like [`read_index`], for a call that no client retries. It tries again after a timeout, because
+/// etcd keeps such a read waiting for up to two request timeouts.
 pub(crate) async fn read_index_for_stream(event_loop: &EventLoop) -> Result<(), Status> {
     match try_read_index(event_loop).await {
         Err(CoreError::Request(RequestError::Timeout)) => read_index(event_loop).await,

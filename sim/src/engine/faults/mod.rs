@@ -7,7 +7,7 @@ pub(super) mod alteration;
 pub(super) mod bit_rot;
 mod data_loss;
 mod events;
-mod links;
+mod partitions;
 pub(super) mod state;
 mod stop;
 mod timing;

@@ -96,7 +96,11 @@ impl Eviction {
         };
         offloader.set_budget(CacheBudget::new(0));
         for _ in 0..DRAIN_POLLS_MAX {
-            if offloader.resources(checkpoint).iter().all(|it| !it.1) {
+            if offloader
+                .resources(checkpoint)
+                .iter()
+                .all(|(_, is_held)| !is_held)
+            {
                 break;
             }
             self.polls += 1;

@@ -4,8 +4,8 @@
 //! when the shortage ends. Any other alarm, such as one for the quota, waits for an operator, as in
 //! etcd.
 //!
-//! The entry that raises an owned alarm repeats its ID in the legacy `ID` field, which changes
-//! nothing for etcd. A checkpoint does not keep that distinction, so a *marker* file does.
+//! The entry that raises an owned alarm copies `header.id` into the legacy `ID` field, which
+//! changes nothing for etcd. A checkpoint does not keep that distinction, so a *marker* file does.
 
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{self as pb, AlarmType};
@@ -114,6 +114,7 @@ impl Alarm {
         if self.marker.exists && cx.is_replaying() {
             return;
         }
+        // Only the entry that raises an owned alarm has both IDs. A deactivation never does.
         let is_for_shortage = request.id != 0 && request.header.is_some();
         crate::museum::failpoint!(AlarmCleared => let is_for_shortage = alarm.action() == AlarmAction::Activate);
         // A shortage does not take over an alarm that already waits for an operator.

@@ -4,7 +4,8 @@
 //!
 //! 1. Make a new [`Plan`], and tell the driver to free the space that the plan needs.
 //! 2. Run one transition of the [`SpaceState`], which sets the *allowance*: the bytes of entries
-//!    that the member accepts until the next measurement.
+//!    that the member accepts until the next measurement. Read `plan/state.rs` first: it lists
+//!    the six states, and the facts that choose between them.
 //! 3. Combine the result with the memory pressure (`memory`) into a [`SpaceStatus`].
 //!
 //! The node's background work then raises or clears NOSPACE to match that status (`alarm`).
@@ -249,7 +250,7 @@ impl Node {
     /// implies. The caller adds memory pressure and `rejects_writes`.
     fn advance_disk_state(&mut self, plan: Plan, peers: PeerSpace) -> SpaceStatus {
         let demand = self.demand(peers);
-        let lacks_room = self.space.lacks_room(plan, demand);
+        let is_data_at_limit = self.space.is_data_at_limit(plan, demand);
         let facts = self.disk_facts(plan, demand, peers);
         let state = self.space.status.state.next(facts);
         let allowance = self.allowance_in(state, plan, demand);
@@ -263,22 +264,26 @@ impl Node {
         let snapshot_fits = demand.leader_data.is_some_and(|bytes| bytes < disk.free);
         space.wants_snapshot = state == SpaceState::Aside && snapshot_fits;
 
-        let lacks_space = match state {
+        // Otherwise, a member that is not in the normal state has checkpoints that keep failing.
+        let is_volume_too_small = match state {
             SpaceState::Normal | SpaceState::Stalled => false,
-            SpaceState::Full => lacks_room,
+            SpaceState::Full => is_data_at_limit,
             SpaceState::Overdrawn | SpaceState::Aside | SpaceState::LastResort => {
-                let fails_despite_space = self.checkpoints.keeps_failing() && plan.will_fit;
-                lacks_room || !fails_despite_space
+                is_data_at_limit || !plan.will_fit || !self.checkpoints.keeps_failing()
             }
         };
         let shortage = if state == SpaceState::Normal {
             None
-        } else if lacks_space {
+        } else if is_volume_too_small {
             Some(Shortage::Disk)
         } else {
             Some(Shortage::Checkpoints)
         };
-        let room = if lacks_space { 0 } else { plan.room.max(0) };
+        let room = if is_volume_too_small {
+            0
+        } else {
+            plan.room.max(0)
+        };
         SpaceStatus {
             state,
             shortage,
@@ -309,9 +314,11 @@ impl Node {
         let is_needed = !peers.has_quorum_storing;
         crate::museum::failpoint!(NeededAside if is_needed => let is_needed = false);
         Facts {
-            is_outgrown: space.lacks_room(plan, demand) || is_wal_overdue,
+            is_outgrown: space.is_data_at_limit(plan, demand) || is_wal_overdue,
             is_shrinking: was_replacing && cx.state.store.is_compacting(),
-            can_cycle: plan.allowance > 0 || self.checkpoints.is_writing() || checkpoint_will_start,
+            can_store_or_checkpoint: plan.allowance > 0
+                || self.checkpoints.is_writing()
+                || checkpoint_will_start,
             is_purging: was_replacing && has_recent_progress,
             can_overdraw: space.planner.overdraft(demand) > 0,
             is_stalled: space.is_admission_overdue(cx) && has_no_allowance,
@@ -390,8 +397,8 @@ impl Space {
     }
 
     /// Returns whether the data has reached its limit. A full member needs a margin to recover.
-    fn lacks_room(&self, plan: Plan, demand: Demand) -> bool {
-        let room_min = if self.status.state >= SpaceState::Full {
+    fn is_data_at_limit(&self, plan: Plan, demand: Demand) -> bool {
+        let room_min = if self.status.state.is_full() {
             (demand.data / HYSTERESIS_DIVISOR) as i64
         } else {
             0
@@ -429,10 +436,11 @@ impl Space {
     }
 
     /// Returns whether only a rejoin can free this member's space, and the cluster can afford one.
-    /// Only a checkpoint or a snapshot frees the WAL, so a WAL that has taken their space stays.
+    /// If neither a checkpoint nor a snapshot fits, the WAL can never be purged.
     fn is_trapped(&self, plan: Plan, peers: PeerSpace) -> bool {
-        let is_stuck = matches!(self.status.state, SpaceState::Overdrawn | SpaceState::Aside);
-        if !is_stuck || plan.will_fit || !peers.has_quorum_with_room {
+        // In the last resort, the quorum needs this member.
+        let is_dispensable = matches!(self.status.state, SpaceState::Overdrawn | SpaceState::Aside);
+        if !is_dispensable || plan.will_fit || !peers.has_quorum_with_room {
             return false;
         }
         let Some(leader_data) = peers.leader_data_bytes else {
@@ -461,8 +469,7 @@ impl Space {
         let store = &cx.state.store;
         let data = cx.state.size_bytes();
         let is_shrinking = store.is_compacting() && !store.is_compaction_blocked();
-        let may_fit_later =
-            self.status.state < SpaceState::Overdrawn || plan.will_fit || is_shrinking;
+        let may_fit_later = !self.status.state.is_stuck() || plan.will_fit || is_shrinking;
         if self.plan.is_none() || self.planner.fits(data) {
             let is_needed = plan.wants_checkpoint || self.memory.wants_checkpoint(cx.now);
             Advice::Fits { is_needed }
@@ -497,7 +504,7 @@ impl Space {
     pub(super) fn report(&self, cx: &Context) -> SpaceReport {
         SpaceReport {
             is_full: self.status.state != SpaceState::Normal,
-            is_stuck: self.status.state >= SpaceState::Overdrawn,
+            is_stuck: self.status.state.is_stuck(),
             owns_alarm: self.alarm.is_owned() && (self.needs_alarm || alarm::is_raised(cx)),
             data_bytes: cx.consensus.is_leader().then(|| cx.state.size_bytes()),
             wants_snapshot: self.wants_snapshot,

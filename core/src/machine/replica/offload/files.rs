@@ -186,8 +186,9 @@ impl<D: Disk> BackingFiles<D> {
         wal_last.max(self.checkpoint_index())
     }
 
-    /// Returns whether any value is still read from an obsolete file. A WAL segment or an older
-    /// checkpoint is obsolete if the newest checkpoint covers all of its Raft entries.
+    /// Returns whether any value is still read from a file that is obsolete, or that a rewrite at
+    /// the same index has replaced. A WAL segment or an older checkpoint is obsolete if the newest
+    /// checkpoint covers all of its Raft entries.
     pub(super) fn has_outdated(&self) -> bool {
         self.mapped
             .iter()
@@ -217,26 +218,22 @@ impl<D: Disk> BackingFiles<D> {
     /// Unmaps a few unused files. That frees the disk space of deleted ones, and freeing a lot at
     /// once can stall the disk.
     pub(super) fn unmap_unused(&mut self) {
-        let mut unmaps_left = self.mapped.len().div_ceil(8);
-        // The checkpoint that the store was loaded from is mapped twice. The later mapping must go
-        // last, because only `Disk::map` frees a deleted file gradually. Both mappings have the
-        // same `obsolete_at`.
-        let mut in_use_obsolete_at = Vec::new();
-        self.mapped.retain(|file| {
-            if unmaps_left == 0 {
-                return true;
+        /// One call unmaps at most this fraction of the files.
+        const UNMAP_DIVISOR: usize = 8;
+
+        let mut unmaps_left = self.mapped.len().div_ceil(UNMAP_DIVISOR);
+        for file in std::mem::take(&mut self.mapped) {
+            // The checkpoint that the store was loaded from is mapped twice. The later mapping must
+            // go last, because only `Disk::map` frees a deleted file gradually. Both mappings have
+            // the same `obsolete_at`.
+            let mut kept = self.mapped.iter();
+            let has_earlier_mapping = kept.any(|it| it.obsolete_at == file.obsolete_at);
+            if unmaps_left == 0 || is_in_use(&file) || has_earlier_mapping {
+                self.mapped.push(file);
+            } else {
+                unmaps_left -= 1;
             }
-            if is_in_use(file) {
-                in_use_obsolete_at.push(file.obsolete_at);
-                return true;
-            }
-            let has_earlier_mapping = in_use_obsolete_at.contains(&file.obsolete_at);
-            if has_earlier_mapping {
-                return true;
-            }
-            unmaps_left -= 1;
-            false
-        });
+        }
     }
 
     /// Lists the checkpoint's directory. Returns `None` if that fails.

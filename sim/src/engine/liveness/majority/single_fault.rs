@@ -1,8 +1,9 @@
 //! Checks the availability bounds that hold while only one member or link is faulty.
 //!
-//! An *episode* starts when a fault hits a cluster in which every member is a healthy, adaptive
-//! voter. It lasts until anything else goes wrong. A request must complete within the usual latency
-//! of its arrival, or of the end of the outage that the fault is allowed to cause:
+//! An *episode* starts when a fault hits a cluster in which every member is a healthy voter with
+//! adaptive availability (`core/src/decisions/availability.rs`). It lasts until anything else goes
+//! wrong. A request must complete within the usual latency of its arrival, or of the end of the
+//! outage that the fault is allowed to cause:
 //!
 //! | Fault | Members that must serve | Longest outage |
 //! |---|---|---|
@@ -10,7 +11,7 @@
 //! | Any other fault of a follower | The others | None |
 //! | Leader killed | The others | One election, without a timeout |
 //! | Leader frozen, powered off or isolated | The others | [`FAILOVER_ELECTIONS`] |
-//! | One of the leader's links cut | All | The same plus a request timeout, only for that follower |
+//! | One of the leader's links cut | All | That plus a request timeout, for the cut-off follower only |
 //! | Leader's links slow | None, and leadership must stay | |
 //!
 //! After an automatic leadership move, the rate limit may prevent the next. A killed leader then
@@ -254,7 +255,7 @@ impl Majority {
             return;
         }
         episode.is_fault_active = false;
-        // Without a leader change, nothing proves that a lost proposal is lost.
+        // Without a leader change, a member cannot detect a dropped proposal, so it may time out.
         if episode.awaits_leader() {
             self.end_episode();
         }

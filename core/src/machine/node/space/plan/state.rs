@@ -27,7 +27,7 @@ pub(crate) struct Facts {
     /// Whether a compaction that a checkpoint held back is about to shrink the data.
     pub(crate) is_shrinking: bool,
     /// Whether an entry fits beside the next checkpoint, or that checkpoint is under way.
-    pub(crate) can_cycle: bool,
+    pub(crate) can_store_or_checkpoint: bool,
     /// Whether a purge may be about to free space.
     pub(crate) is_purging: bool,
     /// Whether an entry fits beside the space that is left for a snapshot.
@@ -42,12 +42,15 @@ pub(crate) struct Facts {
 impl SpaceState {
     /// The only transition function.
     pub(crate) fn next(self, it: Facts) -> Self {
-        let is_deferred = self < Self::Full && it.is_shrinking;
-        if it.can_cycle || is_deferred || self < Self::Overdrawn && it.is_purging {
-            return match (it.is_outgrown && !is_deferred, it.is_stalled) {
-                (true, _) => Self::Full,
-                (false, true) => Self::Stalled,
-                (false, false) => Self::Normal,
+        let awaits_compaction = !self.is_full() && it.is_shrinking;
+        let awaits_purge = !self.is_stuck() && it.is_purging;
+        if it.can_store_or_checkpoint || awaits_compaction || awaits_purge {
+            return if it.is_outgrown && !awaits_compaction {
+                Self::Full
+            } else if it.is_stalled {
+                Self::Stalled
+            } else {
+                Self::Normal
             };
         }
         let has_no_successor = it.is_leader && (it.is_stalled || self == Self::LastResort);
@@ -62,6 +65,16 @@ impl SpaceState {
 
     /// Returns whether a voter in this state must stop the growth of the cluster's data.
     pub(crate) fn needs_alarm(self, has_quorum_with_room: bool) -> bool {
-        self == Self::LastResort || self >= Self::Full && !has_quorum_with_room
+        self == Self::LastResort || (self.is_full() && !has_quorum_with_room)
+    }
+
+    /// Returns whether the member has no space for more data.
+    pub(crate) fn is_full(self) -> bool {
+        self >= Self::Full
+    }
+
+    /// Returns whether the member has no space for a checkpoint either.
+    pub(crate) fn is_stuck(self) -> bool {
+        self >= Self::Overdrawn
     }
 }

@@ -183,7 +183,7 @@ fn every_state_and_input_keeps_the_quorum_and_leads_back_to_normal() {
         let facts = Facts {
             is_outgrown: bit(0),
             is_shrinking: bit(1),
-            can_cycle: bit(2),
+            can_store_or_checkpoint: bit(2),
             is_purging: bit(3),
             can_overdraw: bit(4),
             is_stalled: bit(5),
@@ -207,7 +207,7 @@ fn every_state_and_input_keeps_the_quorum_and_leads_back_to_normal() {
         );
         let recovered = Facts {
             is_outgrown: false,
-            can_cycle: true,
+            can_store_or_checkpoint: true,
             is_stalled: false,
             ..facts
         };
