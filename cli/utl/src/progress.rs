@@ -120,7 +120,8 @@ mod tests {
     #[test]
     fn line_shows_percentage_and_elapsed_time() {
         let mut progress = Progress::begin("reading", Unit::Bytes, 10 << 20);
-        (progress.done, progress.is_terminal) = (5 << 20, false);
+        progress.done = 5 << 20;
+        progress.is_terminal = false;
         let elapsed = Duration::from_secs(7);
         assert_eq!(progress.text(elapsed), "reading: 50 % (5 of 10 MiB), 7 s");
         progress.is_terminal = true;

@@ -65,7 +65,8 @@ impl Client {
         options: Option<UserAddOptions>,
     ) -> Result<UserAddResponse> {
         let mut request = options.unwrap_or_default().request;
-        (request.name, request.password) = (name.into(), password.into());
+        request.name = name.into();
+        request.password = password.into();
         self.send(request).await
     }
 

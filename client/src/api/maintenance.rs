@@ -26,7 +26,8 @@ impl Client {
         options: Option<AlarmOptions>,
     ) -> Result<AlarmResponse> {
         let mut request = options.unwrap_or_default().request;
-        (request.action, request.alarm) = (action.into(), alarm.into());
+        request.action = action.into();
+        request.alarm = alarm.into();
         self.send(request).await
     }
 

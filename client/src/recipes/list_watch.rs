@@ -168,7 +168,8 @@ impl Follower {
             let page = match read_page(&mut client, &request).await {
                 Err(error) if error.is_compacted() => {
                     log.record("list keys before a compaction", &error);
-                    (request, kvs) = (self.range.clone(), Vec::new());
+                    request = self.range.clone();
+                    kvs = Vec::new();
                     continue;
                 }
                 page => page?,

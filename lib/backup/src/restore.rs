@@ -142,7 +142,8 @@ impl Restore {
                 let (index, revision) = (self.replay.index().0, self.replay.revision().0);
                 return Err(RestoreError::Diverged { index, revision });
             }
-            (self.term, previous_term) = (entry.term, entry.term);
+            self.term = entry.term;
+            previous_term = entry.term;
             let applied = self.replay.apply(entry);
             applied.map_err(|error| damaged(object, error))?;
             let time = segment.time_of(entry.index).unwrap_or(object.time);

@@ -323,7 +323,8 @@ impl<T> FairQueue<T> {
             0 => cost / UNCONTENDED_DIVISOR,
             _ => cost * CONTENDED_WEIGHT,
         };
-        (self.last_large, self.contended) = (source, self.contended.saturating_sub(1));
+        self.last_large = source;
+        self.contended = self.contended.saturating_sub(1);
         weighed
     }
 

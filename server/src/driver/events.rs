@@ -36,7 +36,8 @@ impl HeartbeatReporter {
                  likely from slow disk"
             );
         }
-        (self.late, self.previous_step) = (late, now);
+        self.late = late;
+        self.previous_step = now;
     }
 }
 

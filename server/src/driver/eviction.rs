@@ -40,7 +40,8 @@ impl<D: SharedDisk> EvictionWorker<D> {
         let mut offloader = Offloader::new(&state.view, disk, wal);
         // Simulated members hold little data.
         if cfg!(madsim) {
-            (offloader, configured_bytes) = (offloader.eager(), configured_bytes.or(Some(256)));
+            offloader = offloader.eager();
+            configured_bytes = configured_bytes.or(Some(256));
         }
         let now = Instant::now();
         Self {

@@ -124,7 +124,8 @@ impl StartupProgress {
         let count = self.activity.count();
         let mut phases = lock(&self.phases);
         if phases.last_activity_count != count {
-            (phases.last_activity_count, phases.last_activity_at) = (count, now);
+            phases.last_activity_count = count;
+            phases.last_activity_at = now;
         }
         match phases.started.last() {
             Some((phase, started)) if phases.ended.is_none() && !phase.waits_for_others() => {

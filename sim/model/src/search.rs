@@ -105,7 +105,8 @@ pub(crate) fn exhaust(bounds: &str, situation: Option<&Property>) -> Result<(), 
 pub(crate) fn counterexample(row: &(Safeguard, Property, &str)) -> Result<Path, String> {
     let (safeguard, invariant, bounds) = row;
     let mut spec = spec(bounds)?;
-    (spec.without, spec.properties) = (Some(*safeguard), vec![invariant.clone()]);
+    spec.without = Some(*safeguard);
+    spec.properties = vec![invariant.clone()];
     let path = spec.checker().spawn_bfs().join().discovery(invariant.name);
     path.ok_or_else(|| format!("the model has no counterexample without {safeguard:?}"))
 }

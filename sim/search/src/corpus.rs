@@ -48,7 +48,9 @@ impl<T> Corpus<T> {
         };
         entry.runs += 1;
         if cost < entry.cost * (1 + entry.uses) {
-            (entry.input, entry.cost, entry.uses) = (input, cost, 0);
+            entry.input = input;
+            entry.cost = cost;
+            entry.uses = 0;
         }
     }
 

@@ -32,7 +32,8 @@ pub fn minimize<T: Clone + PartialEq>(
     let (mut start, mut size) = (0, kept.len());
     while !kept.iter().all(|it| needed.contains(it)) {
         if start >= kept.len() {
-            (start, size) = (0, size.min(kept.len()).div_ceil(2));
+            start = 0;
+            size = size.min(kept.len()).div_ceil(2);
         }
         let mut rest = kept.clone();
         let removed: Vec<_> = rest.drain(start..kept.len().min(start + size)).collect();
@@ -44,7 +45,8 @@ pub fn minimize<T: Clone + PartialEq>(
             Trial::Fails(used) => {
                 rest.retain(|it| used.contains(it));
                 // A factor may have been needed only because of one that is now gone.
-                (kept, needed) = (rest, Vec::new());
+                kept = rest;
+                needed = Vec::new();
             }
             Trial::Passes => {
                 start += size;

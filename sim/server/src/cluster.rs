@@ -197,7 +197,8 @@ impl Cluster {
         world::with(|world| {
             world.replace_disk(machine);
             let member = &mut world.members[machine];
-            (member.is_installed, member.has_moved) = (false, false);
+            member.is_installed = false;
+            member.has_moved = false;
         });
     }
 
@@ -230,7 +231,9 @@ impl Cluster {
                 disk.crash()
             };
             let member = &mut world.members[machine];
-            (member.has_node, member.may_exit, member.was_slowed) = (false, false, false);
+            member.has_node = false;
+            member.may_exit = false;
+            member.was_slowed = false;
             member.ready_since = None;
             member.leaderless_since = None;
             member.promises.on_restart();

@@ -157,7 +157,8 @@ impl Faults {
             }
             world.doomed_transfers.clear();
             let features = &mut world.features;
-            (features.transfer_failure_ppm, features.sync_stall_ppm) = (0, 0);
+            features.transfer_failure_ppm = 0;
+            features.sync_stall_ppm = 0;
             features.checkpoint_failure_ppm = 0;
             features.link = LinkQuality::default();
             features.backup_failure_ppm = features.backup_failure_ppm.and(Some(0));

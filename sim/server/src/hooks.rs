@@ -307,7 +307,8 @@ fn on_status(world: &mut World, machine: usize, id: MemberId, status: Status) {
         }
     }
     let member = &mut world.members[machine];
-    (member.status, member.has_node) = (Some((id, status)), true);
+    member.status = Some((id, status));
+    member.has_node = true;
 }
 
 fn on_write_request(world: &mut World, machine: usize, id: MemberId, write: &Write) {

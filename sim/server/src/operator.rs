@@ -78,7 +78,8 @@ fn configure_new_members(world: &mut World, listed: &[pb::Member]) {
         let machine = machine_of(world, new);
         let member = &mut world.members[machine];
         if member.role != Role::Spare && (!member.is_installed || member.joins.is_some()) {
-            (member.is_installed, member.joins) = (true, Some(initial_cluster.clone()));
+            member.is_installed = true;
+            member.joins = Some(initial_cluster.clone());
         }
     }
 }

@@ -45,7 +45,8 @@ impl Promises {
             next.last = write.entries.last().map_or(kept, |it| it.index);
         }
         if let Some(state) = write.hard_state {
-            (next.term, next.vote) = (state.term, state.vote);
+            next.term = state.term;
+            next.vote = state.vote;
         }
         self.pending.push_back((write.number, next));
     }

@@ -64,7 +64,8 @@ impl RequestTracker {
         if self.origins.get(&entry.payload()) == Some(&submission.machine)
             && let Ok(mut request) = pb::InternalRaftRequest::decode(entry.payload())
         {
-            (request.header, request.id) = (None, 0);
+            request.header = None;
+            request.id = 0;
             self.submissions.insert(request.encode_to_vec(), submission);
         }
     }

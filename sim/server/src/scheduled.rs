@@ -175,7 +175,8 @@ fn inject_momentary(
         Action::Transfer => drop(tokio::task::spawn_local(transfer_leadership(machine))),
         Action::UpdateUrls => world::with(|world| {
             let member = &mut world.members[machine];
-            (member.has_moved, member.closed_port) = (!member.has_moved, None);
+            member.has_moved = !member.has_moved;
+            member.closed_port = None;
         }),
         Action::LostDisk if auto_rejoin => {
             cluster.lose_power(machine);

@@ -297,7 +297,8 @@ impl Scheduler {
                 self.check_for_deadlock();
                 break;
             };
-            (self.now, self.outcome.steps) = (timeout, steps + 1);
+            self.now = timeout;
+            self.outcome.steps = steps + 1;
         }
         None
     }

@@ -257,7 +257,8 @@ impl Writer {
         context.timestamps.record(observation);
         context.observe_wall_clock(observation.after);
         if observation.leader_term != context.term {
-            (context.term, context.confirmed) = (observation.leader_term, None);
+            context.term = observation.leader_term;
+            context.confirmed = None;
             self.retry_at = None;
             self.become_role(match observation.leader_term {
                 Some(_) => Role::Searching(TimelineSearch::new(

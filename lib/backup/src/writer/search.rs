@@ -330,7 +330,8 @@ impl TimelineSearch {
             }
         };
         if let Some(old) = predecessor {
-            (head.lineage, head.lineage_start) = (old.lineage.clone(), old.lineage_start);
+            head.lineage = old.lineage.clone();
+            head.lineage_start = old.lineage_start;
         }
         Session::start(context, head, self.since)
     }

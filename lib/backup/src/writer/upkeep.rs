@@ -105,7 +105,8 @@ impl Upkeep {
         is_own_missing: bool,
     ) {
         if is_own_missing {
-            (self.check_at, self.audit_at) = (Duration::ZERO, Duration::ZERO);
+            self.check_at = Duration::ZERO;
+            self.audit_at = Duration::ZERO;
         }
         let has_advanced = |head: &&Head| {
             let mut known = self.heads.for_timeline(&head.timeline);
@@ -173,7 +174,8 @@ impl Upkeep {
         match (std::mem::take(&mut self.step), result) {
             (Step::Probe, Ok(Outcome::Exists(true))) | (Step::Remove(0), Ok(_)) => {}
             (Step::Probe, Ok(Outcome::Exists(false))) => {
-                (self.check_at, self.audit_at) = (Duration::ZERO, Duration::ZERO);
+                self.check_at = Duration::ZERO;
+                self.audit_at = Duration::ZERO;
             }
             (
                 Step::List {
@@ -292,7 +294,8 @@ impl Upkeep {
             None
         };
         context.notices.extend(reason.map(Notice::Lost));
-        (self.oldest, self.missing) = (oldest.cloned(), missing);
+        self.oldest = oldest.cloned();
+        self.missing = missing;
 
         let newest = timeline.images.last();
         let Some(newest) = newest.filter(|snapshot| missing_after(snapshot).is_none()) else {

@@ -166,7 +166,8 @@ impl Policy {
             let before = self.full_data_bytes.filter(|_| was_full);
             self.full_data_bytes = before.max(Some(data_bytes));
         } else if sample.used_bytes < threshold - threshold / 16 {
-            (self.full_data_bytes, self.release_samples) = (None, 0);
+            self.full_data_bytes = None;
+            self.release_samples = 0;
         }
         let slack = threshold.saturating_sub(sample.used_bytes);
         Duration::from_millis(slack / GROWTH_BYTES_PER_MS).clamp(INTERVAL_MIN, INTERVAL_MAX)

@@ -206,7 +206,9 @@ impl http_body::Body for JsonLines {
         let line = match self.first_line.take() {
             Some(line) => Some(line),
             None => ready!(self.poll_line(context)).unwrap_or_else(|status| {
-                (self.body, self.partial, self.buffer) = (None, None, BytesMut::new());
+                self.body = None;
+                self.partial = None;
+                self.buffer = BytesMut::new();
                 Some(error_line(&status))
             }),
         };

@@ -58,7 +58,8 @@ impl WatchMemory {
 
     /// Stops waiting for memory, because the response that needs it may be gone.
     pub(super) fn forget_wait(&mut self) {
-        (self.waiting, self.reserved) = (None, None);
+        self.waiting = None;
+        self.reserved = None;
     }
 
     /// Takes the next response from `pull`, together with the charge for its memory.

@@ -276,7 +276,8 @@ impl http_body::Body for IncrementalBody {
                 Ok(Some(chunk)) => return Poll::Ready(Some(Ok(Frame::data(chunk)))),
                 Ok(None) => this.current = None,
                 Err(failure) => {
-                    (this.current, this.messages) = (None, None);
+                    this.current = None;
+                    this.messages = None;
                     return Poll::Ready(Some(Ok(Frame::trailers(trailers(Some(&failure))))));
                 }
             }

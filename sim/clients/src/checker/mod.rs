@@ -106,7 +106,8 @@ impl LogChecker {
             ) && entry.kind() == Ok(EntryType::EntryNormal)
                 && let Ok(mut request) = pb::InternalRaftRequest::decode(entry.payload())
             {
-                (request.header, request.id) = (None, 0);
+                request.header = None;
+                request.id = 0;
                 let key = request.encode_to_vec();
                 by_request.entry(key).or_default().push(entry.index);
             }

@@ -54,7 +54,8 @@ impl Client {
         own: i64,
     ) -> Result<(), Status> {
         let mut newest = contenders(prefix, SortOrder::Descend);
-        (newest.limit, newest.max_create_revision) = (1, own - 1);
+        newest.limit = 1;
+        newest.max_create_revision = own - 1;
         loop {
             let read = self.call_with_retries(context, &newest).await?;
             let Some(older) = read.kvs.first() else {

@@ -346,9 +346,11 @@ impl Nodes {
             .clone()
             .expect("the leader has a checkpoint");
         let mut message = message(MessageType::MsgSnap, self.cluster.node(from).term().0);
-        (message.from, message.to) = (from, to);
+        message.from = from;
+        message.to = to;
         let metadata = &mut message.snapshot.get_or_insert_default().metadata;
-        (metadata.index, metadata.term) = (record.index.0, record.term.0);
+        metadata.index = record.index.0;
+        metadata.term = record.term.0;
         metadata.conf_state = record.conf_state;
         // A node ignores a time in its past, so this advances neither clock.
         let now = std::mem::take(&mut self.cluster.now);
@@ -360,7 +362,8 @@ impl Nodes {
         if is_torn {
             let Driver { wal, unsynced, .. } = self.driver(id);
             let (write, (state, _)) = &mut unsynced[0];
-            (write.hard_state, *state) = (None, wal.0);
+            write.hard_state = None;
+            *state = wal.0;
             self.sync(id);
         }
         let driver = self.driver(id);
@@ -381,7 +384,8 @@ impl Nodes {
         let entries = cluster.disks[&new_id].entries.values();
         let changes =
             entries.filter(|it| mapping::command(it).is_some_and(Command::is_conf_change));
-        (self.mapping.new_id, self.conf_changes) = (new_id, changes.cloned().collect());
+        self.mapping.new_id = new_id;
+        self.conf_changes = changes.cloned().collect();
         let commands = self.conf_changes.iter().filter_map(mapping::command);
         same(
             "the conf changes",

@@ -138,7 +138,8 @@ pub(super) struct Step<'a> {
 impl Step<'_> {
     pub(super) fn campaign(&mut self) {
         self.enter_term(self.me.raft.term + 1);
-        (self.me.role, self.me.raft.vote) = (Role::Candidate, Some(self.me.id));
+        self.me.role = Role::Candidate;
+        self.me.raft.vote = Some(self.me.id);
         let log = self.me.raft.log;
         self.send_when_durable(None, Body::RequestVote(log.last_term(), log.len()));
     }
@@ -166,12 +167,14 @@ impl Step<'_> {
             }
             // The candidate and one other voter are a quorum.
             Body::Vote if me.role == Role::Candidate && me.applied.has_voter(from) => {
-                (me.role, me.leader) = (Role::Leader, Some(me.id));
+                me.role = Role::Leader;
+                me.leader = Some(me.id);
                 me.raft.log.push(term, Command::Noop);
                 self.history.elections_won[usize::from(term)] += 1;
             }
             Body::Append(log, commit) => {
-                (me.role, me.leader) = (Role::Follower, Some(from));
+                me.role = Role::Follower;
+                me.leader = Some(from);
                 if !me.raft.log.starts_with(log) {
                     while !log.starts_with(me.raft.log.prefix(me.persisted)) {
                         me.persisted -= 1;
@@ -201,7 +204,8 @@ impl Step<'_> {
             }
             Body::ReadIndex(_) => self.start_read_round(from),
             Body::Heartbeat => {
-                (me.role, me.leader) = (Role::Follower, Some(from));
+                me.role = Role::Follower;
+                me.leader = Some(from);
                 self.send(Some(from), Body::HeartbeatAck);
             }
             Body::HeartbeatAck => self.finish_read_round(),
@@ -245,8 +249,12 @@ impl Step<'_> {
     fn enter_term(&mut self, term: Term) {
         let me = &mut *self.me;
         if term > me.raft.term {
-            (me.raft.term, me.raft.vote) = (term, None);
-            (me.role, me.leader, me.matched, me.read_round) = (Role::Follower, None, [0; 4], None);
+            me.raft.term = term;
+            me.raft.vote = None;
+            me.role = Role::Follower;
+            me.leader = None;
+            me.matched = [0; 4];
+            me.read_round = None;
         }
     }
 
@@ -360,7 +368,8 @@ impl Step<'_> {
         let write = me.unsynced.remove(0);
         me.wal = write.wal;
         if write.installs_snapshot {
-            (me.checkpoint, self.stable) = (me.wal.log, me.wal.log.len());
+            me.checkpoint = me.wal.log;
+            self.stable = me.wal.log.len();
         }
         if me.raft.log.starts_with(me.wal.log) && !me.is_installing() {
             me.persisted = me.wal.log.len();
@@ -406,9 +415,12 @@ impl Step<'_> {
     pub(super) fn install_snapshot(&mut self, leader: Id, term: Term, snapshot: Log) {
         self.enter_term(term);
         let me = &mut *self.me;
-        (me.role, me.leader) = (Role::Follower, Some(leader));
+        me.role = Role::Follower;
+        me.leader = Some(leader);
         me.persisted = me.persisted.min(me.raft.commit);
-        (me.raft.log, me.raft.commit, me.applied) = (snapshot, snapshot.len(), snapshot);
+        me.raft.log = snapshot;
+        me.raft.commit = snapshot.len();
+        me.applied = snapshot;
         // A store does not show which requests it includes.
         for (_, put) in &mut me.puts {
             let may_be_included = matches!(*put, Put::Fenced(it) if it <= snapshot.last_term());

@@ -219,7 +219,8 @@ impl Spec {
             }
             Event::LoseDisk => {
                 used.lost_disks += 1;
-                (step.me.wal, step.me.checkpoint) = (RaftState::default(), Log::default());
+                step.me.wal = RaftState::default();
+                step.me.checkpoint = Log::default();
                 step.me.reset(Role::Lost);
                 return state;
             }
@@ -286,8 +287,10 @@ impl State {
     fn initial(kind: impl Fn(Id) -> (bool, bool)) -> Self {
         let mut state = Self::default();
         for (id, member) in (0..NEW_ID).zip(&mut state.members) {
-            (member.id, (member.has_slow_disk, member.is_etcd)) = (id, kind(id));
-            (member.wal.term, member.wal.vote) = (1, Some(0));
+            member.id = id;
+            (member.has_slow_disk, member.is_etcd) = kind(id);
+            member.wal.term = 1;
+            member.wal.vote = Some(0);
             member.reset(if id == 0 {
                 Role::Leader
             } else {
@@ -296,7 +299,8 @@ impl State {
             member.leader = Some(0);
         }
         let new = &mut state.members[usize::from(NEW_ID)];
-        (new.id, new.role) = (NEW_ID, Role::Absent);
+        new.id = NEW_ID;
+        new.role = Role::Absent;
         let body = Body::Append(Log::default(), 0);
         state.network.insert(Message {
             from: 0,

@@ -187,7 +187,8 @@ async fn expect_denied(actor: &mut Actor, client: &Client, own_key: &str, lease:
     };
     // A range that only starts at the permitted key is forbidden too.
     if actor.rng.chance(500_000) {
-        (read.key, read.range_end) = (own_key.to_owned().into(), format!("{own_key}z").into());
+        read.key = own_key.to_owned().into();
+        read.range_end = format!("{own_key}z").into();
     }
     let (request, is_served) = match actor.rng.below(15) {
         0 => ("a write", client.put(actor.put(FORBIDDEN)).await.is_ok()),

@@ -79,7 +79,8 @@ impl<'a> Download<'a> {
         }
         let response = client.http.send(request).await.map_err(|mut failure| {
             if failure.code == "InvalidRange" && self.use_range {
-                (self.use_range, failure.is_transient) = (false, true);
+                self.use_range = false;
+                failure.is_transient = true;
             }
             failure
         })?;

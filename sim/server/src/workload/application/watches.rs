@@ -247,7 +247,8 @@ impl Watch {
         let mut history = actor.recorder.history();
         let recorded = self.position.map(|it| &mut history.watches[it]);
         if let Some(recorded) = recorded.filter(|it| it.responses.len() == 1) {
-            (recorded.request.start_revision, self.request.start_revision) = (revision, revision);
+            recorded.request.start_revision = revision;
+            self.request.start_revision = revision;
         }
     }
 }

@@ -82,7 +82,8 @@ pub(crate) fn main() -> ExitCode {
         .fail_fast(arguments.fail_fast);
     let totals = search.run(runs, run_seed, |(outcomes, plan)| {
         for (outcome, (name, main)) in outcomes.iter().zip(WORKLOADS) {
-            (steps, hash) = (steps + outcome.steps, mix(hash ^ outcome.trace_hash));
+            steps += outcome.steps;
+            hash = mix(hash ^ outcome.trace_hash);
             let Some(failure) = &outcome.failure else {
                 continue;
             };

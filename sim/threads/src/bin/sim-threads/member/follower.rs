@@ -109,7 +109,8 @@ impl Follower {
         self.handle(input);
         let mut message = message(MessageType::MsgSnap);
         let metadata = &mut message.snapshot.get_or_insert_default().metadata;
-        (metadata.index, metadata.term) = (last as u64, TERM);
+        metadata.index = last as u64;
+        metadata.term = TERM;
         metadata.conf_state = self.node.conf_state();
         let file = replica::snapshot_to_send(&mut self.disk, &mut message);
         Snapshot(message, file.expect("the checkpoint exists"))
