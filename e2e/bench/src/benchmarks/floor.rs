@@ -17,6 +17,7 @@ use clap::Args;
 
 use crate::benchmarks::kubernetes::Spread;
 use crate::benchmarks::stalls::Stalls;
+use crate::benchmarks::table::Table;
 use crate::error::Context as _;
 use crate::stats::quantile_ms;
 use crate::usage::thread_cpu_seconds;
@@ -64,11 +65,15 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
         let time = Duration::from_millis(options.milliseconds);
         rounds.push(round(&mut wal, time).context(directory.display())?);
     }
-    println!("| measurement | median (min to max) |\n|---|--:|");
-    for (number, label) in LABELS.iter().enumerate() {
+    let mut rows = Vec::new();
+    for (number, label) in LABELS.into_iter().enumerate() {
         let spread = Spread::of(rounds.iter().map(|round| round[number]).collect());
-        println!("| {label} | {} |", spread.text());
+        rows.push((label, spread));
     }
+    let table = Table::new(&rows)
+        .left("measurement", |(label, _)| label)
+        .right("median (min to max)", |(_, spread)| spread.text());
+    print!("{}", table.markdown());
     Ok(true)
 }
 

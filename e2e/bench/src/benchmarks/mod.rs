@@ -2,6 +2,8 @@
 //!
 //! Only [`kubernetes`] and [`availability`] check their results against targets. [`floor`] measures
 //! the machine instead of a server.
+//!
+//! Every benchmark formats its results with [`table`], and [`output`] writes all report files.
 
 pub(crate) mod availability;
 pub(crate) mod compare;
@@ -13,4 +15,5 @@ pub(crate) mod pauses;
 mod row_keys;
 pub(crate) mod scaling;
 mod stalls;
+mod table;
 mod threads;

@@ -270,14 +270,7 @@ fn measure_requests(
         }
     });
     let rows: Vec<_> = rows.collect();
-    let table = report::table(&rows);
-    write_report(
-        &options.output,
-        "availability",
-        &table,
-        &rows,
-        Some(report::chart),
-    )?;
+    write_report(&options.output, "availability", &rows)?;
     let mut ours = rows
         .iter()
         .filter(|it| it.server == OURS)

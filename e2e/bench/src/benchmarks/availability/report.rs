@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::benchmarks::output::ChartResult;
+use crate::benchmarks::output::{Chart, ChartResult, ReportRow};
+use crate::benchmarks::table::Table;
 use crate::stats::median;
 
 pub(super) const OURS: &str = "Quorate";
@@ -77,34 +78,34 @@ impl Row {
     }
 }
 
-pub(super) fn table(rows: &[Row]) -> String {
-    let (mut heading, mut rule) = ("| Fault |".to_owned(), "|---|".to_owned());
-    for row in rows.iter().filter(|it| it.fault == rows[0].fault) {
-        heading += &format!(
-            " {}: failed / bad | Write gap, ms | New terms |",
-            row.server
-        );
-        rule += "--:|--:|--:|";
-    }
-    let mut text = format!("{heading}\n{rule}\n");
-    for group in rows.chunk_by(|a, b| a.fault == b.fault) {
-        text += &format!("| {} |", group[0].fault);
-        for row in group {
-            text += &format!(
-                " {:.0} / {:.0} | {:.0} | {:.0} |",
-                row.median(|it| it.failed),
-                row.median(|it| it.bad),
-                row.median(|it| it.write_gap_ms),
-                row.median(|it| it.new_terms)
-            );
+impl ReportRow for Row {
+    const CHART: Option<Chart<Self>> = Some(chart);
+
+    /// Formats one line per fault, with three columns for each server.
+    fn markdown(rows: &[Self]) -> String {
+        let faults: Vec<&[Row]> = rows.chunk_by(|a, b| a.fault == b.fault).collect();
+        let mut table = Table::new(&faults).left("Fault", |rows| rows[0].fault);
+        for (index, Row { server, .. }) in faults[0].iter().enumerate() {
+            table = table
+                .right(&format!("{server}: failed / bad"), |rows| {
+                    let failed = rows[index].median(|it| it.failed);
+                    let bad = rows[index].median(|it| it.bad);
+                    format!("{failed} / {bad}")
+                })
+                .right("Write gap, ms", |rows| {
+                    rows[index].median(|it| it.write_gap_ms)
+                })
+                .right("New terms", |rows| rows[index].median(|it| it.new_terms));
         }
-        text += "\n";
+        format!(
+            "{}\nA bad request failed or took over {LATENCY_MAX:?}. Figures are medians.\n",
+            table.markdown()
+        )
     }
-    text + &format!("\nA bad request failed or took over {LATENCY_MAX:?}. Figures are medians.\n")
 }
 
 /// Draws the share of bad requests.
-pub(super) fn chart(rows: &[Row], path: &Path) -> ChartResult {
+fn chart(rows: &[Row], path: &Path) -> ChartResult {
     let bars = rows.iter().map(|row| {
         let share = row.median(|it| it.bad) / row.median(|it| it.requests);
         Bar {

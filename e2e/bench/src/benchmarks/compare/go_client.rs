@@ -14,6 +14,7 @@ use serde::Deserialize;
 
 use super::stub_server::StubServer;
 use super::{Figures, Options, report};
+use crate::benchmarks::output::write_report;
 use crate::error::Context as _;
 use crate::server::{BENCHMARK_FLAGS, Server};
 use crate::usage;
@@ -144,7 +145,7 @@ pub(super) async fn run(options: &Options, binary: &Path) -> Result<(), String> 
     }
     let security = if selection.mutual_tls { "-tls" } else { "" };
     let name = format!("go-client-{}{security}", options.members);
-    report::write_report(&options.paths.output, &name, &rows)
+    write_report(&options.paths.output, &name, &rows)
 }
 
 impl Contender {

@@ -17,6 +17,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::load::Load;
 use super::workload::Workload;
+use crate::benchmarks::table::Table;
 use crate::benchmarks::threads::{concurrently, in_parallel};
 use crate::error::Context as _;
 use crate::flags::{Binaries, positive};
@@ -87,6 +88,13 @@ struct Round {
     greedy_per_second: f64,
 }
 
+/// All rounds of one greedy workload on one server.
+struct Row {
+    workload: Workload,
+    server: String,
+    rounds: Vec<Round>,
+}
+
 /// Runs the benchmark and prints the results.
 pub(crate) fn run(options: &Options) -> Result<bool, String> {
     // Pin this thread to the server core before starting the servers, so that they inherit its CPU
@@ -101,8 +109,9 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
     }
     pin_to_core(options.client_core)?;
     raise_priority();
-    println!("  greedy workload      server     p99 ms without/with       ratio  greedy req/s");
+    let mut rows = Vec::new();
     for work in GREEDY_WORKLOADS {
+        eprintln!("greedy workload: {}", work.name());
         let mut rounds: Vec<_> = servers.iter().map(|_| Vec::new()).collect();
         for _ in 0..options.rounds {
             for (number, rounds) in rounds.iter_mut().enumerate() {
@@ -113,20 +122,29 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
                 rounds.push(round(options, &server.address, work).context(&server.name)?);
             }
         }
-        for (server, rounds) in servers.iter().zip(&rounds) {
-            let median_of = |part: fn(&Round) -> f64| median(rounds.iter().map(part));
-            let alone = median_of(|round| round.p99_alone_ms);
-            let contended = median_of(|round| round.p99_contended_ms);
-            println!(
-                "  {:<20} {:<10} {alone:>9.2} {contended:>9.2} {:>11.2} {:>13.0}",
-                work.name(),
-                server.name,
-                contended / alone,
-                median_of(|round| round.greedy_per_second)
-            );
+        for (server, rounds) in servers.iter().zip(rounds) {
+            rows.push(Row {
+                workload: work,
+                server: server.name.clone(),
+                rounds,
+            });
         }
     }
+    print!("{}", table(&rows).text());
     Ok(true)
+}
+
+fn table(rows: &[Row]) -> Table<'_, Row> {
+    let alone = |row: &Row| median(row.rounds.iter().map(|it| it.p99_alone_ms));
+    let contended = |row: &Row| median(row.rounds.iter().map(|it| it.p99_contended_ms));
+    let throughput = |row: &Row| median(row.rounds.iter().map(|it| it.greedy_per_second));
+    Table::new(rows)
+        .left("greedy workload", |row| row.workload.name())
+        .left("server", |row| &row.server)
+        .right("p99 ms without", |row| format!("{:.2}", alone(row)))
+        .right("p99 ms with", |row| format!("{:.2}", contended(row)))
+        .right("ratio", |row| format!("{:.2}", contended(row) / alone(row)))
+        .right("greedy req/s", |row| format!("{:.0}", throughput(row)))
 }
 
 fn round(options: &Options, address: &str, work: Workload) -> Result<Round, String> {

@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
+use crate::benchmarks::output::write_report;
 use crate::error::Context as _;
 use crate::flags::{ComparisonPaths, positive};
 use crate::server::{BENCHMARK_FLAGS, Server};
@@ -98,7 +99,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     if options.everyday {
         everyday::measure(&mut run).await?;
         let name = format!("everyday-{}", options.members);
-        return report::write_report(&options.paths.output, &name, &run.rows).map(|()| true);
+        return write_report(&options.paths.output, &name, &run.rows).map(|()| true);
     }
     let [ours, etcd] = &run.servers;
     let seconds = [options.fill(ours)?, options.fill(etcd)?];
@@ -108,7 +109,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     if options.sustained {
         sustained::measure(&mut run).await?;
         let name = format!("sustained-{}", options.members);
-        return report::write_report(&options.paths.output, &name, &run.rows).map(|()| true);
+        return write_report(&options.paths.output, &name, &run.rows).map(|()| true);
     }
     run.measure_load(Workload::LinearizableGet, 256)?;
     run.measure_load(Workload::SerializableGet, 256)?;
@@ -124,7 +125,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let handshakes = async |_: &str, tls| handshakes::run(tls, options.duration()).await;
     run.measure_async("TLS handshakes", handshakes).await?;
     let name = format!("compare-{}", options.members);
-    report::write_report(&options.paths.output, &name, &run.rows)?;
+    write_report(&options.paths.output, &name, &run.rows)?;
     Ok(true)
 }
 

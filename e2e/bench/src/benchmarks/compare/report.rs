@@ -1,4 +1,4 @@
-//! Writes benchmark results as a Markdown table, JSON and an SVG chart.
+//! The rows, columns and chart of the `compare` and `upkeep` benchmarks.
 
 use std::fmt;
 use std::path::Path;
@@ -6,7 +6,8 @@ use std::path::Path;
 use plotters::prelude::*;
 
 use super::Figures;
-use crate::benchmarks::output::{self, ChartResult};
+use crate::benchmarks::output::{Chart, ChartResult, ReportRow};
+use crate::benchmarks::table::Table;
 use crate::stats::median;
 
 /// One row of the results table: a quantity measured on Quorate (`ours`) and on etcd. `what` is the
@@ -63,16 +64,18 @@ impl Row {
     }
 }
 
-/// Formats the row as a line of a Markdown table.
+impl ReportRow for Row {
+    const CHART: Option<Chart<Self>> = Some(chart);
+
+    fn markdown(rows: &[Self]) -> String {
+        table(rows).markdown()
+    }
+}
+
+/// Formats the row as a line of the Markdown table, to show progress.
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [ours, etcd] = [self.ours, self.etcd].map(format_number);
-        let (label, unit, ratio) = (&self.what, self.unit, self.ours / self.etcd);
-        write!(f, "| {label} | {unit} | {ours} | {etcd} | {ratio:.2} | ")?;
-        if let Some((min, max)) = self.spread {
-            write!(f, "{min:.2} to {max:.2}")?;
-        }
-        write!(f, " |")
+        f.write_str(&table(std::slice::from_ref(self)).markdown_row(0))
     }
 }
 
@@ -92,14 +95,19 @@ pub(super) fn rows(label: &str, rounds: &[Vec<Figures>; 2]) -> [Row; 4] {
     ]
 }
 
-/// Prints the table, and writes `<name>.md`, `<name>.json` and `<name>.svg` to the `output`
-/// directory.
-pub(super) fn write_report(output: &Path, name: &str, rows: &[Row]) -> Result<(), String> {
-    let mut table = String::from(
-        "| measurement | unit | quorate | etcd | quorate / etcd | ratio range |\n|---|---|--:|--:|--:|--:|\n",
-    );
-    table.extend(rows.iter().map(|row| format!("{row}\n")));
-    output::write_report(output, name, &table, rows, Some(chart))
+fn table(rows: &[Row]) -> Table<'_, Row> {
+    Table::new(rows)
+        .left("measurement", |row| &row.what)
+        .left("unit", |row| row.unit)
+        .right("quorate", |row| format_number(row.ours))
+        .right("etcd", |row| format_number(row.etcd))
+        .right("quorate / etcd", |row| {
+            format!("{:.2}", row.ours / row.etcd)
+        })
+        .right("ratio range", |row| match row.spread {
+            Some((min, max)) => format!("{min:.2} to {max:.2}"),
+            None => String::new(),
+        })
 }
 
 fn format_number(value: f64) -> String {

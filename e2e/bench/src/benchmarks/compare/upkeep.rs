@@ -17,9 +17,10 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::runtime::Builder;
 use tonic::Code;
 
-use super::report::{self, Row};
+use super::report::Row;
 use super::workload::Workload;
 use super::{Comparison, Figures};
+use crate::benchmarks::output::write_report;
 use crate::benchmarks::threads::concurrently;
 use crate::error::Context as _;
 use crate::server::Server;
@@ -95,7 +96,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     }
     let label = "new member, start to first read";
     run.rows.extend(cost_rows(label, "new member", &joins));
-    report::write_report(&common.paths.output, "upkeep", &run.rows)?;
+    write_report(&common.paths.output, "upkeep", &run.rows)?;
     Ok(true)
 }
 

@@ -30,7 +30,7 @@ use crate::flags::ComparisonPaths;
 use crate::server::{BENCHMARK_FLAGS, Server};
 use crate::usage::cpu_seconds;
 pub(crate) use report::Spread;
-use report::{Metric, Row, Target, format_number, table};
+use report::{Metric, Row, Target, format_number};
 
 /// Options of the `kubernetes` subcommand.
 #[derive(Args)]
@@ -144,13 +144,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
             Err(error) => failures.push(format!("{workload:?}: {error}")),
         }
     }
-    write_report(
-        &options.paths.output,
-        "kubernetes",
-        &table(&rows),
-        &rows,
-        None,
-    )?;
+    write_report(&options.paths.output, "kubernetes", &rows)?;
     if !failures.is_empty() {
         return Err(failures.join("\n"));
     }

@@ -1,7 +1,8 @@
 //! Formats the results of the `kubernetes` benchmark as medians and ranges, and checks them against
 //! targets.
 
-use std::fmt::Write as _;
+use crate::benchmarks::output::ReportRow;
+use crate::benchmarks::table::Table;
 
 /// A quantity that a workload measures, and Quorate's target for it.
 #[derive(Clone, Copy)]
@@ -117,29 +118,21 @@ impl Row {
     }
 }
 
-/// Formats the rows as a Markdown table.
-pub(super) fn table(rows: &[Row]) -> String {
-    let mut text = String::from(
-        "| workload | measurement | Quorate | etcd | target | met |\n|---|---|--:|--:|---|---|\n",
-    );
-    for row in rows {
-        let reached = match row.is_reached {
-            None => "",
-            Some(true) => "yes",
-            Some(false) => "**no**",
-        };
-        let _ = writeln!(
-            text,
-            "| {} | {}, {} | {} | {} | {} | {reached} |",
-            row.bench,
-            row.what,
-            row.unit,
-            row.quorate.text(),
-            row.etcd.text(),
-            row.target
-        );
+impl ReportRow for Row {
+    fn markdown(rows: &[Self]) -> String {
+        Table::new(rows)
+            .left("workload", |row| row.bench)
+            .left("measurement", |row| format!("{}, {}", row.what, row.unit))
+            .right("Quorate", |row| row.quorate.text())
+            .right("etcd", |row| row.etcd.text())
+            .left("target", |row| &row.target)
+            .left("met", |row| match row.is_reached {
+                None => "",
+                Some(true) => "yes",
+                Some(false) => "**no**",
+            })
+            .markdown()
     }
-    text
 }
 
 #[cfg(test)]
@@ -166,7 +159,7 @@ mod tests {
         assert_eq!(row(Target::AtLeastOfEtcd(0.2)).is_reached, Some(true));
         assert_eq!(row(Target::AtLeastOfEtcd(2.0)).is_reached, Some(false));
         assert_eq!(row(Target::None).is_reached, None);
-        let text = table(&[row(Target::AtMostOfEtcd(0.1))]);
+        let text = Row::markdown(&[row(Target::AtMostOfEtcd(0.1))]);
         let line = "| heartbeats | p99 of writes, ms | 2.00 (1.00 to 9.00) | 10.0 | ≤ 0.1 of etcd's | **no** |";
         assert_eq!(text.lines().last(), Some(line));
     }

@@ -27,6 +27,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tonic::transport::Channel;
 
+use crate::benchmarks::output::write_report;
 use crate::error::Context as _;
 use crate::server::Server;
 use crate::stats::Latencies;
@@ -132,7 +133,8 @@ struct PodStore {
 
 /// Runs the benchmark and writes the report.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
-    plot::write_report(&options.output, &measure(options, true).await?)?;
+    let points = measure(options, true).await?;
+    write_report(&options.output, "memory", &points)?;
     Ok(true)
 }
 

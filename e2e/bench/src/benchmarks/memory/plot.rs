@@ -1,13 +1,13 @@
-//! Writes the results of the `memory` benchmark as a Markdown table, JSON and an SVG chart.
+//! The table and chart of the `memory` benchmark.
 
-use std::fmt::Write as _;
 use std::path::Path;
 
 use plotters::coord::Shift;
 use plotters::prelude::*;
 
-use super::{Figures, Point};
-use crate::benchmarks::output::{self, ChartResult};
+use super::{Delay, Figures, Point};
+use crate::benchmarks::output::{Chart, ChartResult, ReportRow};
+use crate::benchmarks::table::Table;
 
 /// Each server's name and two colors, because a chart panel plots up to two lines per server.
 const SERVERS: [(&str, [RGBColor; 2]); 2] = [
@@ -19,44 +19,56 @@ const SERVERS: [(&str, [RGBColor; 2]); 2] = [
 /// server's measurements.
 type Line = (&'static str, fn(&Figures) -> f64);
 
-/// Prints the table, and writes `memory.md`, `memory.json` and `memory.svg` to the `output`
-/// directory.
-pub(super) fn write_report(output: &Path, points: &[Point]) -> Result<(), String> {
-    output::write_report(output, "memory", &table(points), points, Some(chart))
+impl ReportRow for Point {
+    const CHART: Option<Chart<Self>> = Some(chart);
+
+    fn markdown(points: &[Self]) -> String {
+        let mut rows = Vec::new();
+        for point in points {
+            let row = |server, figures| ServerRow {
+                stored_bytes: point.stored_bytes,
+                server,
+                figures,
+            };
+            rows.push(row("quorate", point.ours));
+            rows.extend(point.etcd.map(|figures| row("etcd", figures)));
+        }
+        table(&rows).markdown()
+    }
 }
 
-fn table(points: &[Point]) -> String {
-    let mut text = String::from(
-        "| stored | server | memory per byte | at peak | with mapped files | disk per byte | \
-         get newest: p50, p99 | get oldest: p50, p99 | HashKV | restart: warm, cold cache |\n\
-         |--:|---|--:|--:|--:|--:|--:|--:|--:|--:|\n",
-    );
-    for point in points {
-        for (name, figures) in [("quorate", Some(point.ours)), ("etcd", point.etcd)] {
-            let Some(figures) = figures else { continue };
-            let ratio = |bytes: u64| bytes as f64 / point.stored_bytes as f64;
-            let _ = writeln!(
-                text,
-                "| {:.2} GB | {name} | {:.3} | {:.3} | {:.3} | {:.3} | {}, {} µs | {}, {} µs | {} ms | {} |",
-                point.stored_bytes as f64 / 1e9,
-                ratio(figures.own_bytes),
-                ratio(figures.peak_bytes),
-                ratio(figures.resident_bytes),
-                ratio(figures.disk_bytes),
-                figures.newest_us.p50,
-                figures.newest_us.p99,
-                figures.oldest_us.p50,
-                figures.oldest_us.p99,
-                figures.hash_ms,
-                figures
-                    .restart_ms
-                    .zip(figures.cold_restart_ms)
-                    .map(|(cached, cold)| format!("{cached}, {cold} ms"))
-                    .unwrap_or_default(),
-            );
+/// One server's part of a [`Point`].
+struct ServerRow {
+    stored_bytes: u64,
+    server: &'static str,
+    figures: Figures,
+}
+
+fn table(rows: &[ServerRow]) -> Table<'_, ServerRow> {
+    let per_byte = |bytes: fn(&Figures) -> u64| {
+        move |row: &ServerRow| {
+            let ratio = bytes(&row.figures) as f64 / row.stored_bytes as f64;
+            format!("{ratio:.3}")
         }
-    }
-    text
+    };
+    let latency = |Delay { p50, p99 }| format!("{p50}, {p99} µs");
+    let restart = |row: &ServerRow| match (row.figures.restart_ms, row.figures.cold_restart_ms) {
+        (Some(warm), Some(cold)) => format!("{warm}, {cold} ms"),
+        _ => String::new(),
+    };
+    Table::new(rows)
+        .right("stored", |row| {
+            format!("{:.2} GB", gigabytes(row.stored_bytes))
+        })
+        .left("server", |row| row.server)
+        .right("memory per byte", per_byte(|it| it.own_bytes))
+        .right("at peak", per_byte(|it| it.peak_bytes))
+        .right("with mapped files", per_byte(|it| it.resident_bytes))
+        .right("disk per byte", per_byte(|it| it.disk_bytes))
+        .right("get newest: p50, p99", |row| latency(row.figures.newest_us))
+        .right("get oldest: p50, p99", |row| latency(row.figures.oldest_us))
+        .right("HashKV", |row| format!("{} ms", row.figures.hash_ms))
+        .right("restart: warm, cold cache", restart)
 }
 
 fn gigabytes(bytes: u64) -> f64 {

@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use crate::benchmarks::stalls::Stalls;
+use crate::benchmarks::table::Table;
 use crate::benchmarks::threads::concurrently;
 use crate::error::Context as _;
 use crate::flags::Binaries;
@@ -69,30 +70,39 @@ fn gigabytes(text: &str) -> Result<f64, String> {
     }
 }
 
-/// Measures each server in turn and prints the results.
+/// The measurements during one kind of background work.
+struct Row {
+    work: BackgroundWork,
+    latency: LatencyStats,
+    fsyncs: FsyncHistogram,
+    took: Duration,
+    /// The time for which the whole machine was stalled.
+    stalled: Duration,
+}
+
+/// Measures each server in turn, and prints a table for each.
 pub(crate) fn run(options: &Options) -> Result<bool, String> {
     let mut flags = vec!["--quota-backend-bytes=137438953472", "--log-level=error"];
     flags.extend(options.no_sync.then_some("--unsafe-no-fsync"));
-    println!(
-        "  server     background work            max put ms  puts > 20 ms  rejected      max fsync ms    \
-         client lag ms    took s  machine stalls s  max excl. stalls ms"
-    );
     for binary in options.binaries.iter() {
         let mut server = Server::single(binary, options.directory.as_deref(), &flags)?;
         server.start()?;
-        measure(options, &server).context(&server.name)?;
+        let rows = measure(options, &server).context(&server.name)?;
+        print!("{}", table(&server.name, &rows).text());
     }
     Ok(true)
 }
 
-fn measure(options: &Options, server: &Server) -> Result<(), String> {
+fn measure(options: &Options, server: &Server) -> Result<Vec<Row>, String> {
     let (name, address) = (&server.name, &server.address);
     let started = Instant::now();
     background::fill(server, options.gigabytes, options.value_bytes as usize)?;
     let took = started.elapsed().as_secs_f64();
     eprintln!("{name}: loaded {} GB in {took:.1} s", options.gigabytes);
 
+    let mut rows = Vec::new();
     for work in BackgroundWork::selected(&options.only) {
+        eprintln!("{name}: {}", work.name());
         let is_done = AtomicBool::new(false);
         let put = || puts::put_at_fixed_rate(address, options.puts_per_second, &is_done);
         let observe = || concurrently(put, || Stalls::record(&is_done));
@@ -103,21 +113,34 @@ fn measure(options: &Options, server: &Server) -> Result<(), String> {
             result
         });
         let ((time, fsyncs, _joiner), puts) = (result?, puts?);
-        let latency = LatencyStats::during(&puts, &time, &stalls);
-        println!(
-            "  {name:<10} {:<22} {:>14.1} {:>13} {:>9} {:>17} {:>16.1} {:>9.1} {:>17.2} {:>20.1}",
-            work.name(),
-            latency.max.as_secs_f64() * 1e3,
-            latency.slow,
-            latency.rejected,
-            fsyncs.slowest_bucket(),
-            latency.max_client_lag.as_secs_f64() * 1e3,
-            (time.end - time.start).as_secs_f64(),
-            stalls.during(&time).as_secs_f64(),
-            latency.max_excluding_stalls.as_secs_f64() * 1e3,
-        );
+        rows.push(Row {
+            work,
+            latency: LatencyStats::during(&puts, &time, &stalls),
+            fsyncs,
+            took: time.end - time.start,
+            stalled: stalls.during(&time),
+        });
     }
-    Ok(())
+    Ok(rows)
+}
+
+fn table<'a>(server: &str, rows: &'a [Row]) -> Table<'a, Row> {
+    let ms = |time: Duration| format!("{:.1}", time.as_secs_f64() * 1e3);
+    Table::new(rows)
+        .left("server", |_| server)
+        .left("background work", |row| row.work.name())
+        .right("max put ms", |row| ms(row.latency.max))
+        .right("puts > 20 ms", |row| row.latency.slow)
+        .right("rejected", |row| row.latency.rejected)
+        .right("max fsync ms", |row| row.fsyncs.slowest_bucket())
+        .right("client lag ms", |row| ms(row.latency.max_client_lag))
+        .right("took s", |row| format!("{:.1}", row.took.as_secs_f64()))
+        .right("machine stalls s", |row| {
+            format!("{:.2}", row.stalled.as_secs_f64())
+        })
+        .right("max excl. stalls ms", |row| {
+            ms(row.latency.max_excluding_stalls)
+        })
 }
 
 /// Runs one kind of background work. Returns the interval in which it ran, a histogram of the WAL

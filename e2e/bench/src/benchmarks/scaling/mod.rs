@@ -94,8 +94,7 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
             eprintln!("{}: measured in {seconds:.1} s", dimension.name);
         }
     }
-    let markdown = report::markdown(&rows);
-    write_report(&options.paths.output, "scaling", &markdown, &rows, None)?;
+    write_report(&options.paths.output, "scaling", &rows)?;
     Ok(!rows.iter().any(Row::has_error))
 }
 

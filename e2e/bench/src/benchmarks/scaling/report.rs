@@ -5,6 +5,8 @@ use serde::Serialize;
 use super::SIZE_FACTOR;
 use super::cases::{Case, Growth};
 use super::meter::{Failure, Measurement};
+use crate::benchmarks::output::ReportRow;
+use crate::benchmarks::table::Table;
 use crate::stats::median;
 
 /// The error of any CPU time, which includes the server's timers and idle work.
@@ -18,12 +20,6 @@ const WAIT_NOISE_MS: f64 = super::probe::INTERVAL.as_millis() as f64;
 /// and cache misses.
 const GROWTH_TOLERANCE: f64 = 2.5;
 
-const HEADER: &str = "\
-| Dimension | Case | Size | CPU ms | etcd | Ratio | Growth | Required | Peak MB | etcd \
-| Put wait ms | etcd | Wait noise | Flags |
-|---|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|---|
-";
-
 /// The measurements of one case on both servers.
 #[derive(Clone, Serialize)]
 pub(super) struct Pair {
@@ -32,7 +28,7 @@ pub(super) struct Pair {
 }
 
 /// The result of one case at one size.
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 pub(super) struct Row {
     dimension: &'static str,
     case: &'static str,
@@ -122,41 +118,20 @@ impl Row {
         self.flags.contains(&Flag::Error) || self.flags.contains(&Flag::EtcdError)
     }
 
-    fn markdown(&self) -> String {
-        let Pair { ours, etcd } = &self.median;
-        let optional = |value: Option<f64>| value.map_or("-".into(), |it| format!("{it:.1}"));
-        let cpu = |it: &Measurement| match it.failure {
-            None => format!("{:.1}", it.cpu_ms),
-            Some(Failure::Timeout) => format!("> {:.0}", it.cpu_ms),
-            Some(Failure::Error(_)) => "-".into(),
-        };
-        let megabytes = |it: &Measurement| format!("{:.0}", it.peak_bytes as f64 / 1e6);
-        let ratio = match self.cpu_ratios[..] {
+    fn ratio_text(&self) -> String {
+        match self.cpu_ratios[..] {
             [] => "-".into(),
             [ratio] => format!("{ratio:.2}"),
             [lowest, .., highest] => {
                 let middle = median(self.cpu_ratios.iter().copied());
                 format!("{middle:.2} ({lowest:.2}-{highest:.2})")
             }
-        };
-        let flags: Vec<_> = self.flags.iter().map(|flag| flag.label()).collect();
-        let cells = [
-            self.dimension.into(),
-            self.case.into(),
-            self.size.to_string(),
-            cpu(ours),
-            cpu(etcd),
-            ratio,
-            optional(self.growth),
-            self.required_growth.factor().to_string(),
-            megabytes(ours),
-            megabytes(etcd),
-            optional(ours.wait_ms),
-            optional(etcd.wait_ms),
-            format!("{:.1}", self.wait_noise_ms),
-            flags.join(", "),
-        ];
-        format!("| {} |\n", cells.join(" | "))
+        }
+    }
+
+    fn flags_text(&self) -> String {
+        let labels: Vec<_> = self.flags.iter().map(|flag| flag.label()).collect();
+        labels.join(", ")
     }
 }
 
@@ -228,14 +203,53 @@ fn medians(rounds: Vec<&Measurement>) -> Measurement {
     }
 }
 
-/// Formats all rows, a legend, and the flagged rows again.
-pub(super) fn markdown(rows: &[Row]) -> String {
-    let all: String = rows.iter().map(Row::markdown).collect();
-    let flagged = rows.iter().filter(|row| !row.flags.is_empty());
-    let flagged: Vec<_> = flagged.map(Row::markdown).collect();
-    let mut text = format!(
-        "{HEADER}{all}\n\
-         Each `etcd` column belongs to the Quorate column on its left. Growth is Quorate's CPU \
+impl ReportRow for Row {
+    /// Formats all rows, a legend, and the flagged rows again.
+    fn markdown(rows: &[Self]) -> String {
+        let mut flagged = rows.to_vec();
+        flagged.retain(|row| !row.flags.is_empty());
+        let mut text = format!(
+            "{}\n{}\n{} of {} rows are flagged.\n",
+            table(rows).markdown(),
+            legend(),
+            flagged.len(),
+            rows.len(),
+        );
+        if !flagged.is_empty() {
+            text += &format!("\n{}", table(&flagged).markdown());
+        }
+        text
+    }
+}
+
+fn table(rows: &[Row]) -> Table<'_, Row> {
+    let optional = |value: Option<f64>| value.map_or("-".into(), |it| format!("{it:.1}"));
+    let cpu = |it: &Measurement| match it.failure {
+        None => format!("{:.1}", it.cpu_ms),
+        Some(Failure::Timeout) => format!("> {:.0}", it.cpu_ms),
+        Some(Failure::Error(_)) => "-".into(),
+    };
+    let megabytes = |it: &Measurement| format!("{:.0}", it.peak_bytes as f64 / 1e6);
+    Table::new(rows)
+        .left("Dimension", |row| row.dimension)
+        .left("Case", |row| row.case)
+        .right("Size", |row| row.size)
+        .right("CPU ms", |row| cpu(&row.median.ours))
+        .right("etcd", |row| cpu(&row.median.etcd))
+        .right("Ratio", Row::ratio_text)
+        .right("Growth", |row| optional(row.growth))
+        .right("Required", |row| row.required_growth.factor())
+        .right("Peak MB", |row| megabytes(&row.median.ours))
+        .right("etcd", |row| megabytes(&row.median.etcd))
+        .right("Put wait ms", |row| optional(row.median.ours.wait_ms))
+        .right("etcd", |row| optional(row.median.etcd.wait_ms))
+        .right("Wait noise", |row| format!("{:.1}", row.wait_noise_ms))
+        .left("Flags", Row::flags_text)
+}
+
+fn legend() -> String {
+    format!(
+        "Each `etcd` column belongs to the Quorate column on its left. Growth is Quorate's CPU \
          time at size {SIZE_FACTOR} N divided by its CPU time at size N. The ratio is omitted \
          if etcd's CPU time is within the noise.\n\n\
          - `CPU`: Quorate used more CPU time than etcd, by more than the noise: {CPU_NOISE_MS} ms \
@@ -243,15 +257,8 @@ pub(super) fn markdown(rows: &[Row]) -> String {
          - `growth`: growth exceeds {GROWTH_TOLERANCE} times the required growth, by more than the \
          same noise.\n\
          - `wait`: the slowest concurrent put took longer than on etcd, by more than the wait \
-         noise: {WAIT_NOISE_MS} ms, or the slowest put on either idle server if that is longer.\n\n\
-         {} of {} rows are flagged.\n",
-        flagged.len(),
-        rows.len(),
-    );
-    if !flagged.is_empty() {
-        text += &format!("\n{HEADER}{}", flagged.concat());
-    }
-    text
+         noise: {WAIT_NOISE_MS} ms, or the slowest put on either idle server if that is longer.\n"
+    )
 }
 
 #[cfg(test)]
@@ -331,11 +338,10 @@ mod tests {
     #[test]
     fn table_shows_medians_and_repeats_flagged_rows() {
         let rounds = vec![pair(300.0, 100.0), pair(50.0, 100.0), pair(200.0, 100.0)];
-        let text = markdown(&[large_row(&LINEAR, pair(20.0, 50.0), rounds)]);
+        let text = Row::markdown(&[large_row(&LINEAR, pair(20.0, 50.0), rounds)]);
         let line = "| keys | list | 100 | 200.0 | 100.0 | 2.00 (0.50-3.00) | 10.0 | 10 | 30 | 30 \
                     | 1.0 | 1.0 | 5.0 | CPU |\n";
         assert_eq!(text.matches(line).count(), 2, "{text}");
         assert!(text.contains("1 of 1 rows are flagged"));
-        assert_eq!(HEADER.matches('|').count(), 2 * line.matches('|').count());
     }
 }

@@ -17,7 +17,8 @@ use super::Options;
 use super::cluster::Setup;
 use super::fault::Fault;
 use super::report::{Bar, OURS, draw_bars};
-use crate::benchmarks::output::{ChartResult, write_report};
+use crate::benchmarks::output::{Chart, ChartResult, ReportRow, write_report};
+use crate::benchmarks::table::Table;
 use crate::benchmarks::threads::in_parallel;
 use crate::error::Context as _;
 use crate::stats::median;
@@ -36,6 +37,17 @@ struct Row {
 impl Row {
     fn median(&self, figure: fn(&Figures) -> f64) -> f64 {
         median(self.runs.iter().map(figure))
+    }
+
+    fn p99_text(&self) -> String {
+        let latencies = || self.runs.iter().map(|it| it.p99_ms);
+        let lowest = latencies().fold(f64::INFINITY, f64::min);
+        let highest = latencies().fold(0.0, f64::max);
+        format!("{:.0} ({lowest:.0}–{highest:.0})", median(latencies()))
+    }
+
+    fn lost_leases(&self) -> usize {
+        self.runs.iter().filter(|it| !it.is_lease_kept).count()
     }
 }
 
@@ -64,13 +76,7 @@ pub(super) fn run(
         let measured = in_parallel([()], |()| measure(options, overload, fault))?;
         rows.extend(measured.into_iter().flatten());
     }
-    write_report(
-        &options.output,
-        "overload",
-        &table(&rows),
-        &rows,
-        Some(chart),
-    )?;
+    write_report(&options.output, "overload", &rows)?;
     Ok(true)
 }
 
@@ -122,30 +128,28 @@ fn flags(overload: Overload, server: &str) -> Vec<String> {
     flags
 }
 
-fn table(rows: &[Row]) -> String {
-    let mut text =
-        "| Overload | Server | p99, ms | Failed | Lease lost | Late expiry, s | New terms \
-                    | Peak memory, MB | Noisy calls |\n|---|---|--:|--:|--:|--:|--:|--:|--:|\n"
-            .to_owned();
-    for row in rows {
-        let latencies = || row.runs.iter().map(|it| it.p99_ms);
-        text += &format!(
-            "| {} | {} | {:.0} ({:.0}–{:.0}) | {:.0} | {} of {} | {:.1} | {:.0} | {:.0} | {:.0} |\n",
-            row.case,
-            row.server,
-            row.median(|it| it.p99_ms),
-            latencies().fold(f64::INFINITY, f64::min),
-            latencies().fold(0.0, f64::max),
-            row.median(|it| it.failed as f64),
-            row.runs.iter().filter(|it| !it.is_lease_kept).count(),
-            row.runs.len(),
-            row.median(|it| it.expiry_delay_s),
-            row.median(|it| it.new_terms as f64),
-            row.median(|it| it.peak_bytes as f64 / 1e6),
-            row.median(|it| it.noisy_calls as f64),
-        );
+impl ReportRow for Row {
+    const CHART: Option<Chart<Self>> = Some(chart);
+
+    fn markdown(rows: &[Self]) -> String {
+        let table = Table::new(rows)
+            .left("Overload", |row| &row.case)
+            .left("Server", |row| row.server)
+            .right("p99, ms", Row::p99_text)
+            .right("Failed", |row| row.median(|it| it.failed as f64))
+            .right("Lease lost", |row| {
+                format!("{} of {}", row.lost_leases(), row.runs.len())
+            })
+            .right("Late expiry, s", |row| {
+                format!("{:.1}", row.median(|it| it.expiry_delay_s))
+            })
+            .right("New terms", |row| row.median(|it| it.new_terms as f64))
+            .right("Peak memory, MB", |row| {
+                format!("{:.0}", row.median(|it| it.peak_bytes as f64 / 1e6))
+            })
+            .right("Noisy calls", |row| row.median(|it| it.noisy_calls as f64));
+        table.markdown() + "\nFigures are medians. Parentheses give the lowest and highest run.\n"
     }
-    text + "\nFigures are medians. Parentheses give the lowest and highest run.\n"
 }
 
 fn chart(rows: &[Row], path: &Path) -> ChartResult {
@@ -186,7 +190,7 @@ mod tests {
         };
         let runs = [(900.0, false), (10.0, true), (20.0, true)].map(run).into();
         let (case, server) = ("Lists".to_owned(), OURS);
-        let table = table(&[Row { case, server, runs }]);
+        let table = Row::markdown(&[Row { case, server, runs }]);
         let expected = "| Lists | Quorate | 20 (10–900) | 0 | 1 of 3 | 0.2 | 0 | 7 | 9 |";
         assert_eq!(table.lines().nth(2), Some(expected));
     }

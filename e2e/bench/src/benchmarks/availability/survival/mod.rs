@@ -20,7 +20,7 @@ use self::trial::Attempt;
 use super::cluster::Setup;
 use super::fault::{Fault, Timing};
 use super::{Options, run_cases};
-use crate::benchmarks::output::{write_files, write_report};
+use crate::benchmarks::output::{write_interim_report, write_report};
 
 /// The delay between the jobs' first runs, so that their setups do not all need the CPU at once.
 const JOB_STAGGER: Duration = Duration::from_secs(1);
@@ -40,17 +40,12 @@ pub(super) fn run(options: &Options, faults: &[Fault], jobs: &[Vec<Host>]) -> Re
         cases = matrix.undecided();
         cases.retain(|it| !errors.contains_key(it));
         if !cases.is_empty() {
-            let (rows, count) = (matrix.rows(), cases.len());
-            let summary = format!(
-                "Incomplete: {count} cases are undecided.\n\n{}",
-                report::summary(&rows)
-            );
-            write_files(&options.output, "survival", &summary, &rows, None)?;
+            let notice = format!("Incomplete: {} cases are undecided.", cases.len());
+            write_interim_report(&options.output, "survival", &notice, &matrix.rows())?;
         }
     }
     let rows = matrix.rows();
-    let summary = report::summary(&rows);
-    write_report(&options.output, "survival", &summary, &rows, None)?;
+    write_report(&options.output, "survival", &rows)?;
     if !errors.is_empty() {
         let errors: Vec<_> = errors.into_values().collect();
         return Err(format!("the matrix is incomplete:\n{}", errors.join("\n")));

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::matrix::{Cell, Losses, Outcome, Role, Row, Verdict};
+use crate::benchmarks::output::ReportRow;
+use crate::benchmarks::table::Table;
 
 const SECTIONS: [(Verdict, &str); 4] = [
     (Verdict::Worse, "Worse on Quorate"),
@@ -38,67 +40,95 @@ pub(super) fn losses(outcomes: &[Outcome]) -> String {
     }
 }
 
-pub(super) fn summary(rows: &[Row]) -> String {
-    let select = |verdict| rows.iter().filter(move |it| it.verdict == verdict);
-    let is_intact = |row: &&Row| row.quorate.errors.is_empty();
-    let intact = select(Verdict::Same).filter(is_intact).count();
-    let mut text = format!(
-        "| Result | Cells |\n|---|--:|\n| Survives on both | {intact} |\n| Lost on both | {} |\n",
-        select(Verdict::Same).count() - intact
-    );
-    for (verdict, title) in SECTIONS {
-        text += &format!("| {title} | {} |\n", select(verdict).count());
-    }
-    text += LEGEND;
-    for (verdict, title) in SECTIONS {
-        let rows: Vec<_> = select(verdict).collect();
-        if !rows.is_empty() {
-            text += &format!("\n## {title}\n\n{}", table(&rows, verdict));
+impl ReportRow for Row {
+    /// Counts the cells of each verdict, and lists those in which the servers differ.
+    fn markdown(rows: &[Self]) -> String {
+        let select = |verdict| rows.iter().filter(move |it| it.verdict == verdict);
+        let is_intact = |row: &&Row| row.quorate.errors.is_empty();
+        let intact = select(Verdict::Same).filter(is_intact).count();
+        let mut counts = vec![
+            ("Survives on both", intact),
+            ("Lost on both", select(Verdict::Same).count() - intact),
+        ];
+        counts.extend(SECTIONS.map(|(verdict, title)| (title, select(verdict).count())));
+        let mut text = Table::new(&counts)
+            .left("Result", |(title, _)| title)
+            .right("Cells", |(_, count)| count)
+            .markdown();
+        text += LEGEND;
+        for (verdict, title) in SECTIONS {
+            let rows: Vec<_> = select(verdict).collect();
+            if !rows.is_empty() {
+                text += &format!("\n## {title}\n\n{}", section_table(&rows));
+            }
         }
+        text
     }
-    text
 }
 
-/// Lists each fault's items, with one line for all items that affect the same clients. A
-/// measured item has its own unit, and so its own line.
-fn table(rows: &[&Row], verdict: Verdict) -> String {
-    let mut text = "| Fault | Items | Clients | Losses: Quorate / etcd | Example |\n".to_owned();
-    text += "|---|---|---|--:|---|\n";
-    for rows in rows.chunk_by(|a, b| a.cell.case.fault == b.cell.case.fault) {
-        let items: BTreeSet<_> = rows.iter().map(|it| it.cell.item).collect();
-        let mut lines = BTreeMap::<_, Vec<&Row>>::new();
-        for item in items {
-            let rows = rows.iter().copied().filter(|it| it.cell.item == item);
-            let cells: Vec<_> = rows.clone().map(|it| &it.cell).collect();
-            let measured = item.is_measured().then_some(item);
-            lines
-                .entry((clients(&cells), measured))
-                .or_default()
-                .extend(rows);
-        }
-        for ((clients, _), rows) in lines {
-            let items: BTreeSet<_> = rows.iter().map(|it| it.cell.item).collect();
-            let total = |server: fn(&Row) -> &Losses| -> usize {
-                rows.iter().flat_map(|it| &server(it).lost).sum()
-            };
-            let errors = match verdict {
-                Verdict::Better => &rows[0].etcd.errors,
-                _ => &rows[0].quorate.errors,
-            };
-            text += &format!(
-                "| {} | {} | {clients} | {} / {} | {} |\n",
-                rows[0].cell.case.fault.title(),
-                join(items.iter().map(|it| it.title()), ", "),
-                total(|it| &it.quorate),
-                total(|it| &it.etcd),
-                errors
-                    .first()
-                    .map_or("", String::as_str)
-                    .replace('\n', "; ")
-            );
-        }
+/// The rows that share one line of a section's table. They have the same fault and verdict.
+struct Line<'a> {
+    clients: String,
+    rows: Vec<&'a Row>,
+}
+
+impl Line<'_> {
+    fn items(&self) -> String {
+        let items: BTreeSet<_> = self.rows.iter().map(|it| it.cell.item).collect();
+        join(items.iter().map(|it| it.title()), ", ")
     }
-    text
+
+    fn losses(&self) -> String {
+        let total = |server: fn(&Row) -> &Losses| -> usize {
+            self.rows.iter().flat_map(|it| &server(it).lost).sum()
+        };
+        format!("{} / {}", total(|it| &it.quorate), total(|it| &it.etcd))
+    }
+
+    /// Returns an error of the server that did worse.
+    fn example(&self) -> String {
+        let row = self.rows[0];
+        let errors = match row.verdict {
+            Verdict::Better => &row.etcd.errors,
+            _ => &row.quorate.errors,
+        };
+        errors
+            .first()
+            .map_or("", String::as_str)
+            .replace('\n', "; ")
+    }
+}
+
+fn section_table(rows: &[&Row]) -> String {
+    let faults = rows.chunk_by(|a, b| a.cell.case.fault == b.cell.case.fault);
+    let lines: Vec<_> = faults.flat_map(lines).collect();
+    Table::new(&lines)
+        .left("Fault", |line| line.rows[0].cell.case.fault.title())
+        .left("Items", Line::items)
+        .left("Clients", |line| &line.clients)
+        .right("Losses: Quorate / etcd", Line::losses)
+        .left("Example", Line::example)
+        .markdown()
+}
+
+/// Groups the rows of one fault, with one line for all items that affect the same clients. A
+/// measured item has its own unit, and so its own line.
+fn lines<'a>(rows: &[&'a Row]) -> Vec<Line<'a>> {
+    let items: BTreeSet<_> = rows.iter().map(|it| it.cell.item).collect();
+    let mut groups = BTreeMap::<_, Vec<&Row>>::new();
+    for item in items {
+        let rows = rows.iter().copied().filter(|it| it.cell.item == item);
+        let cells: Vec<_> = rows.clone().map(|it| &it.cell).collect();
+        let measured = item.is_measured().then_some(item);
+        groups
+            .entry((clients(&cells), measured))
+            .or_default()
+            .extend(rows);
+    }
+    groups
+        .into_iter()
+        .map(|((clients, _), rows)| Line { clients, rows })
+        .collect()
 }
 
 /// Describes the union of the cells' clients, by what they all have in common.
