@@ -11,7 +11,7 @@
 mod disk;
 pub(crate) mod objects;
 mod parts;
-mod plot;
+mod report;
 mod wire;
 
 use std::fs::File;
