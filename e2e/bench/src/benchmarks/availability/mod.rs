@@ -26,7 +26,8 @@ use self::client::Balancer;
 use self::cluster::Setup;
 use self::fault::{Fault, Timing};
 use self::overload::Overload;
-use self::report::{OURS, Row};
+use self::report::{ETCD, OURS, Row};
+use super::claims::print_verdicts;
 use super::output::write_report;
 use super::threads::in_parallel;
 use crate::error::Context as _;
@@ -81,6 +82,11 @@ pub(crate) struct Options {
         conflicts_with_all = ["survival", "stability", "secure", "flap", "jobs"]
     )]
     overload: Option<Vec<Overload>>,
+    /// Exit with 1 unless a hung disk or a cut link fails less than half as many requests as on
+    /// etcd. With --overload, exit with 1 if the bystander loses a request or its lease, or if
+    /// its p99 latency reaches half of etcd's (not checked for lists and quota).
+    #[arg(long, requires = "etcd", conflicts_with_all = ["survival", "stability"])]
+    check: bool,
     /// Number of members in each cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
     members: u8,
@@ -136,7 +142,7 @@ impl Options {
 
     fn servers(&self) -> Vec<(&'static str, &Path)> {
         let mut servers = vec![(OURS, self.ours.as_path())];
-        servers.extend(self.etcd.as_deref().map(|binary| ("etcd", binary)));
+        servers.extend(self.etcd.as_deref().map(|binary| (ETCD, binary)));
         servers
     }
 
@@ -271,6 +277,9 @@ fn measure_requests(
     });
     let rows: Vec<_> = rows.collect();
     write_report(&options.output, "availability", &rows)?;
+    if options.check {
+        return print_verdicts(&report::claims(&rows));
+    }
     let mut ours = rows
         .iter()
         .filter(|it| it.server == OURS)

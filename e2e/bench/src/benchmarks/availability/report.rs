@@ -1,4 +1,4 @@
-//! Summarizes the runs as a table and a chart.
+//! Summarizes the runs as a table and a chart, and checks the claims about them.
 
 use std::fmt::{self, Write as _};
 use std::path::Path;
@@ -6,12 +6,22 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use super::fault::Fault;
+use crate::benchmarks::claims::Claim;
 use crate::benchmarks::output::{Chart, ChartResult, ReportRow};
 use crate::benchmarks::table::Table;
 use crate::stats::median;
 
 pub(super) const OURS: &str = "Quorate";
+pub(super) const ETCD: &str = "etcd";
 const LATENCY_MAX: Duration = Duration::from_millis(100);
+
+/// The faults that Quorate claims to work around.
+const CLAIMED_FAULTS: [Fault; 3] = [
+    Fault::LeaderDiskHung,
+    Fault::FollowerDiskHung,
+    Fault::OneLinkCut,
+];
 
 /// The outcome of one request. Times are measured from the start of the fault.
 pub(super) struct Sample {
@@ -104,6 +114,32 @@ impl ReportRow for Row {
     }
 }
 
+/// Checks that each of the [`CLAIMED_FAULTS`] fails less than half as many requests as on etcd.
+///
+/// A hung disk normally fails none. A cut link fails requests for 3 s, but on etcd for the whole
+/// run, so a longer run widens the margin.
+pub(super) fn claims(rows: &[Row]) -> Vec<Claim> {
+    let mut claims = Vec::new();
+    for fault in CLAIMED_FAULTS.map(Fault::title) {
+        let failed = |server| {
+            let row = rows
+                .iter()
+                .find(|it| it.fault == fault && it.server == server)?;
+            Some(row.median(|it| it.failed))
+        };
+        if let (Some(ours), Some(etcd)) = (failed(OURS), failed(ETCD)) {
+            claims.push(Claim {
+                text: format!(
+                    "{fault}: failed requests must be below half of etcd's: Quorate {ours}, \
+                     etcd {etcd}"
+                ),
+                holds: ours < etcd / 2.0,
+            });
+        }
+    }
+    claims
+}
+
 /// Draws the share of bad requests.
 fn chart(rows: &[Row], path: &Path) -> ChartResult {
     let bars = rows.iter().map(|row| {
@@ -166,6 +202,40 @@ pub(super) fn draw_bars(title: &str, bars: &[Bar<'_>], path: &Path) -> ChartResu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn rows(fault: Fault, ours_failed: u64, etcd_failed: u64) -> [Row; 2] {
+        [(OURS, ours_failed), (ETCD, etcd_failed)].map(|(server, failed)| Row {
+            fault: fault.title(),
+            server,
+            runs: vec![Figures {
+                requests: 1600,
+                failed,
+                bad: failed,
+                write_gap_ms: 0,
+                new_terms: 0,
+            }],
+        })
+    }
+
+    #[test]
+    fn claim_fails_at_half_of_the_failed_requests_on_etcd() {
+        let holds = |ours, etcd| claims(&rows(Fault::OneLinkCut, ours, etcd))[0].holds;
+        assert!(holds(198, 534));
+        assert!(!holds(267, 534));
+        assert!(!holds(0, 0), "the fault had no effect");
+    }
+
+    #[test]
+    fn frozen_leader_has_no_claim() {
+        assert!(claims(&rows(Fault::LeaderFrozen, 534, 621)).is_empty());
+    }
+
+    #[test]
+    fn table_has_one_line_per_fault() {
+        let text = Row::markdown(&rows(Fault::LeaderKilled, 0, 119));
+        let expected = "| Leader killed | 0 / 0 | 0 | 0 | 119 / 119 | 0 | 0 |";
+        assert_eq!(text.lines().nth(2), Some(expected));
+    }
 
     #[test]
     fn only_acknowledged_puts_end_a_write_gap() {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::report::{Metric, Target};
+use super::report::{Bound, Metric, Target};
 use super::watcher::{Watcher, watch_writes};
 use super::writer::{Write, Writer};
 use super::{Benchmark, NODE_LEASES, Scale};
@@ -38,6 +38,10 @@ impl Benchmark for Heartbeats {
             Target::AtMostOfEtcd(0.2),
         ),
         Metric::new("server CPU at 1,500 writes/s", "cores", Target::AtMost(0.3)),
+        // On a busy machine, both servers get the same share of the cores, so only the CPU time per
+        // write tells them apart.
+        Metric::new("server CPU per write at 1,500 writes/s", "ms", Target::None)
+            .with_bound(Bound::BelowEtcd),
     ];
 
     fn prepare(server: &Server, scale: Scale) -> Result<Self, String> {
@@ -50,6 +54,7 @@ impl Benchmark for Heartbeats {
     fn round(&mut self, server: &Server) -> Result<Vec<f64>, String> {
         let mut figures = Vec::new();
         let mut cores = 0.0;
+        let mut cpu_ms_per_write = 0.0;
         for (nodes, rate) in NODES {
             let revision = server.revision()?;
             let watchers = (0..API_SERVERS).map(|number| {
@@ -62,13 +67,15 @@ impl Benchmark for Heartbeats {
             let (writes, _) = watch_writes(watchers.collect::<Result<_, _>>()?, || {
                 let (started, cpu) = (Instant::now(), server.cpu_seconds());
                 let keep_going = |_| started.elapsed() < self.time;
-                let writes = self.nodes.write(nodes, Pace::PerSecond(rate), keep_going);
-                cores = (server.cpu_seconds() - cpu) / started.elapsed().as_secs_f64();
-                writes
+                let writes = self.nodes.write(nodes, Pace::PerSecond(rate), keep_going)?;
+                let cpu_seconds = server.cpu_seconds() - cpu;
+                cores = cpu_seconds / started.elapsed().as_secs_f64();
+                cpu_ms_per_write = 1e3 * cpu_seconds / writes.len() as f64;
+                Ok(writes)
             })?;
             figures.push(quantile_ms(writes.iter().map(Write::latency), 0.99));
         }
-        figures.push(cores);
+        figures.extend([cores, cpu_ms_per_write]);
         Ok(figures)
     }
 }

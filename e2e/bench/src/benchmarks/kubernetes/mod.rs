@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 
+use crate::benchmarks::claims::print_verdicts;
 use crate::benchmarks::memory;
 use crate::benchmarks::memory::objects::Objects;
 use crate::benchmarks::output::write_report;
@@ -30,7 +31,7 @@ use crate::flags::ComparisonPaths;
 use crate::server::{BENCHMARK_FLAGS, Server};
 use crate::usage::cpu_seconds;
 pub(crate) use report::Spread;
-use report::{Metric, Row, Target, format_number};
+use report::{Bound, Metric, Row, Target, format_number};
 
 /// Options of the `kubernetes` subcommand.
 #[derive(Args)]
@@ -49,6 +50,10 @@ pub(crate) struct Options {
     /// Run a one-minute subset: heartbeats, progress and compaction, in two rounds of two seconds.
     #[arg(long, conflicts_with_all = ["only", "rounds", "seconds"])]
     short: bool,
+    /// Exit with 1 unless Quorate uses less CPU (heartbeats) and memory (memory) than etcd, and
+    /// sends no event after a progress notification that covers it (progress).
+    #[arg(long)]
+    check: bool,
     /// Number of members in each cluster. The load goes to the first member.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=7))]
     members: u64,
@@ -118,8 +123,8 @@ trait Benchmark: Sized {
     fn round(&mut self, server: &Server) -> Result<Vec<f64>, String>;
 }
 
-/// Runs the workloads, prints the table and writes the report. The run succeeds even if Quorate
-/// misses a performance target, because disk performance varies from minute to minute.
+/// Runs the workloads, prints the table and writes the report. With `--check`, returns `false` if
+/// Quorate misses a [`Bound`].
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let workloads = match (options.short, &options.only[..]) {
         (true, _) => &SHORT[..],
@@ -147,6 +152,10 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     write_report(&options.paths.output, "kubernetes", &rows)?;
     if !failures.is_empty() {
         return Err(failures.join("\n"));
+    }
+    if options.check {
+        let claims: Vec<_> = rows.iter().filter_map(Row::claim).collect();
+        return print_verdicts(&claims);
     }
     Ok(true)
 }
@@ -225,7 +234,7 @@ async fn measure_memory(options: &Options) -> Result<Vec<Row>, String> {
     )
     .await?;
     let figure = |label, limit| Metric::new(label, "bytes", Target::AtMost(limit));
-    let memory = figure("memory per stored byte", 0.5);
+    let memory = figure("memory per stored byte", 0.5).with_bound(Bound::BelowEtcd);
     let disk = figure("disk space per stored byte", 0.3);
     Ok(vec![
         Row::new("memory", memory, [vec![ours.memory], vec![etcd.memory]]),

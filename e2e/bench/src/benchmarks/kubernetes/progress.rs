@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use super::report::{Metric, Target};
+use super::report::{Bound, Metric, Target};
 use super::watcher::Watcher;
 use super::writer::Writer;
 use super::{Benchmark, NODE_LEASES, Scale};
@@ -40,7 +40,8 @@ impl Benchmark for Progress {
             "events delivered after a progress notification that covered them",
             "events",
             Target::AtMost(0.0),
-        ),
+        )
+        .with_bound(Bound::Zero),
     ];
 
     fn prepare(server: &Server, scale: Scale) -> Result<Self, String> {

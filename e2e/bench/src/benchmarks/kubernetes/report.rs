@@ -1,6 +1,7 @@
-//! Formats the results of the `kubernetes` benchmark as medians and ranges, and checks them against
-//! targets.
+//! Formats the results of the `kubernetes` benchmark as medians and ranges, and compares them with
+//! targets and bounds.
 
+use crate::benchmarks::claims::Claim;
 use crate::benchmarks::output::ReportRow;
 use crate::benchmarks::table::Table;
 
@@ -10,6 +11,7 @@ pub(super) struct Metric {
     label: &'static str,
     unit: &'static str,
     target: Target,
+    bound: Option<Bound>,
 }
 
 impl Metric {
@@ -18,10 +20,27 @@ impl Metric {
             label,
             unit,
             target,
+            bound: None,
         }
+    }
+
+    pub(super) const fn with_bound(mut self, bound: Bound) -> Self {
+        self.bound = Some(bound);
+        self
     }
 }
 
+/// A result that `--check` requires on any machine.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Bound {
+    /// Zero in every round.
+    Zero,
+    /// A lower median than etcd's.
+    BelowEtcd,
+}
+
+/// A performance goal. Missing it never fails the run, because disk performance varies from minute
+/// to minute.
 #[derive(Clone, Copy)]
 pub(super) enum Target {
     /// The metric is informational and has no target.
@@ -101,6 +120,8 @@ pub(super) struct Row {
     etcd: Spread,
     target: String,
     is_reached: Option<bool>,
+    #[serde(skip)]
+    bound: Option<Bound>,
 }
 
 impl Row {
@@ -114,7 +135,25 @@ impl Row {
             etcd,
             target: metric.target.describe(),
             is_reached: metric.target.is_met(quorate.median, etcd.median),
+            bound: metric.bound,
         }
+    }
+
+    /// Checks the metric's bound, if it has one.
+    pub(super) fn claim(&self) -> Option<Claim> {
+        let (required, holds) = match self.bound? {
+            Bound::Zero => ("0", self.quorate.most == 0.0),
+            Bound::BelowEtcd => ("below etcd's", self.quorate.median < self.etcd.median),
+        };
+        let text = format!(
+            "{}: {} must be {required}: Quorate {}, etcd {} {}",
+            self.bench,
+            self.what,
+            self.quorate.text(),
+            self.etcd.text(),
+            self.unit
+        );
+        Some(Claim { text, holds })
     }
 }
 
@@ -144,6 +183,31 @@ mod tests {
         let metric = Metric::new("p99 write latency", "ms", Target::None);
         let row = Row::new("mixture", metric, [vec![1.0], vec![2.0]]);
         assert_eq!(serde_json::to_value(row).unwrap()["what"], "p99 of writes");
+    }
+
+    fn holds(bound: Bound, quorate: [f64; 3], etcd: [f64; 3]) -> bool {
+        let metric = Metric::new("cost", "units", Target::None).with_bound(bound);
+        let row = Row::new("heartbeats", metric, [quorate.into(), etcd.into()]);
+        row.claim().unwrap().holds
+    }
+
+    #[test]
+    fn zero_bound_fails_on_a_single_round() {
+        assert!(holds(Bound::Zero, [0.0; 3], [5.0; 3]));
+        assert!(!holds(Bound::Zero, [0.0, 1.0, 0.0], [5.0; 3]));
+    }
+
+    #[test]
+    fn etcd_bound_fails_unless_the_median_is_lower() {
+        assert!(holds(Bound::BelowEtcd, [0.5, 0.6, 3.0], [1.0; 3]));
+        assert!(!holds(Bound::BelowEtcd, [0.5, 1.0, 3.0], [1.0; 3]));
+    }
+
+    #[test]
+    fn missed_target_is_not_a_claim() {
+        let metric = Metric::new("latency", "ms", Target::AtMost(1.0));
+        let row = Row::new("heartbeats", metric, [vec![2.0], vec![1.0]]);
+        assert!(row.claim().is_none());
     }
 
     #[test]

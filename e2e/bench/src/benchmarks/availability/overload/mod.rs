@@ -17,6 +17,7 @@ use super::Options;
 use super::cluster::Setup;
 use super::fault::Fault;
 use super::report::{Bar, OURS, draw_bars};
+use crate::benchmarks::claims::{Claim, print_verdicts};
 use crate::benchmarks::output::{Chart, ChartResult, ReportRow, write_report};
 use crate::benchmarks::table::Table;
 use crate::benchmarks::threads::in_parallel;
@@ -29,6 +30,8 @@ const LATENCY_MAX_MS: f64 = 5_000.0;
 /// All runs of one server under one overload and fault.
 #[derive(Serialize)]
 struct Row {
+    #[serde(skip)]
+    overload: Overload,
     case: String,
     server: &'static str,
     runs: Vec<Figures>,
@@ -63,6 +66,9 @@ pub(super) fn run(
             name.get_name()
         ));
     }
+    if options.check && faults != [Fault::None] {
+        return Err("--check has no claim about an overload during a fault; remove --only".into());
+    }
     let overloads = match overloads {
         [] => Overload::value_variants(),
         selected => selected,
@@ -77,6 +83,9 @@ pub(super) fn run(
         rows.extend(measured.into_iter().flatten());
     }
     write_report(&options.output, "overload", &rows)?;
+    if options.check {
+        return print_verdicts(&claims(&rows));
+    }
     Ok(true)
 }
 
@@ -88,6 +97,7 @@ fn measure(options: &Options, overload: Overload, fault: Fault) -> Result<Vec<Ro
     };
     let servers = options.servers();
     let row = |&(server, _)| Row {
+        overload,
         case: case.clone(),
         server,
         runs: Vec::new(),
@@ -126,6 +136,42 @@ fn flags(overload: Overload, server: &str) -> Vec<String> {
         );
     }
     flags
+}
+
+/// Checks that the bystander loses nothing on Quorate, and that its p99 latency is below half of
+/// etcd's. `rows` alternates between Quorate and etcd.
+fn claims(rows: &[Row]) -> Vec<Claim> {
+    let mut claims = Vec::new();
+    for [ours, etcd] in rows.as_chunks().0 {
+        let case = &ours.case;
+        let failed: u64 = ours.runs.iter().map(|it| it.failed).sum();
+        let lost = ours.lost_leases();
+        claims.push(Claim {
+            text: format!(
+                "{case}: other clients must lose nothing: {failed} failed requests, {lost} lost \
+                 leases"
+            ),
+            holds: failed == 0 && lost == 0,
+        });
+        if has_wide_latency_margin(ours.overload) {
+            let ours_ms = ours.median(|it| it.p99_ms);
+            let etcd_ms = etcd.median(|it| it.p99_ms);
+            claims.push(Claim {
+                text: format!(
+                    "{case}: p99 latency must be below half of etcd's: Quorate {ours_ms:.0} ms, \
+                     etcd {etcd_ms:.0} ms"
+                ),
+                holds: ours_ms < etcd_ms / 2.0,
+            });
+        }
+    }
+    claims
+}
+
+/// Returns whether etcd's p99 latency is normally over 20 times Quorate's. Under the other
+/// overloads it is only 3 times as high, and one slow fsync could reverse the order.
+fn has_wide_latency_margin(overload: Overload) -> bool {
+    !matches!(overload, Overload::Lists | Overload::Quota)
 }
 
 impl ReportRow for Row {
@@ -175,23 +221,64 @@ fn chart(rows: &[Row], path: &Path) -> ChartResult {
 
 #[cfg(test)]
 mod tests {
+    use super::super::report::ETCD;
     use super::*;
 
-    #[test]
-    fn the_table_has_medians_and_counts_every_lost_lease() {
-        let run = |(p99_ms, is_lease_kept)| Figures {
+    fn figures(p99_ms: f64) -> Figures {
+        Figures {
             p99_ms,
             failed: 0,
-            is_lease_kept,
+            is_lease_kept: true,
             expiry_delay_s: 0.25,
             new_terms: 0,
             peak_bytes: 7_000_000,
             noisy_calls: 9,
+        }
+    }
+
+    fn row(overload: Overload, server: &'static str, runs: &[Figures]) -> Row {
+        Row {
+            overload,
+            case: overload.title().to_owned(),
+            server,
+            runs: runs.to_vec(),
+        }
+    }
+
+    fn passes(overload: Overload, ours: Figures) -> bool {
+        let rows = [
+            row(overload, OURS, &[ours]),
+            row(overload, ETCD, &[figures(500.0)]),
+        ];
+        claims(&rows).iter().all(|claim| claim.holds)
+    }
+
+    #[test]
+    fn claim_fails_on_a_failed_request_or_a_lost_lease() {
+        let good = figures(20.0);
+        let failed_request = Figures { failed: 1, ..good };
+        let lost_lease = Figures {
+            is_lease_kept: false,
+            ..good
         };
-        let runs = [(900.0, false), (10.0, true), (20.0, true)].map(run).into();
-        let (case, server) = ("Lists".to_owned(), OURS);
-        let table = Row::markdown(&[Row { case, server, runs }]);
-        let expected = "| Lists | Quorate | 20 (10–900) | 0 | 1 of 3 | 0.2 | 0 | 7 | 9 |";
+        assert!(passes(Overload::Quota, good));
+        assert!(!passes(Overload::Quota, failed_request));
+        assert!(!passes(Overload::Quota, lost_lease));
+    }
+
+    #[test]
+    fn claim_fails_at_half_the_latency_of_etcd_unless_the_margin_is_narrow() {
+        assert!(passes(Overload::Watches, figures(249.0)));
+        assert!(!passes(Overload::Watches, figures(250.0)));
+        assert!(passes(Overload::Quota, figures(500.0)));
+    }
+
+    #[test]
+    fn the_table_has_medians_and_counts_every_lost_lease() {
+        let mut runs = [900.0, 10.0, 20.0].map(figures);
+        runs[0].is_lease_kept = false;
+        let table = Row::markdown(&[row(Overload::Lists, OURS, &runs)]);
+        let expected = "| Large lists | Quorate | 20 (10–900) | 0 | 1 of 3 | 0.2 | 0 | 7 | 9 |";
         assert_eq!(table.lines().nth(2), Some(expected));
     }
 }
