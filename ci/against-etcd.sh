@@ -3,7 +3,9 @@
 #
 #   differential   sends OPERATIONS random operations to both, and compares the responses
 #   encodings      sends REQUESTS unusually encoded requests to both, and to a mixed cluster
-#   benchmarks     runs short versions of the sustained, Go client, overload, Kubernetes and scaling benchmarks
+#   benchmarks     runs short versions of the sustained, Go client, overload, Kubernetes and scaling benchmarks;
+#                  fails if the overload or Kubernetes results contradict the README
+#   availability   fails unless a hung disk or a cut link costs less than half as many requests as on etcd
 #
 # SEED selects the requests. ETCD names etcd's binary, which is otherwise built. QUORATE_BIN names
 # a directory of built binaries.
@@ -56,8 +58,8 @@ benchmarks() {
     (cd e2e/bench/go-client && go_compile build -buildvcs=false -o "$go_client" .)
     "$bin/quorate-bench" compare --ours "$bin/quorate" --etcd "$ETCD" --go-client "$go_client" --members 3 \
         --mutual-tls --seconds 1 --rounds 1
-    "$bin/quorate-bench" availability --ours "$bin/quorate" --overload --rounds 1 --seconds 2
-    "$bin/quorate-bench" kubernetes --ours "$bin/quorate" --etcd "$ETCD" --short
+    "$bin/quorate-bench" availability --ours "$bin/quorate" --etcd "$ETCD" --overload --rounds 1 --check
+    "$bin/quorate-bench" kubernetes --ours "$bin/quorate" --etcd "$ETCD" --short --check
     output=$("$bin/quorate-bench" scaling --ours "$bin/quorate" --etcd "$ETCD" --scale 0.01 2>&1) ||
         { echo "$output" && return 1; }
     echo "$output"
@@ -65,4 +67,13 @@ benchmarks() {
     ! grep '^quorate, .*timed out' <<<"$output"
 }
 
-run_parts "differential encodings benchmarks" "$@"
+availability() {
+    require_network_namespaces
+    debian_tool ip iproute2
+    debian_tool strace strace
+    # In 12 s, a cut link costs Quorate a quarter of the requests that it costs etcd.
+    "$bin/quorate-bench" availability --ours "$bin/quorate" --etcd "$ETCD" \
+        --only leader-disk-hung,follower-disk-hung,one-link-cut --seconds 12 --rounds 1 --check
+}
+
+run_parts "differential encodings benchmarks availability" "$@"

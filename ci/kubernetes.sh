@@ -4,7 +4,8 @@
 #   storage      runs the tests of Kubernetes' storage layer; one that passes only on etcd is a failure
 #   objects      checks that kube-apiserver's objects survive restarts and failures; also on ETCD, if set
 #   undo         deletes a namespace, compacts, and brings its objects back from the backup
-#   compare      measures the store under a real control plane, on Quorate and on etcd
+#   compare      measures the store under a real control plane, on Quorate and on etcd; fails unless
+#                Quorate uses less CPU time and memory
 #   life-cycle   takes that control plane through a migration, an upgrade, faults, a restore and a rollback
 #
 # The last two accept -nodes, -pods and -period. LOGS names a directory that keeps all logs, QUORATE_BIN
@@ -123,6 +124,44 @@ control_plane() {
             exec "$@"' bash "$tools/kubernetes.test" -test.v -test.run "$@"
 }
 
+# Reads the output of TestComparison, and fails unless Quorate uses less CPU time and memory than etcd during the
+# rollouts. The usual ratios are 0.6 and 0.34, which leaves room for noise.
+check_costs() {
+    local rollouts measurement ours etcd status=0
+    rollouts=$(sed -n '/^| Rollouts |/,$p')
+    for measurement in "CPU time per request, ms" "Resident memory, MB"; do
+        IFS='| ' read -r ours etcd _ < <(sed -n "s/^| $measurement | //p" <<<"$rollouts") || true
+        if [[ ! "$ours $etcd" =~ ^[0-9.]+\ [0-9.]+$ ]]; then
+            echo "FAILED: the Rollouts table has no figures for \"$measurement\""
+            status=1
+        elif awk "BEGIN { exit !($ours < $etcd) }"; then
+            echo "PASSED: $measurement must be below etcd's: Quorate $ours, etcd $etcd"
+        else
+            echo "FAILED: $measurement must be below etcd's: Quorate $ours, etcd $etcd"
+            status=1
+        fi
+    done
+    return "$status"
+}
+
+test_check_costs() {
+    verdict() { # cpu memory
+        printf '%s\n' "| Rollouts | Quorate | etcd | Ratio |" \
+            "| CPU time per request, ms | $1 | 2.20 | |" \
+            "| Resident memory, MB | $2 | 669.00 | |" | check_costs >/dev/null
+    }
+    if ! verdict 1.35 227.00 || verdict 2.20 227.00 || verdict 1.35 1000.00 || verdict NaN 227.00; then
+        echo "check_costs returned a wrong verdict for a sample table" >&2
+        return 1
+    fi
+}
+
+compare() {
+    test_check_costs
+    control_plane TestComparison "$@" | tee "$LOGS/comparison.log"
+    grep -q '^skipped: ' "$LOGS/comparison.log" || check_costs <"$LOGS/comparison.log"
+}
+
 life_cycle() {
     [ -n "${RELEASED:-}" ] || require_releases
     RELEASED=$(realpath "${RELEASED:-$(ci/lib/released.sh "${RELEASES[-1]}")}")
@@ -133,7 +172,7 @@ life_cycle() {
 
 case ${1:-} in
     storage | objects | undo) "$1" ;;
-    compare) control_plane TestComparison "${@:2}" ;;
+    compare) compare "${@:2}" ;;
     life-cycle) life_cycle "${@:2}" ;;
     *)
         echo "usage: ci/kubernetes.sh storage|objects|undo|compare|life-cycle" >&2
