@@ -11,6 +11,7 @@ use crate::primitives::types::{MemberId, Term, Time};
 
 /// The pause after a first move, in election timeouts.
 const PAUSE_TIMEOUTS: u32 = 30;
+/// The longest pause is 32 minutes with the default election timeout.
 const DOUBLINGS_MAX: u32 = 6;
 /// An attempt that has not deposed a running leader within this many election timeouts is no move.
 const ATTEMPT_TIMEOUTS: u32 = 3;
