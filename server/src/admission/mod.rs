@@ -30,13 +30,16 @@ const LARGE_PROPOSAL_COST: u64 = 32 << 10;
 const PROPOSAL_COST: u64 = 1024;
 /// The cost of scanning or deleting one key while a proposal is applied.
 const ROW_COST: u64 = 128;
+/// The linearizable reads that may wait for a quorum. Each costs 1, whatever its size.
 const READS_IN_FLIGHT: usize = 16_384;
 /// The memory for unsent responses to reads, and separately for unsent watch events, so that a
 /// long list does not pause its client's watches.
 const RESPONSE_BYTES: usize = 128 << 20;
 /// A slow client keeps its slot. The plan for disk space bounds the files that buffer them.
 const SNAPSHOTS: usize = 8;
+/// The concurrent TLS handshakes. Even at this limit, each address gets one.
 const HANDSHAKES: usize = 3 * 1024;
+/// The queue length at which a client over its share has its password checks rejected.
 const WAITING_PASSWORDS: u64 = 16_384;
 const WAITING_QUOTA_BYTES: u64 = 256 << 20;
 
