@@ -3,6 +3,9 @@
 //! A checkpoint is written next to the previous one, and only then can the WAL be purged. This
 //! module computes how much fits, `state` decides what follows, and the parent module carries that
 //! out.
+//!
+//! The plan does not cover a snapshot that arrives during a checkpoint. One of the two may then
+//! fail, and is retried.
 
 mod state;
 

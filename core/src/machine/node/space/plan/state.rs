@@ -1,4 +1,5 @@
-//! The states of a member's disk space. `docs/reference/limits.md` has them as a table.
+//! The states of a member's disk space. `docs/reference/limits.md` describes their effect on
+//! clients.
 
 /// How a member uses its volume. The states are ordered by severity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
