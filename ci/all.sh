@@ -60,6 +60,7 @@ check full compatibility kubernetes-undo    with_test_build ci/kubernetes.sh und
 check full load          hostile            hostile
 check full load          long-differential  ci/against-etcd.sh differential
 check full load          benchmarks         ci/against-etcd.sh benchmarks
+check full load          availability       ci/against-etcd.sh availability
 check full load          survival           ci/survival.sh
 check full load          kubernetes-compare ci/kubernetes.sh compare -period 5s
 check full load          kubernetes-life    ci/kubernetes.sh life-cycle

@@ -116,8 +116,8 @@ impl ReportRow for Row {
 
 /// Checks that each of the [`CLAIMED_FAULTS`] fails less than half as many requests as on etcd.
 ///
-/// A hung disk normally fails none. A cut link fails requests for 3 s, but on etcd for the whole
-/// run, so a longer run widens the margin.
+/// A hung disk normally fails none. A cut link fails requests for a few seconds, but on etcd for
+/// the whole run, so a longer run widens the margin.
 pub(super) fn claims(rows: &[Row]) -> Vec<Claim> {
     let mut claims = Vec::new();
     for fault in CLAIMED_FAULTS.map(Fault::title) {
