@@ -15,13 +15,14 @@ use proc_macro2::{Delimiter, TokenTree};
 
 use crate::tokens::{
     collect, follows_path_separator, is_ident, is_punct, is_test_only, item_length, parse,
+    path_attribute,
 };
 
 /// The entry points that only the server uses, with the reason.
 const EXCEPTIONS: &[(&str, &[&str])] = &[
     (
         "It only reads, and needs a WAL that a real etcd has written. `ci/lifecycle.sh` tests it.",
-        &["migration::check_migration_space"],
+        &["space::check_migration_space"],
     ),
     (
         "A simulated file frees its space when it is deleted, even while a response reads it.",
@@ -217,15 +218,19 @@ fn load(tokens: &[TokenTree], directory: &Path) -> Vec<TokenTree> {
         proc_macro2::Group::new(delimiter, tokens.into_iter().collect()).into()
     };
     let (mut loaded, mut rest) = (Vec::new(), tokens);
+    // The file that a `#[path]` attribute names for the next module.
+    let mut named_file = None;
     loop {
         rest = match rest {
             [hash, TokenTree::Group(attribute), rest @ ..] if is_punct(hash, '#') => {
-                let is_skipped = is_test_only(&collect(attribute.stream()));
+                let attribute = collect(attribute.stream());
+                let is_skipped = is_test_only(&attribute);
+                named_file = path_attribute(&attribute).map(|path| directory.join(path));
                 &rest[if is_skipped { item_length(rest) } else { 0 }..]
             }
             [word, name, body, rest @ ..] if is_ident(word, "mod") => {
                 let directory = directory.join(name.to_string());
-                let file = directory.with_extension("rs");
+                let file = named_file.take().unwrap_or(directory.with_extension("rs"));
                 let body = match body {
                     TokenTree::Group(body) => collect(body.stream()),
                     _ if file.exists() => parse(&file),
@@ -269,7 +274,7 @@ fn find_entry_points(
         let is_public = is_ident(words[0], "pub") && matches!(words[1], TokenTree::Ident(_));
         match words[at].to_string().as_str() {
             // These modules hold old names, injected bugs and test support.
-            "mod" if ["compat", "museum", "testing"].contains(&name.as_str()) => {}
+            "mod" if ["compat", "released", "museum", "testing"].contains(&name.as_str()) => {}
             // Public paths omit the layer.
             "mod" if owner.is_empty() && crate::layers::of("core").contains(&name) => {
                 find_entry_points(&body, owner, false, found);

@@ -171,10 +171,8 @@ impl ImportGraph {
                 if is_test_only(&attribute) {
                     position += item_length(&tokens[position..]);
                 }
-                if let [word, _, TokenTree::Literal(path)] = &attribute[..]
-                    && is_ident(word, "path")
-                {
-                    path_attribute = Some(path.to_string().replace('"', ""));
+                if let Some(path) = crate::tokens::path_attribute(&attribute) {
+                    path_attribute = Some(path);
                 }
                 continue;
             }

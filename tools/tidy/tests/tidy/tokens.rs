@@ -37,6 +37,14 @@ pub(crate) fn is_test_only(attribute: &[TokenTree]) -> bool {
     cfg == "cfg" && requires_test(&collect(condition.stream()))
 }
 
+/// Returns the file that a `#[path = "..."]` attribute names, or `None` for another attribute.
+pub(crate) fn path_attribute(attribute: &[TokenTree]) -> Option<String> {
+    let [word, _, TokenTree::Literal(path)] = attribute else {
+        return None;
+    };
+    is_ident(word, "path").then(|| path.to_string().replace('"', ""))
+}
+
 fn requires_test(condition: &[TokenTree]) -> bool {
     let parts = |group: &TokenTree| match group {
         TokenTree::Group(group) => collect(group.stream()),
