@@ -12,6 +12,38 @@ groups:
           summary: "{{ $value }} members cannot be scraped."
           description: "The cluster stays available while a majority of its voters is up. Restart or replace the members that are down."
 
+      # Prometheus drops a target that has no address, such as a Pending pod, so its `up` ends instead of becoming 0.
+      - alert: QuorateMemberMissing
+        expr: |
+          1 + max without (instance, pod) (count without (To) (quorate_peer_reachable{job=~".*(quorate|etcd).*"}))
+            - count without (instance, pod) (up{job=~".*(quorate|etcd).*"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} members are not among the targets of Prometheus."
+          description: "Look for Pending pods. If the members run, add them to the scrape configuration."
+
+      - alert: QuorateNoTargets
+        expr: |
+          absent(up{job=~".*(quorate|etcd).*"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus has no member to scrape."
+          description: "All members may be gone. Look for Pending pods, and check the scrape configuration."
+
+      # Covers one of several clusters. Prometheus cannot know that it should exist, so this alert ends after six hours.
+      - alert: QuorateClusterVanished
+        expr: |
+          group without (instance, pod) (last_over_time(up{job=~".*(quorate|etcd).*"}[6h]))
+            unless group without (instance, pod) (up{job=~".*(quorate|etcd).*"})
+            and on () up{job=~".*(quorate|etcd).*"}
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "All members of this cluster have left the targets of Prometheus."
+          description: "Look for Pending pods. If you removed the cluster or changed its labels, silence this alert."
+
       - alert: QuorateMemberUnreachable
         expr: |
           count without (To) (

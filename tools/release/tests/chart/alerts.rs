@@ -1,5 +1,6 @@
 //! Evaluates the chart's alert rules with promtool, on series with the labels of its `PodMonitor`.
 
+use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -24,8 +25,10 @@ type Case = (
 );
 
 #[rustfmt::skip]
-const CASES: [Case; 17] = [
+const CASES: [Case; 19] = [
     ("QuorumLost", "up{", ["0", "0", "0"], ["1", "1", "0"]),
+    ("NoTargets", "up{", [""; 3], ["0"; 3]),
+    ("MemberMissing", "up{", ["1", "", ""], ["1", "0", "0"]),
     ("MemberStarting", r#"quorate_starting{phase="cluster","#, ["1", "0", "0"], ["0"; 3]),
     ("PeerLinkBroken", r#"quorate_peer_reachable{To="a","#, ["0", "1", ""], ["0", "0", ""]),
     ("CertificateExpires", r#"quorate_certificate_end_timestamp_seconds{side="peer-ca","#, ["9000"; 3], ["9000000"; 3]),
@@ -45,7 +48,8 @@ const CASES: [Case; 17] = [
 ];
 
 /// The series with which some rules compare.
-const BASELINE: [(&str, &str); 3] = [
+const BASELINE: [(&str, &str); 4] = [
+    (r#"quorate_peer_reachable{To="b","#, "1"),
     ("quorate_build_info{", "1"),
     ("etcd_debugging_mvcc_keys_total{", "10"),
     ("process_max_fds{", "1000"),
@@ -100,16 +104,35 @@ fn alerts_fire_for_the_release_and_for_no_other_cluster() {
         for (own, foreign, fires) in [(bad, good, true), (good, bad, false)] {
             let mut input = series(OWN, metric, own);
             input.extend(FOREIGN.iter().flat_map(|it| series(it, metric, foreign)));
-            let expression =
-                format!(r#"group(ALERTS{{alertname="Quorate{alert}",alertstate="firing"}})"#);
-            let samples = Vec::from_iter(fires.then(|| json!({"labels": "{}", "value": 1})));
-            let query = json!({"expr": expression, "eval_time": "35m", "exp_samples": samples});
-            tests.push(
-                json!({"interval": "1m", "input_series": input, "promql_expr_test": [query]}),
-            );
+            tests.push(expect(alert, &input, fires));
         }
     }
-    let tests = json_file(&json!({"rule_files": [rules.path()], "tests": tests}));
+    evaluate(rules.path(), &tests);
+}
+
+#[test]
+#[ignore = "needs promtool: run ci/all.sh chart"]
+fn the_plain_rules_notice_that_one_of_two_clusters_has_no_targets() {
+    let tests = [("1+0x9 stale", true), ("1+0x40", false)].map(|(values, fires)| {
+        let up = |cluster, values| {
+            json!({"series": format!(r#"up{{job="etcd",cluster="{cluster}"}}"#), "values": values})
+        };
+        expect("ClusterVanished", &[up("a", "1+0x40"), up("b", values)], fires)
+    });
+    let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("chart/alerts.yaml");
+    evaluate(&rules, &tests);
+}
+
+/// Returns a promtool test of whether `alert` fires after 35 minutes of `input`.
+fn expect(alert: &str, input: &[Value], fires: bool) -> Value {
+    let expression = format!(r#"group(ALERTS{{alertname="Quorate{alert}",alertstate="firing"}})"#);
+    let samples = Vec::from_iter(fires.then(|| json!({"labels": "{}", "value": 1})));
+    let query = json!({"expr": expression, "eval_time": "35m", "exp_samples": samples});
+    json!({"interval": "1m", "input_series": input, "promql_expr_test": [query]})
+}
+
+fn evaluate(rules: &Path, tests: &[Value]) {
+    let tests = json_file(&json!({"rule_files": [rules], "tests": tests}));
     let result = run(Command::new("promtool")
         .args(["test", "rules"])
         .arg(tests.path()));
