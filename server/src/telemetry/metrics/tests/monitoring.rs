@@ -111,7 +111,15 @@ fn dashboard_and_alerts_query_only_exported_metrics() {
     let (metrics, gauges) = populated_metrics();
     let families = parse_families(&metrics.render(&gauges));
     // Labels that Prometheus attaches when scraping, plus the histogram bucket label.
-    let implicit_labels = ["job", "instance", "pod", "le"];
+    let implicit_labels = [
+        "job",
+        "cluster",
+        "namespace",
+        "app_kubernetes_io_instance",
+        "instance",
+        "pod",
+        "le",
+    ];
     let (dashboard, rules) = (dashboard(), rules());
     assert!(dashboard.len() > 40 && rules.len() > 15, "too few queries");
     for (source, expression) in dashboard.iter().chain(&rules) {
@@ -158,4 +166,16 @@ fn dashboard_shows_every_quorate_only_metric() {
         .collect();
     assert_eq!(quorate_only.len(), 56);
     assert!(quorate_only.is_subset(&queried), "{quorate_only:?}");
+}
+
+#[test]
+fn every_dashboard_query_selects_one_cluster() {
+    for (title, expression) in dashboard() {
+        for (name, labels) in selectors(&expression) {
+            for label in ["job", "cluster", "namespace", "app_kubernetes_io_instance"] {
+                let is_selected = labels.iter().any(|it| it == label);
+                assert!(is_selected, "{title}: {name} ignores {label}");
+            }
+        }
+    }
 }
