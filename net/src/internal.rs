@@ -14,6 +14,7 @@ pub use crate::http2::stream::Http2Stream;
 pub use crate::member_report::{Holder, MemberReport, MemberReportRequest, PrefixQuota, Setting};
 pub use crate::peer::client::PeerMembers;
 pub use crate::peer::identity::TokenDigest;
+pub use crate::peer::probe_history::ProbeSummary;
 pub use crate::peer::runtimes::PeerRuntimes;
 pub use crate::rejections::{ConnectionLog, HTTP1_HEADERS_MAX, RejectionLog};
 pub use crate::rt::runtime::{bind_tcp, shutdown_write};

@@ -31,6 +31,7 @@ mod link;
 mod picker;
 mod pipeline;
 mod probe;
+pub(crate) mod probe_history;
 mod reader;
 mod renewals;
 pub(crate) mod runtimes;

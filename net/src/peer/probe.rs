@@ -1,14 +1,19 @@
 //! Periodic health probe that checks whether a peer is up, and measures the round-trip time and the
 //! clock drift.
+//!
+//! Each probe also opens a new connection. The open ones outlive a change to a certificate, a DNS
+//! record or a firewall, so they do not show whether the next reconnect will succeed.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
+use super::client::PeerClient;
+use super::endpoint::Endpoint;
 use super::limits::PROBE_INTERVAL;
 use super::picker::EndpointPicker;
 use super::status::Status;
@@ -43,39 +48,68 @@ pub(crate) fn response_body() -> Vec<u8> {
 
 /// Probes the peer every `PROBE_INTERVAL` until the task is aborted.
 pub(crate) async fn run(shared: Arc<Shared>, picker: Arc<EndpointPicker>, status: Arc<Status>) {
+    let peer = format!("{:x}", status.member().0);
     let mut next_warning = Instant::now();
     loop {
         let (started, sent) = (Instant::now(), Timestamp::now());
         if let Some(endpoint) = picker.pick() {
-            let response = shared.client.get(&endpoint, PATH).await;
-            let health = response
-                .ok()
-                .and_then(|response| serde_json::from_slice::<Health>(&response.body).ok())
-                .filter(|health| health.ok);
+            let health = fetch(&shared.client, &endpoint).await.ok();
             let round_trip = started.elapsed();
             status.record_probe(health.is_some().then_some(round_trip));
-            if let Some(drift) = health.and_then(|it| high_drift(sent, &it.now, Timestamp::now()))
-                && started >= next_warning
-            {
+            let offset = health.and_then(|it| clock_offset(sent, &it.now, Timestamp::now()));
+            let drift = offset.map_or(Duration::ZERO, |it| it.unsigned_abs());
+            if drift > DRIFT_MAX && started >= next_warning {
                 next_warning = started + DRIFT_WARNING_INTERVAL;
                 warn!(
-                    "remote-peer-id" = format!("{:x}", status.member().0),
+                    "remote-peer-id" = peer,
                     "clock-drift" = format!("{drift:?}"),
                     rtt = format!("{round_trip:?}"),
                     "prober found high clock drift"
                 );
             }
+            let reconnected = reconnect(&shared, &picker).await;
+            if let Err(reason) = &reconnected
+                && offset.is_some()
+                && status.probe_summary().connect_error.as_ref() != Some(reason)
+            {
+                warn!(peer, reason, "failed to dial peer that is still connected");
+            }
+            status.record_history(
+                reconnected.map(|()| started.elapsed()),
+                offset.map(|it| it.as_secs_f64()),
+            );
         }
         sleep_until(started + PROBE_INTERVAL).await;
     }
 }
 
-/// Returns the clock difference if it is too high. The peer read its clock between `sent` and
+/// Probes the peer over a new connection, at each of its URLs until one responds.
+async fn reconnect(shared: &Shared, picker: &EndpointPicker) -> Result<(), String> {
+    // A new client has an empty pool, and dropping it closes its connection.
+    let client = PeerClient::with_connector(&shared.connector);
+    let mut result = Ok(());
+    for endpoint in picker.all() {
+        result = fetch(&client, &endpoint).await.map(drop);
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
+async fn fetch(client: &PeerClient, endpoint: &Endpoint) -> Result<Health, String> {
+    let response = client.get(endpoint, PATH).await;
+    let response = response.map_err(|error| error.to_string())?;
+    let health = serde_json::from_slice::<Health>(&response.body).ok();
+    let health = health.filter(|it| it.ok);
+    health.ok_or_else(|| "the response is not that of a member".to_owned())
+}
+
+/// Returns how far the peer's clock is ahead. The peer read its clock between `sent` and
 /// `received`, so only the distance from that interval counts, and latency is not taken for drift.
-fn high_drift(sent: Timestamp, peer_time: &str, received: Timestamp) -> Option<Duration> {
+fn clock_offset(sent: Timestamp, peer_time: &str, received: Timestamp) -> Option<SignedDuration> {
     let peer: Timestamp = peer_time.parse().ok()?;
-    let drift = sent.duration_since(peer).max(peer.duration_since(received));
-    Duration::try_from(drift).ok().filter(|it| *it > DRIFT_MAX)
+    Some(peer.duration_since(peer.max(sent).min(received)))
 }
 
 #[cfg(test)]
@@ -86,14 +120,14 @@ mod tests {
     fn drift_counts_in_both_directions_and_excludes_latency() {
         let [sent, received] = [10, 14].map(|it| Timestamp::from_second(it).unwrap());
         for (peer, seconds) in [
-            ("1970-01-01T00:00:07Z", Some(3)),
-            ("1970-01-01T00:00:09.5Z", None),
-            ("1970-01-01T02:00:12+02:00", None),
+            ("1970-01-01T00:00:07Z", Some(-3)),
+            ("1970-01-01T00:00:10.5Z", Some(0)),
+            ("1970-01-01T02:00:12+02:00", Some(0)),
             ("1970-01-01T00:00:16Z", Some(2)),
             ("noon", None),
         ] {
-            let expected = seconds.map(Duration::from_secs);
-            assert_eq!(high_drift(sent, peer, received), expected, "{peer}");
+            let expected = seconds.map(SignedDuration::from_secs);
+            assert_eq!(clock_offset(sent, peer, received), expected, "{peer}");
         }
     }
 }

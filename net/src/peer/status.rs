@@ -9,6 +9,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
+use super::probe_history::{ProbeHistory, ProbeSummary};
+
 /// The current health and traffic counters of the link to one peer. All tasks that serve the link
 /// share this value.
 #[derive(Debug)]
@@ -30,6 +32,7 @@ struct LinkHealth {
     round_trip: Option<Duration>,
     probes: u64,
     healthy: bool,
+    history: ProbeHistory,
 }
 
 /// A point-in-time copy of the connection status and traffic counters for one peer. Used for
@@ -114,6 +117,19 @@ impl Status {
             link.round_trip = round_trip;
             link.probes += 1;
         }
+    }
+
+    /// See [`ProbeHistory::record`].
+    pub(super) fn record_history(
+        &self,
+        outcome: Result<Duration, String>,
+        clock_offset_seconds: Option<f64>,
+    ) {
+        self.lock().history.record(outcome, clock_offset_seconds);
+    }
+
+    pub(super) fn probe_summary(&self) -> ProbeSummary {
+        self.lock().history.summary(self.member)
     }
 
     pub(crate) fn read(&self, streams: [bool; 2]) -> PeerStatus {

@@ -33,6 +33,7 @@ use super::identity::Identity;
 use super::json::Versions;
 use super::limits::REMOTES_MAX;
 use super::link::{Link, Remote, Route};
+use super::probe_history::ProbeSummary;
 use super::runtimes::{PeerRuntimes, run_on};
 use super::send_queue::SendQueueBody;
 use super::snapshot::{self, SnapshotClient};
@@ -306,6 +307,14 @@ impl Transport {
             .values()
             .map(Link::read_status)
             .collect()
+    }
+
+    /// Returns the results of the recent probes of each peer.
+    #[doc(hidden, alias = "unstable")]
+    pub fn probe_summaries(&self) -> Vec<ProbeSummary> {
+        let peers = self.lock();
+        let links = peers.members.values();
+        links.map(|it| it.status.probe_summary()).collect()
     }
 
     /// Waits until a link has become active or inactive since the previous call. Only one task may
