@@ -381,6 +381,41 @@ groups:
           summary: "{{ $labels.instance }} cannot reach member {{ $labels.To }}, which another member reaches."
           description: "Check the routes, firewalls and peer certificates between the two. Run quoratectl check health."
 
+      - alert: QuoratePeerCannotReconnect
+        expr: |
+          quorate_peer_connect_failures{job=~".*(quorate|etcd).*"} >= 3 and quorate_peer_reachable{job=~".*(quorate|etcd).*"} == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is connected to member {{ $labels.To }}, but new connections fail."
+          description: "The next restart or network fault breaks this link. Restart no member, and run quoratectl check health."
+
+      - alert: QuoratePeerLinkLossy
+        expr: |
+          quorate_peer_late_probes{job=~".*(quorate|etcd).*"} >= 4
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The probes of {{ $labels.instance }} to member {{ $labels.To }} are often late."
+          description: "Check for packet loss, a saturated link, slow DNS lookups or an overloaded host."
+
+      - alert: QuorateClockSkew
+        expr: |
+          abs(quorate_peer_clock_offset_seconds{job=~".*(quorate|etcd).*"}) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clocks of {{ $labels.instance }} and member {{ $labels.To }} differ by {{ $value | humanizeDuration }}."
+          description: "JWTs, certificates and the times in backups depend on the clocks. Run quoratectl check health to find the wrong one."
+
+      - alert: QuorateDataDirectoryChanged
+        expr: |
+          quorate_data_directory_changed{job=~".*(quorate|etcd).*"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The data directory of {{ $labels.instance }} was deleted or replaced."
+          description: "The member stores no writes. Stop no other member, and run quoratectl check health."
+
       - alert: QuorateTlsFilesUnusable
         expr: |
           quorate_tls_files_unusable{job=~".*(quorate|etcd).*"} > 0

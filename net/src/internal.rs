@@ -11,7 +11,9 @@ pub use crate::export::ExportHeader;
 pub use crate::forward_proxy::{ForwardProxy, is_loopback};
 pub use crate::http2::inbound::fuzz_http2_frames;
 pub use crate::http2::stream::Http2Stream;
-pub use crate::member_report::{Holder, MemberReport, MemberReportRequest, PrefixQuota, Setting};
+pub use crate::member_report::{
+    ConnectError, Holder, MemberReport, MemberReportRequest, PrefixQuota, Setting,
+};
 pub use crate::peer::client::PeerMembers;
 pub use crate::peer::identity::TokenDigest;
 pub use crate::peer::probe_history::ProbeSummary;

@@ -23,6 +23,18 @@ pub struct MemberReport {
     pub leases: Vec<Holder>,
     #[prost(message, optional, tag = "5")]
     pub hot_keys: Option<PrefixReport>,
+    #[prost(message, repeated, tag = "6")]
+    pub connect_errors: Vec<ConnectError>,
+    #[prost(uint64, optional, tag = "7")]
+    pub jwt_ttl_seconds: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ConnectError {
+    #[prost(uint64, tag = "1")]
+    pub peer: u64,
+    #[prost(string, tag = "2")]
+    pub error: String,
 }
 
 #[derive(Clone, PartialEq, Message)]

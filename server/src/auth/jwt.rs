@@ -24,7 +24,7 @@ const TOKEN_BYTES_MAX: usize = 128 << 10;
 #[derive(Debug)]
 pub struct Jwt {
     pub(super) keys: Keys,
-    ttl: Duration,
+    pub(super) ttl: Duration,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -79,6 +79,14 @@ impl Authenticator {
         }
     }
 
+    /// Returns the lifetime of a JWT, if clients need one to authenticate with a password.
+    pub(crate) fn jwt_ttl(&self) -> Option<std::time::Duration> {
+        match &self.kind {
+            TokenKind::Jwt(jwt) => self.rules.is_enabled().then_some(jwt.ttl),
+            TokenKind::Simple | TokenKind::None => None,
+        }
+    }
+
     /// Updates the simple tokens after an auth entry was applied. Does nothing for other token
     /// types.
     pub(crate) fn on_change(&self, change: TokenChange) {

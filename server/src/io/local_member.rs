@@ -30,7 +30,8 @@ impl Member for LocalMember<'_> {
         for link in &links {
             copy_peer_metrics(&state.metrics, link);
         }
-        state.sample_checks(&links);
+        let probes = self.0.peers().map(|it| it.probe_summaries());
+        state.sample_checks(&links, probes.unwrap_or_default());
         let status = state.status();
         let compact_revision = state.view.compact_revision().0;
         let watches = state.watch_counts();

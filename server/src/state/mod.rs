@@ -27,6 +27,7 @@ use quorate_core::repair::FileDamage;
 use quorate_core::request::fits_quota;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::wal::Metadata;
+use quorate_net::internal::ProbeSummary;
 use quorate_net::peer::PeerStatus;
 use quorate_proto::etcdserverpb::RangeRequest;
 use tokio::sync::{Semaphore, watch};
@@ -295,7 +296,7 @@ impl ServerState {
     }
 
     /// Updates the metrics that only a scrape needs.
-    pub(crate) fn sample_checks(&self, links: &[PeerStatus]) {
+    pub(crate) fn sample_checks(&self, links: &[PeerStatus], probe_summaries: Vec<ProbeSummary>) {
         let quotas = self.prefix_quotas.usage();
         let ratios = quotas.map(|(_, used, quota)| used as f64 / quota.max(1) as f64);
         self.metrics.checks.set(CheckSample {
@@ -303,6 +304,7 @@ impl ServerState {
             prefix_quota_ratio: ratios.fold(0.0, f64::max),
             awaits_auth: self.guard.is_required && !self.guard.rules.is_enabled(),
             probes: links.iter().map(|it| (it.member, it.healthy)).collect(),
+            probe_summaries,
         });
     }
 

@@ -23,6 +23,8 @@ pub(crate) struct Repair {
     pub(crate) repaired_files: AtomicU64,
     /// Whether the member has a damaged value that no peer has supplied yet.
     pub(crate) has_damaged_value: AtomicBool,
+    /// Whether another program has deleted or replaced the data files.
+    pub(crate) is_data_replaced: AtomicBool,
     pub(crate) scrubbed_bytes: AtomicU64,
     pub(crate) scrub_passes: AtomicU64,
     /// The number of members that this member has replaced as leader.

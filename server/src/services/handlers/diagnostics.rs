@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_core::auth::{Identity, Rules};
 use quorate_core::error::RequestError;
 use quorate_net::diagnostics::{PrefixLoadRequest, PrefixReport, PrefixRow, PrefixSpaceRequest};
-use quorate_net::internal::{MemberReport, MemberReportRequest, PrefixQuota};
+use quorate_net::internal::{ConnectError, MemberReport, MemberReportRequest, PrefixQuota};
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
@@ -91,6 +91,12 @@ async fn member(
     }
     let worker = state.gates.workers.acquire(1).await.or_status()?;
     let reader = Reader::authorize(&caller, &[]).await?;
+    let probes = caller.event_loop().peers().map(|it| it.probe_summaries());
+    let connect_errors = probes.into_iter().flatten().filter_map(|probe| {
+        let (peer, error) = (probe.member.0, probe.connect_error?);
+        Some(ConnectError { peer, error })
+    });
+    let connect_errors = connect_errors.collect();
     let build = move || {
         let _worker = worker;
         let mut hot_keys = state.prefix_load.hot_keys();
@@ -121,6 +127,8 @@ async fn member(
             watches: state.holdings.watch_holders(),
             leases: state.holdings.lease_holders(),
             hot_keys: Some(hot_keys),
+            connect_errors,
+            jwt_ttl_seconds: state.guard.jwt_ttl().map(|it| it.as_secs()),
         })
     };
     run_blocking(build).await.map(Response::new)

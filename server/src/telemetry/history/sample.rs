@@ -1,6 +1,8 @@
 //! The counters and states that the history records. `quoratectl` builds the same JSON from the
 //! `/metrics` of members that keep no history (`cli/ctl/src/console/recording.rs`).
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use quorate_core::node::Status;
 use quorate_core::types::MemberId;
 use quorate_net::peer::PeerStatus;
@@ -74,7 +76,11 @@ impl Sample {
             term: status.last.1.0,
             has_leader: status.leader.is_some(),
             is_leader: status.leader == Some(metrics.identity.member),
-            condition: metrics.vitals.availability.get().condition.name(),
+            // To the node, a member that has lost its files has a hung disk.
+            condition: match metrics.vitals.repair.is_data_replaced.load(Relaxed) {
+                true => "data_directory_changed",
+                false => metrics.vitals.availability.get().condition.name(),
+            },
             alarms: alarms.into(),
             links: links.iter().take(LINKS_MAX).map(Link::from).collect(),
         }

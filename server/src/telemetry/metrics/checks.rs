@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use quorate_core::types::MemberId;
+use quorate_net::internal::ProbeSummary;
 use quorate_net::rt::ConnectionLimit;
 
 use super::exposition::Exposition;
@@ -48,6 +49,7 @@ pub(crate) struct CheckSample {
     pub(crate) awaits_auth: bool,
     /// Whether the last probe of each peer succeeded.
     pub(crate) probes: Vec<(MemberId, bool)>,
+    pub(crate) probe_summaries: Vec<ProbeSummary>,
 }
 
 impl CheckMetrics {
@@ -89,6 +91,28 @@ impl CheckMetrics {
                 .labels(&[("To", &format!("{:x}", peer.0))])
                 .gauge(*is_reachable);
         }
+        for summary in &sample.probe_summaries {
+            write_probes(summary, out);
+        }
+    }
+}
+
+fn write_probes(summary: &ProbeSummary, out: &mut Exposition) {
+    let peer = format!("{:x}", summary.member.0);
+    let to = [("To", peer.as_str())];
+    out.metric("quorate_peer_connect_failures")
+        .help("Consecutive probes of the peer that failed on a new connection; one runs every 4 s.")
+        .labels(&to)
+        .gauge(summary.connect_failures);
+    out.metric("quorate_peer_late_probes")
+        .help("How many of the last 15 probes of the peer failed or were late, as on a lossy link.")
+        .labels(&to)
+        .gauge(summary.late);
+    if let Some(seconds) = summary.clock_offset_seconds {
+        out.metric("quorate_peer_clock_offset_seconds")
+            .help("How far the peer's clock is ahead of this member's; negative if it is behind.")
+            .labels(&to)
+            .gauge(seconds);
     }
 }
 

@@ -25,12 +25,16 @@ type Case = (
 );
 
 #[rustfmt::skip]
-const CASES: [Case; 19] = [
+const CASES: [Case; 23] = [
     ("QuorumLost", "up{", ["0", "0", "0"], ["1", "1", "0"]),
     ("NoTargets", "up{", [""; 3], ["0"; 3]),
     ("MemberMissing", "up{", ["1", "", ""], ["1", "0", "0"]),
     ("MemberStarting", r#"quorate_starting{phase="cluster","#, ["1", "0", "0"], ["0"; 3]),
     ("PeerLinkBroken", r#"quorate_peer_reachable{To="a","#, ["0", "1", ""], ["0", "0", ""]),
+    ("PeerCannotReconnect", r#"quorate_peer_connect_failures{To="b","#, ["3", "0", "0"], ["2"; 3]),
+    ("PeerLinkLossy", r#"quorate_peer_late_probes{To="b","#, ["4", "0", "0"], ["3"; 3]),
+    ("ClockSkew", r#"quorate_peer_clock_offset_seconds{To="b","#, ["-2", "0", "0"], ["0.5"; 3]),
+    ("DataDirectoryChanged", "quorate_data_directory_changed{", ["1", "0", "0"], ["0"; 3]),
     ("CertificateExpires", r#"quorate_certificate_end_timestamp_seconds{side="peer-ca","#, ["9000"; 3], ["9000000"; 3]),
     ("TlsFilesUnusable", r#"quorate_tls_files_unusable{side="peer","#, ["1", "0", "0"], ["0"; 3]),
     ("ClientCertificateExpired", "quorate_tls_expired_client{", ["1", "0", "0"], ["0"; 3]),

@@ -18,6 +18,9 @@ pub(super) fn write_repair(repair: &Repair, out: &mut Exposition) {
     out.metric("quorate_repair_damaged_value")
         .help("1 if a value is damaged and this member has no other copy of it; otherwise 0.")
         .gauge(u64::from(repair.has_damaged_value.load(Relaxed)));
+    out.metric("quorate_data_directory_changed")
+        .help("1 while this member stores no writes because its files were deleted or replaced.")
+        .gauge(repair.is_data_replaced.load(Relaxed));
     out.metric("quorate_repair_files_total")
         .help("Damaged files that this member has replaced from memory.")
         .counter(repair.repaired_files.load(Relaxed));

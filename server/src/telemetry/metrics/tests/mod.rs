@@ -113,6 +113,11 @@ fn populated_metrics() -> (Metrics, Gauges) {
     metrics.vitals.tls.set_unusable("client", false);
     metrics.checks.set(CheckSample {
         probes: vec![(MemberId(2), true)],
+        probe_summaries: vec![quorate_net::internal::ProbeSummary {
+            member: MemberId(2),
+            clock_offset_seconds: Some(0.0),
+            ..Default::default()
+        }],
         ..CheckSample::default()
     });
     let request = r#"{"name":"b","peer_urls":[],"cause":"missing","new_id":1,
