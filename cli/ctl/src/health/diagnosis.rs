@@ -17,6 +17,11 @@ const FSYNC_SECONDS_MAX: f64 = 0.25;
 const MEAN_FSYNC_SECONDS_MAX: f64 = 0.025;
 const FSYNC_COUNT_MIN: f64 = 100.0;
 
+/// A slow disk fails the check if one fsync lasts for the default election timeout, or if the mean
+/// alone makes a write slow. Otherwise, it gets a warning.
+const HARMFUL_FSYNC_SECONDS: f64 = 1.0;
+const HARMFUL_MEAN_FSYNC_SECONDS: f64 = 0.1;
+
 /// CPU starvation is reported if the Raft or WAL thread spends this fraction of its runnable time
 /// waiting for a CPU. Runnable time is the time spent running plus the time spent waiting. On a
 /// healthy member, these threads rarely wait.
@@ -44,7 +49,7 @@ const BACKUP_SECONDS_MAX: f64 = 60.0;
 /// The threshold once an upload has failed, which a slow first snapshot cannot explain.
 const FAILING_BACKUP_SECONDS_MAX: f64 = 10.0;
 
-/// A problem is reported when a member uses this fraction of its storage quota, of the data that
+/// A warning is reported when a member uses this fraction of its storage quota, of the data that
 /// its volume can hold, or of its file descriptor or connection limit.
 pub(crate) const NEARLY_FULL_RATIO: f64 = 0.8;
 
@@ -188,12 +193,15 @@ fn check_condition(state: &MemberState) -> Option<Finding> {
         ),
         "slow_links" => finding(
             "slow network: its round trips to a majority take far longer than those of its peers",
-            "check this machine's network for congestion and packet loss",
-        ),
+            "check this machine's network for congestion and packet loss, unless it is in a \
+             distant region",
+        )
+        .warning(),
         "slow_disk" if check_disk(&state.metrics()).is_none() => finding(
             "slow disk: its WAL writes take far longer than those of its peers",
             "check for competing I/O (`iostat -x 1`) and disk errors (`dmesg`)",
-        ),
+        )
+        .warning(),
         "disk_stalled" => finding(
             "stalled disk: it has stopped following the leader, and diverts its clients",
             "check for disk errors (`dmesg`); replace the member if the disk does not recover",
@@ -226,7 +234,7 @@ fn check_disk(metrics: &Metrics<'_>) -> Option<Finding> {
                   data to a disk with fsync latency below 10 ms";
     let in_flight = metrics.value("quorate_wal_sync_in_flight_seconds", "");
     let longest = metrics.value("quorate_wal_sync_longest_seconds", "");
-    if let Some(seconds) = in_flight.filter(|seconds| *seconds >= 1.0) {
+    if let Some(seconds) = in_flight.filter(|seconds| *seconds >= HARMFUL_FSYNC_SECONDS) {
         let seconds = seconds as u64;
         let problem = format!(
             "slow disk: a WAL fsync has been running for {seconds} s and is blocking this \
@@ -234,25 +242,30 @@ fn check_disk(metrics: &Metrics<'_>) -> Option<Finding> {
         );
         return Some(finding(problem, remedy));
     }
-    if let Some(longest) = longest.filter(|seconds| *seconds >= FSYNC_SECONDS_MAX) {
+    let mean = mean_fsync_seconds(metrics, longest).unwrap_or_default();
+    let longest = longest.unwrap_or_default();
+    let problem = if longest >= FSYNC_SECONDS_MAX {
         let milliseconds = (longest * 1e3) as u64;
-        let problem =
-            format!("slow disk: the slowest WAL fsync in the last minute took {milliseconds} ms");
-        return Some(finding(problem, remedy));
-    }
+        format!("slow disk: the slowest WAL fsync in the last minute took {milliseconds} ms")
+    } else if mean >= MEAN_FSYNC_SECONDS_MAX {
+        let milliseconds = (mean * 1e3) as u64;
+        format!("slow disk: WAL fsync takes {milliseconds} ms on average")
+    } else {
+        return None;
+    };
+    let is_harmful = longest >= HARMFUL_FSYNC_SECONDS || mean >= HARMFUL_MEAN_FSYNC_SECONDS;
+    Some(finding(problem, remedy).warning_if(!is_harmful))
+}
+
+/// Returns the mean since startup, if it describes the disk as it is now.
+fn mean_fsync_seconds(metrics: &Metrics<'_>, longest: Option<f64>) -> Option<f64> {
     let count = metrics.value("etcd_disk_wal_fsync_duration_seconds_count", "")?;
     // etcd does not report its slowest recent fsync, so only the mean can reveal its stalls.
     if longest.is_some_and(|seconds| is_slowness_past(metrics, seconds, count)) {
         return None;
     }
     let mean = metrics.value("etcd_disk_wal_fsync_duration_seconds_sum", "")? / count;
-    (count >= FSYNC_COUNT_MIN && mean >= MEAN_FSYNC_SECONDS_MAX).then(|| {
-        let milliseconds = (mean * 1e3) as u64;
-        finding(
-            format!("slow disk: WAL fsync takes {milliseconds} ms on average"),
-            remedy,
-        )
-    })
+    (count >= FSYNC_COUNT_MIN).then_some(mean)
 }
 
 /// Returns whether a high mean is due to a few stalls, or to a disk that has recovered. `longest`
@@ -279,6 +292,7 @@ fn check_cpu(metrics: &Metrics<'_>) -> Option<Finding> {
             "raise the container's CPU limit, add CPUs, or move competing processes to another \
              machine",
         )
+        .warning()
     })
 }
 
@@ -314,6 +328,7 @@ fn check_noisy_client(metrics: &Metrics<'_>) -> Option<Finding> {
             "reduce the rate or size of that client's requests; `quoratectl top` compares it with \
              the other clients",
         )
+        .warning()
     })
 }
 
@@ -330,6 +345,7 @@ pub(super) fn check_connections(metrics: &Metrics<'_>) -> Option<Finding> {
             "find the client that opens them (`ss -tn` on its host), or raise the limit on \
              open files (`ulimit -n`, or LimitNOFILE= in systemd) and restart the member",
         )
+        .warning_if(share < 1.0)
     })
 }
 
@@ -345,6 +361,7 @@ fn check_open_files(metrics: &Metrics<'_>) -> Option<Finding> {
             "raise the limit (`ulimit -n`, or LimitNOFILE= in systemd), or find the client that \
              opens too many connections",
         )
+        .warning_if(open < limit)
     })
 }
 
@@ -427,6 +444,40 @@ mod tests {
         let metrics = "quorate_member_condition{condition=\"disk_hung\"} 1\n\
                        quorate_wal_sync_in_flight_seconds 9";
         assert!(!problems_in(metrics).contains("slow disk"));
+    }
+
+    #[test]
+    fn only_present_or_certain_harm_fails_the_check() {
+        let is_warning = |metrics: &str| {
+            let findings = diagnose_member(&member_state(metrics), 0, 0);
+            assert_eq!(findings.len(), 1, "{metrics}");
+            findings[0].is_warning
+        };
+        let fsyncs = |seconds| {
+            let name = "etcd_disk_wal_fsync_duration_seconds";
+            format!("{name}_count 100\n{name}_sum {seconds}")
+        };
+        for risk in [
+            "quorate_processor_waiting_ratio{thread=\"log\"} 0.93",
+            "quorate_member_condition{condition=\"slow_links\"} 1",
+            "quorate_member_condition{condition=\"slow_disk\"} 1",
+            "quorate_wal_sync_longest_seconds 0.3",
+            &fsyncs(3),
+            "quorate_connection_usage_ratio 0.9",
+            "process_open_fds 9\nprocess_max_fds 10",
+            "quorate_disk_room_bytes 9000000",
+        ] {
+            assert!(is_warning(risk), "{risk}");
+        }
+        for harm in [
+            "quorate_recent_pauses 3",
+            "quorate_wal_sync_longest_seconds 1.5",
+            &(fsyncs(30) + "\nquorate_wal_sync_longest_seconds 0.3"),
+            "quorate_connection_usage_ratio 1",
+            "quorate_shortage{cause=\"disk\"} 1",
+        ] {
+            assert!(!is_warning(harm), "{harm}");
+        }
     }
 
     #[test]

@@ -12,8 +12,7 @@ pub(crate) struct Finding {
     pub(crate) is_critical: bool,
     /// Whether the size of the keys is a cause, so that the largest prefix is worth a scan.
     pub(crate) is_about_space: bool,
-    /// Whether this can be intended, or concerns only a client, so that it fails no check.
-    #[serde(skip)]
+    /// Whether harm is neither present nor certain, so that this fails no check.
     pub(crate) is_warning: bool,
     /// Replaces a `remedy` that needs a quorum while the cluster has none.
     #[serde(skip)]
@@ -59,10 +58,11 @@ impl Finding {
     }
 
     pub(crate) fn warning(self) -> Self {
-        Self {
-            is_warning: true,
-            ..self
-        }
+        self.warning_if(true)
+    }
+
+    pub(crate) fn warning_if(self, is_warning: bool) -> Self {
+        Self { is_warning, ..self }
     }
 
     /// Marks the remedy as one that needs a quorum, and gives the one to use without.

@@ -41,7 +41,7 @@ fn check_lists(load: &Ranking<Rates>, clients: &[ClientUsage]) -> Option<Finding
     };
     let candidates = load.prefixes.iter().map(|it| &it.usage);
     let storm = candidates.chain([&load.total]).find(is_storm)?;
-    Some(finding(
+    let found = finding(
         format!(
             "list storm: {:.0} reads/s scan {:.0} keys/s and return {}/s{}{}",
             storm.reads,
@@ -52,7 +52,8 @@ fn check_lists(load: &Ranking<Rates>, clients: &[ClientUsage]) -> Option<Finding
         ),
         "make the client list once and then watch, or list a narrower range; `quoratectl top` \
          shows all busy clients and prefixes",
-    ))
+    );
+    Some(found.warning())
 }
 
 fn check_growth(
@@ -82,6 +83,7 @@ fn check_growth(
             "stop or slow down the writer, or limit its prefix with --prefix-quota-bytes; \
              `quoratectl check space` shows whether compaction would free the space",
         )
+        .warning()
     })
 }
 
@@ -147,6 +149,9 @@ mod tests {
             )),
         };
         let findings = check(&state, Some(&load_report("/jobs/", load)));
+        for finding in &findings {
+            assert_eq!(finding.is_warning, !finding.problem.starts_with("overload"));
+        }
         findings.into_iter().map(|it| it.problem).collect()
     }
 

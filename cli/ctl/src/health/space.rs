@@ -93,7 +93,7 @@ fn check_volume(data: &Data, metrics: &Metrics<'_>) -> Option<Finding> {
     (room >= 0.0 && is_low).then(|| {
         let (bytes, room) = (size(bytes as u64), size(room as u64));
         let problem = format!("volume almost full: its {bytes} of data can grow by only {room}");
-        data.blame_if_large(&problem, ENLARGE_VOLUME, "")
+        data.blame_if_large(&problem, ENLARGE_VOLUME, "").warning()
     })
 }
 
@@ -121,9 +121,9 @@ fn check_quota(status: &pb::StatusResponse, data: &Data, has_shortage: bool) -> 
         }
         share => {
             let percent = (share? * 100.0) as u64;
-            Some(blame(&format!(
-                "storage quota almost full: {percent}% used; writes are rejected at 100%"
-            )))
+            let problem =
+                format!("storage quota almost full: {percent}% used; writes are rejected at 100%");
+            Some(blame(&problem).warning_if(percent < 100))
         }
     }
 }

@@ -147,7 +147,7 @@ pub(super) fn check_leases(states: &[&MemberState], reports: &[&MemberReport]) -
              have no keys, stop the client that leaks them; otherwise, let its keys share leases",
         )
         .warning(),
-        false => finding(problem, END_LEASES).needs_quorum(),
+        false => finding(problem, END_LEASES).needs_quorum().warning(),
     })
 }
 
@@ -175,7 +175,9 @@ fn check_share(name: &str, share: f64, amount: String) -> Option<Finding> {
             remedy,
         )
         .critical(),
-        NEARLY_FULL_RATIO.. => finding(format!("prefix quota almost full: {usage}"), remedy),
+        NEARLY_FULL_RATIO.. => {
+            finding(format!("prefix quota almost full: {usage}"), remedy).warning()
+        }
         _ => return None,
     };
     Some(found.needs_quorum())
@@ -245,7 +247,8 @@ mod tests {
                 .contains("if they have no keys, stop the client")
         );
         assert_eq!(problem(12_000, 6_000), None);
-        assert!(!problem(10, 6_000).unwrap().is_warning, "they have no keys");
+        let keyless = problem(10, 6_000).unwrap();
+        assert!(keyless.is_warning && keyless.remedy == END_LEASES);
     }
 
     #[test]

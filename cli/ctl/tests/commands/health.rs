@@ -423,7 +423,7 @@ async fn connections_are_reported_near_their_limit_and_at_it() {
         .args
         .push(format!("--listen-metrics-urls={metrics}"));
     let cluster = cluster.serving().await.unwrap();
-    let (endpoint, cause) = (cluster[0].client_address(), "cause:  too many connections");
+    let (endpoint, cause) = (cluster[0].client_address(), "too many connections: clients");
     assert!(!health(&endpoint, &[]).contains(cause));
     let mut clients = Vec::new();
     for _ in 0..450 {
@@ -431,7 +431,7 @@ async fn connections_are_reported_near_their_limit_and_at_it() {
         client.status(pb::StatusRequest {}).await.unwrap();
         clients.push(client);
     }
-    diagnosis(&endpoint, &[], cause).await;
+    diagnosis(&endpoint, &["--strict"], cause).await;
     for endpoints in [&endpoint, &cluster.client_urls().join(",")] {
         let connect = |_| std::net::TcpStream::connect(&endpoint).unwrap();
         let _waiting: Vec<_> = (0..100).map(connect).collect();

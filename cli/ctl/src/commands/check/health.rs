@@ -227,21 +227,15 @@ fn format_report(members: &[MemberHealth]) -> String {
 }
 
 fn format_details(member: &MemberHealth) -> Vec<String> {
-    let problems = member.problems.iter().map(|problem| {
-        let mut text = format!("  cause:  {}\n", printable(&problem.cause));
+    let describe = |label: &str, problem: &Problem| {
+        let mut text = format!("  {label} {}\n", printable(&problem.cause));
         if let Some(keys) = &problem.keys {
             text += &format!("  keys:   {}\n", printable(keys));
         }
         text + &format!("  remedy: {}\n", problem.remedy)
-    });
-    let warnings = member.warnings.iter();
-    let warnings = warnings.map(|it| {
-        format!(
-            "  warning: {}\n  remedy: {}\n",
-            printable(&it.cause),
-            it.remedy
-        )
-    });
+    };
+    let problems = member.problems.iter().map(|it| describe("cause: ", it));
+    let warnings = member.warnings.iter().map(|it| describe("warning:", it));
     let gaps = member.unchecked.iter();
     let gaps = gaps.map(|it| format!("  not checked: {} ({})\n", it.check, printable(&it.reason)));
     problems.chain(warnings).chain(gaps).collect()
