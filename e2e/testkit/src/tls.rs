@@ -85,6 +85,13 @@ impl CertificateAuthority {
         });
     }
 
+    /// Like [`Self::issue`], but the certificate lacks the `clientAuth` usage.
+    pub fn issue_for_server_only(&self, name: &str, common_name: &str, hosts: &[&str]) {
+        self.issue_with(name, common_name, hosts, |parameters| {
+            parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        });
+    }
+
     /// Like [`Self::issue`], but with a known serial number to pass to [`Self::revoke`].
     pub fn issue_with_serial(&self, name: &str, common_name: &str, serial: u64) {
         self.issue_with(name, common_name, &[], |parameters| {

@@ -15,7 +15,7 @@ use super::overview::Overview;
 use super::response::{ApiError, Body, stream};
 use crate::globals::CertificateFile;
 use crate::health::{
-    ClientUsage, Examination, Finding, StatusError, Unchecked, by_cpu_usage,
+    ClientUsage, Examination, Finding, StatusError, Unchecked, Verdict, by_cpu_usage,
     check_own_certificates, examine, unix_now,
 };
 use crate::prefixes::{self, ROWS, Ranking, Rates, Space};
@@ -46,6 +46,8 @@ struct Member {
     error: String,
     is_denied: bool,
     is_rejoining: bool,
+    is_out_of_reach: bool,
+    verdict: Verdict,
     findings: Vec<Finding>,
     unchecked: Vec<Unchecked>,
     condition: Option<String>,
@@ -102,7 +104,7 @@ pub(crate) async fn status(
     let mut members = join_all(list.members.iter().map(|it| clients.connect(client, it))).await;
     let deadline = Instant::now() + MEMBER_TIMEOUT;
     let (mut results, alarms) = tokio::join!(
-        examine(&mut members, Some(deadline)),
+        examine(client, &mut members, Some(deadline)),
         alarms(&responder, deadline)
     );
     clients.update(&members);
@@ -178,6 +180,8 @@ impl Member {
             is_learner: member.is_learner,
             is_leader: member.id == leader,
             is_rejoining: is_rejoining(member),
+            is_out_of_reach: result.is_out_of_reach,
+            verdict: result.verdict(),
             findings: result.findings,
             unchecked: result.unchecked,
             ..Self::default()
@@ -197,7 +201,10 @@ impl Member {
         let value = |name| metrics.value(name, "");
         Self {
             memory: value("process_resident_memory_bytes"),
-            condition: state.condition(),
+            condition: match state.is_data_replaced() {
+                true => Some("data_directory_changed".to_owned()),
+                false => state.condition(),
+            },
             is_quorate: value("quorate_log_last_index").is_some(),
             quorate_version: metrics.label("quorate_build_info", "version"),
             disk_room: state.disk_room(),

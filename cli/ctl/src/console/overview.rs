@@ -91,7 +91,8 @@ fn is_working(state: &MemberState) -> bool {
         state.condition().as_deref(),
         Some("isolated" | "disk_stalled" | "disk_hung" | "disk_full")
     );
-    state.status.leader != 0 && !is_blocked && fsync.unwrap_or(0.0) < HUNG_FSYNC_SECONDS
+    let can_store = !state.is_data_replaced() && fsync.unwrap_or(0.0) < HUNG_FSYNC_SECONDS;
+    state.status.leader != 0 && !is_blocked && can_store
 }
 
 #[cfg(test)]
@@ -118,10 +119,12 @@ mod tests {
             "quorate_member_condition{condition=\"disk_hung\"} 1",
         ));
         let syncing = Ok(state(1, "quorate_wal_sync_in_flight_seconds 9"));
+        let deleted = Ok(state(1, "quorate_data_directory_changed 1"));
         let down = Err(StatusError::Unreachable(String::new()));
         for (voters, expected) in [
             ([&up, &up, &up], (Service::Available, 3)),
             ([&up, &up, &hung], (Service::Available, 2)),
+            ([&up, &up, &deleted], (Service::Available, 2)),
             ([&up, &down, &down], (Service::Available, 1)),
             ([&up, &syncing, &hung], (Service::NoQuorum, 1)),
             ([&leaderless, &down, &down], (Service::NoQuorum, 0)),

@@ -53,10 +53,13 @@ const FAILING_BACKUP_SECONDS_MAX: f64 = 10.0;
 /// its volume can hold, or of its file descriptor or connection limit.
 pub(crate) const NEARLY_FULL_RATIO: f64 = 0.8;
 
+pub(super) const PARTIAL_PARTITION: &str =
+    "partial partition: it cannot reach a voter that other members reach";
+
 const REPAIR_DISK: &str = "check for disk errors (`dmesg`), and repair the disk; keep its data";
 
 /// The status and metrics fetched from one member.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct MemberState {
     pub(crate) status: pb::StatusResponse,
     /// The body of `/metrics`, or `None` if the request failed.
@@ -72,6 +75,12 @@ impl MemberState {
     pub(crate) fn condition(&self) -> Option<String> {
         self.metrics()
             .label("quorate_member_condition", "condition")
+    }
+
+    /// Returns whether the member's files were deleted or replaced. Its condition is then that of
+    /// a hung disk, or still healthy if it has had nothing to write.
+    pub(crate) fn is_data_replaced(&self) -> bool {
+        self.metrics().is_set("quorate_data_directory_changed")
     }
 
     /// Returns the number of bytes by which the data can grow before the volume is full.
@@ -180,6 +189,16 @@ pub(crate) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
 
 /// Reports the member's own diagnosis. Other checks cover a missing leader.
 fn check_condition(state: &MemberState) -> Option<Finding> {
+    if state.is_data_replaced() {
+        let replaced = finding(
+            "data directory deleted or replaced: the member stores no writes, and does not count \
+             toward the quorum",
+            "stop no other member, and search this one's log for \"changed while in use\". After a \
+             restore, restart it. After a deletion, keep it running: it writes its files again \
+             after 30 s",
+        );
+        return Some(replaced.critical());
+    }
     let network = "check the other members, and the routes and firewalls between the peer URLs";
     Some(match state.condition()?.as_str() {
         "isolated" => finding(
@@ -187,10 +206,7 @@ fn check_condition(state: &MemberState) -> Option<Finding> {
             network,
         )
         .critical(),
-        "partial_partition" => finding(
-            "partial partition: it cannot reach a voter that other members reach",
-            network,
-        ),
+        "partial_partition" => finding(PARTIAL_PARTITION, network),
         "slow_links" => finding(
             "slow network: its round trips to a majority take far longer than those of its peers",
             "check this machine's network for congestion and packet loss, unless it is in a \
@@ -444,6 +460,14 @@ mod tests {
         let metrics = "quorate_member_condition{condition=\"disk_hung\"} 1\n\
                        quorate_wal_sync_in_flight_seconds 9";
         assert!(!problems_in(metrics).contains("slow disk"));
+    }
+
+    #[test]
+    fn a_deleted_data_directory_is_not_reported_as_a_hung_disk() {
+        let metrics = "quorate_member_condition{condition=\"disk_hung\"} 1\n\
+                       quorate_data_directory_changed 1";
+        let problems = problems_in(metrics);
+        assert!(problems.starts_with("data directory deleted") && !problems.contains("hung"));
     }
 
     #[test]

@@ -2,24 +2,39 @@
 
 use futures_util::future::join_all;
 use quorate_client::raw::with_deadline;
+use quorate_net::client::Client;
 use quorate_net::internal::MemberReport;
+use serde::Serialize;
 use tokio::time::Instant;
 
 use super::diagnosis::{self, MemberState, StatusError};
-use super::finding::{Finding, Unchecked, unchecked};
+use super::finding::{Finding, Unchecked, finding, unchecked};
 use super::observation::Observation;
 use super::peers::{self, Peer};
-use super::{Member, certificates, load, repair, unix_now, unreachable, usage};
+use super::{Member, advertised, certificates, links, load, repair, unix_now, unreachable, usage};
 use crate::prefixes::{self, PrefixReport};
 
 /// The data fetched from one member, and the problems that it shows.
 pub(crate) struct Examination {
     pub(crate) state: Result<MemberState, StatusError>,
+    /// Whether the member works for its peers, but has no address that is valid on this host.
+    pub(crate) is_out_of_reach: bool,
     /// `None` if the member did not respond.
     pub(crate) load: Option<Result<PrefixReport, String>>,
     pub(crate) role: &'static str,
     pub(crate) findings: Vec<Finding>,
     pub(crate) unchecked: Vec<Unchecked>,
+}
+
+/// The overall result for one member, in the command and in the console.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Verdict {
+    Healthy,
+    #[default]
+    Unverified,
+    Warning,
+    Unhealthy,
 }
 
 /// All responses of one member.
@@ -31,30 +46,74 @@ struct Evidence {
     report: Option<Result<MemberReport, String>>,
 }
 
-/// Examines all members concurrently. `deadline` is for clients without a call timeout.
-pub(crate) async fn examine(members: &mut [Member], deadline: Option<Instant>) -> Vec<Examination> {
-    let collect = async |member: &mut Member| {
-        let evidence = Evidence::collect(member, deadline).await;
-        let witness = evidence.observation.quorum_witness;
-        match member.reroute(&evidence.observation) {
-            true => (Evidence::collect(member, deadline).await, witness),
-            false => (evidence, witness),
+impl Examination {
+    pub(crate) fn verdict(&self) -> Verdict {
+        if self.findings.iter().any(|it| !it.is_warning) {
+            Verdict::Unhealthy
+        } else if !self.findings.is_empty() {
+            Verdict::Warning
+        } else if !self.unchecked.is_empty() {
+            Verdict::Unverified
+        } else {
+            Verdict::Healthy
         }
+    }
+}
+
+/// Examines all members concurrently. `client` has the endpoints that the user gave, and `deadline`
+/// is for clients without a call timeout.
+pub(crate) async fn examine(
+    client: &Client,
+    members: &mut [Member],
+    deadline: Option<Instant>,
+) -> Vec<Examination> {
+    let collect = async |member: &mut Member| {
+        let mut evidence = Evidence::collect(member, deadline).await;
+        let witness = evidence.observation.witness.take();
+        if member.reroute(&evidence.observation) {
+            evidence = Evidence::collect(member, deadline).await;
+        }
+        let visits = advertised::visit(member, &evidence.observation, deadline).await;
+        (evidence, witness, visits)
     };
     let collected = join_all(members.iter_mut().map(collect)).await;
-    let (evidence, witnesses): (Vec<_>, Vec<_>) = collected.into_iter().unzip();
+    let (evidence, witnesses, visits): (Vec<_>, Vec<_>, Vec<_>) = collected.into_iter().collect();
     let pairs = || members.iter().zip(&evidence);
     let all: Vec<_> = pairs().map(|(member, it)| it.peer(member)).collect();
     let states: Vec<_> = all.iter().filter_map(|it| it.state).collect();
     let reports: Vec<_> = all.iter().filter_map(|it| it.report).collect();
     let leases = usage::check_leases(&states, &reports);
-    let has_quorum = states.iter().any(|it| it.sees_quorum())
-        || members.iter().any(|it| witnesses.contains(&Some(it.id)));
-    let examine = |(member, evidence): (&Member, &Evidence)| {
+    let witnesses = witnesses.iter().flatten();
+    let witnesses = witnesses.filter(|(id, _)| members.iter().any(|it| it.id == *id));
+    let mut observers = states.clone();
+    observers.extend(witnesses.map(|it| &it.1));
+    let has_quorum = observers.iter().any(|it| it.sees_quorum());
+    let examine = |(at, (member, evidence)): (usize, (&Member, &Evidence))| {
         let (own, now) = (evidence.peer(member), unix_now());
-        let (links, unprobed) = peers::check_links(own, &all, now);
-        let mut findings = evidence.diagnose(member, &states, now);
-        findings.extend(links);
+        let is_out_of_reach = has_quorum
+            && advertised::may_be_out_of_reach(member, &evidence.observation, client)
+            && links::is_connected(member.id, &observers);
+        let (mut findings, mut gaps) = match is_out_of_reach {
+            true => diagnose_out_of_reach(&states, &observers),
+            false => (
+                evidence.diagnose(member, &states, now),
+                evidence.gaps(member),
+            ),
+        };
+        // Both ends of a lossy link briefly see a partition, also the one that is not at fault.
+        if links::is_loss_elsewhere(own, &all) {
+            findings.retain(|it| it.problem != diagnosis::PARTIAL_PARTITION);
+        }
+        let (broken, unprobed) = links::check(own, &all, now);
+        findings.extend(broken);
+        gaps.extend(unprobed);
+        if own.state.is_some() || is_out_of_reach {
+            let (wrong, unvisited) = advertised::check(at, members, &visits);
+            findings.extend(wrong);
+            gaps.extend(unvisited);
+        }
+        findings.extend(links::check_loss(own, &all));
+        findings.extend(peers::check_clock(own, &all));
         findings.extend(peers::check_backup(own, &all));
         findings.extend(peers::check_settings(own, &all));
         findings.extend(leases.clone().filter(|_| own.state.is_some()));
@@ -65,6 +124,7 @@ pub(crate) async fn examine(members: &mut [Member], deadline: Option<Instant>) -
         let metrics = metrics.clone().ok();
         Examination {
             state: status.clone().map(|status| MemberState { status, metrics }),
+            is_out_of_reach,
             load: evidence.load.clone(),
             role: match own.state.map(|it| &it.status) {
                 Some(status) if status.leader != 0 && status.leader == member.id => "leader",
@@ -73,10 +133,22 @@ pub(crate) async fn examine(members: &mut [Member], deadline: Option<Instant>) -
                 None => "unknown",
             },
             findings,
-            unchecked: evidence.gaps(member).into_iter().chain(unprobed).collect(),
+            unchecked: gaps,
         }
     };
-    pairs().map(examine).collect()
+    pairs().enumerate().map(examine).collect()
+}
+
+/// Behind a load balancer, `states` can be empty, and only `observers` then show an alarm.
+fn diagnose_out_of_reach(
+    states: &[&MemberState],
+    observers: &[&MemberState],
+) -> (Vec<Finding>, Vec<Unchecked>) {
+    let remedy = "run this check with each member's own address in --endpoints";
+    let has_alarm = states.is_empty() && observers.iter().any(|it| it.rejects_writes());
+    let alarm = has_alarm.then(|| finding("active alarm: writes are rejected", remedy).critical());
+    let reason = "only its peers reach it; add its own address to --endpoints";
+    (Vec::from_iter(alarm), vec![unchecked("its state", reason)])
 }
 
 impl Evidence {
@@ -93,8 +165,8 @@ impl Evidence {
         );
         Self {
             state: observation.best_state(),
-            load: load.filter(|_| !observation.is_misrouted),
-            report: report.filter(|_| !observation.is_misrouted),
+            load: load.filter(|_| !observation.is_misrouted()),
+            report: report.filter(|_| !observation.is_misrouted()),
             observation,
         }
     }
@@ -123,7 +195,7 @@ impl Evidence {
         let outage = || match &observation.status {
             _ if observation.is_waiting || (observation.is_silent && is_at_limit) => None,
             _ if observation.is_silent => Some(unreachable::diagnose_silent()),
-            Err(StatusError::Unreachable(reason)) if observation.is_misrouted => {
+            Err(StatusError::Unreachable(reason)) if observation.is_misrouted() => {
                 Some(unreachable::diagnose_misrouted(reason))
             }
             Err(error @ StatusError::Unreachable(_)) => Some(error.finding(member.id)),
@@ -162,7 +234,7 @@ impl Evidence {
             let reason = "several members respond at this address; pass their own addresses";
             gaps.push(unchecked("each member", reason));
         }
-        let metered = "certificates, disk, memory, peer links and backup";
+        let metered = "certificates, disk, memory, clock, peer links and backup";
         match (&observation.metrics, &self.state) {
             (Err(error), _) => gaps.push(unchecked(
                 metered,
@@ -172,9 +244,13 @@ impl Evidence {
                 gaps.push(unchecked(metered, "etcd does not report them"));
             }
             (Ok(text), _) if !text.contains("\nquorate_starting") => gaps.push(unchecked(
-                "CA certificates and peer links",
+                "CA certificates, clock and peer links",
                 "this release does not report them",
             )),
+            (Ok(text), _) if !text.contains("\nquorate_data_directory_changed") => {
+                let check = "clock, packet loss and new peer connections";
+                gaps.push(unchecked(check, "this release does not report them"));
+            }
             _ => {}
         }
         let error = |it: Option<&Result<(), &String>>| match it {
@@ -203,5 +279,23 @@ impl Evidence {
         };
         gaps.extend(reason.map(|it| unchecked(check, it)));
         gaps
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_alarm_fails_the_check_even_if_only_a_load_balancer_responds() {
+        let mut state = MemberState {
+            status: Default::default(),
+            metrics: None,
+        };
+        assert!(diagnose_out_of_reach(&[], &[&state]).0.is_empty());
+        state.status.errors = vec!["alarm:NOSPACE".to_owned()];
+        assert!(diagnose_out_of_reach(&[], &[&state]).0[0].is_critical);
+        let (findings, _) = diagnose_out_of_reach(&[&state], &[&state]);
+        assert!(findings.is_empty(), "the reachable member reports it");
     }
 }

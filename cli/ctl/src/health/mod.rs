@@ -1,11 +1,13 @@
 //! Fetches each member's state and diagnoses its problems, for the commands and the console.
 
+mod advertised;
 mod certificates;
 mod clients;
 pub(crate) mod diagnosis;
 mod discovery;
 mod examination;
 mod finding;
+mod links;
 mod load;
 mod metrics;
 mod observation;
@@ -28,7 +30,7 @@ pub(crate) use self::certificates::check_own_certificates;
 pub(crate) use self::clients::{ClientUsage, by_cpu_usage};
 pub(crate) use self::diagnosis::{MemberState, StatusError};
 pub(crate) use self::discovery::discover;
-pub(crate) use self::examination::{Examination, examine};
+pub(crate) use self::examination::{Examination, Verdict, examine};
 pub(crate) use self::finding::{Finding, Unchecked, finding, outvoted_by, unchecked};
 pub(crate) use self::metrics::Metrics;
 use self::observation::Observation;
@@ -47,6 +49,8 @@ pub(crate) struct Member {
     pub(crate) client: Result<Arc<Client>, String>,
     /// The URLs to try if another member responds to `client`. Empty for an unlisted endpoint.
     advertised: Vec<Endpoint>,
+    /// Whether a peer URL is not a loopback address, so that the cluster can span hosts.
+    has_remote_peers: bool,
     /// An earlier result that makes further requests pointless.
     observation: Option<Observation>,
     /// The response of a separate metrics endpoint.
@@ -61,6 +65,7 @@ impl Member {
             is_rejoining: is_rejoining(member),
             is_proxy: member.id == 0,
             advertised: advertised_urls(member),
+            has_remote_peers: !member.peer_urls.iter().all(|it| advertised::is_local(it)),
             ..Self::unlisted(member.id, &member.name, client)
         }
     }
@@ -73,6 +78,7 @@ impl Member {
             name: name.to_owned(),
             client,
             advertised: Vec::new(),
+            has_remote_peers: false,
             observation: None,
             metrics: None,
             metrics_endpoint: String::new(),
@@ -108,7 +114,7 @@ impl Member {
             return false;
         };
         let is_new = !self.advertised.is_empty() && client.endpoints() != self.advertised;
-        if !observation.is_misrouted || !is_new {
+        if !observation.is_misrouted() || !is_new {
             return false;
         }
         let direct = client.with_endpoints(self.advertised.clone());

@@ -30,10 +30,10 @@ pub(crate) struct Observation {
     /// Whether only the status request timed out. A member that has fallen behind cannot verify a
     /// new login, and waits until it can.
     pub(crate) is_waiting: bool,
-    /// Whether another member responded. Its responses are discarded.
-    pub(crate) is_misrouted: bool,
-    /// The member whose discarded status showed a quorum.
-    pub(crate) quorum_witness: Option<u64>,
+    /// The ID of another member that responded instead. Its responses are discarded.
+    pub(crate) responder: Option<u64>,
+    /// The ID and the discarded state of that other member, which still describes the cluster.
+    pub(crate) witness: Option<(u64, MemberState)>,
 }
 
 impl Observation {
@@ -43,8 +43,8 @@ impl Observation {
             metrics: Err(reason),
             is_silent: false,
             is_waiting: false,
-            is_misrouted: false,
-            quorum_witness: None,
+            responder: None,
+            witness: None,
         }
     }
 
@@ -71,8 +71,8 @@ impl Observation {
         Self {
             is_silent: accepts && is_unreachable && matches!(metrics, Err(ClientError::Deadline)),
             is_waiting,
-            is_misrouted: false,
-            quorum_witness: None,
+            responder: None,
+            witness: None,
             status,
             metrics: metrics.map_err(|error| describe_cause(&error)),
         }
@@ -82,10 +82,8 @@ impl Observation {
     pub(crate) fn of(self, id: u64) -> Self {
         match self.other_responder(id) {
             Some(other) => Self {
-                is_misrouted: true,
-                quorum_witness: self
-                    .best_state()
-                    .and_then(|it| self.id().filter(|_| it.sees_quorum())),
+                responder: Some(other),
+                witness: self.id().zip(self.best_state()),
                 ..Self::failed(format!("member {other:x} responded at its address"))
             },
             None => self,
@@ -105,6 +103,10 @@ impl Observation {
         let text = self.metrics.as_deref().ok()?;
         let started = Metrics(text).value("process_start_time_seconds", "");
         Some((member_id(text)?, started))
+    }
+
+    pub(crate) fn is_misrouted(&self) -> bool {
+        self.responder.is_some()
     }
 
     pub(crate) fn serves_grpc(&self) -> bool {

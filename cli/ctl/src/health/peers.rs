@@ -1,12 +1,12 @@
-//! Compares a member with its peers: the links between them, their backups and their settings.
+//! Compares a member with its peers: their clocks, their backups and their settings.
 
 use quorate_net::internal::MemberReport;
 
 use super::diagnosis::MemberState;
-use super::finding::{Finding, Unchecked, finding, outvoted_by, unchecked};
+use super::finding::{Finding, finding, outvoted_by};
 
-/// Members probe each other every four seconds, so a probe can predate a younger process.
-const UPTIME_SECONDS_MIN: f64 = 10.0;
+/// The clock difference at which a member logs a warning, as etcd does.
+const CLOCK_OFFSET_SECONDS_MAX: f64 = 1.0;
 
 /// The known state of one member.
 #[derive(Clone, Copy)]
@@ -18,8 +18,21 @@ pub(super) struct Peer<'a> {
 }
 
 impl Peer<'_> {
-    fn metric(&self, name: &str) -> Option<f64> {
+    pub(super) fn metric(&self, name: &str) -> Option<f64> {
         self.state?.metrics().value(name, "")
+    }
+
+    /// Returns a result of this member's probes of the member `id`.
+    pub(super) fn probe(&self, name: &str, id: u64) -> Option<f64> {
+        self.state?.metrics().value(name, &format!("To=\"{id:x}\""))
+    }
+
+    /// Returns the member's name, or its ID if the name is unknown.
+    pub(super) fn label(&self) -> String {
+        match self.name {
+            "" => format!("{:x}", self.id),
+            name => name.to_owned(),
+        }
     }
 
     fn has_backup(&self) -> bool {
@@ -32,39 +45,37 @@ impl Peer<'_> {
     }
 }
 
-/// Reports the peers that `own` cannot reach, except those that have a finding for being down.
-pub(super) fn check_links(
-    own: Peer<'_>,
-    all: &[Peer<'_>],
-    now: i64,
-) -> (Vec<Finding>, Option<Unchecked>) {
-    let (mut findings, mut skipped) = (Vec::new(), None);
-    let is_young = |it: &Peer<'_>| {
-        let started = it.metric("process_start_time_seconds");
-        started.is_some_and(|it| (now as f64 - it).abs() < UPTIME_SECONDS_MIN)
-    };
-    let metrics = own.state.map(MemberState::metrics);
-    let probes = metrics
-        .iter()
-        .flat_map(|it| it.series("quorate_peer_reachable"));
-    for (labels, _) in probes.filter(|it| it.1 == 0.0) {
-        let id = labels.first().map_or("", |it| &it.1);
-        let peer = all.iter().find(|it| format!("{:x}", it.id) == id);
-        if is_young(&own) || peer.is_some_and(is_young) {
-            skipped = Some(unchecked("peer links", "a member has just started"));
-        } else if peer.is_none_or(|it| it.state.is_some()) {
-            let name = peer.map(|it| it.name).filter(|it| !it.is_empty());
-            findings.push(finding(
-                format!(
-                    "broken peer link: it cannot reach member {}",
-                    name.unwrap_or(id)
-                ),
-                "if that member runs, check the routes and firewalls from this member to its peer \
-                 URL, and search both logs for \"failed to dial peer\" and \"rejected connection\"",
-            ));
-        }
+/// Reports a member whose clock differs from the majority's. Both sides of a tie are reported.
+pub(super) fn check_clock(own: Peer<'_>, all: &[Peer<'_>]) -> Option<Finding> {
+    const OFFSET: &str = "quorate_peer_clock_offset_seconds";
+    // Only its peers can report the clock of a member that runs etcd.
+    let measured = own.state.map(MemberState::metrics);
+    let measured = measured.iter().flat_map(|it| it.series(OFFSET));
+    let mut leads: Vec<_> = measured.map(|(_, offset)| -offset).collect();
+    if leads.is_empty() {
+        leads.extend(all.iter().filter_map(|it| it.probe(OFFSET, own.id)));
     }
-    (findings, skipped)
+    let (mut skewed, equal): (Vec<f64>, Vec<f64>) = leads
+        .into_iter()
+        .partition(|it| it.abs() > CLOCK_OFFSET_SECONDS_MAX);
+    if skewed.len() <= equal.len() {
+        return None;
+    }
+    skewed.sort_by(|a, b| a.abs().total_cmp(&b.abs()));
+    let (seconds, is_ahead) = (skewed[0].abs(), skewed[0] > 0.0);
+    let direction = if is_ahead { "ahead of" } else { "behind" };
+    let mut problem = format!("clock skew: its clock is {seconds:.0} s {direction} its peers'");
+    let ttl = all.iter().filter_map(|it| it.report?.jwt_ttl_seconds).min();
+    let expires_tokens = ttl.is_some_and(|it| seconds >= it as f64);
+    if expires_tokens {
+        problem += match is_ahead {
+            true => ", so it rejects their JWTs as expired",
+            false => ", so they reject its JWTs as expired",
+        };
+    }
+    let remedy = "synchronize this host's clock (`timedatectl`, `chronyc tracking`); JWTs, \
+                  certificates and the times in backups depend on it";
+    Some(finding(problem, remedy).warning_if(!expires_tokens))
 }
 
 /// Reports a member that lacks the backup which its peers have. Only the leader backs up.
@@ -112,4 +123,65 @@ fn check_settings_hash(own: Peer<'_>, all: &[Peer<'_>]) -> Option<Finding> {
         "mismatched settings: a setting that must be equal differs from that of other members",
         "compare the members' configurations; with a login, this check names the flag",
     ))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// Runs `check` for the members a, b and c, which have these metrics.
+    pub(in crate::health) fn check_each<T>(
+        metrics: [&str; 3],
+        report: &MemberReport,
+        check: impl Fn(Peer<'_>, &[Peer<'_>]) -> T,
+    ) -> [T; 3] {
+        let states = metrics.map(|it| MemberState {
+            status: Default::default(),
+            metrics: Some(it.to_owned()),
+        });
+        let all = [0, 1, 2].map(|at| Peer {
+            id: 0xa + at as u64,
+            name: "",
+            state: Some(&states[at]),
+            report: Some(report),
+        });
+        all.map(|own| check(own, &all))
+    }
+
+    /// Returns the samples of `quorate_peer_{name}` for each peer.
+    pub(in crate::health) fn probes(name: &str, values: &[(char, i64)]) -> String {
+        let line = |(to, value): &_| format!("quorate_peer_{name}{{To=\"{to}\"}} {value}\n");
+        values.iter().map(line).collect()
+    }
+
+    /// Checks a cluster in which the clock of c is `lead` seconds ahead.
+    fn clocks(lead: i64, jwt_ttl_seconds: Option<u64>, is_etcd: bool) -> [Option<Finding>; 3] {
+        let offsets = |values| probes("clock_offset_seconds", values);
+        let (a, b) = ([('b', 0), ('c', lead)], [('a', 0), ('c', lead)]);
+        let c = [('a', -lead), ('b', -lead)];
+        let c = if is_etcd { String::new() } else { offsets(&c) };
+        let report = MemberReport {
+            jwt_ttl_seconds,
+            ..MemberReport::default()
+        };
+        check_each([&offsets(&a), &offsets(&b), &c], &report, check_clock)
+    }
+
+    #[test]
+    fn only_the_member_with_the_odd_clock_is_blamed() {
+        for is_etcd in [false, true] {
+            assert_eq!(clocks(1, None, is_etcd), [None, None, None]);
+            let [a, b, c] = clocks(-600, None, is_etcd);
+            assert_eq!([a, b], [None, None]);
+            assert!(c.unwrap().problem.contains("600 s behind"));
+        }
+    }
+
+    #[test]
+    fn clock_skew_fails_the_check_only_if_it_expires_every_jwt() {
+        let found = |ttl| clocks(600, ttl, false)[2].clone().unwrap();
+        assert!(found(None).is_warning && found(Some(3600)).is_warning);
+        let harmful = found(Some(300));
+        assert!(!harmful.is_warning && harmful.problem.contains("it rejects their JWTs"));
+    }
 }

@@ -48,6 +48,11 @@ const REACH_PEERS: &str = "start the other members; if they run, search this mem
                            \"failed to dial peer\" and theirs for \"rejected connection\", which \
                            give the network or certificate error";
 
+/// Returns whether the connection reached a server, and then failed because of TLS.
+pub(super) fn is_tls_error(error: &str) -> bool {
+    TLS_REMEDIES.iter().any(|it| error.contains(it.0))
+}
+
 /// `id` is 0 if it is unknown.
 pub(crate) fn diagnose_unreachable(error: &str, id: u64) -> Finding {
     let problem = format!("unreachable: {error}");

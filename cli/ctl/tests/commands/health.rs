@@ -2,8 +2,10 @@
 
 use std::process::Command;
 
+use quorate_net::client::{Client, Config, User};
 use quorate_net::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
+use quorate_net::internal::MemberReportRequest;
 use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::retry::wait_for;
 use quorate_testkit::{
@@ -30,6 +32,16 @@ async fn diagnosis(endpoints: &str, flags: &[&str], cause: &str) -> String {
     let text = wait_for(cause, attempt).await;
     assert!(!text.ends_with("exit 0\n"), "{text}");
     text
+}
+
+/// Repeats the check until it passes with `line` in its output, and returns that output.
+async fn passing(endpoints: &str, line: &str) -> String {
+    wait_for(line, async || {
+        let text = health(endpoints, &[]);
+        println!("{text}");
+        Some(text).filter(|it| it.contains(line) && it.ends_with("exit 0\n"))
+    })
+    .await
 }
 
 async fn cluster_with_passwords() -> (Cluster, String) {
@@ -214,10 +226,15 @@ async fn a_quorum_behind_a_load_balancer_rules_out_disaster_recovery() {
         let closed = format!("--advertise-client-urls=http://{}", free_address());
         member.args.push(closed);
     }
-    let cluster = cluster.serving().await.unwrap();
+    let mut cluster = cluster.serving().await.unwrap();
     let (address, _gateway) = gateway(&cluster);
-    let text = diagnosis(&address, &[], "unreachable").await;
-    assert!(!text.contains("quorateutl recover"), "{text}");
+    passing(&address, "only its peers reach it").await;
+    cluster[2].kill();
+    wait_until("the other two have a leader", async || {
+        let text = diagnosis(&address, &[], "cause:  unreachable").await;
+        text.contains("member remove") && !text.contains("quorateutl recover")
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -588,4 +605,113 @@ async fn a_member_that_requires_authentication_says_how_to_enable_it() {
         .started();
     let cause = "cause:  authentication is not enabled";
     diagnosis(&member.client_address(), &[], cause).await;
+}
+
+#[tokio::test]
+async fn a_renewed_peer_certificate_that_cannot_connect_is_found_before_a_reconnect() {
+    let ca = CertificateAuthority::new();
+    let members = (0..2).map(Member::temporary).map(|mut member| {
+        let name = member.name.clone();
+        ca.issue(&name, "peer", &["127.0.0.1"]);
+        member.peer_url = member.peer_url.replace("http:", "https:");
+        member
+            .with_flag("--peer-trusted-ca-file", ca.ca_file())
+            .with_flag("--peer-cert-file", ca.path(&format!("{name}.pem")))
+            .with_flag("--peer-key-file", ca.path(&format!("{name}.key")))
+    });
+    let cluster = Cluster::from_members(members).serving().await.unwrap();
+    let (endpoint, name) = (cluster[0].client_address(), &cluster[0].name);
+    ca.issue_for_server_only(name, "peer", &["127.0.0.1"]);
+    let cause = format!(
+        "connections to member {} work, but new ones fail: ",
+        cluster[1].name
+    );
+    let text = diagnosis(&endpoint, &[], &cause).await;
+    assert_eq!(text.matches("cannot reconnect").count(), 1, "{text}");
+    cluster[0].wait_for_log("failed to dial peer that is still connected");
+    ca.issue(name, "peer", &["127.0.0.1"]);
+    passing(&endpoint, ", leader, ").await;
+    let metrics = http::get(&endpoint, "/metrics").text;
+    assert_contains(&metrics, "\nquorate_peer_clock_offset_seconds{To=");
+}
+
+#[tokio::test]
+async fn a_wrong_advertised_client_url_gets_a_warning() {
+    let (mut cluster, closed) = (Cluster::temporary(3), free_address());
+    let flag = format!("--advertise-client-urls=http://{closed}");
+    cluster[2].args.push(flag);
+    let cluster = cluster.serving().await.unwrap();
+    let warning =
+        format!("warning: wrong advertised client URL: this host cannot use http://{closed}");
+    for endpoints in [cluster.client_urls().join(","), cluster[0].client_address()] {
+        let text = passing(&endpoints, &warning).await;
+        assert_eq!(text.matches("wrong advertised").count(), 1, "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_port_forward_passes_until_a_member_stops() {
+    let cluster = Cluster::temporary(3).map(|member| {
+        member.with_flag(
+            "--advertise-client-urls",
+            format!("http://{}", free_address()),
+        )
+    });
+    let mut cluster = cluster.serving().await.unwrap();
+    let endpoint = cluster[0].client_address();
+    let text = passing(&endpoint, "only its peers reach it").await;
+    assert!(
+        !text.contains(": healthy") && !text.contains("wrong advertised"),
+        "{text}"
+    );
+    cluster[2].kill();
+    wait_until("only the stopped member fails", async || {
+        let text = diagnosis(&endpoint, &[], "cause:  unreachable").await;
+        text.matches("cause:  unreachable").count() == 1 && text.contains("only its peers")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_replaced_data_directory_is_not_called_a_hung_disk() {
+    let cluster = Cluster::temporary(3).serving().await.unwrap();
+    // Unlike a deletion, which the member repairs after a while, a replacement lasts.
+    let [other, database] = ["other", "member/snap/db"].map(|it| cluster[2].data_dir.join(it));
+    std::fs::write(&other, "other").unwrap();
+    std::fs::rename(other, database).unwrap();
+    let (endpoint, cause) = (
+        cluster[0].client_address(),
+        "cause:  data directory deleted or replaced",
+    );
+    let text = diagnosis(&endpoint, &[], cause).await;
+    assert!(!text.contains("hung disk"), "{text}");
+}
+
+#[tokio::test]
+async fn the_member_report_has_a_jwt_lifetime_only_with_authentication() {
+    let secret = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&secret, "secret").unwrap();
+    let token = format!(
+        "jwt,sign-method=HS256,ttl=1h,priv-key={}",
+        secret.path().display()
+    );
+    let member = Member::temporary(0)
+        .with_flag("--auth-token", token)
+        .with_flag("--bcrypt-cost", 4)
+        .started();
+    let lifetime = async |user| {
+        let endpoints = vec![member.client_url.parse().unwrap()];
+        let config = Config {
+            endpoints,
+            user,
+            ..Config::default()
+        };
+        let client = Client::new(config).unwrap().inner();
+        let report = client.call(MemberReportRequest {}).await;
+        report.unwrap().jwt_ttl_seconds
+    };
+    assert_eq!(lifetime(None).await, None);
+    requests::enable_auth(member.channel()).await;
+    let (name, password) = ("root".to_owned(), requests::password("root"));
+    assert_eq!(lifetime(Some(User { name, password })).await, Some(3600));
 }

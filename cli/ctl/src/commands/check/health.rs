@@ -13,8 +13,8 @@ use crate::commands::HiddenArgs;
 use crate::failure::{Exit, Failure, describe_cause};
 use crate::globals::Context;
 use crate::health::{
-    Examination, Finding, Member, Unchecked, check_own_certificates, discover, examine, finding,
-    unchecked, unix_now,
+    Examination, Finding, Member, Unchecked, Verdict, check_own_certificates, discover, examine,
+    finding, unchecked, unix_now,
 };
 use crate::prefixes;
 
@@ -44,15 +44,6 @@ struct MemberHealth {
     unchecked: Vec<Unchecked>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-enum Verdict {
-    Healthy,
-    Unverified,
-    Warning,
-    Unhealthy,
-}
-
 #[derive(Debug, Serialize)]
 struct Problem {
     cause: String,
@@ -67,7 +58,7 @@ impl Health {
         let session = context.open_for_diagnosis().await?;
         let (anonymous, with_user) = (&session.anonymous, &session.with_user);
         let mut discovery = discover(anonymous, with_user, &self.metrics_endpoints).await?;
-        let mut results = examine(&mut discovery.members, None).await;
+        let mut results = examine(anonymous, &mut discovery.members, None).await;
         let members = &discovery.members;
         let clients: Vec<_> = (0..members.len())
             .filter(|at| results[*at].state.is_ok())
@@ -88,7 +79,8 @@ impl Health {
         }
         check_commits(&clients, &mut results).await;
         let keys = largest_prefix(&clients, &results).await;
-        let has_all_statuses = discovery.has_member_list && clients.len() == members.len();
+        let is_accounted_for = |it: &Examination| it.state.is_ok() || it.is_out_of_reach;
+        let has_all_statuses = discovery.has_member_list && results.iter().all(is_accounted_for);
         let report: Vec<_> = members
             .iter()
             .zip(results)
@@ -167,6 +159,7 @@ fn summarize(member: &Member, result: Examination, keys: Option<&str>) -> Member
         cause: finding.problem,
         remedy: finding.remedy,
     };
+    let verdict = result.verdict();
     let (warnings, problems): (Vec<_>, Vec<_>) =
         result.findings.into_iter().partition(|it| it.is_warning);
     // Through a proxy, a finding can come from another member than the ID did.
@@ -179,12 +172,7 @@ fn summarize(member: &Member, result: Examination, keys: Option<&str>) -> Member
         name: member.name.clone(),
         endpoint: member.endpoint(),
         role,
-        verdict: match () {
-            () if !problems.is_empty() => Verdict::Unhealthy,
-            () if !warnings.is_empty() => Verdict::Warning,
-            () if !result.unchecked.is_empty() => Verdict::Unverified,
-            () => Verdict::Healthy,
-        },
+        verdict,
         problems: problems.into_iter().map(problem).collect(),
         warnings: warnings.into_iter().map(problem).collect(),
         unchecked: result.unchecked,
