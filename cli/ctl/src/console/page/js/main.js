@@ -1,6 +1,6 @@
 // The page: a head, and the view that the address names.
 import { accessView } from "./access.js";
-import { ask } from "./api.js";
+import { ask, poll } from "./api.js";
 import { changesView } from "./changes.js";
 import { clusterView } from "./cluster.js";
 import { trouble } from "./dialog.js";
@@ -92,6 +92,17 @@ function press(event) {
         return;
     event.preventDefault();
 }
+/** The other views wait for a quorum, so only the cluster page can explain an outage. */
+async function showClusterIfUnavailable() {
+    const opened = location.hash;
+    if (placeOf(opened).view === "cluster")
+        return;
+    const isUnavailable = await poll("cluster", {}).then(({ overview }) => overview.service === "noQuorum", 
+    // Listing the members fails if it needs a login, which needs a quorum.
+    () => live.trouble !== "");
+    if (isUnavailable && location.hash === opened)
+        go({ view: "cluster", key: "" });
+}
 async function start() {
     try {
         begin(await ask("about", {}));
@@ -104,6 +115,7 @@ async function start() {
     addEventListener("hashchange", () => void show());
     addEventListener("keydown", press);
     void followChanges(state.start);
+    void showClusterIfUnavailable();
     await show();
 }
 void start();

@@ -1,6 +1,6 @@
 // The page: a head, and the view that the address names.
 import { accessView } from "./access.js";
-import { ask } from "./api.js";
+import { ask, poll } from "./api.js";
 import { changesView } from "./changes.js";
 import { clusterView } from "./cluster.js";
 import { trouble } from "./dialog.js";
@@ -100,6 +100,18 @@ function press(event: KeyboardEvent): void {
   event.preventDefault();
 }
 
+/** The other views wait for a quorum, so only the cluster page can explain an outage. */
+async function showClusterIfUnavailable(): Promise<void> {
+  const opened = location.hash;
+  if (placeOf(opened).view === "cluster") return;
+  const isUnavailable = await poll("cluster", {}).then(
+    ({ overview }) => overview.service === "noQuorum",
+    // Listing the members fails if it needs a login, which needs a quorum.
+    () => live.trouble !== "",
+  );
+  if (isUnavailable && location.hash === opened) go({ view: "cluster", key: "" });
+}
+
 async function start(): Promise<void> {
   try {
     begin(await ask("about", {}));
@@ -111,6 +123,7 @@ async function start(): Promise<void> {
   addEventListener("hashchange", () => void show());
   addEventListener("keydown", press);
   void followChanges(state.start);
+  void showClusterIfUnavailable();
   await show();
 }
 

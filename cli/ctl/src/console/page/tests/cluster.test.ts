@@ -21,8 +21,8 @@ afterEach(endAll);
 const quorate = settings()[0]!;
 const skip = quorate.name !== "Quorate";
 
-async function open(cluster: Cluster) {
-  const { page, check } = await openPage(`${await startConsole(cluster)}#cluster`, {
+async function open(cluster: Cluster, hash = "#cluster") {
+  const { page, check } = await openPage(`${await startConsole(cluster)}${hash}`, {
     viewport: { width: 1280, height: 1400 },
   });
   page.setDefaultTimeout(60_000);
@@ -121,11 +121,21 @@ test("a page opened without a quorum shows the time before", { skip, timeout: 12
   await recorded(url, (sample) => sample.succeeded > 0 && sample.hasLeader);
   for (const member of cluster.members.slice(1)) member.kill("SIGKILL");
   await recorded(url, (sample) => sample.succeeded > 0 && !sample.hasLeader);
-  const { region, shows, shot, close } = await open(cluster);
+  const { region, shows, shot, close } = await open(cluster, "");
+  await shows("Health", "Unavailable");
   await shows("Recent events", /one(No leader|Isolated).*oneStarted/);
   await shows("Peer links", /From one–down.*down/);
   await region("Request latency").locator("polyline").first().waitFor({ state: "attached" });
   await shot("opened-without-quorum");
+  await close();
+});
+
+test("a console that cannot log in without a quorum opens the cluster page", { skip }, async () => {
+  const cluster = await startCluster({ ...quorate, members: 3, hasUsers: true });
+  for (const member of cluster.members.slice(1)) member.kill("SIGKILL");
+  const flags = cluster.flags.filter((it) => !it.includes("-timeout"));
+  const { shows, close } = await open({ ...cluster, flags }, "");
+  await shows("Health", "Cannot query the cluster");
   await close();
 });
 
