@@ -16,11 +16,14 @@ const CONDITIONS = {
     quorum_hung: ["no quorum", "bad"],
     disk_low: ["low disk space", "warn"],
     disk_full: ["full disk", "bad"],
+    data_directory_changed: ["data deleted or replaced", "bad"],
 };
 /** Returns nothing for a member whose process, disk and network work. */
-export function faultOf({ isRejoining, isDenied, status, condition }) {
+export function faultOf({ isRejoining, isOutOfReach, isDenied, status, condition }) {
     if (isRejoining)
         return ["rejoining", "warn"];
+    if (isOutOfReach)
+        return ["not checked", ""];
     if (!status)
         return isDenied ? ["no permission", ""] : ["unreachable", "bad"];
     return conditionFault(condition);

@@ -45,10 +45,15 @@ function row(member, committed, timeline) {
     ]));
 }
 function conditionOf(member) {
-    const { findings } = member;
-    const tone = findings.some((finding) => finding.isCritical) ? "bad" : "warn";
-    const verdict = member.unchecked.length ? ["not fully checked", ""] : ["healthy", "good"];
-    return faultOf(member) ?? (findings.length ? [plural(findings.length, "problem"), tone] : verdict);
+    const { findings, verdict } = member;
+    const fault = faultOf(member);
+    if (verdict === "unhealthy") {
+        const problems = findings.filter((finding) => !finding.isWarning);
+        return [fault?.[0] ?? plural(problems.length, "problem"), "bad"];
+    }
+    if (verdict === "warning")
+        return [fault?.[0] ?? plural(findings.length, "warning"), "warn"];
+    return fault ?? (verdict === "healthy" ? ["healthy", "good"] : ["not fully checked", ""]);
 }
 function fullness(ratio) {
     return meter(ratio, ratio >= 0.95 ? "bad" : ratio >= 0.8 ? "warn" : "");

@@ -152,6 +152,9 @@ export interface Member {
   error: string;
   isDenied: boolean;
   isRejoining: boolean;
+  isOutOfReach: boolean;
+  /** The same as in `check health`. */
+  verdict: "healthy" | "unverified" | "warning" | "unhealthy";
   findings: Finding[];
   unchecked: { check: string; reason: string }[];
   condition: string | null;
@@ -168,6 +171,7 @@ export interface Finding {
   problem: string;
   remedy: string;
   isCritical: boolean;
+  isWarning: boolean;
   isAboutSpace: boolean;
 }
 

@@ -38,11 +38,13 @@ const CONDITIONS: Record<string, Fault> = {
   quorum_hung: ["no quorum", "bad"],
   disk_low: ["low disk space", "warn"],
   disk_full: ["full disk", "bad"],
+  data_directory_changed: ["data deleted or replaced", "bad"],
 };
 
 /** Returns nothing for a member whose process, disk and network work. */
-export function faultOf({ isRejoining, isDenied, status, condition }: Member): Fault | undefined {
+export function faultOf({ isRejoining, isOutOfReach, isDenied, status, condition }: Member): Fault | undefined {
   if (isRejoining) return ["rejoining", "warn"];
+  if (isOutOfReach) return ["not checked", ""];
   if (!status) return isDenied ? ["no permission", ""] : ["unreachable", "bad"];
   return conditionFault(condition);
 }

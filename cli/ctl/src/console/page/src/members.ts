@@ -65,10 +65,14 @@ function row(member: Member, committed: number, timeline: Timeline): HTMLElement
 }
 
 function conditionOf(member: Member): [string, Tone] {
-  const { findings } = member;
-  const tone = findings.some((finding) => finding.isCritical) ? "bad" : "warn";
-  const verdict: [string, Tone] = member.unchecked.length ? ["not fully checked", ""] : ["healthy", "good"];
-  return faultOf(member) ?? (findings.length ? [plural(findings.length, "problem"), tone] : verdict);
+  const { findings, verdict } = member;
+  const fault = faultOf(member);
+  if (verdict === "unhealthy") {
+    const problems = findings.filter((finding) => !finding.isWarning);
+    return [fault?.[0] ?? plural(problems.length, "problem"), "bad"];
+  }
+  if (verdict === "warning") return [fault?.[0] ?? plural(findings.length, "warning"), "warn"];
+  return fault ?? (verdict === "healthy" ? ["healthy", "good"] : ["not fully checked", ""]);
 }
 
 function fullness(ratio: number): Child {

@@ -31,22 +31,19 @@ function health({ overview, members }: Cluster): Verdict {
   if (overview.service === "unknown") return ["", "Unknown", "No voter reports its status."];
   if (overview.service === "noQuorum") return ["bad", "Unavailable", "No write can commit."];
   if (overview.service === "alarm") return ["bad", "Writes are rejected", "An alarm is active."];
-  const affected = members.filter((member) => member.findings.length);
-  if (!affected.length) {
-    if (members.some((member) => member.unchecked.length)) {
-      return ["", "Not fully checked", "No problem was found, but some checks could not be made."];
-    }
-    return [
-      "good",
-      "Healthy",
-      members.length === 1
-        ? "The member is reachable."
-        : `All ${members.length} members are reachable. Their data is not compared.`,
-    ];
-  }
-  const isCritical = affected.some((member) => member.findings.some((finding) => finding.isCritical));
-  const detail = `${affected.length} of ${plural(members.length, "member")} ${affected.length === 1 ? "has" : "have"} problems.`;
-  return ["warn", isCritical ? "Degraded" : "Needs attention", detail];
+  const count = (verdict: Member["verdict"]) => members.filter((member) => member.verdict === verdict).length;
+  const share = (part: number) => `${part} of ${plural(members.length, "member")} ${part === 1 ? "has" : "have"}`;
+  if (count("unhealthy")) return ["bad", "Not healthy", `${share(count("unhealthy"))} problems.`];
+  if (count("warning")) return ["warn", "Warning", `No check failed, but ${share(count("warning"))} warnings.`];
+  if (count("unverified"))
+    return ["", "Not fully checked", "No problem was found, but some checks could not be made."];
+  return [
+    "good",
+    "Healthy",
+    members.length === 1
+      ? "The member is reachable."
+      : `All ${members.length} members are reachable. Their data is not compared.`,
+  ];
 }
 
 function tolerance({ overview: { service, voters, workingVoters, quorum } }: Cluster): Verdict {
@@ -73,19 +70,27 @@ function backup({ overview: { backup }, members }: Cluster): Verdict {
   return lag < 10 ? ["good", "Up to date", detail] : ["warn", `${duration(lag)} behind`, detail];
 }
 
-/** Groups the problems by remedy, critical ones first. `keys` describes the largest prefix. */
+/** Only a warning passes `check health`. */
+function severity({ isCritical, isWarning }: Finding): { label: string; tone: Tone; rank: number } {
+  if (isWarning) return { label: "warning", tone: "warn", rank: 2 };
+  return isCritical ? { label: "critical", tone: "bad", rank: 0 } : { label: "problem", tone: "bad", rank: 1 };
+}
+
+/** Groups the problems by remedy, the most severe first. `keys` describes the largest prefix. */
 export function actions({ members }: Cluster, keys: string): HTMLElement {
   const groups = new Map<string, { finding: Finding; problems: Map<string, string[]> }>();
   for (const member of members) {
     for (const finding of member.findings) {
-      const id = `${finding.isCritical} ${finding.remedy}`;
+      const id = `${severity(finding).label} ${finding.remedy}`;
       const problems = groups.get(id)?.problems ?? new Map<string, string[]>();
       problems.set(finding.problem, [...(problems.get(finding.problem) ?? []), member.name || member.id]);
       groups.set(id, { finding, problems });
     }
   }
-  const sorted = [...groups.values()].sort((a, b) => Number(b.finding.isCritical) - Number(a.finding.isCritical));
-  const items = sorted.map(({ finding: { remedy, isCritical, isAboutSpace }, problems }) => {
+  const sorted = [...groups.values()].sort((a, b) => severity(a.finding).rank - severity(b.finding).rank);
+  const items = sorted.map(({ finding, problems }) => {
+    const { remedy, isAboutSpace } = finding;
+    const { label, tone } = severity(finding);
     const lines = [...problems].map(([problem, names]) => {
       const [title = "", ...rest] = capitalized(problem).split(/(?=: )/);
       return h("p", {}, h("b", {}, quoted(names.join(", ")), " · ", quoted(title)), quoted(rest.join("")));
@@ -94,7 +99,7 @@ export function actions({ members }: Cluster, keys: string): HTMLElement {
     return h(
       "li",
       {},
-      h("span", { class: `badge ${isCritical ? "bad" : "warn"}` }, isCritical ? "critical" : "warning"),
+      h("span", { class: `badge ${tone}` }, label),
       h("div", {}, lines, isAboutSpace && keys && h("p", {}, quoted(keys)), h("p", { class: "muted" }, steps)),
     );
   });

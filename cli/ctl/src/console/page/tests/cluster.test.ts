@@ -139,6 +139,26 @@ test("a console that cannot log in without a quorum opens the cluster page", { s
   await close();
 });
 
+test("a finding that passes check health is a warning, and every badge fits", { skip }, async () => {
+  const cluster = await startCluster(
+    quorate,
+    "--quota-backend-bytes=1000000",
+    "--advertise-client-urls=http://127.0.0.1:0",
+  );
+  for (let count = 0; count < 9; count++) cluster.ctl("put", "/status", "x".repeat(95_000));
+  const { page, region, shows, shot, close } = await open(cluster);
+  // On a busy machine, a pause or a slow fsync can fail the check for a minute.
+  page.setDefaultTimeout(180_000);
+  await shows("What to do", /warningone · Storage quota almost full.*not checkedone · Advertised client URL/);
+  await shows("Health", "No check failed");
+  const overflow = await region("What to do").evaluate(
+    (panel) => [...panel.querySelectorAll(".badge")].filter((badge) => badge.scrollWidth > badge.clientWidth).length,
+  );
+  assert.equal(overflow, 0);
+  await shot("warning");
+  await close();
+});
+
 test("the history is shown without a login", { skip }, async () => {
   const cluster = await startCluster({ ...quorate, hasUsers: true });
   const { shows, close } = await open({ ...cluster, flags: cluster.flags.filter((it) => !it.startsWith("--user")) });
