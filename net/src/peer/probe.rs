@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::select_ok;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
@@ -18,6 +19,7 @@ use super::limits::PROBE_INTERVAL;
 use super::picker::EndpointPicker;
 use super::status::Status;
 use super::transport::Shared;
+use crate::rt::timeout_at;
 
 /// HTTP path of the probe endpoint.
 pub(crate) const PATH: &str = "/raft/probing";
@@ -67,7 +69,11 @@ pub(crate) async fn run(shared: Arc<Shared>, picker: Arc<EndpointPicker>, status
                     "prober found high clock drift"
                 );
             }
-            let reconnected = reconnect(&shared, &picker).await;
+            // The next probe must be on time. It keeps the pooled connection from closing, and
+            // forwarded requests need that connection most when no new one can be opened.
+            let reconnected = timeout_at(started + PROBE_INTERVAL, reconnect(&shared, &picker))
+                .await
+                .unwrap_or_else(|_| Err("timed out".to_owned()));
             if let Err(reason) = &reconnected
                 && offset.is_some()
                 && status.probe_summary().connect_error.as_ref() != Some(reason)
@@ -75,7 +81,8 @@ pub(crate) async fn run(shared: Arc<Shared>, picker: Arc<EndpointPicker>, status
                 warn!(peer, reason, "failed to dial peer that is still connected");
             }
             status.record_history(
-                reconnected.map(|()| started.elapsed()),
+                started.elapsed(),
+                reconnected.err(),
                 offset.map(|it| it.as_secs_f64()),
             );
         }
@@ -83,18 +90,16 @@ pub(crate) async fn run(shared: Arc<Shared>, picker: Arc<EndpointPicker>, status
     }
 }
 
-/// Probes the peer over a new connection, at each of its URLs until one responds.
+/// Probes the peer over new connections, at all of its URLs at once. One response is enough.
 async fn reconnect(shared: &Shared, picker: &EndpointPicker) -> Result<(), String> {
-    // A new client has an empty pool, and dropping it closes its connection.
-    let client = PeerClient::with_connector(&shared.connector);
-    let mut result = Ok(());
-    for endpoint in picker.all() {
-        result = fetch(&client, &endpoint).await.map(drop);
-        if result.is_ok() {
-            break;
-        }
+    let endpoints = picker.all();
+    if endpoints.is_empty() {
+        return Ok(());
     }
-    result
+    // A new client has an empty pool, and dropping it closes its connections.
+    let client = PeerClient::with_connector(&shared.connector);
+    let attempts = endpoints.iter().map(|it| Box::pin(fetch(&client, it)));
+    select_ok(attempts).await.map(drop)
 }
 
 async fn fetch(client: &PeerClient, endpoint: &Endpoint) -> Result<Health, String> {

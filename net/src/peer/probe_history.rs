@@ -21,7 +21,7 @@ pub struct ProbeSummary {
     pub connect_failures: u64,
     /// The cause of the last of those failures.
     pub connect_error: Option<String>,
-    /// The number of probes that were late or failed, excluding an outage and those before it.
+    /// The number of probes that were late or timed out, excluding an outage and those before it.
     pub late: u64,
     /// The minimum number of seconds by which the peer's clock is ahead, or negative if it is
     /// behind. `None` if the last probe failed.
@@ -35,7 +35,7 @@ impl ProbeSummary {
 
 #[derive(Debug, Default)]
 pub(super) struct ProbeHistory {
-    /// The duration of each probe, newest first. `None` is a failure.
+    /// The duration of each probe, newest first. `None` is a failure that took no time.
     durations: VecDeque<Option<Duration>>,
     connect_failures: u64,
     connect_error: Option<String>,
@@ -43,19 +43,22 @@ pub(super) struct ProbeHistory {
 }
 
 impl ProbeHistory {
-    /// `outcome` is the duration of the probe, or the reason why its new connection failed.
+    /// `connect_error` is the reason why the probe's new connection failed, if it did.
     pub(super) fn record(
         &mut self,
-        outcome: Result<Duration, String>,
+        duration: Duration,
+        connect_error: Option<String>,
         clock_offset_seconds: Option<f64>,
     ) {
+        // A refusal, as from a peer that restarts, says nothing about lost packets.
+        let is_refused = connect_error.is_some() && duration < LATENESS_MIN;
         self.durations.truncate(WINDOW - 1);
-        self.durations.push_front(outcome.as_ref().ok().copied());
-        self.connect_failures = match outcome {
-            Ok(_) => 0,
-            Err(_) => self.connect_failures + 1,
+        self.durations.push_front((!is_refused).then_some(duration));
+        self.connect_failures = match connect_error {
+            None => 0,
+            Some(_) => self.connect_failures + 1,
         };
-        self.connect_error = outcome.err();
+        self.connect_error = connect_error;
         self.clock_offset_seconds = clock_offset_seconds;
         if self.connect_failures >= ProbeSummary::OUTAGE_FAILURES {
             self.durations.clear();
@@ -65,7 +68,7 @@ impl ProbeHistory {
     pub(super) fn summary(&self, member: MemberId) -> ProbeSummary {
         let fastest = self.durations.iter().flatten().min();
         let limit = fastest.copied().unwrap_or_default() + LATENESS_MIN;
-        let is_late = |duration: &&Option<Duration>| duration.is_none_or(|it| it >= limit);
+        let is_late = |duration: &&Option<Duration>| duration.is_some_and(|it| it >= limit);
         ProbeSummary {
             member,
             connect_failures: self.connect_failures,
@@ -80,17 +83,16 @@ impl ProbeHistory {
 mod tests {
     use super::*;
 
-    const FAILED: u64 = 0;
+    const REFUSED: u64 = 0;
+    const FAILED: u64 = 4000;
 
     /// Returns the late probes and the consecutive failures after probes of these milliseconds.
     fn counts(probes: &[u64]) -> (u64, u64) {
         let mut history = ProbeHistory::default();
         for &milliseconds in probes {
-            let outcome = match milliseconds {
-                FAILED => Err("refused".to_owned()),
-                _ => Ok(Duration::from_millis(milliseconds)),
-            };
-            history.record(outcome, None);
+            let has_failed = [REFUSED, FAILED].contains(&milliseconds);
+            let error = has_failed.then(|| "failed".to_owned());
+            history.record(Duration::from_millis(milliseconds), error, None);
         }
         let summary = history.summary(MemberId(1));
         (summary.late, summary.connect_failures)
@@ -106,6 +108,11 @@ mod tests {
     fn a_late_probe_counts_for_a_minute() {
         let followed_by = |fast| counts(&[vec![300], vec![1; fast]].concat()).0;
         assert_eq!([WINDOW - 1, WINDOW].map(followed_by), [1, 0]);
+    }
+
+    #[test]
+    fn short_restarts_are_not_packet_loss() {
+        assert_eq!(counts(&[1, REFUSED, REFUSED, 1, REFUSED, REFUSED]), (0, 2));
     }
 
     #[test]

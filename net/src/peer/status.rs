@@ -122,10 +122,12 @@ impl Status {
     /// See [`ProbeHistory::record`].
     pub(super) fn record_history(
         &self,
-        outcome: Result<Duration, String>,
+        duration: Duration,
+        connect_error: Option<String>,
         clock_offset_seconds: Option<f64>,
     ) {
-        self.lock().history.record(outcome, clock_offset_seconds);
+        let history = &mut self.lock().history;
+        history.record(duration, connect_error, clock_offset_seconds);
     }
 
     pub(super) fn probe_summary(&self) -> ProbeSummary {

@@ -9,11 +9,11 @@ use quorate_net::peer::limits::{
     IO_TIMEOUT, PIPELINE_MESSAGES_MAX, SEND_QUEUE_MESSAGES_MAX, STREAM_HEARTBEAT,
 };
 use quorate_proto::raftpb::{ConfState, Message, MessageType, Snapshot};
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::oneshot;
 
-use super::member::{Member, TEST_TIMEOUT, append, heartbeat, pair};
+use super::member::{Member, TEST_TIMEOUT, append, heartbeat, next_request, pair};
 
 #[tokio::test]
 async fn each_stream_preserves_order_in_both_directions() {
@@ -265,6 +265,33 @@ async fn probes_and_versions_reflect_peer_availability() {
     let id = two.id;
     two.stop().await;
     assert_eq!(one.transport.peer_versions().await, vec![(id, None)]);
+}
+
+#[tokio::test]
+async fn probes_keep_their_pooled_connection_while_new_connections_hang() {
+    let one = Member::start(1).await;
+    let listener = one.set_fake_peer(MemberId(2)).await;
+    let serve_first_connection = async {
+        let mut pooled = loop {
+            let (head, stream) = next_request(&listener).await;
+            if head.starts_with("GET /raft/probing") {
+                break stream;
+            }
+        };
+        let body = r#"{"OK":true,"Now":"2027-01-01T00:00:00Z"}"#;
+        let response = format!(
+            "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        for _ in 0..2 {
+            pooled.write_all(response.as_bytes()).await.unwrap();
+            let received = pooled.read(&mut [0; 4096]).await.unwrap();
+            assert!(received > 0, "the member closed its pooled connection");
+        }
+    };
+    let served = tokio::time::timeout(TEST_TIMEOUT, serve_first_connection).await;
+    served.unwrap();
+    assert!(one.transport.probe_summaries()[0].connect_failures >= 2);
 }
 
 fn snapshot(from: &Member, to: MemberId, index: u64) -> Message {

@@ -105,7 +105,7 @@ fn write_probes(summary: &ProbeSummary, out: &mut Exposition) {
         .labels(&to)
         .gauge(summary.connect_failures);
     out.metric("quorate_peer_late_probes")
-        .help("How many of the last 15 probes of the peer failed or were late, as on a lossy link.")
+        .help("How many of the last 15 probes of the peer were late or timed out, as on a lossy link.")
         .labels(&to)
         .gauge(summary.late);
     if let Some(seconds) = summary.clock_offset_seconds {
