@@ -17,9 +17,10 @@ const FSYNC_SECONDS_MAX: f64 = 0.25;
 const MEAN_FSYNC_SECONDS_MAX: f64 = 0.025;
 const FSYNC_COUNT_MIN: f64 = 100.0;
 
-/// A slow disk fails the check if one fsync lasts for the default election timeout, or if the mean
-/// alone makes a write slow. Otherwise, it gets a warning.
-const HARMFUL_FSYNC_SECONDS: f64 = 1.0;
+/// An fsync that has been running for this long is reported as blocking the member.
+const BLOCKING_FSYNC_SECONDS: f64 = 1.0;
+
+/// Without a recent slow fsync, a mean below this is only a warning.
 const HARMFUL_MEAN_FSYNC_SECONDS: f64 = 0.1;
 
 /// CPU starvation is reported if the Raft or WAL thread spends this fraction of its runnable time
@@ -250,7 +251,7 @@ fn check_disk(metrics: &Metrics<'_>) -> Option<Finding> {
                   data to a disk with fsync latency below 10 ms";
     let in_flight = metrics.value("quorate_wal_sync_in_flight_seconds", "");
     let longest = metrics.value("quorate_wal_sync_longest_seconds", "");
-    if let Some(seconds) = in_flight.filter(|seconds| *seconds >= HARMFUL_FSYNC_SECONDS) {
+    if let Some(seconds) = in_flight.filter(|seconds| *seconds >= BLOCKING_FSYNC_SECONDS) {
         let seconds = seconds as u64;
         let problem = format!(
             "slow disk: a WAL fsync has been running for {seconds} s and is blocking this \
@@ -269,7 +270,7 @@ fn check_disk(metrics: &Metrics<'_>) -> Option<Finding> {
     } else {
         return None;
     };
-    let is_harmful = longest >= HARMFUL_FSYNC_SECONDS || mean >= HARMFUL_MEAN_FSYNC_SECONDS;
+    let is_harmful = longest >= FSYNC_SECONDS_MAX || mean >= HARMFUL_MEAN_FSYNC_SECONDS;
     Some(finding(problem, remedy).warning_if(!is_harmful))
 }
 
@@ -485,7 +486,6 @@ mod tests {
             "quorate_processor_waiting_ratio{thread=\"log\"} 0.93",
             "quorate_member_condition{condition=\"slow_links\"} 1",
             "quorate_member_condition{condition=\"slow_disk\"} 1",
-            "quorate_wal_sync_longest_seconds 0.3",
             &fsyncs(3),
             "quorate_connection_usage_ratio 0.9",
             "process_open_fds 9\nprocess_max_fds 10",
@@ -495,8 +495,8 @@ mod tests {
         }
         for harm in [
             "quorate_recent_pauses 3",
-            "quorate_wal_sync_longest_seconds 1.5",
-            &(fsyncs(30) + "\nquorate_wal_sync_longest_seconds 0.3"),
+            "quorate_wal_sync_longest_seconds 0.3",
+            &(fsyncs(30) + "\nquorate_wal_sync_longest_seconds 0.2"),
             "quorate_connection_usage_ratio 1",
             "quorate_shortage{cause=\"disk\"} 1",
         ] {

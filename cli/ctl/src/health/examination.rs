@@ -8,7 +8,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::diagnosis::{self, MemberState, StatusError};
-use super::finding::{Finding, Unchecked, finding, unchecked};
+use super::finding::{Finding, Unchecked, unchecked};
 use super::observation::Observation;
 use super::peers::{self, Peer};
 use super::{Member, advertised, certificates, links, load, repair, unix_now, unreachable, usage};
@@ -94,7 +94,10 @@ pub(crate) async fn examine(
             && advertised::may_be_out_of_reach(member, &evidence.observation, client)
             && links::is_connected(member.id, &observers);
         let (mut findings, mut gaps) = match is_out_of_reach {
-            true => diagnose_out_of_reach(&states, &observers),
+            true => {
+                let reason = "only its peers reach it; add its own address to --endpoints";
+                (Vec::new(), vec![unchecked("its state", reason)])
+            }
             false => (
                 evidence.diagnose(member, &states, now),
                 evidence.gaps(member),
@@ -137,18 +140,6 @@ pub(crate) async fn examine(
         }
     };
     pairs().enumerate().map(examine).collect()
-}
-
-/// Behind a load balancer, `states` can be empty, and only `observers` then show an alarm.
-fn diagnose_out_of_reach(
-    states: &[&MemberState],
-    observers: &[&MemberState],
-) -> (Vec<Finding>, Vec<Unchecked>) {
-    let remedy = "run this check with each member's own address in --endpoints";
-    let has_alarm = states.is_empty() && observers.iter().any(|it| it.rejects_writes());
-    let alarm = has_alarm.then(|| finding("active alarm: writes are rejected", remedy).critical());
-    let reason = "only its peers reach it; add its own address to --endpoints";
-    (Vec::from_iter(alarm), vec![unchecked("its state", reason)])
 }
 
 impl Evidence {
@@ -279,23 +270,5 @@ impl Evidence {
         };
         gaps.extend(reason.map(|it| unchecked(check, it)));
         gaps
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_alarm_fails_the_check_even_if_only_a_load_balancer_responds() {
-        let mut state = MemberState {
-            status: Default::default(),
-            metrics: None,
-        };
-        assert!(diagnose_out_of_reach(&[], &[&state]).0.is_empty());
-        state.status.errors = vec!["alarm:NOSPACE".to_owned()];
-        assert!(diagnose_out_of_reach(&[], &[&state]).0[0].is_critical);
-        let (findings, _) = diagnose_out_of_reach(&[&state], &[&state]);
-        assert!(findings.is_empty(), "the reachable member reports it");
     }
 }

@@ -9,8 +9,7 @@ use super::peers::Peer;
 /// Members probe each other every four seconds, so a probe can predate a younger process.
 const UPTIME_SECONDS_MIN: f64 = 10.0;
 
-/// A link is lossy if this many of the last 15 probes from one end were late. A short restart fails
-/// two, and delays one.
+/// A link is lossy if this many of the last 15 probes from one end were late.
 const LATE_PROBES_MAX: f64 = 4.0;
 
 const REACHABLE: &str = "quorate_peer_reachable";

@@ -228,7 +228,7 @@ async fn a_quorum_behind_a_load_balancer_rules_out_disaster_recovery() {
     }
     let mut cluster = cluster.serving().await.unwrap();
     let (address, _gateway) = gateway(&cluster);
-    passing(&address, "only its peers reach it").await;
+    diagnosis(&address, &[], "only its peers reach it").await;
     cluster[2].kill();
     wait_until("the other two have a leader", async || {
         let text = diagnosis(&address, &[], "cause:  unreachable").await;
@@ -643,14 +643,14 @@ async fn a_wrong_advertised_client_url_gets_a_warning() {
     let cluster = cluster.serving().await.unwrap();
     let warning =
         format!("warning: wrong advertised client URL: this host cannot use http://{closed}");
-    for endpoints in [cluster.client_urls().join(","), cluster[0].client_address()] {
-        let text = passing(&endpoints, &warning).await;
-        assert_eq!(text.matches("wrong advertised").count(), 1, "{text}");
-    }
+    let text = passing(&cluster.client_urls().join(","), &warning).await;
+    assert_eq!(text.matches("wrong advertised").count(), 1, "{text}");
+    // Without its real address, the member cannot be checked.
+    diagnosis(&cluster[0].client_address(), &[], &warning).await;
 }
 
 #[tokio::test]
-async fn a_port_forward_passes_until_a_member_stops() {
+async fn a_port_forward_tells_unchecked_members_from_stopped_ones() {
     let cluster = Cluster::temporary(3).map(|member| {
         member.with_flag(
             "--advertise-client-urls",
@@ -659,7 +659,7 @@ async fn a_port_forward_passes_until_a_member_stops() {
     });
     let mut cluster = cluster.serving().await.unwrap();
     let endpoint = cluster[0].client_address();
-    let text = passing(&endpoint, "only its peers reach it").await;
+    let text = diagnosis(&endpoint, &[], "only its peers reach it").await;
     assert!(
         !text.contains(": healthy") && !text.contains("wrong advertised"),
         "{text}"

@@ -79,8 +79,8 @@ impl Health {
         }
         check_commits(&clients, &mut results).await;
         let keys = largest_prefix(&clients, &results).await;
-        let is_accounted_for = |it: &Examination| it.state.is_ok() || it.is_out_of_reach;
-        let has_all_statuses = discovery.has_member_list && results.iter().all(is_accounted_for);
+        // A member that only its peers reach could have a hung disk, so it must not pass.
+        let has_all_statuses = discovery.has_member_list && clients.len() == members.len();
         let report: Vec<_> = members
             .iter()
             .zip(results)
