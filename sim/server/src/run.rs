@@ -254,11 +254,19 @@ async fn check_members(
     timeouts: &ConvergenceTimeouts,
     checks: &mut RunChecks,
 ) -> Checked {
+    let mut deadline = timeouts.deadline;
     if world::with(|world| world.features.probes) {
         convergence::wait_for_convergence(members, timeouts).await?;
+        let converged_at = Instant::now();
         peer_checks::check(timeouts).await?;
         workload::acceptance::check(members, timeouts).await?;
+        // These checks keep writing, so the members cannot converge again until they end.
+        deadline += converged_at.elapsed();
     }
+    let timeouts = &ConvergenceTimeouts {
+        deadline,
+        ..*timeouts
+    };
     loop {
         let applied = convergence::wait_for_convergence(members, timeouts).await?;
         let result = check_history(options, members, applied, timeouts, checks).await;
