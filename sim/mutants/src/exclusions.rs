@@ -24,7 +24,6 @@ const PATHS: &[&str] = &[
     "files/wal/skip.rs",
     "lib.rs",
     "machine/node/check.rs",
-    "machine/node/compat.rs",
     "machine/node/force_new_cluster.rs",
     "machine/node/measure.rs",
     "machine/node/versions.rs",
