@@ -26,7 +26,7 @@ pub(crate) struct Cell {
     pub(crate) failure: Option<String>,
     /// The faults that a real run injected, and the work of its upgrade.
     pub(crate) notes: Vec<String>,
-    /// What the clients of the scenario's `[[traffic]]` saw, if it has any.
+    /// The availability that the clients of the scenario's `[[traffic]]` saw, if it has any.
     pub(crate) figures: Option<Figures>,
 }
 

@@ -88,7 +88,7 @@ pub(crate) struct Caller {
     pub(crate) fails_over: bool,
     is_stream: bool,
     pub(crate) library: Library,
-    /// What the client is waiting for, if its check knows that.
+    /// The kind of wait that the client is in, if its check knows that.
     wait: Option<Wait>,
 }
 

@@ -91,7 +91,7 @@ pub struct RunResult {
     /// The plan indexes of the injected faults.
     #[doc(hidden, alias = "unstable")]
     pub injected: Vec<usize>,
-    /// What the clients of the scenario's `[[traffic]]` saw, if it has any.
+    /// The availability that the clients of the scenario's `[[traffic]]` saw, if it has any.
     #[doc(hidden, alias = "unstable")]
     pub figures: Option<Figures>,
     /// The work of the upgrade, or `None` if the run has only one version.
