@@ -136,6 +136,7 @@ fn traffic_does_not_miss_a_fault_before_the_first_election() {
 fn a_report_names_the_member_that_failed_requests_under_a_stable_leader() {
     let body = "base = 'production'\ntime.safety = '8s'
         region = [{ name = 'a', members = 4 }, { name = 'b', members = 1 }]
+        link = [{ rtt = '2ms' }]
         traffic = [{ kind = 'put', rate = 20, region = 'b', endpoints = 'local', deadline = '1s' }]
         fault = [{ do = 'pause', region = 'b', from = '4s', for = '3s' }]
         expect.max_failed_requests = 0.01";
