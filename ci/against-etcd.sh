@@ -58,7 +58,7 @@ benchmarks() {
     (cd e2e/bench/go-client && go_compile build -buildvcs=false -o "$go_client" .)
     "$bin/quorate-bench" compare --ours "$bin/quorate" --etcd "$ETCD" --go-client "$go_client" --members 3 \
         --mutual-tls --seconds 1 --rounds 1
-    "$bin/quorate-bench" availability --ours "$bin/quorate" --etcd "$ETCD" --overload --rounds 1 --check
+    "$bin/quorate-bench" availability --ours "$bin/quorate" --etcd "$ETCD" --overload --rounds 3 --check
     "$bin/quorate-bench" kubernetes --ours "$bin/quorate" --etcd "$ETCD" --short --check
     output=$("$bin/quorate-bench" scaling --ours "$bin/quorate" --etcd "$ETCD" --scale 0.01 2>&1) ||
         { echo "$output" && return 1; }
