@@ -21,7 +21,7 @@ const PEAK_MIN: usize = 16;
 /// The time for which a peak counts. A burst delays other clients' requests for no longer than this.
 const PEAK_LIFETIME: Duration = Duration::from_millis(100);
 
-/// Holding ends after this many small batches in a row have waited in vain on an idle member. A few
+/// Holding ends after this many batches in a row have reached their deadline while small. A few
 /// sequential clients would otherwise wait at every request for as long as another's burst counts.
 const SMALL_BATCHES_MAX: u32 = 3;
 

@@ -34,7 +34,7 @@ pub(in crate::machine::node) struct Alarm {
     proposer: Proposer,
 }
 
-/// What this member's shortage of disk space or memory means for the cluster.
+/// The effect of this member's shortage of disk space or memory on the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Severity {
     NoShortage,
