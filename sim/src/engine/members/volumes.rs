@@ -188,8 +188,12 @@ fn enlarge_trapped_volume(cx: &mut Context, member: MemberId) {
     let leader = cx.leader().and_then(|it| cx.machines.node(it));
     let needed =
         leader.map_or(0, |it| it.size_bytes()) + machine.disk.bytes_used() + RESERVE_BYTES / 2;
-    let is_trapped =
-        small_volume(setup, machine).is_some() && machine.disk.capacity() < Some(needed);
+    // The member asks for the leader's smaller data in a health report.
+    let cannot_request_snapshot = cx
+        .leader()
+        .is_some_and(|it| !setup.is_adaptive(&cx.machines[&it]) || !setup.is_adaptive(machine));
+    let is_trapped = small_volume(setup, machine).is_some()
+        && (cannot_request_snapshot || machine.disk.capacity() < Some(needed));
     if is_trapped && !may_rejoin && is_trapped_by_wal(cx, member) {
         let bytes = needed + cx.machines.process(member).node.size_bytes();
         cx.count(exemptions::UNPURGEABLE_WAL);
