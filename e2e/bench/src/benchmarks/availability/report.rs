@@ -151,7 +151,7 @@ fn chart(rows: &[Row], path: &Path) -> ChartResult {
             label: format!("{:.1} %", 100.0 * share),
         }
     });
-    let title = "Requests that fail or take over 100 ms after a fault";
+    let title = "Requests that fail or take over 100 ms after a fault (lower is better)";
     draw_bars(title, &bars.collect::<Vec<_>>(), path)
 }
 
