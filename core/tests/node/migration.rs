@@ -20,6 +20,7 @@ use quorate_proto::raftpb::{self, ConfChange, ConfChangeType, ConfState, Entry, 
 use quorate_proto::{decode, snappb};
 
 use super::cluster::{Cluster, Disk, member};
+use super::members::add;
 
 pub(crate) const SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
 
@@ -508,14 +509,18 @@ fn a_sole_voter_whose_db_file_is_ahead_of_its_wal_applies_new_writes() {
 }
 
 #[test]
-fn member_publishes_with_a_v2_request_in_a_3_4_cluster() {
+fn old_and_new_members_publish_with_a_v2_request_in_a_3_4_cluster() {
     let (disk, local_id) = (PROMOTED_3_4.disk(), PROMOTED_3_4.id("n1"));
     let (mut recovered, _) = open(&disk).unwrap();
     recovered.force_new_cluster(local_id, 1).unwrap();
-    let cluster = run_without_peers(&disk, local_id, recovered);
+    let mut cluster = run_without_peers(&disk, local_id, recovered);
     let status = cluster.status(local_id.0);
     assert!(status.is_published);
     assert_eq!(status.members[0].name, format!("m{}", local_id.0));
+
+    // The new member hears from the leader before it has the cluster version.
+    cluster.change_members(local_id.0, add(2, true)).unwrap();
+    cluster.join(2);
     for entry in cluster.disks[&local_id.0].entries.values() {
         let request = quorate_core::apply::entry::read(entry.payload()).unwrap();
         assert!(request.is_none_or(|request| request.cluster_member_attr_set.is_none()));

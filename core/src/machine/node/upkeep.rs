@@ -63,7 +63,10 @@ impl Upkeep {
     /// Like [`Self::publish_when_due`], even if the attributes are published. The entry then only
     /// advances the log.
     pub(super) fn publish_again(&mut self, cx: &mut Context) {
-        if cx.now < self.publish_due {
+        // The request's format depends on the cluster version. A new member knows that version only
+        // once it has applied its own addition.
+        let has_joined = cx.state.membership.member(cx.config.member).is_some();
+        if !has_joined || cx.now < self.publish_due {
             return;
         }
         self.publish_due = cx.now.after(PROPOSAL_RETRY);
