@@ -377,3 +377,57 @@ fn address(address: SocketAddr) -> u64 {
         SocketAddr::V6(v6) => u64::from(v6.port()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_net::rt::simulated::{TcpListener, TcpStream, observe};
+    use tokio::io::AsyncReadExt as _;
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+    use crate::features::Features;
+    use crate::machines::member_ip;
+    use crate::options::Options;
+
+    #[test]
+    fn a_distant_members_link_adds_latency_but_keeps_its_throughput() {
+        const PACKETS: usize = 1_000;
+        const INTERVAL: Duration = Duration::from_micros(1_250);
+        let runtime = madsim::runtime::Runtime::new();
+        let [sender, receiver] = [0, 1].map(|it| runtime.create_node().ip(member_ip(it)).build());
+        runtime.block_on(async move {
+            let mut options = Options::sample(1);
+            (options.members, options.pieces) = (3, false);
+            options.heartbeat = Duration::from_millis(100);
+            let features = Features {
+                distant_member: Some(1),
+                ..Features::default()
+            };
+            World::begin_with(1, options, features, false);
+            observe(Box::new(Hooks));
+            let address = SocketAddr::new(member_ip(1), 2380);
+            let received = receiver.spawn(async move {
+                let listener = TcpListener::bind(address).await.unwrap();
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut bytes = Vec::new();
+                stream.read_to_end(&mut bytes).await.unwrap();
+                (bytes, Instant::now())
+            });
+            let sent = sender.spawn(async move {
+                sleep(Duration::from_secs(1)).await;
+                let stream = TcpStream::connect(address).await.unwrap();
+                for number in 0..PACKETS {
+                    stream.try_write(&[number as u8]).unwrap();
+                    sleep(INTERVAL).await;
+                }
+                stream.shutdown_write().unwrap();
+                (stream, Instant::now())
+            });
+            let (_stream, sent_at) = sent.await.unwrap();
+            let (bytes, received_at) = received.await.unwrap();
+            assert!(bytes.into_iter().eq((0..PACKETS).map(|it| it as u8)));
+            let latency = received_at - sent_at;
+            assert!(latency < Duration::from_millis(50), "{latency:?}");
+        });
+    }
+}

@@ -16,7 +16,7 @@
 //! [`reset`] and [`silence`], and can install a callback for all traffic with [`observe`].
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::io;
 use std::mem::MaybeUninit;
@@ -256,6 +256,8 @@ struct Inner {
     received: BytesMut,
     /// A timer that must expire before `received` can be read.
     delay: Option<Pin<Box<tokio::time::Sleep>>>,
+    /// The packets that have arrived during `delay`. [`IN_FLIGHT_MAX`] bounds their size.
+    queued: VecDeque<BytesMut>,
     /// Whether the underlying stream has reached EOF because the remote end was dropped.
     ended: bool,
 }
@@ -285,6 +287,7 @@ impl TcpStream {
             stream,
             received: BytesMut::new(),
             delay: None,
+            queued: VecDeque::new(),
             ended: false,
         };
         Self {
@@ -328,11 +331,11 @@ impl TcpStream {
         }
         let mut inner = self.lock();
         if !inner.ended && inner.received.is_empty() {
-            let mut bytes = [MaybeUninit::uninit(); READ_BYTES];
-            let mut buffer = ReadBuf::uninit(&mut bytes);
-            ready!(Pin::new(&mut inner.stream).poll_read(context, &mut buffer))?;
-            inner.ended = buffer.filled().is_empty();
-            inner.received.extend_from_slice(buffer.filled());
+            inner.received = match inner.queued.pop_front() {
+                Some(packet) => packet,
+                None => ready!(inner.poll_packet(context))?,
+            };
+            inner.ended = inner.received.is_empty();
             let delay = WORLD.with_borrow_mut(|world| {
                 Some(
                     world
@@ -345,10 +348,13 @@ impl TcpStream {
                 .filter(|it| !it.is_zero())
                 .map(|it| Box::pin(tokio::time::sleep(it)));
         }
-        if let Some(delay) = &mut inner.delay {
-            ready!(delay.as_mut().poll(context));
-            inner.delay = None;
+        if let Some(delay) = &mut inner.delay
+            && delay.as_mut().poll(context).is_pending()
+        {
+            inner.queue_arrivals(context)?;
+            return Poll::Pending;
         }
+        inner.delay = None;
         Poll::Ready(Ok(()))
     }
 
@@ -459,6 +465,25 @@ impl TcpStream {
 }
 
 impl Inner {
+    /// Reads the next packet from the madsim stream. An empty packet means EOF.
+    fn poll_packet(&mut self, context: &mut Context<'_>) -> Poll<io::Result<BytesMut>> {
+        let mut bytes = [MaybeUninit::uninit(); READ_BYTES];
+        let mut buffer = ReadBuf::uninit(&mut bytes);
+        ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
+        Poll::Ready(Ok(buffer.filled().into()))
+    }
+
+    /// Keeps receiving during a delay. madsim delivers one packet per millisecond, and only to a
+    /// stream that is being polled, so the delay would otherwise also lower the link's throughput.
+    fn queue_arrivals(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        while !self.queued.back().unwrap_or(&self.received).is_empty()
+            && let Poll::Ready(packet) = self.poll_packet(context)
+        {
+            self.queued.push_back(packet?);
+        }
+        Ok(())
+    }
+
     /// Writes `bytes` to the madsim stream, which never blocks.
     fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut context = Context::from_waker(Waker::noop());
