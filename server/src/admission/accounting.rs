@@ -30,14 +30,17 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// The bit of `connection` that [`Self::for_writes`] sets.
+    /// The bit that [`Self::for_writes`] changes in both fields.
     const WRITES: u64 = 1 << 63;
 
-    /// Returns the source that pays for the responses to this connection's writes. They have a share
-    /// of their own, because a write that waited behind the connection's reads would time out.
+    /// Returns the source that pays for the responses to this connection's writes. It counts as a
+    /// separate client, so that reads and writes never wait for each other's share. A write that
+    /// waited behind reads would time out, and a lost write keeps its share until it times out.
     pub(crate) fn for_writes(self) -> Self {
-        let connection = self.connection | Self::WRITES;
-        Self { connection, ..self }
+        Self {
+            client: self.client ^ Self::WRITES,
+            connection: self.connection | Self::WRITES,
+        }
     }
 
     /// Identifies the connection, for reads and writes alike.

@@ -529,6 +529,19 @@ mod tests {
     }
 
     #[test]
+    fn lost_writes_do_not_block_their_clients_reads() {
+        let mut queue = queue(90, true, 0);
+        let [own, other] = [1, 2].map(|it| claim(it, it, 0).source);
+        for source in [own, other] {
+            assert!(queue.try_admit(source.for_writes(), 45).is_some());
+        }
+        assert!(queue.is_full());
+        assert!(queue.try_admit(own, 45).is_some());
+        assert!(queue.try_admit(own, 45).is_none());
+        assert!(queue.try_admit(own.for_writes(), 45).is_none());
+    }
+
+    #[test]
     fn a_full_queue_rejects_only_the_source_that_is_over_its_share() {
         let mut queue = queue(1, false, 10);
         let mut fill = |client, connection| {
