@@ -20,7 +20,7 @@ use crate::monitor::CATCH_UP;
 use crate::requests::Submission;
 use crate::timeline::Location;
 use crate::world::{self, Hooks, World};
-use crate::{durability, leaks, threads};
+use crate::{durability, leaks, replication, threads};
 
 /// The kinds of event in the trace.
 const OPENED: u64 = 1;
@@ -212,7 +212,10 @@ impl Director for Hooks {
             for output in outputs {
                 match output {
                     Output::Write(write) => on_write_request(world, machine, id, write),
-                    Output::Send { message, .. } if !message.entries.is_empty() => {
+                    Output::Send { to, message } if !message.entries.is_empty() => {
+                        if let Some(follower) = world.machine_of(to.0) {
+                            replication::on_send(world, follower, message);
+                        }
                         world.requests.on_send(submission(world, machine), message);
                     }
                     Output::Checkpoint(_) => world.on_event("checkpoint.started", machine),

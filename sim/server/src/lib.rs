@@ -55,6 +55,7 @@ mod peer_streams;
 mod process;
 mod promises;
 mod repairs;
+mod replication;
 mod report;
 mod requests;
 pub mod run;

@@ -37,6 +37,8 @@ pub(crate) struct Member {
     /// The error with which the current process stopped.
     pub(crate) error: Option<String>,
     pub(crate) promises: Promises,
+    /// The highest index that a leader has sent to this machine in an append.
+    pub(crate) sent_index: u64,
     pub(crate) checkpoints: u64,
     /// The injected errors since the last complete checkpoint or snapshot.
     pub(crate) failed_checkpoints: u64,

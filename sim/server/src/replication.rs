@@ -1,0 +1,111 @@
+//! Reports a follower that lags because the seed has shrunk the replication window.
+//!
+//! A leader has at most one window of appends in flight to each follower. In production that is 512
+//! appends of 1 MiB, as in etcd, but a seed can lower it to a single entry. The fastest majority
+//! then commits entries faster than the other followers can receive them.
+
+use quorate_core::internal::interface::APPEND_BYTES_MAX;
+use quorate_net::rt::tunable;
+use quorate_proto::raftpb::{Message, MessageType};
+use quorate_sim::check::client::Condition;
+
+use crate::monitor::CATCH_UP;
+use crate::world::World;
+
+const COUNTER: &str = "exempt: follower, behind a small replication window";
+
+/// Returns whether the seed has lowered both the number and the size of the appends in flight. The
+/// names select the same values as in the member.
+fn is_window_small() -> bool {
+    let is_lowered = |name, value| tunable(name, value, 1) < value;
+    is_lowered("consensus appends in flight", 512)
+        && is_lowered("append", APPEND_BYTES_MAX as usize)
+}
+
+/// Counts the link to `follower` as slow if `message` brings it only entries that were committed
+/// long ago. A repeated append does not count, so a follower that is stuck has no excuse.
+pub(crate) fn on_send(world: &mut World, follower: usize, message: &Message) {
+    let last = message.entries.last().map_or(0, |it| it.index);
+    if message.kind() != Ok(MessageType::MsgApp) || last <= world.members[follower].sent_index {
+        return;
+    }
+    world.members[follower].sent_index = last;
+    let long_ago = world.now().saturating_sub(CATCH_UP);
+    if last <= world.storage.committed_at(long_ago) && is_window_small() {
+        world.disturb(Condition::SlowLink, follower);
+        world.count(COUNTER);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use quorate_core::internal::interface::Write;
+    use quorate_proto::raftpb::Entry;
+    use quorate_sim::check::client::Failure;
+    use quorate_sim_clients::member_log::MemberLog;
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::contract::Caller;
+    use crate::features::{Features, Route};
+    use crate::options::Options;
+    use crate::world;
+
+    /// These sizes allow one append of 200 bytes in flight.
+    const SMALL_WINDOW: u64 = 8_714_577_968_805_413_619;
+
+    fn entry(index: u64) -> Entry {
+        Entry {
+            index,
+            term: 1,
+            ..Entry::default()
+        }
+    }
+
+    /// Commits three entries, and sends m1 each of `indexes` after a pause of five seconds. Returns
+    /// whether m1 has an excuse after each append.
+    fn excuses<const N: usize>(sizes: u64, indexes: [u64; N]) -> [bool; N] {
+        let _sizes = quorate_core::sizes::vary(sizes);
+        madsim::runtime::Runtime::new().block_on(async move {
+            let mut options = Options::sample(1);
+            options.members = 3;
+            World::begin_with(1, options, Features::default(), false);
+            let mut log = MemberLog::default();
+            log.record_write(&Write {
+                entries: (1..=3).map(entry).collect(),
+                ..Write::default()
+            });
+            world::with(|it| it.storage.follow(&log, 3, it.now()));
+            let is_excused = |machine| {
+                let caller = Caller::new(1, Route::Member(machine));
+                world::with(|it| caller.cause(it, Failure::Unavailable, it.now()).is_some())
+            };
+            let mut excuses = [false; N];
+            for (excuse, index) in excuses.iter_mut().zip(indexes) {
+                sleep(Duration::from_secs(5)).await;
+                let message = Message {
+                    r#type: MessageType::MsgApp.into(),
+                    entries: vec![entry(index)],
+                    ..Message::default()
+                };
+                world::with(|it| on_send(it, 1, &message));
+                *excuse = is_excused(1);
+                assert!(!is_excused(2));
+            }
+            excuses
+        })
+    }
+
+    #[test]
+    fn a_small_window_excuses_a_follower_only_while_it_lags_and_advances() {
+        let expected = [true, false, true, false];
+        assert_eq!(excuses(SMALL_WINDOW, [1, 1, 3, 4]), expected);
+    }
+
+    #[test]
+    fn the_production_window_excuses_no_lag() {
+        assert_eq!(excuses(0, [1, 2]), [false; 2]);
+    }
+}
