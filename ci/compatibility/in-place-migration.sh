@@ -249,6 +249,20 @@ migrate() {
     fi
 }
 
+# The cluster version stays 3.0 until every initial member has run, so it does not show that the others are etcd 3.4.
+start_late_member() {
+    local n history="late member" version=3.4 snapshot_count=100000
+    voters=(1 2 3)
+    for n in 1 2; do start "$ETCD_3_4/etcd" "$n" --initial-cluster "$(cluster_of 1 2 3)"; done
+    retry ctl 1 put key value
+    start "$bin/quorate" 3 --initial-cluster "$(cluster_of 1 2 3)"
+    for n in "${voters[@]}"; do retry ctl "$n" put "started/$n" yes; done
+    expected=$(members 3)
+    check_cluster "Quorate starts as the last initial member"
+}
+
+[ $# -gt 0 ] || [ -z "${ETCD_3_4:-}" ] || start_late_member
+
 histories=("$@")
 [ $# -gt 0 ] || histories=(promoted snapshotted restored forced upgraded)
 for version in 3.4 3.5; do

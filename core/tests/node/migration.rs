@@ -520,7 +520,11 @@ fn old_and_new_members_publish_with_a_v2_request_in_a_3_4_cluster() {
 
     // The new member hears from the leader before it has the cluster version.
     cluster.change_members(local_id.0, add(2, true)).unwrap();
-    cluster.join(2);
+    cluster.disks.entry(2).or_default();
+    cluster.start(2, Recovered::joining(lease::Config::default()));
+    let (member, version) = (local_id, Some("3.4.16".to_owned()));
+    cluster.handle(2, Input::PeerVersion { member, version });
+    cluster.wait_until_published(2);
     for entry in cluster.disks[&local_id.0].entries.values() {
         let request = quorate_core::apply::entry::read(entry.payload()).unwrap();
         assert!(request.is_none_or(|request| request.cluster_member_attr_set.is_none()));

@@ -128,6 +128,12 @@ pub(crate) fn parse_hex(text: &str) -> Option<u64> {
     u64::from_str_radix(text, 16).ok()
 }
 
+/// Returns the server version in a peer's request or response, if it is older than etcd 3.5.
+pub(crate) fn legacy_version(headers: &HeaderMap) -> Option<&str> {
+    let version = headers.get(&X_SERVER_VERSION)?.to_str().ok()?;
+    (major_minor(version)? < (3, 5)).then_some(version)
+}
+
 /// Parses the version in the header `name`, using etcd's default if the header is missing. Returns
 /// `None` if it is malformed.
 fn version_of(headers: &HeaderMap, name: &HeaderName) -> Option<(u64, u64)> {

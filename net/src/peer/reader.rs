@@ -149,6 +149,8 @@ impl Reader {
             .map_err(|_| CallError::timed_out())?
             .map_err(CallError::unreachable)?;
         if response.status() == StatusCode::OK {
+            self.shared
+                .report_legacy_peer(self.peer, response.headers());
             return Ok(response.into_body());
         }
         let status = response.status();

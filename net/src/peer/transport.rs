@@ -29,7 +29,7 @@ use super::client::{CallError, PeerClient};
 use super::codec::Stream;
 use super::config::TransportConfig;
 use super::endpoint::{Connector, Endpoint, HttpClient};
-use super::identity::Identity;
+use super::identity::{Identity, legacy_version};
 use super::json::Versions;
 use super::limits::REMOTES_MAX;
 use super::link::{Link, Remote, Route};
@@ -91,7 +91,10 @@ pub(crate) struct Shared {
     pub(super) activity: Arc<Notify>,
     events: Box<dyn Fn(Vec<PeerEvent>) + Send + Sync>,
     pub(super) on_peer_down: OnceLock<Box<dyn Fn(MemberId) + Send + Sync>>,
+    on_legacy_peer: OnceLock<VersionCallback>,
 }
+
+type VersionCallback = Box<dyn Fn(MemberId, &str) + Send + Sync>;
 
 #[derive(Debug, Default)]
 struct Peers {
@@ -142,6 +145,7 @@ impl Transport {
             activity: Arc::default(),
             events: Box::new(events),
             on_peer_down: OnceLock::new(),
+            on_legacy_peer: OnceLock::new(),
         };
         Self {
             shared: Arc::new(shared),
@@ -156,6 +160,19 @@ impl Transport {
     /// must not block. Only the first callback that is set takes effect.
     pub fn on_peer_down(&self, callback: impl Fn(MemberId) + Send + Sync + 'static) {
         self.shared.on_peer_down.get_or_init(|| Box::new(callback));
+    }
+
+    /// Sets the callback for a peer that is older than etcd 3.5. The callback gets that peer's
+    /// version before any of its messages are delivered, and must not block.
+    #[doc(hidden, alias = "unstable")]
+    pub fn on_legacy_peer(&self, callback: impl Fn(MemberId, &str) + Send + Sync + 'static) {
+        self.shared
+            .on_legacy_peer
+            .get_or_init(|| Box::new(callback));
+    }
+
+    pub(super) fn report_legacy_peer(&self, peer: MemberId, headers: &HeaderMap) {
+        self.shared.report_legacy_peer(peer, headers);
     }
 
     /// Returns the identity that this member presents to its peers.
@@ -503,6 +520,15 @@ impl Transport {
 }
 
 impl Shared {
+    /// Reports `peer` if `headers` show that it is older than etcd 3.5.
+    pub(super) fn report_legacy_peer(&self, peer: MemberId, headers: &HeaderMap) {
+        if let Some(version) = legacy_version(headers)
+            && let Some(callback) = self.on_legacy_peer.get()
+        {
+            callback(peer, version);
+        }
+    }
+
     pub(crate) fn deliver(&self, events: Vec<PeerEvent>) {
         if !events.is_empty() {
             (self.events)(events);

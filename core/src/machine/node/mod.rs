@@ -554,10 +554,10 @@ impl Node {
     /// Starts the proposals and checks that every member makes while it knows a leader.
     fn run_member_duties(&mut self) {
         let cx = &mut self.cx;
-        self.upkeep.publish_when_due(cx);
+        self.upkeep.publish_when_due(cx, &self.versions);
         // Purging a damaged WAL segment can need one more entry. A publication is a harmless one.
         if self.checkpoints.needs_entry(cx) {
-            self.upkeep.publish_again(cx);
+            self.upkeep.publish_again(cx, &self.versions);
         }
         if self.upkeep.is_published() {
             self.promotion.measure_lag_when_due(cx);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_proto::membershippb;
 
 use super::context::Context;
-use super::versions::cluster_version;
+use super::versions::Versions;
 use crate::files::checkpoint::MemberRecord;
 use crate::primitives::sizes::Size;
 use crate::primitives::types::{Revision, Ticket, Time};
@@ -54,34 +54,30 @@ impl Upkeep {
 
     /// Proposes an entry that publishes this member's name and client URLs. After each start, the
     /// proposal is retried periodically until the entry has been applied.
-    pub(super) fn publish_when_due(&mut self, cx: &mut Context) {
+    pub(super) fn publish_when_due(&mut self, cx: &mut Context, versions: &Versions) {
         if !self.is_published {
-            self.publish_again(cx);
+            self.publish_again(cx, versions);
         }
     }
 
     /// Like [`Self::publish_when_due`], even if the attributes are published. The entry then only
     /// advances the log.
-    pub(super) fn publish_again(&mut self, cx: &mut Context) {
-        // The request's format depends on the cluster version. A new member knows that version only
-        // once it has applied its own addition.
-        let has_joined = cx.state.membership.member(cx.config.member).is_some();
-        if !has_joined || cx.now < self.publish_due {
+    pub(super) fn publish_again(&mut self, cx: &mut Context, versions: &Versions) {
+        if cx.now < self.publish_due {
             return;
         }
         self.publish_due = cx.now.after(PROPOSAL_RETRY);
         if self.publications.len() == PUBLICATIONS_MAX {
             self.publications.pop_front();
         }
-        self.publications.push_back(Self::propose_publication(cx));
+        self.publications
+            .push_back(Self::propose_publication(cx, versions));
     }
 
-    fn propose_publication(cx: &mut Context) -> Ticket {
+    fn propose_publication(cx: &mut Context, versions: &Versions) -> Ticket {
         let (name, client_urls) = (cx.config.name.clone(), cx.config.client_urls.clone());
-        // etcd 3.4 panics on `ClusterMemberAttrSetRequest`, so use the older v2 request for cluster
-        // versions 3.1 to 3.4. Cluster version 3.0 does not indicate an old member. It is a
-        // placeholder that the leader sets while some member's version is unknown.
-        if cluster_version(&cx.state).is_some_and(|version| ((3, 1)..(3, 5)).contains(&version)) {
+        // etcd 3.4 panics on `ClusterMemberAttrSetRequest`, and etcd 3.7 ignores the v2 request.
+        if versions.has_member_before((3, 5), &cx.state) {
             let member = MemberRecord {
                 id: cx.config.member,
                 name,

@@ -43,6 +43,17 @@ impl Versions {
         self.members.insert(member, version.and_then(major_minor));
     }
 
+    /// Returns whether the cluster may have a member that is older than `version`.
+    ///
+    /// The cluster version does not always show that. A new member has none until it catches up,
+    /// and [`CLUSTER_VERSION_MIN`] is only a placeholder.
+    pub(super) fn has_member_before(&self, version: MajorMinor, state: &State) -> bool {
+        match cluster_version(state).filter(|it| *it > CLUSTER_VERSION_MIN) {
+            Some(cluster) => cluster < version,
+            None => self.members.values().flatten().any(|it| *it < version),
+        }
+    }
+
     pub(super) fn on_new_leader(&mut self, now: Time) {
         self.proposal_due = now;
     }

@@ -77,7 +77,8 @@ pub enum Input {
         /// Whether the peer is connected.
         is_active: bool,
     },
-    /// The result of querying a peer's version.
+    /// A peer's version. The leader queries all peers, and a peer that runs etcd 3.4 must also be
+    /// reported before its first message.
     PeerVersion {
         /// The peer.
         member: MemberId,

@@ -167,12 +167,18 @@ impl<N: LocalNode> Service<N> {
     }
 
     /// Validates the method, version and cluster ID of a Raft request. Returns the error response
-    /// if the request is rejected.
+    /// if the request is rejected, and otherwise reports a legacy sender.
     fn reject_invalid_peer(&self, method: &Method, parts: &Parts) -> Option<Response<PeerBody>> {
         if let Some(refusal) = require_method(method, parts) {
             return Some(refusal);
         }
-        let refusal = self.transport.identity().check(&parts.headers).err()?;
+        let Err(refusal) = self.transport.identity().check(&parts.headers) else {
+            if let Some(from) = header_text(parts, &X_SERVER_FROM).and_then(parse_hex) {
+                self.transport
+                    .report_legacy_peer(MemberId(from), &parts.headers);
+            }
+            return None;
+        };
         let from = parts.headers.get(&X_SERVER_FROM);
         warn!(?from, path = parts.uri.path(), %refusal, "rejected request from peer");
         Some(self.error(StatusCode::PRECONDITION_FAILED, &refusal.to_string()))

@@ -139,6 +139,11 @@ impl Peers {
         ));
         let inbox = Arc::clone(&parts.event_loop.inbox);
         transport.on_peer_down(move |peer| inbox.push(Input::PeerDown(peer)));
+        let inbox = Arc::clone(&parts.event_loop.inbox);
+        transport.on_legacy_peer(move |member, version| {
+            let version = Some(version.to_owned());
+            inbox.push(Input::PeerVersion { member, version });
+        });
         Ok(Self {
             transport,
             consensus_runtime,
