@@ -228,7 +228,8 @@ async fn small_events_flow_on_a_connection_that_has_no_memory_left() {
 async fn a_write_waits_for_the_memory_of_its_response_before_it_is_proposed() {
     let (server, state) = start(1, 100_000, Limits::default());
     let address = quorate_net::rt::Remote::Network(server.address);
-    let unread = [(); 300].map(|()| state.gates.responses.charge(source_at(address), 1 << 20));
+    let writer = || source_at(address).for_writes();
+    let unread = [(); 300].map(|()| state.gates.responses.charge(writer(), 1 << 20));
     let mut client = KvClient::new(connect(&server));
     let returning = pb::PutRequest {
         prev_kv: true,
