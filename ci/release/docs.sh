@@ -17,7 +17,8 @@ cargo() {
     local binary=quorate
     case $1 in
         sim | sim-bugs)
-            grep --quiet "^$1 = " "$root/.cargo/config.toml" && "$SIM" "${@:2}"
+            # Cargo sets this variable, and the simulator then prints commands that use Cargo.
+            grep --quiet "^$1 = " "$root/.cargo/config.toml" && CARGO_PKG_NAME=quorate-sim "$SIM" "${@:2}"
             return
             ;;
         run) shift ;;
