@@ -74,7 +74,9 @@ func TestUndo(t *testing.T) {
 	t.Log("\n" + run(t, utl, "history", backups, "/registry/", "--prefix", namespaceKeys, "--deletes-only",
 		fmt.Sprint("--since-revision=", mistake)))
 
-	undo := []string{endpoints, "undo", "/registry/", "--prefix", namespaceKeys, fmt.Sprint("--rev=", mistake-1), "--yes"}
+	// The events have a lease.
+	undo := []string{endpoints, "undo", "/registry/", "--prefix", namespaceKeys, "--with-leases",
+		fmt.Sprint("--rev=", mistake-1), "--yes"}
 	if output, err := exec.Command(ctl, undo...).CombinedOutput(); err == nil || !strings.Contains(string(output), "compacted") {
 		t.Fatalf("undo without the backup must fail after the compaction: %s", output)
 	}
