@@ -42,7 +42,7 @@ check_command() {
     local status=0 output=$work/output.$((++checked)) actual pattern
     eval "$command" >"$output" 2>&1 </dev/null || status=$?
     # Timing decides when the shell reports a killed background job, and whether the simulator reports progress.
-    actual=$(sed -E -e '/^ci\/docs.sh: line [0-9]+: +[0-9]+ Killed/d' \
+    actual=$(sed -E -e '/^ci\/release\/docs.sh: line [0-9]+: +[0-9]+ Killed/d' \
         -e '/^([0-9,]+ of [0-9,]+ seeds done,|minimizing: the simplest run so far) /d' "$output")
     expected=$(printf '%s' "$expected")
     pattern=$(sed -E 's/[][*?\\()|+@!]/\\&/g; s/\.\.\./*/g' <<<"$expected")
