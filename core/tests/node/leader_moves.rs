@@ -25,24 +25,30 @@ impl Cluster {
 
 #[test]
 fn leadership_moves_once_to_the_member_that_reaches_everyone() {
-    for is_one_way in [false, true] {
-        let mut cluster = cluster(3);
-        let term = cluster.status(1).term;
-        cluster.set_link(1, 2, CUT);
-        if is_one_way {
-            cluster.delays.remove(&(1, 2));
-        }
-        cluster.run_for(7 * SECOND);
-        let put = cluster.start_put(2, "key", "value");
-        cluster.run_for(3 * SECOND);
-        assert!(matches!(cluster.responses.get(&put), Some(Ok(_))));
-        cluster.run_for(60 * SECOND);
-        assert_eq!(
-            (cluster.leader(), cluster.status(3).term.0),
-            (3, term.0 + 1)
-        );
-        assert_eq!(cluster.condition(1), Condition::PartialPartition);
-    }
+    let mut cluster = cluster(3);
+    let term = cluster.status(1).term;
+    cluster.set_link(1, 2, CUT);
+    cluster.run_for(7 * SECOND);
+    let put = cluster.start_put(2, "key", "value");
+    cluster.run_for(3 * SECOND);
+    assert!(matches!(cluster.responses.get(&put), Some(Ok(_))));
+    cluster.run_for(60 * SECOND);
+    assert_eq!(
+        (cluster.leader(), cluster.status(3).term.0),
+        (3, term.0 + 1)
+    );
+    assert_eq!(cluster.condition(1), Condition::PartialPartition);
+}
+
+#[test]
+fn follower_whose_stream_has_stalled_sends_clients_elsewhere_and_moves_nothing() {
+    let mut cluster = cluster(3);
+    let term = cluster.status(1).term;
+    cluster.set_link(1, 2, CUT);
+    cluster.delays.remove(&(1, 2));
+    cluster.run_for(60 * SECOND);
+    assert_eq!((cluster.leader(), cluster.status(3).term), (1, term));
+    assert_eq!(cluster.condition(2), Condition::NoLeader);
 }
 
 #[test]

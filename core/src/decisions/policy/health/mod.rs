@@ -259,6 +259,10 @@ impl HealthMonitor {
                 && sample.voters().any(|id| id == self.me)
                 && can_vote(disk_latency)
                 && electors >= quorum(voters),
+            is_unheard: sample
+                .leader
+                .and_then(|id| self.peers.get(&id))
+                .is_some_and(|it| it.is_deaf(self.election)),
             is_held_down: self.moves.is_paused(sample.now),
             space: Some(sample.space).filter(|it| *it != SpaceReport::default()),
             ..Report::default()
@@ -471,8 +475,18 @@ impl Peer {
     }
 
     /// The gap between solid and down keeps an erratic link from moving leadership back and forth.
+    ///
+    /// A cut link stops TCP in both directions. If a peer is merely unheard, its stream has stalled,
+    /// as behind a proposal on a host that loses large packets. That would recur with any leader.
     fn is_solid(&self, election: Duration) -> bool {
-        self.is_prompt(election) && self.round_trip.is_some_and(|it| it < nanos(election / 2))
+        self.is_prompt(election)
+            && self.round_trip.is_some_and(|it| it < nanos(election / 2))
+            && !self.report.is_unheard
+    }
+
+    /// Whether this peer keeps reporting, but no longer receives this member's reports.
+    fn is_deaf(&self, election: Duration) -> bool {
+        self.is_down(election) && self.unreported <= self.timeout(election) * 2 / 3
     }
 
     fn is_prompt(&self, election: Duration) -> bool {

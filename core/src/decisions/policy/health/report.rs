@@ -42,7 +42,8 @@ pub(crate) struct Report {
     /// Tells a leader that does not know `latest_move` not to transfer leadership to the sender.
     #[prost(bool, tag = "10")]
     pub(super) is_held_down: bool,
-    /// Like `reachable`, without the links that are close to timing out.
+    /// Like `reachable`, without the links that are close to timing out, or that lead to a member
+    /// that `is_unheard`.
     #[prost(uint64, tag = "11")]
     pub(super) solid: u64,
     /// The term that the sender leads.
@@ -58,6 +59,9 @@ pub(crate) struct Report {
     pub(super) latest_move: Option<Move>,
     #[prost(message, optional, tag = "16")]
     pub(super) space: Option<SpaceReport>,
+    /// Whether the sender still hears its leader, but the leader no longer hears the sender.
+    #[prost(bool, tag = "17")]
+    pub(super) is_unheard: bool,
 }
 
 /// A member's disk space; see `node/space`.
