@@ -89,7 +89,7 @@ fn is_working(state: &MemberState) -> bool {
         .value("quorate_wal_sync_in_flight_seconds", "");
     let is_blocked = matches!(
         state.condition().as_deref(),
-        Some("isolated" | "disk_stalled" | "disk_hung" | "disk_full")
+        Some("isolated" | "no_leader" | "disk_stalled" | "disk_hung" | "disk_full")
     );
     let can_store = !state.is_data_replaced() && fsync.unwrap_or(0.0) < HUNG_FSYNC_SECONDS;
     state.status.leader != 0 && !is_blocked && can_store

@@ -207,6 +207,12 @@ fn check_condition(state: &MemberState) -> Option<Finding> {
             network,
         )
         .critical(),
+        "no_leader" if state.status.leader != 0 => finding(
+            "stalled link: its messages do not reach the leader, so it diverts its clients",
+            "check the path to the leader for lost large packets (`ping -M do -s 1472`), as from a \
+             wrong MTU; if only that path is faulty, run `quoratectl move-leader`",
+        )
+        .critical(),
         "partial_partition" => finding(PARTIAL_PARTITION, network),
         "slow_links" => finding(
             "slow network: its round trips to a majority take far longer than those of its peers",
@@ -453,6 +459,7 @@ mod tests {
         assert!(problem("disk_hung").starts_with("hung disk"));
         assert!(problem("quorum_hung").starts_with("no quorum"));
         assert!(problem("isolated").starts_with("isolated"));
+        assert!(problem("no_leader").starts_with("stalled link"));
         assert!(problem("partial_partition").starts_with("partial partition"));
     }
 

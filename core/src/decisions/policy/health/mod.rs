@@ -477,7 +477,8 @@ impl Peer {
     /// The gap between solid and down keeps an erratic link from moving leadership back and forth.
     ///
     /// A cut link stops TCP in both directions. If a peer is merely unheard, its stream has stalled,
-    /// as behind a proposal on a host that loses large packets. That would recur with any leader.
+    /// as behind a proposal when large packets are lost. If its host is at fault, that recurs with
+    /// any leader.
     fn is_solid(&self, election: Duration) -> bool {
         self.is_prompt(election)
             && self.round_trip.is_some_and(|it| it < nanos(election / 2))
