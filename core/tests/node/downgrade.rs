@@ -41,6 +41,19 @@ fn downgrade_to_3_7_completes_when_all_members_run_it() {
 }
 
 #[test]
+fn the_cluster_version_is_not_set_while_a_member_runs_etcd_3_4() {
+    let (mut cluster, leader) = Cluster::with_leader(3);
+    let (other, last) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let version = |it: &Cluster| it.status(leader).cluster_version;
+    let before = version(&cluster);
+    cluster.report_versions([(other, "3.4.16"), (last, "3.5.0")]);
+    cluster.run_steps(1000);
+    assert_eq!(version(&cluster), before);
+    cluster.report_versions([(other, "3.5.0"), (last, "3.5.0")]);
+    cluster.run_until("version 3.5", |it| version(it).as_deref() == Some("3.5.0"));
+}
+
+#[test]
 fn downgrade_readiness_is_recorded_in_the_wal_and_survives_restart() {
     let mut cluster = Cluster::new(1);
     cluster.put(1, "key", "value").unwrap();

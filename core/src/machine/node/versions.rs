@@ -80,6 +80,10 @@ impl Versions {
 
     /// Returns the cluster version to propose, or `None` to keep the current one.
     fn desired(&self, cx: &Context, elected_at: Time) -> Option<MajorMinor> {
+        // etcd 3.4 panics on `ClusterVersionSetRequest`.
+        if self.all(cx).flatten().any(|version| version < (3, 5)) {
+            return None;
+        }
         // An unknown version is `None`, which sorts first. `lowest` is therefore `None` if any
         // member's version is unknown.
         let lowest = self.all(cx).min().flatten();
