@@ -261,7 +261,31 @@ start_late_member() {
     check_cluster "Quorate starts as the last initial member"
 }
 
-[ $# -gt 0 ] || [ -z "${ETCD_3_4:-}" ] || start_late_member
+# The new member never hears from the member that its first request could crash.
+join_while_3_4_is_down() {
+    local n history="mixed cluster" version=3.4 snapshot_count=100000
+    stop KILL "${!pids[@]}"
+    rm -rf "${work:?}"/*
+    voters=(1 2 3)
+    for n in 1 2 3; do start "$ETCD_3_4/etcd" "$n" --initial-cluster "$(cluster_of 1 2 3)"; done
+    retry ctl 1 put key value
+    for n in 1 2 3; do retry grep -q 'enabled capabilities for version 3.4' "$work/n$n.log"; done
+    for n in 1 2; do
+        stop TERM "$n"
+        start "$bin/quorate" "$n"
+        retry ctl "$n" put "rolled/$n" yes
+    done
+    stop TERM 3
+    join "$bin/quorate" 4
+    start "$ETCD_3_4/etcd" 3
+    expected=$(members 4)
+    check_cluster "a new member joins while etcd is down"
+}
+
+if [ $# = 0 ] && [ -n "${ETCD_3_4:-}" ]; then
+    start_late_member
+    join_while_3_4_is_down
+fi
 
 histories=("$@")
 [ $# -gt 0 ] || histories=(promoted snapshotted restored forced upgraded)

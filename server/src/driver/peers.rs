@@ -26,13 +26,17 @@ pub(crate) enum PeerTask {
 pub(crate) struct PeerOutbox {
     transport: Arc<Transport>,
     buffered: Vec<(MemberId, Message)>,
+    /// The peers of a new member, until its node knows any. Connecting to them is how the member
+    /// learns that it was removed before its data arrived.
+    initial_peers: Vec<Peer>,
 }
 
 impl PeerOutbox {
-    pub(crate) fn new(transport: Arc<Transport>) -> Self {
+    pub(crate) fn new(transport: Arc<Transport>, initial_peers: Vec<Peer>) -> Self {
         Self {
             transport,
             buffered: Vec::new(),
+            initial_peers,
         }
     }
 
@@ -52,6 +56,11 @@ impl PeerOutbox {
     /// members.
     pub(crate) fn update(&mut self, peers: Vec<Peer>) {
         self.flush();
-        self.transport.update_peers(peers);
+        if peers.is_empty() {
+            self.transport.update_peers(self.initial_peers.clone());
+        } else {
+            self.initial_peers.clear();
+            self.transport.update_peers(peers);
+        }
     }
 }

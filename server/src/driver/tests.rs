@@ -56,7 +56,7 @@ fn follower(state: &Arc<ServerState>) -> Consensus {
         mailboxes: vec![Arc::default()],
         wal: Arc::default(),
         checkpoints: Arc::default(),
-        peers: PeerOutbox::new(Arc::new(transport)),
+        peers: PeerOutbox::new(Arc::new(transport), Vec::new()),
         peer_tasks: unbounded_channel().0,
         stop: unbounded_channel().0,
     };

@@ -109,6 +109,8 @@ struct Driver {
 /// backup thread, and their settings.
 struct DriverLinks {
     peers: Peers,
+    /// The peers to connect to until the node knows any.
+    initial_peers: Vec<interface::Peer>,
     /// The queue of the thread that stores incoming snapshots.
     snapshot_queue: Arc<Queue<snapshots::Work>>,
     peer_tasks: mpsc::UnboundedSender<PeerTask>,
@@ -164,6 +166,7 @@ impl Member {
             replica,
             request_ids_start_ms: ids_start_ms,
             mismatched_peer,
+            joined,
         } = bootstrapped;
         let metadata = replica.metadata();
         let io_count = crate::state::io_thread_count();
@@ -187,6 +190,10 @@ impl Member {
         }
         if let Some(peer) = mismatched_peer {
             node.handle_input(clock.now(), Input::HashMismatch(peer));
+        }
+        for (member, version) in joined.legacy_versions {
+            let version = Some(version);
+            node.handle_input(clock.now(), Input::PeerVersion { member, version });
         }
         let authenticator = Authenticator::for_member(config, node.auth(), clock)?;
         let state = Arc::new(server_state(launch, metadata, &node, authenticator)?);
@@ -219,6 +226,7 @@ impl Member {
             &factory,
             DriverLinks {
                 peers,
+                initial_peers: joined.peers,
                 snapshot_queue,
                 peer_tasks,
                 copies,
@@ -348,7 +356,7 @@ impl Driver {
             mailboxes: factory.mailboxes.clone(),
             wal: Arc::clone(&log),
             checkpoints: Arc::clone(&checkpoints),
-            peers: PeerOutbox::new(Arc::clone(&transport)),
+            peers: PeerOutbox::new(Arc::clone(&transport), links.initial_peers),
             peer_tasks: links.peer_tasks.clone(),
             stop: stop_sender.clone(),
         };

@@ -88,6 +88,22 @@ async fn member_cannot_join_unless_added_with_its_peer_url() {
 }
 
 #[tokio::test]
+async fn learner_exits_if_it_is_removed_before_its_data_arrives() {
+    let running = [Member::single().started()];
+    // The leader cannot send the data, because the learner does not listen on its advertised URL.
+    let mut learner = Member::temporary(1)
+        .joining(&running)
+        .with_flag("--listen-peer-urls", "http://127.0.0.1:0");
+    let id = running[0].add_member(&learner, true).await;
+    learner.launch();
+    learner.wait_for_log("serving peer traffic");
+    remove(&running[0], id).await;
+    let (status, log) = learner.wait_exit();
+    assert!(status.success(), "{log}");
+    assert_contains(&log, "the member has been permanently removed");
+}
+
+#[tokio::test]
 async fn leader_acknowledges_its_own_removal() {
     let mut members = Cluster::temporary(3).started();
     while members.len() > 1 {

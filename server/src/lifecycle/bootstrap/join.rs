@@ -5,12 +5,13 @@
 
 use futures_util::future::join_all;
 use quorate_core::disk::Disk;
+use quorate_core::internal::interface::Peer;
 use quorate_core::member::version::major_minor;
 use quorate_core::node::Recovered;
 use quorate_core::replica::EmptyDisk;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::wal::Metadata;
-use quorate_net::peer::{Endpoint, PeerClient, TransportConfig};
+use quorate_net::peer::{Endpoint, PeerClient, TransportConfig, Versions};
 use quorate_proto::etcdserverpb as pb;
 use tracing::{info, warn};
 
@@ -19,6 +20,14 @@ use crate::config::{ETCD_VERSION, MemberConfig, Url, resolve, texts};
 
 /// The oldest cluster version that this member can join. The newest is `ETCD_VERSION`.
 const CLUSTER_VERSION_MIN: (u64, u64) = (3, 0);
+
+/// What a new member learns when it joins, and needs until it has received the cluster's data.
+#[derive(Debug, Default)]
+pub(crate) struct JoinedCluster {
+    pub(crate) peers: Vec<Peer>,
+    /// The peers that report a version before etcd 3.5, which cannot apply some requests.
+    pub(crate) legacy_versions: Vec<(MemberId, String)>,
+}
 
 /// Fetches the cluster ID and this member's ID from the running cluster, checks version
 /// compatibility, and creates an empty WAL.
@@ -47,7 +56,18 @@ pub(super) async fn join<D: Disk + Clone>(
     {
         return Err(BootstrapError::AlreadyBootstrapped(member));
     }
-    check_versions(&client, &running, member).await?;
+    let others = running.into_iter().filter(|it| it.id != member.0);
+    let peers: Vec<Peer> = others
+        .map(|it| Peer {
+            member: MemberId(it.id),
+            peer_urls: it.peer_urls,
+        })
+        .collect();
+    let legacy_versions = check_versions(&client, &peers)
+        .await?
+        .into_iter()
+        .filter_map(|(peer, versions)| Some((peer, legacy_version(versions)?)))
+        .collect();
     let metadata = Metadata { member, cluster };
     info!(
         member = %format_args!("{:x}", member.0),
@@ -56,7 +76,13 @@ pub(super) async fn join<D: Disk + Clone>(
     );
     let replica = empty.begin(metadata)?;
     let recovered = Recovered::joining(lease_config(config));
-    Ok(BootstrapState::new(recovered, replica))
+    Ok(BootstrapState {
+        joined: JoinedCluster {
+            peers,
+            legacy_versions,
+        },
+        ..BootstrapState::new(recovered, replica)
+    })
 }
 
 /// Returns the cluster ID and member list from the first endpoint that provides a non-empty list.
@@ -138,18 +164,16 @@ fn has_peer_urls(urls: &[Url], member: &pb::Member) -> bool {
 }
 
 /// Checks that at least one peer reports its version, and that every reported cluster version is
-/// supported.
+/// supported. Returns the reports.
 async fn check_versions(
     client: &PeerClient,
-    running: &[pb::Member],
-    local: MemberId,
-) -> Result<(), BootstrapError> {
-    let others = running.iter().filter(|member| member.id != local.0);
-    let requests = others.map(|member| async move {
-        let urls = member.peer_urls.iter();
+    peers: &[Peer],
+) -> Result<Vec<(MemberId, Versions)>, BootstrapError> {
+    let requests = peers.iter().map(|peer| async move {
+        let urls = peer.peer_urls.iter();
         for endpoint in urls.filter_map(|url| Endpoint::parse(url).ok()) {
             if let Ok(versions) = client.versions(&endpoint).await {
-                return Some(versions);
+                return Some((peer.member, versions));
             }
         }
         None
@@ -161,11 +185,22 @@ async fn check_versions(
             Some(version) <= major_minor(ETCD_VERSION) && version >= CLUSTER_VERSION_MIN
         })
     };
-    let is_incompatible = known.iter().any(|peer| !is_compatible(&peer.cluster));
+    let is_incompatible = known.iter().any(|(_, it)| !is_compatible(&it.cluster));
     if known.is_empty() || is_incompatible {
         return Err(BootstrapError::Incompatible);
     }
-    Ok(())
+    Ok(known)
+}
+
+/// Returns the reported version that is older than etcd 3.5, if any. The cluster version also covers
+/// members that are down, unless it is the placeholder 3.0.
+fn legacy_version(versions: Versions) -> Option<String> {
+    let is_legacy = |version: &String| {
+        major_minor(version).is_some_and(|it| CLUSTER_VERSION_MIN < it && it < (3, 5))
+    };
+    [versions.server, versions.cluster]
+        .into_iter()
+        .find(is_legacy)
 }
 
 #[cfg(test)]

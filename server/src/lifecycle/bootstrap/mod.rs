@@ -61,6 +61,8 @@ pub(crate) struct BootstrapState<D: Disk> {
     pub(crate) request_ids_start_ms: u64,
     /// A peer whose KV hash differed in the initial corruption check.
     pub(crate) mismatched_peer: Option<MemberId>,
+    /// Empty unless the member has just joined.
+    pub(crate) joined: join::JoinedCluster,
 }
 
 impl<D: Disk> BootstrapState<D> {
@@ -73,6 +75,7 @@ impl<D: Disk> BootstrapState<D> {
             replica,
             request_ids_start_ms,
             mismatched_peer: None,
+            joined: join::JoinedCluster::default(),
         }
     }
 }
@@ -327,6 +330,7 @@ fn restart<D: Disk>(
     }
     Ok(BootstrapState {
         mismatched_peer: None,
+        joined: join::JoinedCluster::default(),
         recovered,
         replica,
         request_ids_start_ms,
