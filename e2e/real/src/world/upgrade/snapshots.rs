@@ -1,8 +1,8 @@
 //! Forces a snapshot transfer between two versions of the server.
 //!
-//! A leader sends a snapshot only after it has purged a WAL segment that a follower needs, and no
-//! flag reduces the segment size. So one member stays down while the others fill and purge
-//! a segment.
+//! A leader sends a snapshot only if the entries that a follower needs are in neither its WAL nor
+//! its log cache, and no flag reduces their sizes. So one member stays down while the others fill
+//! the cache, and fill and purge a segment.
 
 use quorate_sim::check::Violation;
 use quorate_sim::internal::Note;
@@ -16,6 +16,8 @@ use crate::{logs, operator};
 const RECEIVER: usize = 0;
 /// The size of one padding entry. It must stay below the servers' request size limit.
 const PADDING_BYTES: usize = 1 << 20;
+/// Enough padding entries to displace the log cache, which can be larger than a WAL segment.
+const PADDING_ENTRIES_MIN: usize = 17;
 /// Enough padding entries to fill two WAL segments.
 const PADDING_ENTRIES_MAX: usize = 128;
 /// etcd's log message for a received snapshot.
@@ -68,14 +70,16 @@ impl Upgrade {
         let data = |index: usize| self.cluster.borrow().data(index).to_path_buf();
         let urls: Vec<_> = members.iter().map(url).collect();
         let missed_index = operator::pad_log(&urls, 0).await?;
+        let mut entries = 0;
         for &index in members {
-            let mut entries = 0;
             loop {
                 // The checkers need the whole Raft log, but a replaced member may lack its start.
                 for &member in members {
                     logs::archive(&data(member))?;
                 }
-                if logs::segment_starts(&data(index))?.last() > Some(&missed_index) {
+                if entries >= PADDING_ENTRIES_MIN
+                    && logs::segment_starts(&data(index))?.last() > Some(&missed_index)
+                {
                     break;
                 }
                 if entries == PADDING_ENTRIES_MAX {
