@@ -327,7 +327,7 @@ impl Consensus {
             Output::Space(command) => self.state.space_commands.push(command),
             Output::StoreAdvanced => self.store_advanced = true,
             Output::Token(_) => unreachable!("token changes are removed before routing"),
-            Output::Peers(peers) => self.sinks.peers.update(peers),
+            Output::Peers(peers) => self.sinks.peers.update(peers, &self.node.status().removed),
             Output::Stop(reason) => {
                 error!(reason = %reason, "stopping the member");
                 // The send fails only if the main thread is gone, in which case the process is

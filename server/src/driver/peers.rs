@@ -26,8 +26,8 @@ pub(crate) enum PeerTask {
 pub(crate) struct PeerOutbox {
     transport: Arc<Transport>,
     buffered: Vec<(MemberId, Message)>,
-    /// The peers of a new member, until its node knows any. Connecting to them is how the member
-    /// learns that it was removed before its data arrived.
+    /// The peers of a new member that its node does not know yet. Connecting to them is how the
+    /// member learns that it was removed before its data arrived.
     initial_peers: Vec<Peer>,
 }
 
@@ -53,14 +53,13 @@ impl PeerOutbox {
     }
 
     /// Replaces the set of peers. Flushes first, so that buffered messages still reach removed
-    /// members.
-    pub(crate) fn update(&mut self, peers: Vec<Peer>) {
+    /// members. An initial peer stays until it is in `peers` or in `removed`.
+    pub(crate) fn update(&mut self, mut peers: Vec<Peer>, removed: &[MemberId]) {
         self.flush();
-        if peers.is_empty() {
-            self.transport.update_peers(self.initial_peers.clone());
-        } else {
-            self.initial_peers.clear();
-            self.transport.update_peers(peers);
-        }
+        self.initial_peers.retain(|initial| {
+            !removed.contains(&initial.member) && peers.iter().all(|it| it.member != initial.member)
+        });
+        peers.extend(self.initial_peers.iter().cloned());
+        self.transport.update_peers(peers);
     }
 }

@@ -109,7 +109,7 @@ struct Driver {
 /// backup thread, and their settings.
 struct DriverLinks {
     peers: Peers,
-    /// The peers to connect to until the node knows any.
+    /// The peers to connect to before the node knows them.
     initial_peers: Vec<interface::Peer>,
     /// The queue of the thread that stores incoming snapshots.
     snapshot_queue: Arc<Queue<snapshots::Work>>,

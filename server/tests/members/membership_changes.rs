@@ -47,6 +47,8 @@ async fn cluster_grows_to_three_members_and_shrinks_to_one() {
     let mut voter = Member::temporary(2).joining(&members);
     let third = members[1].add_member(&voter, false).await;
     voter.start();
+    // A new connection would not count as healthy for another five seconds.
+    assert!(!voter.has_logged("removed remote peer"));
     members.push(voter);
     for (number, member) in members.iter().enumerate() {
         put(member, &format!("three-{number}")).await;
@@ -88,9 +90,9 @@ async fn member_cannot_join_unless_added_with_its_peer_url() {
 }
 
 #[tokio::test]
-async fn learner_exits_if_it_is_removed_before_its_data_arrives() {
+async fn new_member_learns_of_its_removal_without_being_contacted() {
     let running = [Member::single().started()];
-    // The leader cannot send the data, because the learner does not listen on its advertised URL.
+    // The learner does not listen on its advertised URL, so it must connect to the leader itself.
     let mut learner = Member::temporary(1)
         .joining(&running)
         .with_flag("--listen-peer-urls", "http://127.0.0.1:0");

@@ -63,11 +63,11 @@ impl Reconfiguration {
         self.active_since.contains_key(&member)
     }
 
-    /// Forgets the peers that are no longer members.
+    /// Forgets the removed peers. A new member connects to peers before it applies their addition.
     pub(super) fn on_change_applied(&mut self, cx: &Context) {
         let membership = &cx.state.membership;
         self.active_since
-            .retain(|id, _| membership.member(*id).is_some());
+            .retain(|id, _| !membership.is_removed(*id));
     }
 
     fn check(&self, cx: &Context, change: &MembersChange) -> Result<(), RequestError> {

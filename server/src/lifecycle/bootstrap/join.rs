@@ -192,8 +192,8 @@ async fn check_versions(
     Ok(known)
 }
 
-/// Returns the reported version that is older than etcd 3.5, if any. The cluster version also covers
-/// members that are down, unless it is the placeholder 3.0.
+/// Returns the peer's own version, or else its cluster version, if that is older than etcd 3.5. The
+/// cluster version reveals an old member that is down. Version 3.0 is only a placeholder.
 fn legacy_version(versions: Versions) -> Option<String> {
     let is_legacy = |version: &String| {
         major_minor(version).is_some_and(|it| CLUSTER_VERSION_MIN < it && it < (3, 5))
