@@ -63,6 +63,8 @@ pub(crate) struct Cluster {
     pub(crate) partitioned: Vec<u64>,
     /// The delay of each slow link, by (sender, receiver).
     pub(crate) delays: BTreeMap<(u64, u64), Duration>,
+    /// The links that lose every append, as (sender, receiver).
+    pub(crate) lost_appends: Vec<(u64, u64)>,
     /// The messages on slow links, with their arrival times.
     pub(crate) delayed: Vec<(Time, raftpb::Message)>,
     /// The members that start with adaptive availability.
@@ -222,6 +224,10 @@ impl Cluster {
         }
         while let Some((from, to, message)) = self.network.pop_front() {
             if self.partitioned.contains(&from) || self.partitioned.contains(&to) {
+                continue;
+            }
+            let is_append = message.kind() == Ok(raftpb::MessageType::MsgApp);
+            if is_append && self.lost_appends.contains(&(from, to)) {
                 continue;
             }
             if let Some(node) = self.nodes.get_mut(&to) {

@@ -31,6 +31,7 @@ mod released;
 mod restarts;
 mod snapshots;
 mod space;
+mod stalled_appends;
 mod v2;
 
 use std::time::Duration;

@@ -64,6 +64,7 @@ impl Node {
 
     pub(super) fn on_peer_disconnected(&mut self, peer: MemberId) {
         self.reconfiguration.on_peer_disconnected(peer);
+        self.cx.consensus.on_connection_lost(peer);
         if let Some(adaptive) = &mut self.adaptive {
             adaptive.monitor.on_disconnected(peer);
         }

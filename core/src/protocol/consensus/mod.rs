@@ -35,6 +35,7 @@ mod read_contexts;
 mod rejections;
 mod slow_disk;
 mod snapshot;
+mod stalled_appends;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -54,6 +55,7 @@ use log::Log;
 pub(crate) use proposals::Proposal;
 use slow_disk::Delivery;
 use snapshot::{AcceptedSnapshot, RestoringSnapshot};
+use stalled_appends::StalledAppends;
 use transfer::TransferState;
 
 use crate::decisions::availability::Extension;
@@ -144,6 +146,7 @@ pub(crate) struct Consensus {
     /// until a leader can accept them.
     transfer: TransferState,
     notifier: CommitNotifier,
+    stalls: StalledAppends,
     /// The raft-rs operation to resume when the pending WAL read completes.
     fetch_context: Option<raft::GetEntriesContext>,
     /// The lowest Raft index that the WAL must keep. The WAL has been allowed to delete the entries
@@ -219,6 +222,7 @@ impl Consensus {
             read_sequence: 0,
             transfer: TransferState::default(),
             notifier: CommitNotifier::default(),
+            stalls: StalledAppends::default(),
             fetch_context: None,
             retained_from: Index(0),
             accepted: None,
@@ -299,15 +303,16 @@ impl Consensus {
 
     /// Advances Raft's logical clock by one tick (one heartbeat interval). The raft-rs clock does
     /// not advance while an election would be unsafe because of an unfinished disk write (see
-    /// `must_wait_for_disk`).
+    /// `must_wait_for_disk`), or while this member leaves an election to the others.
     pub(crate) fn tick(&mut self) {
         self.expire_held();
         let applied = self.raw.raft.raft_log.applied;
         self.raw.mut_store().tick(applied);
-        if self.must_wait_for_disk() {
+        if self.must_wait_for_disk() || self.is_abstaining() {
             return;
         }
         self.raw.tick();
+        self.step_down_if_appends_stall();
         // If the tick has aborted a transfer, newer proposals must not overtake the held ones.
         self.release_held();
         self.reseed();
