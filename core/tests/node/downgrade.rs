@@ -41,14 +41,17 @@ fn downgrade_to_3_7_completes_when_all_members_run_it() {
 }
 
 #[test]
-fn the_cluster_version_is_not_set_while_a_member_runs_etcd_3_4() {
+fn cluster_version_is_set_with_a_v2_request_while_a_member_runs_etcd_3_4() {
     let (mut cluster, leader) = Cluster::with_leader(3);
     let (other, last) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let version = |it: &Cluster| it.status(leader).cluster_version;
-    let before = version(&cluster);
+    let first = cluster.status(leader).last.0.next();
     cluster.report_versions([(other, "3.4.16"), (last, "3.5.0")]);
-    cluster.run_steps(1000);
-    assert_eq!(version(&cluster), before);
+    cluster.run_until("version 3.4", |it| version(it).as_deref() == Some("3.4.0"));
+    for (_, entry) in cluster.disks[&leader].entries.range(first.0..) {
+        let request = quorate_core::apply::entry::read(entry.payload()).unwrap();
+        assert!(request.is_none_or(|request| request.cluster_version_set.is_none()));
+    }
     cluster.report_versions([(other, "3.5.0"), (last, "3.5.0")]);
     cluster.run_until("version 3.5", |it| version(it).as_deref() == Some("3.5.0"));
 }

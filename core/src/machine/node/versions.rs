@@ -9,8 +9,9 @@ use quorate_proto::{ETCD_VERSION, membershippb};
 
 use super::context::Context;
 use super::upkeep::PROPOSAL_RETRY;
-use crate::primitives::types::{MemberId, Time};
-use crate::state::apply::{ApplyError, State};
+use crate::primitives::types::{MemberId, Ticket, Time};
+use crate::protocol::consensus::Proposal;
+use crate::state::apply::{ApplyError, State, v2};
 use crate::state::member::version::{MajorMinor, major_minor, next_cluster_version};
 
 /// How long a new leader waits to learn every member's version, if the cluster has no version yet.
@@ -73,17 +74,20 @@ impl Versions {
         } else if let Some((major, minor)) = self.desired(cx, elected_at) {
             self.proposal_due = cx.now.after(PROPOSAL_RETRY);
             let ver = format!("{major}.{minor}.0");
-            let set = membershippb::ClusterVersionSetRequest { ver };
-            cx.propose_internal(|request| request.cluster_version_set = Some(set));
+            // etcd 3.4 panics on `ClusterVersionSetRequest`.
+            if self.all(cx).flatten().any(|version| version < (3, 5)) {
+                let id = cx.ids.take();
+                let proposal = Proposal::Request(v2::encode_cluster_version(id, ver));
+                cx.proposals.queue(Ticket(id), proposal);
+            } else {
+                let set = membershippb::ClusterVersionSetRequest { ver };
+                cx.propose_internal(|request| request.cluster_version_set = Some(set));
+            }
         }
     }
 
     /// Returns the cluster version to propose, or `None` to keep the current one.
     fn desired(&self, cx: &Context, elected_at: Time) -> Option<MajorMinor> {
-        // etcd 3.4 panics on `ClusterVersionSetRequest`.
-        if self.all(cx).flatten().any(|version| version < (3, 5)) {
-            return None;
-        }
         // An unknown version is `None`, which sorts first. `lowest` is therefore `None` if any
         // member's version is unknown.
         let lowest = self.all(cx).min().flatten();

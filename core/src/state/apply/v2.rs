@@ -16,6 +16,8 @@ use crate::primitives::types::{MemberId, Ticket};
 use crate::state::member::Membership;
 use crate::state::member::version::major_minor;
 
+const VERSION_PATH: &str = "/0/version";
+
 /// The fields of etcd's v2 `etcdserverpb.Request` that Quorate uses.
 #[derive(Clone, PartialEq, Message)]
 struct Request {
@@ -48,7 +50,7 @@ impl State {
     /// returns that member's ID and the request's.
     pub(crate) fn apply_v2(&mut self, entry: &Bytes) -> Option<(MemberId, Ticket)> {
         let request = decode_put(entry)?;
-        if request.path == "/0/version" && major_minor(&request.value).is_some() {
+        if request.path == VERSION_PATH && major_minor(&request.value).is_some() {
             self.cluster_version = Some(request.value);
             return None;
         }
@@ -71,11 +73,25 @@ pub(crate) fn apply_publication(membership: &mut Membership, entry: &Bytes) {
 /// Encodes a v2 request that publishes a member's attributes, for clusters with etcd 3.4 members.
 pub(crate) fn encode_publication(request_id: u64, member: &MemberRecord) -> Bytes {
     let json = to_go_json(&Attributes::from_member(member));
+    let path = format!("/0/members/{:x}/attributes", member.id.0);
+    encode_put(
+        request_id,
+        path,
+        String::from_utf8(json).expect("JSON is UTF-8"),
+    )
+}
+
+/// Encodes a v2 request that sets the cluster version, for clusters with etcd 3.4 members.
+pub(crate) fn encode_cluster_version(request_id: u64, version: String) -> Bytes {
+    encode_put(request_id, VERSION_PATH.to_owned(), version)
+}
+
+fn encode_put(id: u64, path: String, value: String) -> Bytes {
     let request = Request {
-        id: request_id,
+        id,
         method: "PUT".to_owned(),
-        path: format!("/0/members/{:x}/attributes", member.id.0),
-        value: String::from_utf8(json).expect("JSON is UTF-8"),
+        path,
+        value,
         is_directory: false,
     };
     request.encode_to_vec().into()
