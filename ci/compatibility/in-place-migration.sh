@@ -261,8 +261,8 @@ start_late_member() {
     check_cluster "Quorate starts as the last initial member"
 }
 
-# The new member never hears from the member that its first request could crash.
-join_while_3_4_is_down() {
+# Neither a new member nor a command may commit a request that etcd 3.4 cannot apply.
+mix_with_3_4() {
     local n history="mixed cluster" version=3.4 snapshot_count=100000
     stop KILL "${!pids[@]}"
     rm -rf "${work:?}"/*
@@ -270,11 +270,19 @@ join_while_3_4_is_down() {
     for n in 1 2 3; do start "$ETCD_3_4/etcd" "$n" --initial-cluster "$(cluster_of 1 2 3)"; done
     retry ctl 1 put key value
     for n in 1 2 3; do retry grep -q 'enabled capabilities for version 3.4' "$work/n$n.log"; done
+    local servers=([1]="$bin/quorate" [2]="$ETCD_3_5/etcd")
     for n in 1 2; do
         stop TERM "$n"
-        start "$bin/quorate" "$n"
+        start "${servers[n]}" "$n"
         retry ctl "$n" put "rolled/$n" yes
     done
+    expected=$(members 1)
+    ctl 1 auth status | grep 'Status: false' >/dev/null || fail "auth status"
+    ctl 2 check migration >"$work/check.log" || true
+    grep -q '^3 member(s)' "$work/check.log" || fail "check migration printed no report"
+    check_cluster "auth status and check migration"
+
+    # The new member never hears from 3.4.
     stop TERM 3
     join "$bin/quorate" 4
     start "$ETCD_3_4/etcd" 3
@@ -284,7 +292,7 @@ join_while_3_4_is_down() {
 
 if [ $# = 0 ] && [ -n "${ETCD_3_4:-}" ]; then
     start_late_member
-    join_while_3_4_is_down
+    [ -z "${ETCD_3_5:-}" ] || mix_with_3_4
 fi
 
 histories=("$@")

@@ -1,7 +1,8 @@
 //! The Auth service: login, user and role management, and enabling or disabling auth. Every request
-//! goes through the Raft log, including read-only ones.
+//! goes through the Raft log, including read-only ones, except for `AuthStatus` next to etcd 3.4.
 
 use quorate_core::error::RequestError;
+use quorate_core::member::version::major_minor;
 use quorate_net::grpc::etcdserverpb::auth_server;
 use quorate_proto::etcdserverpb as pb;
 use tonic::{Request, Response, Status, async_trait};
@@ -214,7 +215,19 @@ impl auth_server::Auth for Api {
         &self,
         request: Request<pb::AuthStatusRequest>,
     ) -> Result<Response<pb::AuthStatusResponse>, Status> {
-        replicate(self, request, |entry| &mut entry.auth_status).await
+        let version = self.state().status().cluster_version.clone();
+        if version.as_deref().and_then(major_minor) >= Some((3, 5)) {
+            return replicate(self, request, |entry| &mut entry.auth_status).await;
+        }
+        // A member may run etcd 3.4, which panics on that entry. A linearizable read needs none.
+        read_index(&self.event_loop).await?;
+        self.caller(&request).identity().await.or_status()?;
+        let rules = self.state().guard.rules.rules();
+        Ok(Response::new(pb::AuthStatusResponse {
+            header: Some(self.state().header(0)),
+            enabled: rules.is_enabled(),
+            auth_revision: rules.revision(),
+        }))
     }
 
     async fn user_get(

@@ -116,6 +116,12 @@ impl Facts {
     pub(super) fn version(&self) -> Option<(u64, u64)> {
         major_minor(&self.status.version)
     }
+
+    /// Whether this member, or another one of its cluster, may be older than etcd 3.5.
+    pub(super) fn may_have_etcd_3_4(&self) -> bool {
+        let cluster = self.cluster_version.as_deref().and_then(major_minor);
+        cluster.or(self.version()).is_some_and(|it| it < (3, 5))
+    }
 }
 
 /// Returns the top-level keys in a v2 API response, or `None` if `body` is not such a response.

@@ -54,7 +54,7 @@ struct Report {
     /// Whether no obstacle blocks the migration.
     ready: bool,
     cluster_version: Option<String>,
-    /// Whether authentication is enabled, or `None` if the query failed.
+    /// Whether authentication is enabled, or `None` if that is unknown.
     auth: Option<bool>,
     members: Vec<MemberSummary>,
     obstacles: Vec<Obstacle>,
@@ -87,15 +87,17 @@ pub(super) async fn run(context: &Context, volume_bytes: Option<u64>) -> Result<
     let session = context.open(CallTimeout::FromFlag).await?;
     let mut members = health::members(&session.client).await?;
     let now = health::unix_now();
-    let (inspected, auth) = tokio::join!(
-        join_all(
-            members
-                .iter_mut()
-                .map(|member| inspect(member, now, volume_bytes))
-        ),
-        session.client.auth_status(Default::default()),
-    );
-    let auth = auth.ok().map(|status| status.enabled);
+    let inspections = members
+        .iter_mut()
+        .map(|member| inspect(member, now, volume_bytes));
+    let inspected = join_all(inspections).await;
+    // A newer etcd replicates this call, and etcd 3.4 panics on the entry.
+    let auth = if known_facts(&inspected).any(Facts::may_have_etcd_3_4) {
+        None
+    } else {
+        let status = session.client.auth_status(Default::default()).await;
+        status.ok().map(|status| status.enabled)
+    };
     let report = Report::new(&inspected, auth, &context.connection_flags());
     session.printer.report(&report, || text::render(&report))?;
     Failure::silent_if(!report.ready)
