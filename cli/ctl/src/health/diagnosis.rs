@@ -209,8 +209,8 @@ fn check_condition(state: &MemberState) -> Option<Finding> {
         .critical(),
         "no_leader" if state.status.leader != 0 => finding(
             "stalled link: its messages do not reach the leader, so it diverts its clients",
-            "check the path to the leader for lost large packets (`ping -M do -s 1472`), as from a \
-             wrong MTU; if only that path is faulty, run `quoratectl move-leader`",
+            "check the path to the leader for a cut, for congestion and for a wrong MTU (`ping -M do \
+             -s 1472`); if only that path is faulty, run `quoratectl move-leader`",
         )
         .critical(),
         "partial_partition" => finding(PARTIAL_PARTITION, network),
