@@ -53,6 +53,8 @@ pub(crate) struct Process<S> {
     pub(super) tick: Duration,
     pub(super) lease: lease::Config,
     pub(super) batcher: ProposalBatcher,
+    /// Whether the inbox has requests that the batcher released after the previous step.
+    pub(super) has_released_batch: bool,
     /// The inputs that wait for the node's next step.
     pub(super) inbox: Vec<Input>,
     /// A reusable buffer for the node's outputs. It is empty between steps.

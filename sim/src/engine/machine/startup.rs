@@ -198,6 +198,7 @@ impl<S, E> Machine<S, E> {
             tick,
             lease,
             batcher: self.variation.batcher(),
+            has_released_batch: false,
             inbox: Vec::new(),
             outputs: Vec::new(),
             next_step_ns: None,

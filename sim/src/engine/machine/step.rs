@@ -103,7 +103,10 @@ impl<S, E> Machine<S, E> {
             .step(now, &mut process.node, &mut process.in_flight);
         self.report_space(now);
         let process = self.process_mut();
-        process.batch_requests(now);
+        // The server handles a released batch at once, so it never holds a request twice.
+        if !process.has_released_batch {
+            process.batch_requests(now);
+        }
         if process.inbox.is_empty() || process.node.deadline() <= now {
             process.node.handle_input(now, Input::Wake);
         }
@@ -120,6 +123,7 @@ impl<S, E> Machine<S, E> {
             .for_each(|it| process.in_flight.on_output(it));
         // This step may have completed the requests in flight, which can release the held one.
         process.batch_requests(now);
+        process.has_released_batch = !process.inbox.is_empty();
         let rotted = process.damage_search.has_bit_rot.then_some(&process.node);
         process
             .eviction
