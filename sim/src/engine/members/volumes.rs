@@ -62,6 +62,7 @@ impl World {
             machine.disk.grow_volume(bytes);
         }
         enlarge_trapped_volume(cx, member);
+        enlarge_volume_for_quorum(cx, member);
         let machine = &cx.machines[&member];
         let pressure = pressure(machine, cx.checks.data_bytes_max);
         let (limit, memory) = (
@@ -197,6 +198,18 @@ fn enlarge_trapped_volume(cx: &mut Context, member: MemberId) {
     if is_trapped && !may_rejoin && is_trapped_by_wal(cx, member) {
         let bytes = needed + cx.machines.process(member).node.size_bytes();
         cx.count(exemptions::UNPURGEABLE_WAL);
+        cx.machines[&member].disk.grow_volume(bytes);
+    }
+}
+
+/// Follows the runbook if the quorum needs a member whose volume is too small for the leader's data.
+/// Without a quorum, the operator cannot delete data instead.
+fn enlarge_volume_for_quorum(cx: &mut Context, member: MemberId) {
+    let is_other_up = |id| id != member && cx.machines.get(&id).is_some_and(Machine::is_up);
+    if rejects_snapshot(cx, member) && !cx.checks.raft.history.last().have_quorum(is_other_up) {
+        let used = cx.machines[&member].disk.bytes_used();
+        let bytes = used + 2 * data_bytes(&cx.machines) + RESERVE_BYTES;
+        cx.count("volume enlarged for the quorum");
         cx.machines[&member].disk.grow_volume(bytes);
     }
 }
