@@ -21,7 +21,7 @@ use crate::config::{ETCD_VERSION, MemberConfig, Url, resolve, texts};
 /// The oldest cluster version that this member can join. The newest is `ETCD_VERSION`.
 const CLUSTER_VERSION_MIN: (u64, u64) = (3, 0);
 
-/// What a new member learns when it joins, and needs until it has received the cluster's data.
+/// The peers and versions that a new member fetches when it joins, before it has any data.
 #[derive(Debug, Default)]
 pub(crate) struct JoinedCluster {
     pub(crate) peers: Vec<Peer>,
