@@ -1,5 +1,6 @@
 //! Authentication and authorization tests on a single member: logins, permissions and persistence.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use quorate_net::client::{Client, Config, User};
@@ -69,16 +70,23 @@ async fn login_outlasts_changes_to_roles_but_not_to_its_password() {
     let member = Member::single().with_flag("--bcrypt-cost", "11").started();
     enable_auth(member.channel()).await;
     let (root, mut auth) = (login(&member, "root").await, member.auth());
+    let is_logged_in = Cell::new(false);
+    let log_in = async {
+        let token = login(&member, "alice").await;
+        is_logged_in.set(true);
+        token
+    };
+    // The last change is awaited, because a read fails if a change overlaps it, as in etcd.
     let add_roles = async {
-        for number in 0_u64.. {
+        for number in (0_u64..).take_while(|_| !is_logged_in.get()) {
             let add = with_token(&root, requests::role_add(&format!("role{number}")));
             auth.role_add(add).await.unwrap();
         }
     };
-    tokio::select! {
-        alice = login(&member, "alice") => get(&member, &alice, "k").await.unwrap(),
-        _ = timeout(Duration::from_secs(60), add_roles) => panic!("the changes starve the login"),
-    }
+    let both = async { tokio::join!(log_in, add_roles) };
+    let finished = timeout(Duration::from_secs(60), both).await;
+    let (alice, ()) = finished.expect("the changes starve the login");
+    get(&member, &alice, "k").await.unwrap();
 
     let change = pb::AuthUserChangePasswordRequest {
         password: "another".into(),
