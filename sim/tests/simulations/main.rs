@@ -5,7 +5,7 @@ mod deployments;
 mod disaster;
 mod embedded;
 mod embedded_checks;
-mod history_scale;
+mod histories;
 mod record;
 mod scenarios;
 mod seeds;

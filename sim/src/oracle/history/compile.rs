@@ -4,7 +4,7 @@
 //! This module also finds the errors that need no search: responses that do not match their
 //! requests, two writes at one revision, and revisions that contradict real-time order.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 
 use super::{CompareCondition, History, HistoryError, Keys, Operation, Step, StepResult};
@@ -22,16 +22,11 @@ pub(super) struct Compiled {
     /// The completed operations, sorted by revision. Within a revision, the write comes first.
     pub(super) completed: Vec<Completed>,
     pub(super) indeterminate: Vec<Indeterminate>,
-    /// The revisions of the completed writes.
-    pub(super) write_revisions: BTreeSet<i64>,
+    /// The revisions of the completed writes, as sorted, inclusive ranges.
+    write_revisions: Vec<(i64, i64)>,
     /// The key versions that some operation saw, but that no completed write created. They must
     /// come from writes that received no response.
     pub(super) observed: ObservedWrites,
-    /// The revisions that are known to be in use, as sorted, inclusive ranges. They are the
-    /// revisions of all completed writes, and all mod revisions that any operation saw. When the
-    /// checker must choose a revision for a write whose effect was never seen, it avoids these
-    /// revisions.
-    blocked: Vec<(i64, i64)>,
     /// The group number of each key, indexed by key ID. No operation touches keys from two groups,
     /// so each group is checked separately.
     pub(super) group_of: Vec<u32>,
@@ -42,13 +37,11 @@ pub(super) struct Compiled {
 /// versions must come from writes that received no response.
 #[derive(Debug, Default)]
 pub(super) struct ObservedWrites {
-    /// Maps (key ID, mod revision) to the ID of the value that a read returned for that version of
-    /// the key.
-    pub(super) value_at: HashMap<(u32, i64), u32>,
-    /// The inverse of `value_at`: maps (key ID, value ID) to the mod revisions of the observed key
-    /// versions that have this value.
-    pub(super) revisions_of: HashMap<(u32, u32), Vec<i64>>,
-    revisions: BTreeSet<i64>,
+    /// Maps a mod revision to the (key ID, value ID) of each version that was seen with it. A
+    /// successful comparison reveals no value.
+    pub(super) versions_at: HashMap<i64, HashSet<(u32, Option<u32>)>>,
+    /// Maps (key ID, value ID) to the lowest and highest mod revision that reads returned with it.
+    pub(super) revisions_of: HashMap<(u32, u32), (i64, i64)>,
 }
 
 /// The request part of a client operation, with its keys and values replaced by integer IDs.
@@ -106,10 +99,7 @@ pub(super) struct Indeterminate {
     /// The ID of the write's equivalence class. Writes in the same class differ only in values that
     /// no operation read or compared, so the linearizability checker treats them as
     /// interchangeable.
-    pub(super) kind: u32,
-    /// Whether this write touches only one key, and no operation read or compared any value that
-    /// this write stored.
-    pub(super) is_unobserved: bool,
+    pub(super) kind: usize,
 }
 
 impl CompiledRequest {
@@ -117,6 +107,10 @@ impl CompiledRequest {
     pub(super) fn key_ranges(&self) -> impl Iterator<Item = Range<u32>> + '_ {
         let compared = self.compares.iter().map(|(key, _)| *key..*key + 1);
         compared.chain(self.actions().map(Action::keys))
+    }
+
+    pub(super) fn keys_compared(&self) -> impl Iterator<Item = u32> + '_ {
+        self.compares.iter().map(|(key, _)| *key)
     }
 
     /// Returns the actions of both branches.
@@ -134,6 +128,19 @@ impl CompiledRequest {
 }
 
 impl Completed {
+    /// Returns the revision of the state that the operation saw, before its own writes.
+    pub(super) fn revision_seen(&self) -> i64 {
+        self.revision.saturating_sub(self.writes.into())
+    }
+
+    /// Returns the keys that the response depends on.
+    pub(super) fn keys_seen(&self) -> impl Iterator<Item = u32> + '_ {
+        let actions = self.request.branch(self.succeeded).iter();
+        let reading = actions.filter(|it| !matches!(it, Action::Put { .. }));
+        let compared = self.request.keys_compared();
+        compared.chain(reading.flat_map(Action::keys))
+    }
+
     /// Returns each action of the branch that ran, with its result.
     pub(super) fn executed(&self) -> impl Iterator<Item = (&Action, &ActionResult)> {
         let actions = self.request.branch(self.succeeded);
@@ -187,7 +194,6 @@ impl Compiled {
                     start_ns: source.began_ns,
                     floor: 0,
                     kind: 0,
-                    is_unobserved: false,
                 });
                 continue;
             };
@@ -230,8 +236,7 @@ impl Compiled {
             values: interner.values,
             completed,
             indeterminate,
-            blocked: consecutive_runs(write_revisions.union(&observed.revisions)),
-            write_revisions,
+            write_revisions: consecutive_runs(write_revisions.iter()),
             observed,
         };
         compiled.partition_keys();
@@ -266,15 +271,12 @@ impl Compiled {
         Ok(())
     }
 
-    /// Returns the first revision after `revision` that could still belong to an unobserved write.
-    /// A revision is ruled out if a completed write has that revision, or if an operation saw it as
-    /// the mod revision of a key.
-    pub(super) fn next_free_revision(&self, revision: i64) -> i64 {
-        let next = revision + 1;
-        let run = self.blocked.partition_point(|(_, last)| *last < next);
-        match self.blocked.get(run) {
-            Some((first, last)) if *first <= next => last + 1,
-            _ => next,
+    /// Returns the highest revision up to `limit` that no completed write has.
+    pub(super) fn last_free_revision(&self, limit: i64) -> i64 {
+        let runs = &self.write_revisions;
+        match runs.get(runs.partition_point(|(_, last)| *last < limit)) {
+            Some((first, _)) if *first <= limit => first.saturating_sub(1),
+            _ => limit,
         }
     }
 
@@ -352,19 +354,19 @@ impl ObservedWrites {
                 if write_revisions.contains(revision) {
                     continue;
                 }
-                observed.revisions.insert(*revision);
-                observed.value_at.insert((*key, *revision), *value);
-                let revisions = observed.revisions_of.entry((*key, *value)).or_default();
-                if !revisions.contains(revision) {
-                    revisions.push(*revision);
-                }
+                let versions = observed.versions_at.entry(*revision).or_default();
+                versions.insert((*key, Some(*value)));
+                let revisions = observed.revisions_of.entry((*key, *value));
+                let (lowest, highest) = revisions.or_insert((*revision, *revision));
+                (*lowest, *highest) = (*revision.min(lowest), *revision.max(highest));
             }
-            for (_, condition) in it.request.compares.iter().filter(|_| it.succeeded) {
+            for (key, condition) in it.request.compares.iter().filter(|_| it.succeeded) {
                 if let Condition::ModRevision(revision) = condition
                     && *revision > 0
                     && !write_revisions.contains(revision)
                 {
-                    observed.revisions.insert(*revision);
+                    let versions = observed.versions_at.entry(*revision).or_default();
+                    versions.insert((*key, None));
                 }
             }
         }
@@ -372,18 +374,14 @@ impl ObservedWrites {
     }
 }
 
-/// For each write in `indeterminate` (the writes that received no response), sets two fields:
-///
-/// - `kind` is an ID that equivalent writes share. Two writes are equivalent if they are the same
-///   except for put values that no operation read or compared.
-/// - `is_unobserved` is true if the write touches a single key, and no operation read or compared
-///   the values that the write puts.
+/// Gives equivalent writes the same `kind`. Two writes are equivalent if they are the same except
+/// for put values that no operation read or compared.
 fn set_kinds(
     completed: &[Completed],
     indeterminate: &mut [Indeterminate],
     observed: &ObservedWrites,
 ) {
-    let mut observed_values: BTreeSet<u32> = observed.value_at.values().copied().collect();
+    let mut observed_values: BTreeSet<u32> = observed.revisions_of.keys().map(|it| it.1).collect();
     let request = indeterminate.iter().map(|it| &it.request);
     for request in completed.iter().map(|it| &it.request).chain(request) {
         for (_, condition) in &request.compares {
@@ -410,13 +408,7 @@ fn set_kinds(
             normalized(&request.success),
             normalized(&request.failure),
         );
-        let touched: BTreeSet<_> = request.key_ranges().flatten().collect();
-        let is_observed = |action: &Action| match action {
-            Action::Put { value, .. } => observed_values.contains(value),
-            _ => false,
-        };
-        it.is_unobserved = touched.len() == 1 && !request.actions().any(is_observed);
-        let next = kinds.len() as u32;
+        let next = kinds.len();
         it.kind = *kinds.entry(kind).or_insert(next);
     }
 }

@@ -14,9 +14,8 @@
 //! - For each key group, a search decides which indeterminate writes took effect.
 //!
 //! Revisions determine the order of the completed operations, so only the indeterminate writes need
-//! a search. The search uses Wing and Gong's algorithm with Lowe's memoization, which stores each
-//! reachable state only once. It treats an indeterminate write as applied only if some response
-//! cannot be explained otherwise. It never gives such a write the revision of a completed write.
+//! a search. That search is complete: it reports a violation only if no choice of those writes and
+//! their revisions explains the responses.
 
 mod compile;
 mod elle;
@@ -25,7 +24,6 @@ pub(crate) mod fixtures;
 mod lines;
 mod porcupine;
 mod search;
-mod state;
 #[cfg(test)]
 mod tests;
 
@@ -36,8 +34,8 @@ pub use porcupine::write_porcupine;
 
 use compile::Compiled;
 
-/// The default limit on the steps of the linearizability search. Reaching it takes about one
-/// second.
+/// The default limit on the steps of the linearizability search. Reaching it takes a few
+/// seconds.
 pub const STEPS_MAX: u64 = 20_000_000;
 
 /// The operations that clients invoked, with the responses that they received.
@@ -158,7 +156,8 @@ pub struct CheckStats {
     pub groups: usize,
     /// The number of search steps taken.
     pub steps: u64,
-    /// The largest number of possible store states that the search tracked at once.
+    /// The largest number of possible store states that the search tracked at once. The search is
+    /// depth-first, so this is always 1.
     pub states_max: usize,
 }
 

@@ -101,6 +101,113 @@ fn comparison_need_not_see_a_version_between_two_lost_writes() {
     assert_eq!(violation(&history(3)).0, 4);
 }
 
+fn keys(key: &str, range_end: &str) -> Keys {
+    Keys {
+        key: key.to_owned(),
+        range_end: Some(range_end.to_owned()),
+    }
+}
+
+#[test]
+fn lost_range_delete_need_not_have_the_first_free_revision() {
+    let history = |revision| {
+        [
+            put(0, "a", "1", 2),
+            put(0, "b", "2", 3),
+            Operation::of(0, 10, Step::Delete(keys("a", "c"))),
+            // Writes to other keys have revisions 4 and 5.
+            read(20, "b", ("2", 3), revision),
+            read_absent(30, "a", 6),
+        ]
+    };
+    assert_eq!(check(&history(5)).unwrap().unknown_seen, 1);
+    assert_eq!(violation(&history(6)).0, 4);
+}
+
+#[test]
+fn one_read_can_reveal_many_lost_writes() {
+    let names: Vec<_> = (10..40).map(|it| format!("k{it}")).collect();
+    let puts = names.iter().map(|key| Operation::put(0, 0, key, "v"));
+    let kvs: Vec<_> = (2..)
+        .zip(&names)
+        .map(|(at, key)| (&key[..], "v", at))
+        .collect();
+    let read = Operation::of(0, 10, Step::Get(keys("k", "l")));
+    let read = read.with_response(15, 31, vec![got(&kvs)]);
+    let history: Vec<_> = puts.chain([read]).collect();
+    assert_eq!(check(&history).unwrap().unknown_seen, 30);
+}
+
+/// Each delete could have one of ten revisions, and the search must not try their combinations.
+#[test]
+fn detects_one_vanished_key_more_than_there_are_lost_deletes() {
+    let mut history = vec![Operation::delete(0, 0, "k"); 30];
+    for round in 0..31 {
+        let at = 2 + round as i64 * 11;
+        history.push(put(100 * round, "k", "v", at));
+        history.push(read_absent(100 * round + 50, "k", at + 10));
+    }
+    assert_eq!(violation(&history).0, history.len() - 1);
+}
+
+#[test]
+fn each_of_two_equal_lost_deletes_must_have_started_in_time() {
+    let history = |revision| {
+        [
+            Operation::delete(0, 0, "k"),
+            put(0, "k", "a", 2),
+            read_absent(10, "k", 3),
+            put(20, "k", "b", 4),
+            read_absent(30, "other", 5),
+            Operation::delete(0, 40, "k"),
+            read_absent(50, "k", revision),
+        ]
+    };
+    assert_eq!(check(&history(6)).unwrap().unknown_seen, 2);
+    assert_eq!(violation(&history(5)).0, 6);
+}
+
+#[test]
+fn each_lost_write_needs_its_own_revision() {
+    let history = |revision| {
+        let mut history = vec![
+            put(0, "a", "1", 2),
+            put(0, "b", "2", 3),
+            put(0, "c", "3", 4),
+        ];
+        history.extend(["a", "b", "c"].map(|key| Operation::delete(0, 10, key)));
+        history.extend(["a", "b", "c"].map(|key| read_absent(20, key, revision)));
+        let read = Operation::of(0, 30, Step::Get(keys("a", "d")));
+        history.push(read.with_response(35, 10, vec![got(&[])]));
+        history
+    };
+    assert_eq!(check(&history(7)).unwrap().unknown_seen, 3);
+    assert_eq!(violation(&history(6)).0, 8);
+}
+
+#[test]
+fn one_lost_delete_can_explain_a_read_and_an_earlier_comparison() {
+    // The last read shows that the swap ran at revision 5, so the delete must have revision 4.
+    let stats = check(&[
+        put(0, "a", "1", 2),
+        put(0, "b", "2", 3),
+        Operation::of(0, 10, Step::Delete(keys("a", "c"))),
+        Operation {
+            success: Operation::put(0, 10, "c", "3").success,
+            ..swap(10, "b", 0, "unused")
+        },
+        read_absent(20, "a", 6),
+        read(30, "c", ("3", 5), 6),
+    ]);
+    assert_eq!(stats.unwrap().unknown_seen, 2);
+}
+
+#[test]
+fn detects_deletion_from_an_empty_range() {
+    let delete = Operation::of(0, 0, Step::Delete(keys("b", "a")));
+    violation(&[delete.with_response(5, 2, vec![StepResult::Deleted(1)])]);
+}
+
 #[test]
 fn detects_stale_read() {
     let after_puts = |last| [put(0, "k", "a", 2), put(10, "k", "b", 3), last];
@@ -255,11 +362,7 @@ fn indeterminate_delete_takes_effect_at_most_once() {
 #[test]
 fn range_reads_are_atomic() {
     let range = |start_ns, found: &[(&str, &str, i64)], revision| {
-        let keys = Keys {
-            key: "a".to_owned(),
-            range_end: Some("c".to_owned()),
-        };
-        let operation = Operation::of(0, start_ns, Step::Get(keys));
+        let operation = Operation::of(0, start_ns, Step::Get(keys("a", "c")));
         operation.with_response(start_ns + 5, revision, vec![got(found)])
     };
     let both = [

@@ -1,227 +1,187 @@
-//! Finds possible explanations for a response in the history. An explanation is a write that
-//! received no response (an indeterminate write), together with a revision at which that write
-//! could have taken effect.
+//! Finds the indeterminate writes that could remove a mismatch, and the revisions that they could
+//! have. The search is complete only if this module leaves out nothing that is possible.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::GroupSearch;
-use crate::oracle::history::compile::{ABSENT, Action, ActionResult, Completed, Condition};
-use crate::oracle::history::state::State;
+use super::mismatch::{Mismatch, Requirement, check_branch};
+use super::versions::{Versions, writes};
+use crate::oracle::history::compile::{ABSENT, Action, Compiled, CompiledRequest, Condition};
 
-/// A condition on one key of the store. A response in the history is consistent with the store's
-/// state only if the key meets this condition.
+/// An inclusive range of revisions.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Requirement {
-    Is(Condition),
-    /// The key must be in any state other than its current one.
-    Different,
+pub(super) struct Window {
+    pub(super) first: i64,
+    pub(super) last: i64,
 }
 
-impl GroupSearch<'_> {
-    /// Finds the keys that might have to change in `state` to explain the response to the operation
-    /// `completed`. Returns, for each such key, its index among the keys being searched and the
-    /// requirement that it must meet.
-    pub(super) fn requirements(
-        &self,
-        state: &State,
-        completed: &Completed,
-    ) -> Vec<(usize, Requirement)> {
-        let mut requirements = Vec::new();
-        let mut is_exact = BTreeSet::new();
-        let mut need = |index: usize, condition: Condition| {
-            let is_new = is_exact.insert(index);
-            if is_new && !state.keys[index].holds(condition) {
-                requirements.push((index, Requirement::Is(condition)));
-            }
+/// One branch of one kind of indeterminate write, and the revisions at which it could have run.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Candidate<'a> {
+    /// The earliest write of this kind, which stands for all of them.
+    pub(super) request: &'a CompiledRequest,
+    pub(super) kind: usize,
+    pub(super) succeeded: bool,
+    pub(super) window: Window,
+    /// Whether a read returned a value that only this write puts.
+    is_observed: bool,
+}
+
+/// For each key ID, the candidates that write the key, with the value ID that they leave in it.
+pub(super) struct Writers<'a>(Vec<Vec<(Candidate<'a>, u32)>>);
+
+impl Window {
+    fn new(first: i64, last: i64) -> Self {
+        Self { first, last }
+    }
+
+    fn intersect(self, other: Self) -> Self {
+        Self::new(self.first.max(other.first), self.last.min(other.last))
+    }
+
+    fn is_empty(self) -> bool {
+        self.first > self.last
+    }
+
+    pub(super) fn overlaps(self, other: Self) -> bool {
+        !self.intersect(other).is_empty()
+    }
+}
+
+impl<'a> Candidate<'a> {
+    pub(super) fn actions(&self) -> &'a [Action] {
+        self.request.branch(self.succeeded)
+    }
+
+    /// Returns whether the candidate can have `revision`. If an operation saw that mod revision,
+    /// the candidate must put a version that was seen.
+    pub(super) fn fits(&self, compiled: &Compiled, revision: i64) -> bool {
+        let Some(seen) = compiled.observed.versions_at.get(&revision) else {
+            return true;
         };
-        let absent = Condition::ModRevision(0);
-        for (action, result) in completed.executed() {
-            let found = match result {
-                ActionResult::Got(found) => &found[..],
-                ActionResult::Deleted(0) => &[],
-                _ => continue,
-            };
-            let mut found = found.iter().peekable();
-            for key in action.keys() {
-                match found.next_if(|(found, ..)| *found == key) {
-                    Some((.., at)) if completed.writes && *at == completed.revision => {}
-                    Some((.., at)) => need(self.local_index(key), Condition::ModRevision(*at)),
-                    None => need(self.local_index(key), absent),
+        self.actions().iter().any(|action| match *action {
+            Action::Put { key, value } => {
+                seen.contains(&(key, Some(value))) || seen.contains(&(key, None))
+            }
+            _ => false,
+        })
+    }
+
+    /// Shrinks the window to the life of each version that the comparisons expect.
+    fn narrow_by_comparisons(&mut self, versions: &Versions) {
+        for &(key, condition) in self.request.compares.iter().filter(|_| self.succeeded) {
+            if let Condition::ModRevision(written @ 1..) = condition {
+                let replaced = versions.next_write(key, written).unwrap_or(i64::MAX);
+                self.window = self.window.intersect(Window::new(written, replaced));
+            }
+        }
+    }
+
+    /// Shrinks the window to the mod revisions of the values that only this write puts.
+    fn narrow_by_reads(&mut self, compiled: &Compiled, put_counts: &HashMap<(u32, u32), usize>) {
+        for put in writes(self.actions()) {
+            if let Some(&(first, last)) = compiled.observed.revisions_of.get(&put)
+                && put_counts[&put] == 1
+            {
+                self.window = self.window.intersect(Window::new(first, last));
+                self.is_observed = true;
+            }
+        }
+    }
+
+    /// Returns a sort key that puts the likeliest explanation first. A transaction whose
+    /// comparisons select its branch precedes an unconditional write, which stays useful longer.
+    fn priority(&self, versions: &Versions) -> (bool, bool, usize, bool) {
+        let before = self.window.last - 1;
+        let needs_another = check_branch(versions, self.request, self.succeeded, before).is_err();
+        let key_count = self.actions().iter().map(|it| it.keys().len()).sum();
+        let is_unconditional = self.request.compares.is_empty();
+        (
+            !self.is_observed,
+            needs_another,
+            key_count,
+            is_unconditional,
+        )
+    }
+}
+
+impl<'a> Writers<'a> {
+    /// Indexes the indeterminate writes. `versions` must hold only the completed writes.
+    pub(super) fn of(compiled: &'a Compiled, versions: &Versions) -> Self {
+        let mut put_counts = HashMap::new();
+        let indeterminate = compiled.indeterminate.iter();
+        for action in indeterminate.flat_map(|it| it.request.actions()) {
+            if let Action::Put { key, value } = *action {
+                *put_counts.entry((key, value)).or_default() += 1;
+            }
+        }
+        let mut writers = vec![Vec::new(); compiled.keys.len()];
+        let mut kinds = BTreeSet::new();
+        let indeterminate = compiled.indeterminate.iter();
+        for write in indeterminate.filter(|it| kinds.insert(it.kind)) {
+            let can_fail = !write.request.compares.is_empty();
+            for succeeded in [true, false].into_iter().filter(|it| *it || can_fail) {
+                let mut candidate = Candidate {
+                    request: &write.request,
+                    kind: write.kind,
+                    succeeded,
+                    window: Window::new(write.floor.saturating_add(1), i64::MAX),
+                    is_observed: false,
+                };
+                candidate.narrow_by_comparisons(versions);
+                candidate.narrow_by_reads(compiled, &put_counts);
+                let last_values: BTreeMap<u32, u32> = writes(candidate.actions()).collect();
+                for (key, value) in last_values {
+                    writers[key as usize].push((candidate, value));
                 }
             }
         }
-        let compares = completed.request.compares.iter();
-        for (key, condition) in compares.clone().filter(|_| completed.succeeded) {
-            need(self.local_index(*key), *condition);
-        }
-        // A failed comparison does not reveal the exact state of any key, and neither does a
-        // delete's count of removed keys. For such a result, any change to one of the keys involved
-        // might explain the response.
-        let deletes = completed.executed().filter_map(|(action, _)| match action {
-            Action::Delete(keys) => Some(keys.clone()),
-            _ => None,
-        });
-        let compares = compares.filter(|_| !completed.succeeded);
-        let different = compares.map(|(key, _)| *key..*key + 1).chain(deletes);
-        let indexes: BTreeSet<_> = different.flat_map(|keys| self.local_range(&keys)).collect();
-        let inexact = indexes.difference(&is_exact);
-        requirements.extend(inexact.map(|index| (*index, Requirement::Different)));
-        requirements
+        Self(writers)
     }
 
-    /// Returns the writes that received no response and could satisfy `requirements`. Each result
-    /// is a write ID and a revision at which that write could have taken effect. No returned
-    /// revision exceeds `last`.
+    /// Returns whether any indeterminate write could change `key`.
+    pub(super) fn can_change(&self, key: u32) -> bool {
+        !self.0[key as usize].is_empty()
+    }
+
+    /// Returns every candidate that meets a requirement of `mismatch` by becoming the last write to
+    /// that requirement's key. The likeliest candidate is last.
     pub(super) fn candidates(
         &self,
-        state: &State,
-        requirements: &[(usize, Requirement)],
-        last: i64,
-    ) -> Vec<(u32, i64)> {
+        versions: &Versions,
+        mismatch: &Mismatch,
+    ) -> Vec<Candidate<'a>> {
         let mut found = Vec::new();
-        for &(index, requirement) in requirements {
-            let key = self.keys[index];
-            let writers = &self.writers[index];
-            let mut writes = Vec::new();
-            let (required_value, at) = match requirement {
-                Requirement::Is(Condition::ModRevision(0)) => (Some(ABSENT), None),
-                Requirement::Is(Condition::ModRevision(revision)) => {
-                    let observed = self.compiled.observed.value_at.get(&(key, revision));
-                    (observed.copied(), Some(revision))
-                }
-                Requirement::Is(Condition::Value(value)) => (Some(value), None),
-                Requirement::Different => (None, None),
-            };
-            if required_value.is_none() {
-                writes.extend(self.unobserved_puts(state, index, last));
-            }
-            if at.is_none() && required_value.is_none_or(|value| value == ABSENT) {
-                writes.extend(self.first_available(state, &writers.deletions, last));
-            }
-            let with_value =
-                required_value.and_then(|value| writers.by_value.get_key_value(&value));
-            let all = writers.by_value.iter().filter(|_| required_value.is_none());
-            let mut kinds = HashSet::new();
-            for (value, write_ids) in with_value.into_iter().chain(all) {
-                let is_new = |write_id: &u32| {
-                    let kind = self.compiled.indeterminate[*write_id as usize].kind;
-                    self.is_available(state, *write_id, last) && kinds.insert((*value, kind))
+        for requirement in &mismatch.requirements {
+            let current = versions.at(requirement.key, mismatch.revision);
+            let later = Window::new(current.revision.saturating_add(1), mismatch.revision);
+            for &(candidate, value) in &self.0[requirement.key as usize] {
+                let Some(required) = revisions_that_meet(requirement, value) else {
+                    continue;
                 };
-                writes.extend(write_ids.iter().copied().filter(is_new));
-            }
-            for write_id in writes {
-                let revisions = self.candidate_revisions(state, write_id, index, (at, last));
-                found.extend(revisions.into_iter().map(|revision| (write_id, revision)));
+                let window = candidate.window.intersect(later).intersect(required);
+                if !window.is_empty() {
+                    found.push(Candidate {
+                        window,
+                        ..candidate
+                    });
+                }
             }
         }
-        found.sort_unstable();
-        found.dedup();
+        found.sort_by_cached_key(|it| it.priority(versions));
+        found.reverse();
         found
     }
+}
 
-    fn is_available(&self, state: &State, write_id: u32, last: i64) -> bool {
-        self.compiled.indeterminate[write_id as usize].floor < last && !state.is_used(write_id)
-    }
-
-    fn first_available(&self, state: &State, write_ids: &[u32], last: i64) -> Option<u32> {
-        let mut write_ids = write_ids.iter().copied();
-        write_ids.find(|write_id| self.is_available(state, *write_id, last))
-    }
-
-    /// Returns the writes that could explain a change to the key at `index`. A write is a candidate
-    /// only if it received no response, and no operation read or compared its value.
-    ///
-    /// The order of preference is:
-    ///
-    /// - A compare-and-swap that would succeed, and for which an unused revision is available.
-    /// - An unconditional put. Puts come second because an unused put is more likely than a
-    ///   compare-and-swap to explain a later change.
-    /// - The remaining compare-and-swaps, such as those that would fail. They are returned only if
-    ///   there is no other candidate.
-    ///
-    /// If `is_thorough` is set, the result includes both the preferred compare-and-swap and the
-    /// put, because choosing the put can leave a revision free for another write.
-    fn unobserved_puts(&self, state: &State, index: usize, last: i64) -> Vec<u32> {
-        let writers = &self.writers[index];
-        let available = writers.swaps.iter().copied();
-        let available = available.filter(|write_id| self.is_available(state, *write_id, last));
-        let would_succeed = |write_id: &u32| {
-            let request = &self.compiled.indeterminate[*write_id as usize].request;
-            let mut compares = request.compares.iter();
-            compares.all(|(_, condition)| state.keys[index].holds(*condition))
-        };
-        let has_free_revision = |write_id: &u32| {
-            let revisions = self.candidate_revisions(state, *write_id, index, (None, last));
-            !revisions.is_empty()
-        };
-        let swap = available
-            .clone()
-            .find(|write_id| would_succeed(write_id) && has_free_revision(write_id));
-        let put = self.first_available(state, &writers.puts, last);
-        let found = swap.into_iter().chain(put);
-        let found: Vec<u32> = found.take(if self.is_thorough { 2 } else { 1 }).collect();
-        if !found.is_empty() {
-            return found;
+/// Returns the revisions at which a write of `value` could meet `requirement`, if there are any.
+fn revisions_that_meet(requirement: &Requirement, value: u32) -> Option<Window> {
+    let any = Window::new(1, i64::MAX);
+    match (requirement.condition, requirement.must_hold) {
+        (Condition::ModRevision(0), must_hold) => ((value == ABSENT) == must_hold).then_some(any),
+        (Condition::ModRevision(at), true) => (value != ABSENT).then_some(Window::new(at, at)),
+        (Condition::ModRevision(_), false) => Some(any),
+        (Condition::Value(expected), must_hold) => {
+            ((value == expected) == must_hold).then_some(any)
         }
-        let mut kinds = HashSet::new();
-        let kind = |write_id: &u32| self.compiled.indeterminate[*write_id as usize].kind;
-        available
-            .filter(|write_id| kinds.insert(kind(write_id)))
-            .collect()
-    }
-
-    /// Returns the revisions up to `last` at which the write `write_id` could have taken effect.
-    /// That write got no response, so its revision is unknown.
-    ///
-    /// If `at` is set, only that revision is considered. Otherwise, there are two kinds of
-    /// candidates: the mod revisions that reads returned together with the written value, and
-    /// revisions that no operation observed.
-    fn candidate_revisions(
-        &self,
-        state: &State,
-        write_id: u32,
-        index: usize,
-        (at, last): (Option<i64>, i64),
-    ) -> Vec<i64> {
-        let it = &self.compiled.indeterminate[write_id as usize];
-        let key = &state.keys[index];
-        let after = it.floor.max(key.changed).max(key.observed);
-        let is_free = |write_revision: &i64| {
-            let is_taken = self.compiled.write_revisions.contains(write_revision)
-                || state.assumed_revisions.contains(write_revision);
-            *write_revision > after && *write_revision <= last && !is_taken
-        };
-        if at.is_some() {
-            return at.into_iter().filter(is_free).collect();
-        }
-        let mut revisions = Vec::new();
-        let mut may_be_unobserved = true;
-        for action in it.request.actions() {
-            if let Action::Put { key, value } = action
-                && let Some(observed) = self.compiled.observed.revisions_of.get(&(*key, *value))
-            {
-                revisions.extend(observed.iter().copied().filter(is_free));
-                let writers = &self.writers[self.local_index(*key)].by_value;
-                may_be_unobserved &= writers.get(value).is_some_and(|it| it.len() > 1);
-            }
-        }
-        if may_be_unobserved {
-            // This write got no response, so its revision is unknown. Try two candidates:
-            //
-            // - The earliest unused revision. This choice leaves the later revisions for other
-            //   writes.
-            // - The first unused revision after the last transaction that compared this key. An
-            //   earlier revision might change the outcome of that comparison.
-            let last_compared = key.comparisons.iter().map(|(at, ..)| *at).max();
-            for after in [Some(after), last_compared.filter(|at| *at > after)] {
-                let Some(after) = after else { continue };
-                let mut write_revision = self.compiled.next_free_revision(after);
-                while state.assumed_revisions.contains(&write_revision) {
-                    write_revision = self.compiled.next_free_revision(write_revision);
-                }
-                revisions.extend((write_revision <= last).then_some(write_revision));
-            }
-        }
-        revisions
     }
 }
