@@ -71,14 +71,18 @@ run_check() {
     printf '\n== %s\n' "$1"
     rm -f "$record"
     : >"$scratch.skips"
+    : >"$scratch.output"
     # `|| status=$?` would disable errexit inside the check, so only its last command could fail.
     set +e
+    # With `tee`, a process that outlives its check would keep the pipe open, and block the run.
     (
+        echo "$BASHPID"
         # `report_skip` in ci/lib/tools.sh appends to this file.
         export SKIP_LOG=$scratch.skips
-        time { (set -e && eval "${command_of[$1]}") 2>&3 3>&-; }
-    ) </dev/null 3>&2 2>"$scratch.time"
-    status=$?
+        exec </dev/null >>"$scratch.output" 2>"$scratch.time"
+        time { (set -e && eval "${command_of[$1]}") 2>&1; }
+    ) | { read -r pid && tail --lines=+1 --follow --sleep-interval=0.1 --pid="$pid" "$scratch.output"; }
+    status=${PIPESTATUS[0]}
     set -e
 
     [ "$status" = 0 ] || result=FAILED detail="exit status $status"
@@ -92,6 +96,7 @@ run_check() {
     done <"$scratch.skips"
     read -r wall user system < <(tail -1 "$scratch.time")
     rm "$scratch.skips" "$scratch.time"
+    mv "$scratch.output" "$record.output"
     echo "$result $wall $((user + system)) $detail" >"$record"
     echo "== $1: $result in $wall s"
 }
@@ -111,6 +116,17 @@ finish_background() {
     wait
     cat /dev/null "${logs[@]}"
     logs=()
+}
+
+# Repeats the end of each failed check's output, which the later checks have pushed far up the log.
+print_failures() {
+    local name
+    for name; do
+        if grep -qs '^FAILED ' "$records/$name"; then
+            printf '\n== %s failed. Its output is in %s, and ends with:\n' "$name" "$records/$name.output"
+            tail --lines=40 "$records/$name.output"
+        fi
+    done
 }
 
 # Prints the recorded results of these checks. Fails if one has failed or has not run.
@@ -154,6 +170,7 @@ run_checks() {
         fi
     done
     finish_background
+    [ $# = 1 ] || print_failures "$@"
     print_table "$@"
 }
 

@@ -82,6 +82,13 @@ expect 1 'greeting .* a FAILED .* 2 passed, 1 failed, 0 skipped' \
     steps "cat $fakes/pipe; false; true" "echo greeting >$fakes/pipe" true
 none_resumed
 
+# The output of a failed check is repeated before the table.
+expect 1 '== b failed. [^=]* ends with: the cause Results for .*' \
+    steps 'echo fine' 'echo the cause >&2; false' 'echo later'
+
+# A process that outlives its check does not block the run.
+expect 0 '3 passed, 0 failed, 0 skipped' steps true "cat $fakes/pipe &" "echo >$fakes/pipe"
+
 # A concurrent run of the same check does not erase a skip.
 git init --quiet "$SANDBOX" && commit
 CI=true expect 1 'cannot skip in CI: no helm .*' steps true \
