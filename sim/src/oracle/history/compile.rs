@@ -105,12 +105,11 @@ pub(super) struct Indeterminate {
 impl CompiledRequest {
     /// Returns the key ranges that the request compares, reads or writes.
     pub(super) fn key_ranges(&self) -> impl Iterator<Item = Range<u32>> + '_ {
-        let compared = self.compares.iter().map(|(key, _)| *key..*key + 1);
-        compared.chain(self.actions().map(Action::keys))
+        self.keys_compared().chain(self.actions().map(Action::keys))
     }
 
-    pub(super) fn keys_compared(&self) -> impl Iterator<Item = u32> + '_ {
-        self.compares.iter().map(|(key, _)| *key)
+    pub(super) fn keys_compared(&self) -> impl Iterator<Item = Range<u32>> + '_ {
+        self.compares.iter().map(|(key, _)| *key..*key + 1)
     }
 
     /// Returns the actions of both branches.
@@ -134,17 +133,11 @@ impl Completed {
     }
 
     /// Returns the keys that the response depends on.
-    pub(super) fn keys_seen(&self) -> impl Iterator<Item = u32> + '_ {
+    pub(super) fn keys_seen(&self) -> impl Iterator<Item = Range<u32>> + '_ {
         let actions = self.request.branch(self.succeeded).iter();
         let reading = actions.filter(|it| !matches!(it, Action::Put { .. }));
         let compared = self.request.keys_compared();
-        compared.chain(reading.flat_map(Action::keys))
-    }
-
-    /// Returns each action of the branch that ran, with its result.
-    pub(super) fn executed(&self) -> impl Iterator<Item = (&Action, &ActionResult)> {
-        let actions = self.request.branch(self.succeeded);
-        actions.iter().zip(&self.results)
+        compared.chain(reading.map(Action::keys))
     }
 
     /// Returns the (key ID, value ID, mod revision) of each key-value pair that the operation read.
@@ -173,6 +166,22 @@ impl Action {
             Self::Get(_) => None,
         }
     }
+}
+
+/// Returns the (key ID, value ID) of each put among `actions`.
+pub(super) fn puts<'a>(
+    actions: impl IntoIterator<Item = &'a Action>,
+) -> impl Iterator<Item = (u32, u32)> {
+    actions.into_iter().filter_map(|action| match *action {
+        Action::Put { key, value } => Some((key, value)),
+        _ => None,
+    })
+}
+
+/// Returns the ID of the last value that `actions` write to `key`, if they write it.
+pub(super) fn last_written(actions: &[Action], key: u32) -> Option<u32> {
+    let on_key = actions.iter().filter(|it| it.keys().contains(&key));
+    on_key.rev().find_map(Action::written_value)
 }
 
 impl Compiled {

@@ -34,8 +34,8 @@ pub use porcupine::write_porcupine;
 
 use compile::Compiled;
 
-/// The default limit on the steps of the linearizability search. Reaching it takes a few
-/// seconds.
+/// The default limit on the steps of the linearizability search. Reaching it usually takes a
+/// few seconds.
 pub const STEPS_MAX: u64 = 20_000_000;
 
 /// The operations that clients invoked, with the responses that they received.

@@ -390,6 +390,48 @@ fn indeterminate_transaction_is_atomic() {
     assert_eq!(violation(&torn).0, 2);
 }
 
+fn delete_all(start_ns: u64) -> Operation {
+    let keys = Keys {
+        key: "k".to_owned(),
+        range_end: Some("l".to_owned()),
+    };
+    Operation::of(0, start_ns, Step::Delete(keys))
+}
+
+#[test]
+fn unused_revisions_are_not_tried_one_by_one() {
+    let high = 1_000_000_000;
+    // The lost put explains the delete only if its comparison held, which it never did.
+    let mut lost = Operation::put(0, 0, "k", "a");
+    lost.compares.push(Compare {
+        key: "j".to_owned(),
+        is: CompareCondition::Value("never written".to_owned()),
+    });
+    let delete = delete_all(10).with_response(15, high, vec![StepResult::Deleted(1)]);
+    let history = [lost, delete];
+    let verdict = History(history.to_vec()).check_with_limit(100);
+    assert!(
+        matches!(verdict, Err(HistoryError::Violation { .. })),
+        "{verdict:?}"
+    );
+}
+
+#[test]
+fn lost_write_can_have_a_revision_that_only_another_lost_write_compares() {
+    let lost = [Operation::put(0, 0, "k", "a"), swap(1, "k", 700, "b")];
+    check(&[&lost[..], &[read(10, "k", ("b", 900), 900)]].concat()).unwrap();
+}
+
+#[test]
+fn rejects_a_delete_of_more_keys_than_there_were_revisions() {
+    let puts = (0..50).map(|it| Operation::put(0, 0, &format!("k{it}"), "a"));
+    let mut history: Vec<_> = puts.collect();
+    history.push(delete_all(10).with_response(15, 51, vec![StepResult::Deleted(50)]));
+    check(&history).unwrap();
+    history[50] = delete_all(10).with_response(15, 50, vec![StepResult::Deleted(50)]);
+    assert_eq!(violation(&history).0, 50);
+}
+
 #[test]
 fn search_gives_up_at_step_limit() {
     let mut history = vec![put(0, "k", "a", 2)];

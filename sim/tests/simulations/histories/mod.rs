@@ -11,19 +11,19 @@ use quorate_sim::random::{Purpose, Stream};
 use workload::Workload;
 
 const OPERATIONS: usize = 100_000;
-const SMALL_HISTORIES: u64 = 10_000;
 
 /// A crash loses the responses to many consecutive operations.
 #[test]
 fn checker_accepts_correct_histories_with_crashes() {
-    let workload = Workload {
-        operations: 1000,
-        keys: 8,
-        transaction_ppm: 100_000,
-        loss_ppm: |number| if number % 100 < 20 { 900_000 } else { 0 },
-        has_final_read: true,
-    };
-    for seed in 0..500 {
+    for seed in 0..600 {
+        let workload = Workload {
+            operations: 1000,
+            keys: 8,
+            transaction_ppm: 100_000,
+            loss_ppm: |number| if number % 100 < 20 { 900_000 } else { 0 },
+            revision_step: if seed < 500 { 1 } else { 1_000_000_000 },
+            has_final_read: true,
+        };
         let verdict = workload.history(seed).check();
         assert!(verdict.is_ok(), "seed {seed}: {verdict:?}");
     }
@@ -31,13 +31,23 @@ fn checker_accepts_correct_histories_with_crashes() {
 
 #[test]
 fn checker_agrees_with_exhaustive_search() {
+    compare_with_exhaustive_search(10_000, 18, |_| 1);
+}
+
+#[test]
+fn checker_agrees_with_exhaustive_search_if_most_revisions_are_unused() {
+    compare_with_exhaustive_search(4_000, 11, |seed| 2 + seed as i64 % 16);
+}
+
+fn compare_with_exhaustive_search(histories: u64, operations: u64, step_of: fn(u64) -> i64) {
     let mut rejected = 0;
-    for seed in 0..SMALL_HISTORIES {
+    for seed in 0..histories {
         let workload = Workload {
-            operations: 18,
+            operations,
             keys: 1 + seed % 3,
             transaction_ppm: 400_000,
             loss_ppm: |_| 450_000,
+            revision_step: step_of(seed),
             has_final_read: true,
         };
         let mut history = workload.history(seed);
@@ -52,7 +62,7 @@ fn checker_agrees_with_exhaustive_search() {
             }
         }
     }
-    let expected = SMALL_HISTORIES / 5..SMALL_HISTORIES * 4 / 5;
+    let expected = histories / 5..histories * 4 / 5;
     assert!(expected.contains(&rejected), "{rejected} were rejected");
 }
 
@@ -96,6 +106,7 @@ fn checker_scales_to_a_hundred_thousand_operations() {
             keys,
             transaction_ppm: 0,
             loss_ppm: |_| 50_000,
+            revision_step: 1,
             has_final_read,
         };
         let mut history = workload.history(keys);

@@ -78,6 +78,24 @@ pub(super) fn is_write(results: &[StepResult]) -> bool {
     results.iter().any(changes)
 }
 
+/// Returns the mod revisions that operations compared or read.
+fn mod_revisions(history: &History) -> BTreeSet<i64> {
+    let mut revisions = BTreeSet::new();
+    for operation in &history.0 {
+        for compare in &operation.compares {
+            if let CompareCondition::ModRevision(at) = compare.is {
+                revisions.insert(at);
+            }
+        }
+        for result in operation.answer.iter().flat_map(|it| &it.results) {
+            if let StepResult::Got(kvs) = result {
+                revisions.extend(kvs.iter().map(|it| it.mod_revision));
+            }
+        }
+    }
+    revisions
+}
+
 /// Decides linearizability in exponential time: at each revision that no completed write has, it
 /// tries every lost write, and none.
 pub(super) fn is_linearizable(history: &History) -> bool {
@@ -95,17 +113,20 @@ pub(super) fn is_linearizable(history: &History) -> bool {
         return false;
     }
     let lost: Vec<_> = history.0.iter().filter(|it| it.answer.is_none()).collect();
+    let mentioned = mod_revisions(history);
     // Each state has a store, and a bit for each lost write that has taken effect.
     let mut states = BTreeSet::from([(Store::default(), 0_u64)]);
     for revision in 1..=completed.iter().map(|it| it.1.revision).max().unwrap() {
         let at_revision = completed.iter().filter(|it| it.1.revision == revision);
         let (writes, reads): (Vec<_>, Vec<_>) = at_revision.partition(|it| is_write(&it.1.results));
+        // No operation can distinguish the other mod revisions, so their states can merge.
+        let mod_revision = *mentioned.get(&revision).unwrap_or(&i64::MAX);
         let mut next = BTreeSet::new();
         for (mut store, used) in states {
             for (bit, write) in lost.iter().enumerate().filter(|_| writes.is_empty()) {
                 if used & 1 << bit == 0 && floor(write) < revision {
                     let mut changed = store.clone();
-                    if is_write(&changed.execute(write, revision).1) {
+                    if is_write(&changed.execute(write, mod_revision).1) {
                         next.insert((changed, used | 1 << bit));
                     }
                 }

@@ -16,6 +16,8 @@ pub(super) struct Workload {
     pub(super) transaction_ppm: u32,
     /// Returns the probability that the operation with this number gets no response.
     pub(super) loss_ppm: fn(u64) -> u32,
+    /// The distance between the revisions of consecutive writes. Other clients use those between.
+    pub(super) revision_step: i64,
     /// Whether a read of all keys comes last, which puts them all in one group.
     pub(super) has_final_read: bool,
 }
@@ -50,8 +52,8 @@ impl Workload {
             operation.began_ns = at_ns.saturating_sub(stream.below(CLIENTS * 1000));
             let is_lost = !is_final && stream.chance((self.loss_ppm)(number));
             if !is_lost || stream.chance(500_000) {
-                let (succeeded, results) = store.execute(&operation, revision + 1);
-                revision += i64::from(is_write(&results));
+                let (succeeded, results) = store.execute(&operation, revision + self.revision_step);
+                revision += self.revision_step * i64::from(is_write(&results));
                 if !is_lost {
                     generator.last_seen[key as usize] = store.mod_revision(&name(key));
                     operation.answer = Some(OperationResponse {

@@ -1,7 +1,9 @@
 //! Tracks the checks that must run, or run again because a key that they depend on has changed.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::ops::Range;
+
+use super::intervals::IntervalIndex;
 
 /// The comparison of one operation with the versions at `revision`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,8 +24,8 @@ pub(super) enum Subject {
 pub(super) struct Agenda {
     /// The checks that have not passed since their keys last changed.
     pending: BTreeSet<Check>,
-    /// Maps a key ID to the checks that depend on the key.
-    dependents: HashMap<u32, BTreeSet<Check>>,
+    /// The checks, by the key IDs that they depend on.
+    dependents: IntervalIndex<Check>,
 }
 
 impl Check {
@@ -37,17 +39,17 @@ impl Check {
 }
 
 impl Agenda {
-    pub(super) fn add(&mut self, check: Check, keys: impl Iterator<Item = u32>) {
+    pub(super) fn add(&mut self, check: Check, ranges: impl Iterator<Item = Range<u32>>) {
         self.pending.insert(check);
-        for key in keys {
-            self.dependents.entry(key).or_default().insert(check);
+        for keys in ranges {
+            self.dependents.insert(keys, check);
         }
     }
 
-    pub(super) fn remove(&mut self, check: Check, keys: impl Iterator<Item = u32>) {
+    pub(super) fn remove(&mut self, check: Check, ranges: impl Iterator<Item = Range<u32>>) {
         self.pending.remove(&check);
-        for key in keys {
-            self.dependents.entry(key).or_default().remove(&check);
+        for keys in ranges {
+            self.dependents.remove(keys, check);
         }
     }
 
@@ -68,7 +70,11 @@ impl Agenda {
         };
         let checks = first_at(revisions.start)..first_at(revisions.end);
         let mut count = 0;
-        for check in self.dependents.entry(key).or_default().range(checks) {
+        for check in self
+            .dependents
+            .at(key)
+            .flat_map(|it| it.range(checks.clone()))
+        {
             self.pending.insert(*check);
             count += 1;
         }

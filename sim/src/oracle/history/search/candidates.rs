@@ -1,11 +1,14 @@
 //! Finds the indeterminate writes that could remove a mismatch, and the revisions that they could
 //! have. The search is complete only if this module leaves out nothing that is possible.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 
+use super::intervals::IntervalIndex;
 use super::mismatch::{Mismatch, Requirement, check_branch};
-use super::versions::{Versions, writes};
-use crate::oracle::history::compile::{ABSENT, Action, Compiled, CompiledRequest, Condition};
+use super::versions::Versions;
+use crate::oracle::history::compile::{
+    ABSENT, Action, Compiled, CompiledRequest, Condition, last_written, puts,
+};
 
 /// An inclusive range of revisions.
 #[derive(Clone, Copy, Debug)]
@@ -26,8 +29,14 @@ pub(super) struct Candidate<'a> {
     is_observed: bool,
 }
 
-/// For each key ID, the candidates that write the key, with the value ID that they leave in it.
-pub(super) struct Writers<'a>(Vec<Vec<(Candidate<'a>, u32)>>);
+/// The candidates of a whole history.
+pub(super) struct Writers<'a> {
+    all: Vec<Candidate<'a>>,
+    /// The indexes in `all`, by the key IDs that each candidate writes.
+    by_key: IntervalIndex<usize>,
+    /// The keys that some candidate puts.
+    pub(super) creatable: BTreeSet<u32>,
+}
 
 impl Window {
     fn new(first: i64, last: i64) -> Self {
@@ -52,18 +61,18 @@ impl<'a> Candidate<'a> {
         self.request.branch(self.succeeded)
     }
 
+    fn key_count(&self) -> usize {
+        self.actions().iter().map(|it| it.keys().len()).sum()
+    }
+
     /// Returns whether the candidate can have `revision`. If an operation saw that mod revision,
-    /// the candidate must put a version that was seen.
+    /// the candidate must put one of the versions that were seen with it.
     pub(super) fn fits(&self, compiled: &Compiled, revision: i64) -> bool {
         let Some(seen) = compiled.observed.versions_at.get(&revision) else {
             return true;
         };
-        self.actions().iter().any(|action| match *action {
-            Action::Put { key, value } => {
-                seen.contains(&(key, Some(value))) || seen.contains(&(key, None))
-            }
-            _ => false,
-        })
+        puts(self.actions())
+            .any(|(key, value)| seen.contains(&(key, Some(value))) || seen.contains(&(key, None)))
     }
 
     /// Shrinks the window to the life of each version that the comparisons expect.
@@ -78,7 +87,7 @@ impl<'a> Candidate<'a> {
 
     /// Shrinks the window to the mod revisions of the values that only this write puts.
     fn narrow_by_reads(&mut self, compiled: &Compiled, put_counts: &HashMap<(u32, u32), usize>) {
-        for put in writes(self.actions()) {
+        for put in puts(self.actions()) {
             if let Some(&(first, last)) = compiled.observed.revisions_of.get(&put)
                 && put_counts[&put] == 1
             {
@@ -88,17 +97,17 @@ impl<'a> Candidate<'a> {
         }
     }
 
-    /// Returns a sort key that puts the likeliest explanation first. A transaction whose
-    /// comparisons select its branch precedes an unconditional write, which stays useful longer.
+    /// Returns a sort key that puts the likeliest explanation first. The order prefers a write
+    /// whose value was read, then one whose comparisons need no other write, then one with few
+    /// keys. An unconditional write comes last, because it can also explain a later mismatch.
     fn priority(&self, versions: &Versions) -> (bool, bool, usize, bool) {
         let before = self.window.last - 1;
         let needs_another = check_branch(versions, self.request, self.succeeded, before).is_err();
-        let key_count = self.actions().iter().map(|it| it.keys().len()).sum();
         let is_unconditional = self.request.compares.is_empty();
         (
             !self.is_observed,
             needs_another,
-            key_count,
+            self.key_count(),
             is_unconditional,
         )
     }
@@ -109,12 +118,14 @@ impl<'a> Writers<'a> {
     pub(super) fn of(compiled: &'a Compiled, versions: &Versions) -> Self {
         let mut put_counts = HashMap::new();
         let indeterminate = compiled.indeterminate.iter();
-        for action in indeterminate.flat_map(|it| it.request.actions()) {
-            if let Action::Put { key, value } = *action {
-                *put_counts.entry((key, value)).or_default() += 1;
-            }
+        for put in indeterminate.flat_map(|it| puts(it.request.actions())) {
+            *put_counts.entry(put).or_default() += 1;
         }
-        let mut writers = vec![Vec::new(); compiled.keys.len()];
+        let mut writers = Self {
+            all: Vec::new(),
+            by_key: IntervalIndex::default(),
+            creatable: put_counts.keys().map(|(key, _)| *key).collect(),
+        };
         let mut kinds = BTreeSet::new();
         let indeterminate = compiled.indeterminate.iter();
         for write in indeterminate.filter(|it| kinds.insert(it.kind)) {
@@ -129,18 +140,21 @@ impl<'a> Writers<'a> {
                 };
                 candidate.narrow_by_comparisons(versions);
                 candidate.narrow_by_reads(compiled, &put_counts);
-                let last_values: BTreeMap<u32, u32> = writes(candidate.actions()).collect();
-                for (key, value) in last_values {
-                    writers[key as usize].push((candidate, value));
+                let actions = candidate.actions().iter();
+                for action in actions.filter(|it| it.written_value().is_some()) {
+                    writers.by_key.insert(action.keys(), writers.all.len());
                 }
+                writers.all.push(candidate);
             }
         }
-        Self(writers)
+        writers
     }
 
-    /// Returns whether any indeterminate write could change `key`.
-    pub(super) fn can_change(&self, key: u32) -> bool {
-        !self.0[key as usize].is_empty()
+    /// Returns the candidates that write `key`, each with the value ID that it leaves there.
+    fn of_key(&self, key: u32) -> impl Iterator<Item = (Candidate<'a>, u32)> {
+        let indexes: BTreeSet<usize> = self.by_key.at(key).flatten().copied().collect();
+        let candidates = indexes.into_iter().map(|index| self.all[index]);
+        candidates.filter_map(move |it| Some((it, last_written(it.actions(), key)?)))
     }
 
     /// Returns every candidate that meets a requirement of `mismatch` by becoming the last write to
@@ -154,7 +168,7 @@ impl<'a> Writers<'a> {
         for requirement in &mismatch.requirements {
             let current = versions.at(requirement.key, mismatch.revision);
             let later = Window::new(current.revision.saturating_add(1), mismatch.revision);
-            for &(candidate, value) in &self.0[requirement.key as usize] {
+            for (candidate, value) in self.of_key(requirement.key) {
                 let Some(required) = revisions_that_meet(requirement, value) else {
                     continue;
                 };
@@ -171,6 +185,28 @@ impl<'a> Writers<'a> {
         found.reverse();
         found
     }
+}
+
+/// Returns whether the windows of `candidates` have enough unused revisions to change `needed`
+/// keys. If they do not, the search would try every permutation of the candidates before it failed.
+pub(super) fn can_change_enough_keys(
+    compiled: &Compiled,
+    candidates: &[Candidate],
+    needed: u64,
+) -> bool {
+    let (mut first, mut limit, mut keys_per_write) = (i64::MAX, i64::MIN, 1);
+    for it in candidates {
+        first = first.min(it.window.first);
+        limit = limit.max(it.window.last);
+        keys_per_write = keys_per_write.max(it.key_count() as u64);
+    }
+    let writes = needed.div_ceil(keys_per_write);
+    writes <= candidates.len() as u64
+        && (0..writes).all(|_| {
+            let revision = compiled.last_free_revision(limit);
+            limit = revision.saturating_sub(1);
+            revision >= first
+        })
 }
 
 /// Returns the revisions at which a write of `value` could meet `requirement`, if there are any.

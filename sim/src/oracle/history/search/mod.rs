@@ -5,8 +5,9 @@
 //! indeterminate write took effect, and repeats the checks that this write affects. Its revision
 //! must be unused, and higher than every revision that was returned before the write started.
 //!
-//! The search is complete. Every valid linearization that extends the current assumptions has a
-//! later write to one of the mismatched keys. The search tries each such write at each revision.
+//! The search is complete. A valid linearization that includes the current assumptions must write
+//! one of the mismatched keys between that key's current version and the mismatch. The search tries
+//! each write that could do so, at each revision that could give a different outcome.
 //!
 //! If no write helps, the search uses conflict-directed backjumping (Prosser, 1993): it changes the
 //! latest assumption that contributed to the failure. Plain backtracking would first try all
@@ -15,7 +16,9 @@
 
 mod agenda;
 mod candidates;
+mod intervals;
 mod mismatch;
+mod revisions;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -23,14 +26,16 @@ use std::collections::BTreeMap;
 use super::compile::Compiled;
 use super::{CheckStats, HistoryError};
 use agenda::{Agenda, Check, Subject};
-use candidates::{Candidate, Writers};
+use candidates::{Candidate, Writers, can_change_enough_keys};
 use mismatch::{Mismatch, check_branch, check_response};
-use versions::{Versions, writes};
+use revisions::Revisions;
+use versions::Versions;
 
 /// The part of an assumption that contributed to a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
-    /// The assumption uses up a write that is needed elsewhere. A lower revision would not help.
+    /// The assumption uses up a write that is needed elsewhere. Revisions are tried in descending
+    /// order, and none of the remaining ones would help.
     Write,
     /// The write's effect at this revision.
     Revision,
@@ -61,6 +66,7 @@ struct Search<'a> {
     compiled: &'a Compiled,
     writers: Writers<'a>,
     versions: Versions,
+    revisions: Revisions<'a>,
     /// For each kind of write, the [`floor`](super::compile::Indeterminate::floor) of each write.
     floors: Vec<Vec<i64>>,
     /// For each kind of write, the revisions at which one is assumed, in ascending order.
@@ -127,6 +133,7 @@ impl<'a> Search<'a> {
             compiled,
             writers: Writers::of(compiled, &versions),
             versions,
+            revisions: Revisions::of(compiled),
             uses: vec![Vec::new(); floors.len()],
             floors,
             assumptions: Vec::new(),
@@ -149,10 +156,7 @@ impl<'a> Search<'a> {
                 revision: completed.revision_seen(),
                 subject: Subject::Response(index),
             };
-            let keys = completed
-                .keys_seen()
-                .filter(|key| self.writers.can_change(*key));
-            self.agenda.add(check, keys);
+            self.agenda.add(check, completed.keys_seen());
             let Some((mismatch, _)) = self.next_mismatch() else {
                 continue;
             };
@@ -201,7 +205,8 @@ impl<'a> Search<'a> {
             let (outcome, assumption) = match check.subject {
                 Subject::Response(index) => {
                     let completed = &self.compiled.completed[index as usize];
-                    (check_response(&self.versions, completed), None)
+                    let creatable = &self.writers.creatable;
+                    (check_response(&self.versions, creatable, completed), None)
                 }
                 Subject::Assumption => {
                     let index = self.assumed_at[&(check.revision + 1)];
@@ -220,7 +225,8 @@ impl<'a> Search<'a> {
         None
     }
 
-    /// Prepares to explain `mismatch`, which is that of a response or of the given assumption.
+    /// Lists the explanations of `mismatch`. If the comparisons of an assumed write caused the
+    /// mismatch, `assumption` is that write's index.
     fn choice(&mut self, mismatch: &Mismatch, assumption: Option<usize>) -> Choice<'a> {
         let mut conflict = Conflict::default();
         if let Some(assumption) = assumption {
@@ -232,8 +238,11 @@ impl<'a> Search<'a> {
                 conflict.add(*writer, Cause::Revision);
             }
         }
-        let candidates = self.writers.candidates(&self.versions, mismatch);
-        self.steps += candidates.len() as u64;
+        let mut candidates = self.writers.candidates(&self.versions, mismatch);
+        self.steps += (mismatch.requirements.len() + candidates.len()) as u64;
+        if !can_change_enough_keys(self.compiled, &candidates, mismatch.needed()) {
+            candidates.clear();
+        }
         Choice {
             candidates,
             tried: None,
@@ -248,7 +257,7 @@ impl<'a> Search<'a> {
             self.steps += 1;
             let write = *choice.candidates.last()?;
             let last = choice.tried.map_or(write.window.last, |it| it - 1);
-            let revision = self.compiled.last_free_revision(last);
+            let revision = self.revisions.next_to_try(last, &self.assumed_at);
             choice.tried = Some(revision);
             if revision < write.window.first {
                 choice.drop_candidate();
@@ -257,7 +266,7 @@ impl<'a> Search<'a> {
             } else if let Some(other) = self.assumed_at.get(&revision) {
                 choice.conflict.add(*other, Cause::Revision);
             } else if self.is_used_up(&write, revision, &mut choice.conflict) {
-                // Even fewer writes had started at a lower revision.
+                // A lower revision cannot help, because no more writes had started by then.
                 choice.drop_candidate();
             } else {
                 return Some((write, revision));
@@ -266,8 +275,8 @@ impl<'a> Search<'a> {
         None
     }
 
-    /// Returns whether too few writes of this kind had started to assume another at `revision`. If
-    /// so, adds the assumptions that use them to `conflict`.
+    /// Returns whether other assumptions already use every write of this kind that had started
+    /// before `revision`. If so, adds those assumptions to `conflict`.
     fn is_used_up(&self, write: &Candidate<'a>, revision: i64, conflict: &mut Conflict) -> bool {
         let (uses, floors) = (&self.uses[write.kind], &self.floors[write.kind]);
         // The nth use, in revision order, needs the nth write to have started.
@@ -284,8 +293,8 @@ impl<'a> Search<'a> {
         users.insert(position, (None, write.window));
         for (n, &(index, window)) in users.iter().enumerate() {
             let Some(index) = index else { continue };
-            // Only lower revisions remain to be tried. They help only if one write could then take
-            // the place of two.
+            // Moving this assumption to a lower revision frees a write only if it can then also
+            // explain its neighbor's mismatch. That requires their windows to overlap.
             let neighbors = &users[n.saturating_sub(1)..users.len().min(n + 2)];
             let mut others = neighbors.iter().filter(|it| it.0 != Some(index));
             match others.any(|it| it.1.overlaps(window)) {
@@ -331,7 +340,7 @@ impl<'a> Search<'a> {
 
     /// Schedules the checks whose outcome depends on whether `write` took effect at `revision`.
     fn invalidate(&mut self, write: &Candidate<'a>, revision: i64) {
-        for (key, _) in writes(write.actions()) {
+        for key in self.versions.changed_by(write.actions(), revision) {
             let replaced = self.versions.next_write(key, revision).unwrap_or(i64::MAX);
             self.steps += self.agenda.invalidate(key, revision..replaced);
         }
