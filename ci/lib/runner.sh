@@ -74,14 +74,20 @@ run_check() {
     : >"$scratch.output"
     # `|| status=$?` would disable errexit inside the check, so only its last command could fail.
     set +e
-    # With `tee`, a process that outlives its check would keep the pipe open, and block the run.
+    # Use `tail`, not `tee`: a process that outlives its check would keep a pipe open, and block the run.
     (
         echo "$BASHPID"
         # `report_skip` in ci/lib/tools.sh appends to this file.
         export SKIP_LOG=$scratch.skips
         exec </dev/null >>"$scratch.output" 2>"$scratch.time"
-        time { (set -e && eval "${command_of[$1]}") 2>&1; }
-    ) | { read -r pid && tail --lines=+1 --follow --sleep-interval=0.1 --pid="$pid" "$scratch.output"; }
+        # A trap delays the exit until an interrupted command has cleaned up.
+        trap 'exit 130' INT TERM HUP
+        time { (set -e && trap 'exit 130' INT TERM HUP && eval "${command_of[$1]}") 2>&1; }
+    ) | {
+        # Keep printing during that cleanup.
+        trap '' INT TERM HUP
+        read -r pid && tail --lines=+1 --follow --sleep-interval=0.1 --pid="$pid" "$scratch.output"
+    }
     status=${PIPESTATUS[0]}
     set -e
 
@@ -153,7 +159,7 @@ run_checks() {
     local -A is_resumed=()
     records=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/checks/$(rustc -V | cut -d" " -f2)/$(subject)")
     mkdir -p "$records"
-    trap 'finish_background; print_table "${checks[@]}" || true; exit 130' INT TERM HUP
+    trap 'finish_background; print_failures "${checks[@]}"; print_table "${checks[@]}" || true; exit 130' INT TERM HUP
     for name; do
         if [ -z "${is_named[$name]:-}" ] && grep -qs '^passed ' "$records/$name"; then
             is_resumed[$name]=1

@@ -86,6 +86,19 @@ none_resumed
 expect 1 '== b failed. [^=]* ends with: the cause Results for .*' \
     steps 'echo fine' 'echo the cause >&2; false' 'echo later'
 
+# An interrupt hides neither a check's cleanup nor an earlier failure.
+cat >"$fakes/interrupted" <<'END'
+trap 'sleep 0.3; echo cleaned up' EXIT
+echo started
+until grep -q '^started' "$STEPS/printed"; do sleep 0.05; done
+kill "-$1" 0
+END
+recorded_steps() { steps "$@" | tee "$fakes/printed"; }
+for signal in INT TERM; do
+    expect 130 'cleaned up .* == b failed. [^=]* ends with: the cause Results for .*' \
+        recorded_steps true 'echo the cause; false' "bash $fakes/interrupted $signal"
+done
+
 # A process that outlives its check does not block the run.
 expect 0 '3 passed, 0 failed, 0 skipped' steps true "cat $fakes/pipe &" "echo >$fakes/pipe"
 
