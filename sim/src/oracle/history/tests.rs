@@ -390,6 +390,20 @@ fn indeterminate_transaction_is_atomic() {
     assert_eq!(violation(&torn).0, 2);
 }
 
+/// A lost put would explain the comparison, and a lost delete would explain the read.
+#[test]
+fn rejects_a_swap_that_finds_its_key_both_present_and_absent() {
+    let mut history = Vec::new();
+    for number in 0..15 {
+        history.push(Operation::put(0, 0, "k", &number.to_string()));
+        history.push(Operation::delete(0, 0, "k"));
+    }
+    let mut contradictory = swap(10, "k", 0, "a").with_response(15, 60, vec![got(&[])]);
+    contradictory.answer.as_mut().unwrap().succeeded = false;
+    history.push(contradictory);
+    assert_eq!(violation(&history).0, 30);
+}
+
 fn delete_all(start_ns: u64) -> Operation {
     let keys = Keys {
         key: "k".to_owned(),

@@ -29,6 +29,14 @@ pub(super) struct Candidate<'a> {
     is_observed: bool,
 }
 
+/// The hypothesis that `write` is the last write to `key` up to the revision `until`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Explanation<'a> {
+    pub(super) write: Candidate<'a>,
+    pub(super) key: u32,
+    pub(super) until: i64,
+}
+
 /// The candidates of a whole history.
 pub(super) struct Writers<'a> {
     all: Vec<Candidate<'a>>,
@@ -163,7 +171,7 @@ impl<'a> Writers<'a> {
         &self,
         versions: &Versions,
         mismatch: &Mismatch,
-    ) -> Vec<Candidate<'a>> {
+    ) -> Vec<Explanation<'a>> {
         let mut found = Vec::new();
         for requirement in &mismatch.requirements {
             let current = versions.at(requirement.key, mismatch.revision);
@@ -174,14 +182,18 @@ impl<'a> Writers<'a> {
                 };
                 let window = candidate.window.intersect(later).intersect(required);
                 if !window.is_empty() {
-                    found.push(Candidate {
-                        window,
-                        ..candidate
+                    found.push(Explanation {
+                        write: Candidate {
+                            window,
+                            ..candidate
+                        },
+                        key: requirement.key,
+                        until: mismatch.revision,
                     });
                 }
             }
         }
-        found.sort_by_cached_key(|it| it.priority(versions));
+        found.sort_by_cached_key(|it| it.write.priority(versions));
         found.reverse();
         found
     }
@@ -191,11 +203,11 @@ impl<'a> Writers<'a> {
 /// keys. If they do not, the search would try every permutation of the candidates before it failed.
 pub(super) fn can_change_enough_keys(
     compiled: &Compiled,
-    candidates: &[Candidate],
+    candidates: &[Explanation],
     needed: u64,
 ) -> bool {
     let (mut first, mut limit, mut keys_per_write) = (i64::MAX, i64::MIN, 1);
-    for it in candidates {
+    for it in candidates.iter().map(|it| it.write) {
         first = first.min(it.window.first);
         limit = limit.max(it.window.last);
         keys_per_write = keys_per_write.max(it.key_count() as u64);

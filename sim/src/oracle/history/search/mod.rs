@@ -7,7 +7,7 @@
 //!
 //! The search is complete. A valid linearization that includes the current assumptions must write
 //! one of the mismatched keys between that key's current version and the mismatch. The search tries
-//! each write that could do so, at each revision that could give a different outcome.
+//! each write as the last one to do so, at each revision that could give a different outcome.
 //!
 //! If no write helps, the search uses conflict-directed backjumping (Prosser, 1993): it changes the
 //! latest assumption that contributed to the failure. Plain backtracking would first try all
@@ -23,10 +23,11 @@ mod versions;
 
 use std::collections::BTreeMap;
 
-use super::compile::Compiled;
+use super::compile::{Action, Compiled};
 use super::{CheckStats, HistoryError};
 use agenda::{Agenda, Check, Subject};
-use candidates::{Candidate, Writers, can_change_enough_keys};
+use candidates::{Candidate, Explanation, Writers, can_change_enough_keys};
+use intervals::IntervalIndex;
 use mismatch::{Mismatch, check_branch, check_response};
 use revisions::Revisions;
 use versions::Versions;
@@ -34,8 +35,8 @@ use versions::Versions;
 /// The part of an assumption that contributed to a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
-    /// The assumption uses up a write that is needed elsewhere. Revisions are tried in descending
-    /// order, and none of the remaining ones would help.
+    /// The choice of the write, for example because that write is needed elsewhere. Revisions are
+    /// tried in descending order, and none of the remaining ones would help.
     Write,
     /// The write's effect at this revision.
     Revision,
@@ -48,7 +49,7 @@ struct Conflict(BTreeMap<usize, Cause>);
 /// The explanations of one mismatch that remain to be tried.
 struct Choice<'a> {
     /// The candidates that have not been ruled out. The last one is being tried.
-    candidates: Vec<Candidate<'a>>,
+    candidates: Vec<Explanation<'a>>,
     /// The revision at which the last candidate has been tried, if it has. Lower ones are next.
     tried: Option<i64>,
     /// The assumptions that caused the mismatch, or that ruled out the explanations tried so far.
@@ -75,6 +76,9 @@ struct Search<'a> {
     assumptions: Vec<Assumption<'a>>,
     /// Maps a revision to the index of the assumption that uses it.
     assumed_at: BTreeMap<i64, usize>,
+    /// The (key ID, index) of each assumption, by the revisions at which it must remain the last
+    /// write to that key. Otherwise, two checks could keep overwriting each other's assumptions.
+    reserved: IntervalIndex<(u32, usize)>,
     agenda: Agenda,
     steps: u64,
     steps_max: u64,
@@ -115,7 +119,11 @@ impl Conflict {
     }
 }
 
-impl Choice<'_> {
+impl<'a> Choice<'a> {
+    fn current(&self) -> Explanation<'a> {
+        *self.candidates.last().expect("a candidate is being tried")
+    }
+
     fn drop_candidate(&mut self) {
         self.candidates.pop();
         self.tried = None;
@@ -138,6 +146,7 @@ impl<'a> Search<'a> {
             floors,
             assumptions: Vec::new(),
             assumed_at: BTreeMap::new(),
+            reserved: IntervalIndex::default(),
             agenda: Agenda::default(),
             steps: 0,
             steps_max,
@@ -149,6 +158,7 @@ impl<'a> Search<'a> {
     fn run(&mut self, group: &[u32]) -> Result<usize, HistoryError> {
         self.assumptions.clear();
         self.assumed_at.clear();
+        self.reserved = IntervalIndex::default();
         self.agenda = Agenda::default();
         for &index in group {
             let completed = &self.compiled.completed[index as usize];
@@ -255,7 +265,7 @@ impl<'a> Search<'a> {
     fn next_explanation(&mut self, choice: &mut Choice<'a>) -> Option<(Candidate<'a>, i64)> {
         while self.steps <= self.steps_max {
             self.steps += 1;
-            let write = *choice.candidates.last()?;
+            let write = choice.candidates.last()?.write;
             let last = choice.tried.map_or(write.window.last, |it| it - 1);
             let revision = self.revisions.next_to_try(last, &self.assumed_at);
             choice.tried = Some(revision);
@@ -263,6 +273,9 @@ impl<'a> Search<'a> {
                 choice.drop_candidate();
             } else if !write.fits(self.compiled, revision) {
                 continue;
+            } else if let Some(other) = self.reserved_by(&write, revision) {
+                // At a lower revision, that assumption would reserve this revision too.
+                choice.conflict.add(other, Cause::Write);
             } else if let Some(other) = self.assumed_at.get(&revision) {
                 choice.conflict.add(*other, Cause::Revision);
             } else if self.is_used_up(&write, revision, &mut choice.conflict) {
@@ -273,6 +286,19 @@ impl<'a> Search<'a> {
             }
         }
         None
+    }
+
+    /// Returns the oldest assumption that has reserved one of the keys of `write` at `revision`.
+    fn reserved_by(&self, write: &Candidate<'a>, revision: i64) -> Option<usize> {
+        let actions = write.actions().iter();
+        let ranges = actions
+            .filter(|it| it.written_value().is_some())
+            .map(Action::keys);
+        let reservations = ranges.flat_map(|keys| {
+            let sets = self.reserved.at(revision);
+            sets.flat_map(move |it| it.range((keys.start, 0)..(keys.end, 0)))
+        });
+        reservations.map(|(_, index)| *index).min()
     }
 
     /// Returns whether other assumptions already use every write of this kind that had started
@@ -314,7 +340,10 @@ impl<'a> Search<'a> {
         );
         let uses = &mut self.uses[write.kind];
         uses.insert(uses.partition_point(|at| *at < revision), revision);
-        self.assumed_at.insert(revision, self.assumptions.len());
+        let (index, current) = (self.assumptions.len(), choice.current());
+        self.assumed_at.insert(revision, index);
+        self.reserved
+            .insert(revision..=current.until, (current.key, index));
         self.assumptions.push(Assumption {
             write,
             revision,
@@ -334,7 +363,10 @@ impl<'a> Search<'a> {
         );
         let uses = &mut self.uses[write.kind];
         uses.remove(uses.partition_point(|at| *at < revision));
+        let (index, current) = (self.assumptions.len(), latest.choice.current());
         self.assumed_at.remove(&revision);
+        self.reserved
+            .remove(revision..=current.until, (current.key, index));
         latest.choice
     }
 
