@@ -15,13 +15,17 @@ const OPERATIONS: usize = 100_000;
 /// A crash loses the responses to many consecutive operations.
 #[test]
 fn checker_accepts_correct_histories_with_crashes() {
-    for seed in 0..600 {
+    for seed in 0..700 {
         let workload = Workload {
             operations: 1000,
             keys: 8,
             transaction_ppm: 100_000,
             loss_ppm: |number| if number % 100 < 20 { 900_000 } else { 0 },
-            revision_step: if seed < 500 { 1 } else { 1_000_000_000 },
+            revision_step: match seed {
+                ..500 => 1,
+                500..600 => 100,
+                _ => 1_000_000_000,
+            },
             has_final_read: true,
         };
         let verdict = workload.history(seed).check();

@@ -104,11 +104,16 @@ pub(super) fn search(compiled: &Compiled, steps_max: u64) -> Result<CheckStats, 
         let group = first.map_or(0, |keys| compiled.group_of[keys.start as usize]);
         completed_of[group as usize].push(index);
     }
-    let mut search = Search::new(compiled, steps_max);
-    for completed in completed_of {
-        stats.unknown_seen += search.run(&completed)?;
-    }
-    stats.steps = search.steps;
+    let mut run = |margin: usize, limit: u64| -> Result<usize, HistoryError> {
+        let mut search = Search::new(compiled, margin, limit.saturating_sub(stats.steps));
+        let assumed = completed_of.iter().map(|group| search.run(group)).sum();
+        stats.steps += search.steps;
+        assumed
+    };
+    // A small margin skips most revisions, and usually finds a linearization much sooner. Only a
+    // margin for all indeterminate writes can prove that there is none.
+    stats.unknown_seen =
+        run(1, steps_max / 4).or_else(|_| run(compiled.indeterminate.len(), steps_max))?;
     Ok(stats)
 }
 
@@ -131,7 +136,7 @@ impl<'a> Choice<'a> {
 }
 
 impl<'a> Search<'a> {
-    fn new(compiled: &'a Compiled, steps_max: u64) -> Self {
+    fn new(compiled: &'a Compiled, margin: usize, steps_max: u64) -> Self {
         let mut floors = vec![Vec::new(); compiled.indeterminate.len()];
         for write in &compiled.indeterminate {
             floors[write.kind].push(write.floor);
@@ -141,7 +146,7 @@ impl<'a> Search<'a> {
             compiled,
             writers: Writers::of(compiled, &versions),
             versions,
-            revisions: Revisions::of(compiled),
+            revisions: Revisions::of(compiled, margin),
             uses: vec![Vec::new(); floors.len()],
             floors,
             assumptions: Vec::new(),

@@ -12,10 +12,12 @@ pub(super) struct Revisions<'a> {
     compiled: &'a Compiled,
     /// The revisions in responses and comparisons, and 0, in ascending order.
     mentioned: Vec<i64>,
+    /// The number of writes that must fit into each half of a gap for its middle to stand for it.
+    margin: usize,
 }
 
 impl<'a> Revisions<'a> {
-    pub(super) fn of(compiled: &'a Compiled) -> Self {
+    pub(super) fn of(compiled: &'a Compiled, margin: usize) -> Self {
         let mut mentioned = vec![0];
         mentioned.extend(compiled.completed.iter().map(|it| it.revision));
         mentioned.extend(compiled.observed.versions_at.keys());
@@ -32,6 +34,7 @@ impl<'a> Revisions<'a> {
         Self {
             compiled,
             mentioned,
+            margin,
         }
     }
 
@@ -50,7 +53,7 @@ impl<'a> Revisions<'a> {
     }
 
     /// Returns the exclusive bounds of the gap that contains `revision`, if each half of that gap
-    /// has a revision for every indeterminate write.
+    /// has at least `margin` revisions.
     fn wide_gap_around(
         &self,
         revision: i64,
@@ -62,7 +65,6 @@ impl<'a> Revisions<'a> {
         let mut higher = assumed_at.range(&revision..=above).map(|(at, _)| at);
         let below = *lower.next_back().unwrap_or(below);
         let above = *higher.next().unwrap_or(above);
-        let writes = self.compiled.indeterminate.len() as u64;
-        (above.abs_diff(below) / 2 > writes).then_some((below, above))
+        (above.abs_diff(below) / 2 > self.margin as u64).then_some((below, above))
     }
 }
