@@ -5,7 +5,7 @@ mod workload;
 
 use std::time::Instant;
 
-use quorate_sim::history::{History, HistoryError, Operation, StepResult};
+use quorate_sim::history::{History, HistoryError, Operation, STEPS_MAX, StepResult};
 use quorate_sim::random::{Purpose, Stream};
 
 use workload::Workload;
@@ -28,7 +28,7 @@ fn checker_accepts_correct_histories_with_crashes() {
             },
             has_final_read: true,
         };
-        let verdict = workload.history(seed).check();
+        let verdict = workload.history(seed).check_with_limit(STEPS_MAX / 10);
         assert!(verdict.is_ok(), "seed {seed}: {verdict:?}");
     }
 }
