@@ -87,7 +87,7 @@ pub(crate) struct Caller {
     /// Whether the client avoids a member that is down, paused or cut off. An open stream does not.
     pub(crate) fails_over: bool,
     is_stream: bool,
-    pub(crate) library: Library,
+    pub(crate) client_library: Library,
     /// The kind of wait that the client is in, if its check knows that.
     wait: Option<Wait>,
 }
@@ -99,13 +99,13 @@ impl Caller {
             route,
             fails_over: true,
             is_stream: false,
-            library: Library::Rust,
+            client_library: Library::Rust,
             wait: None,
         }
     }
 
     pub(crate) fn using(mut self, library: Library) -> Self {
-        self.library = library;
+        self.client_library = library;
         self
     }
 
@@ -117,7 +117,7 @@ impl Caller {
     /// Makes this client the subject of the next violation.
     pub(crate) fn blame(self) {
         world::blame(Subject {
-            path: Some((self.route, self.library)),
+            path: Some((self.route, self.client_library)),
             wait: self.wait,
             client: Some(Location::of_client(self.client)),
         });
@@ -147,7 +147,7 @@ impl Caller {
     }
 
     pub(crate) fn through(self, machine: usize) -> Self {
-        Self::new(self.client, Route::Member(machine)).using(self.library)
+        Self::new(self.client, Route::Member(machine)).using(self.client_library)
     }
 
     /// Records a burst of requests. It explains their rejection, but not a delay.
@@ -248,7 +248,7 @@ impl Caller {
 
 impl Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} ", self.library)?;
+        write!(f, "{:?} ", self.client_library)?;
         match self.route {
             Route::All => write!(f, "client {} with all endpoints", self.client),
             Route::Member(machine) => write!(f, "client {} of m{machine}", self.client),

@@ -109,7 +109,7 @@ async fn run_script(actor: &mut Actor, caller: Caller, helper: &Client, script: 
         helper,
         leases: Vec::new(),
     };
-    match caller.library {
+    match caller.client_library {
         Library::Rust => {
             let client = recorder.client(&urls, CALL_TIMEOUT).inner();
             let client = client.with_timeout(None);
