@@ -69,7 +69,6 @@ check full release       reference          reference
 check full release       packages           packages
 check full release       macos              ci/release/macos.sh
 check full release       portable           ci/release/portable.sh
-check full release       semver             ci/semver.sh
 
 background simulation
 

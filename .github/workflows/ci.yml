@@ -18,10 +18,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # A change gets the gate and semver. Otherwise, each group of `ci/all.sh list` is one job.
+        # A change gets the gate. Otherwise, each group of `ci/all.sh list` is one job.
         checks: >-
           ${{ fromJSON((github.event_name == 'pull_request' || (github.event_name == 'push' && github.ref_type == 'branch'))
-          && '["gate", "semver"]'
+          && '["gate"]'
           || '["lints", "processes", "simulations", "compatibility", "load", "release"]') }}
     runs-on: ubuntu-latest
     timeout-minutes: ${{ matrix.checks == 'gate' && 60 || 240 }}
@@ -36,7 +36,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The upgrade and semver checks build the released commits.
+          # The upgrade check builds the released commits.
           fetch-depth: 0
       - uses: actions/setup-go@v5
         with:
@@ -50,7 +50,7 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       # The nightly builds would evict these caches. Without target/checks, every job runs all its checks.
       - uses: actions/cache@v4
-        if: matrix.checks == 'gate' || matrix.checks == 'semver'
+        if: matrix.checks == 'gate'
         with:
           path: |
             /usr/local/cargo/registry

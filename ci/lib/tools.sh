@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Shared by the scripts: released versions, skip reporting and tool installation.
 
-# The released commits, oldest first. Upgrades and the public API are checked against each.
+# The released commits, oldest first. Upgrades are checked against each.
 RELEASES=(
     e350bcda07ca4f74ba04436d8ec7877515a821b1
     d44223abc297c97c10330005065ac43456d49e86

@@ -2,7 +2,7 @@
 //!
 //! The crate root re-exports `boundary` and the contents of `modules`. `machine::node` declares
 //! `node.rs`.
-//! The workspace uses only the current names. `ci/semver.sh` checks for missing released names.
+//! The workspace uses only the current names.
 //!
 //! Rust ignores `#[deprecated]` on a `pub use`. The aliases that remain in that form need it: a
 //! type alias cannot name a trait or a module, call a tuple constructor, or import enum variants.

@@ -1,7 +1,7 @@
 //! Aliases and adapters that keep the public names of earlier releases working.
 //!
 //! Each module here is glob-imported by the public module of the same name. Code in this workspace
-//! uses only the current names. `ci/semver.sh` checks that no released name is missing.
+//! uses only the current names.
 //!
 //! Rust ignores `#[deprecated]` on a `pub use`. The aliases that remain in that form need it: a
 //! type alias cannot name a trait or a module, call a tuple constructor, or import enum variants.

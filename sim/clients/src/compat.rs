@@ -1,7 +1,7 @@
 //! Aliases that keep the public names of earlier releases working.
 //!
 //! Each module here is glob-imported by the public module of the same name. Code in this workspace
-//! uses only the current names. `ci/semver.sh` checks that no released name is missing.
+//! uses only the current names.
 
 #[rustfmt::skip]
 pub(crate) mod root {

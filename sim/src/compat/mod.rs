@@ -2,8 +2,7 @@
 //!
 //! Each module of aliases below is glob-imported by the public module of the same name. The modules
 //! in separate files are the public modules themselves: they add old names, or adapt everything
-//! that exposes a fault plan to [`crate::internal`]. `ci/semver.sh` checks that no released item is
-//! missing.
+//! that exposes a fault plan to [`crate::internal`].
 
 /// Declares a released struct that has the same fields as an internal one, and the conversions
 /// between the two. `=> function` converts a field whose types differ.

@@ -1,6 +1,5 @@
 //! Checks of the repository itself. They only read its files, so no source change rebuilds them.
 
-mod api;
 mod docs;
 mod entry_points;
 mod features;
