@@ -519,7 +519,7 @@ groups:
 
       - alert: QuorateRequestsRejected
         expr: |
-          sum without (address, agent, user) (quorate_client_rejected_per_second{job=~".*(quorate|etcd).*"}) >= 1
+          sum without (rank) (quorate_client_rejected_per_second{job=~".*(quorate|etcd).*"}) >= 1
         for: 5m
         labels: {severity: warning}
         annotations:

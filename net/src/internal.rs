@@ -12,7 +12,7 @@ pub use crate::forward_proxy::{ForwardProxy, is_loopback};
 pub use crate::http2::inbound::fuzz_http2_frames;
 pub use crate::http2::stream::Http2Stream;
 pub use crate::member_report::{
-    ConnectError, Holder, MemberReport, MemberReportRequest, PrefixQuota, Setting,
+    ClientUsage, ConnectError, Holder, MemberReport, MemberReportRequest, PrefixQuota, Setting,
 };
 pub use crate::peer::client::PeerMembers;
 pub use crate::peer::identity::TokenDigest;

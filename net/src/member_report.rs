@@ -27,6 +27,35 @@ pub struct MemberReport {
     pub connect_errors: Vec<ConnectError>,
     #[prost(uint64, optional, tag = "7")]
     pub jwt_ttl_seconds: Option<u64>,
+    #[prost(message, repeated, tag = "8")]
+    pub clients: Vec<ClientUsage>,
+}
+
+/// The resources that one client uses on a member, as per-second averages over the last minute.
+#[derive(Clone, PartialEq, Message, Serialize)]
+pub struct ClientUsage {
+    #[prost(string, tag = "1")]
+    pub user: String,
+    #[prost(string, tag = "2")]
+    pub address: String,
+    #[prost(string, tag = "3")]
+    pub agent: String,
+    /// CPU seconds spent on this client.
+    #[prost(double, tag = "4")]
+    #[serde(rename = "processor")]
+    pub cpu: f64,
+    #[prost(double, tag = "5")]
+    pub requests: f64,
+    #[prost(double, tag = "6")]
+    pub received_bytes: f64,
+    #[prost(double, tag = "7")]
+    pub sent_bytes: f64,
+    /// Requests that failed with `too many requests`.
+    #[prost(double, tag = "8")]
+    pub rejected: f64,
+    /// Waits for the client's share of a resource.
+    #[prost(double, tag = "9")]
+    pub delayed: f64,
 }
 
 #[derive(Clone, PartialEq, Message)]

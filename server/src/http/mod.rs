@@ -39,6 +39,7 @@ use tracing::warn;
 use self::gateway::{Gateway, Services};
 use crate::admission::accounting::charge_to_current_client;
 pub use crate::compat::http::*;
+use crate::config::secrets::public_arguments;
 use crate::config::{ETCD_VERSION, MemberConfig};
 use crate::telemetry::history::History;
 use crate::telemetry::metrics::{CONTENT_TYPE, Gauges, Metrics};
@@ -124,7 +125,7 @@ impl HttpEndpoints {
                 metrics,
                 history: Arc::new(History::new()),
                 render_permit: Arc::new(Semaphore::new(1)),
-                arguments,
+                arguments: public_arguments(&arguments),
                 pprof_enabled: config.profiles,
             }),
         }

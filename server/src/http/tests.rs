@@ -347,6 +347,16 @@ fn debug_variables_are_json() {
 }
 
 #[test]
+fn command_line_reveals_no_key_prefix_or_backup_target() {
+    let line = "quorate --prefix-quota-bytes /payroll/=9 -backup-dir=s3://vault/a --name a";
+    let metrics = Arc::new(Metrics::for_test());
+    let endpoints = HttpEndpoints::for_member(&config(""), metrics, arguments(line));
+    let shown = endpoints.shared.arguments.join(" ");
+    let expected = "quorate --prefix-quota-bytes *** -backup-dir=*** --name a";
+    assert_eq!(shown, expected);
+}
+
+#[test]
 fn pprof_uses_go_paths_and_rejects_go_runtime_profiles() {
     for flags in ["--enable-pprof", "--log-level=debug"] {
         let fetch = |path: &str| fetch(flags, &format!("GET {path}"));

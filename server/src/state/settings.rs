@@ -8,10 +8,9 @@ use sha2::{Digest as _, Sha256};
 
 use crate::auth::KeyId;
 use crate::config::retention::Retention;
+use crate::config::secrets::PRIVATE_FLAGS;
 use crate::config::{MemberConfig, duration_text};
 
-/// Only administrators see these values, because they name keys or storage locations.
-const PRIVATE: [&str; 2] = ["backup-dir", "prefix-quota-bytes"];
 /// Others get nothing that depends on this value, because even a hash helps to guess the secret.
 const JWT_SECRET: &str = "auth-token (hash of the JWT secret)";
 
@@ -97,7 +96,7 @@ impl SharedSettings {
     pub(crate) fn report(&self, is_admin: bool) -> Vec<Setting> {
         let setting = |(flag, value): &(&str, String)| Setting {
             flag: (*flag).to_owned(),
-            value: match is_admin || value.is_empty() || !PRIVATE.contains(flag) {
+            value: match is_admin || value.is_empty() || !PRIVATE_FLAGS.contains(flag) {
                 true => value.clone(),
                 false => format!("(hidden, hash {:04x})", short_hash(value)),
             },

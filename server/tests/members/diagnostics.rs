@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_net::diagnostics::{PrefixLoadRequest, PrefixReport, PrefixRow, PrefixSpaceRequest};
 use quorate_net::grpc::MessageCodec;
+use quorate_net::internal::{MemberReport, MemberReportRequest};
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request::{RequestPut, RequestRange};
@@ -15,12 +16,12 @@ use tonic::{Code, Status};
 use crate::auth::login;
 use crate::compact;
 
-async fn call(
+async fn call<R: prost::Message + Default + quorate_proto::read::Fields + 'static>(
     channel: Channel,
     method: &str,
     token: &str,
     message: impl prost::Message + 'static,
-) -> Result<PrefixReport, Status> {
+) -> Result<R, Status> {
     let request = with_token(token, message);
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.unwrap();
@@ -31,6 +32,10 @@ async fn call(
 
 pub(crate) async fn load(channel: Channel, token: &str) -> Result<PrefixReport, Status> {
     call(channel, "PrefixLoad", token, PrefixLoadRequest::default()).await
+}
+
+pub(crate) async fn member_report(channel: Channel, token: &str) -> Result<MemberReport, Status> {
+    call(channel, "Member", token, MemberReportRequest {}).await
 }
 
 async fn space(member: &Member, token: &str, prefix: &str) -> Result<PrefixReport, Status> {

@@ -3,12 +3,12 @@
 
 use futures_util::future::join_all;
 use quorate_etcd_cli::table::{draw, size};
-use quorate_net::internal::Holder;
+use quorate_net::internal::{ClientUsage, Holder};
 use serde::Serialize;
 
 use crate::failure::{Failure, describe_cause, print_stderr};
 use crate::globals::{CallTimeout, Context};
-use crate::health::{ClientUsage, HotKey, Metrics, by_cpu_usage, holder_name, hot_keys, members};
+use crate::health::{HotKey, Metrics, by_cpu_usage, holder_name, hot_keys, members, usage_name};
 use crate::prefixes::{self, ROWS, Ranking, Rates};
 
 const COLUMNS: &[&str] = &[
@@ -74,7 +74,7 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
                 let report = report.unwrap_or_default();
                 reports.push(MemberClients {
                     member,
-                    clients: by_cpu_usage(&Metrics(&metrics)),
+                    clients: by_cpu_usage(&Metrics(&metrics), Some(&report)),
                     load: load.as_ref().ok().map(|it| Ranking::new(&[it], ROWS)),
                     keys: hot_keys(&report),
                     watches: report.watches,
@@ -155,7 +155,7 @@ fn rows(reports: &[MemberClients]) -> Vec<Vec<String>> {
     let row = |member: &str, client: &ClientUsage| {
         vec![
             member.to_owned(),
-            client.name().escape_debug().to_string(),
+            usage_name(client).escape_debug().to_string(),
             format!("{:.1}%", client.cpu * 100.0),
             format!("{:.1}", client.requests),
             size(client.received_bytes as u64),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use hyper::StatusCode;
 use quorate_net::client::{Client, ClientError, is_rejoining};
+use quorate_net::internal::ClientUsage;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use serde::{Deserialize, Serialize};
@@ -15,8 +16,8 @@ use super::overview::Overview;
 use super::response::{ApiError, Body, stream};
 use crate::globals::CertificateFile;
 use crate::health::{
-    ClientUsage, Examination, Finding, StatusError, Unchecked, Verdict, by_cpu_usage,
-    check_own_certificates, examine, unix_now,
+    Examination, Finding, StatusError, Unchecked, Verdict, check_own_certificates, examine,
+    unix_now,
 };
 use crate::prefixes::{self, ROWS, Ranking, Rates, Space};
 
@@ -209,7 +210,7 @@ impl Member {
             quorate_version: metrics.label("quorate_build_info", "version"),
             disk_room: state.disk_room(),
             uptime_seconds: value("process_start_time_seconds").map(|it| unix_now() as f64 - it),
-            clients: by_cpu_usage(&metrics),
+            clients: result.clients,
             reports_prefixes: matches!(result.load, Some(Ok(_))),
             prefix_error: result.load.and_then(Result::err),
             status: Some(state.status.into()),

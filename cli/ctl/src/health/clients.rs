@@ -1,29 +1,21 @@
-//! Extracts per-client resource usage from a member's metrics.
+//! Extracts per-client resource usage from a member's report or metrics.
 
-use serde::Serialize;
+use quorate_net::internal::{ClientUsage, MemberReport};
 
 use super::metrics::{Labels, Metrics};
 
-/// The resources that one client application uses on a member, as per-second averages over the last
-/// minute.
-#[derive(Debug, Default, Serialize)]
-pub(crate) struct ClientUsage {
-    pub(crate) user: String,
-    pub(crate) address: String,
-    pub(crate) agent: String,
-    /// CPU seconds spent on this client per second.
-    #[serde(rename = "processor")]
-    pub(crate) cpu: f64,
-    pub(crate) requests: f64,
-    pub(crate) received_bytes: f64,
-    pub(crate) sent_bytes: f64,
-    /// Requests that failed with `too many requests`.
-    pub(crate) rejected: f64,
-}
+/// Stands for a client whose name the member did not reveal to this caller.
+const UNNAMED: &str = "a client (log in as root to see which)";
 
-/// Returns the clients in descending order of CPU usage. The list is empty for etcd, which has no
-/// per-client metrics.
-pub(crate) fn by_cpu_usage(metrics: &Metrics<'_>) -> Vec<ClientUsage> {
+/// Returns the clients in descending order of CPU usage. Without a report, they come from the
+/// metrics, which name them only up to Quorate 0.1.4. The list is empty for etcd.
+pub(crate) fn by_cpu_usage(
+    metrics: &Metrics<'_>,
+    report: Option<&MemberReport>,
+) -> Vec<ClientUsage> {
+    if let Some(report) = report.filter(|it| !it.clients.is_empty()) {
+        return report.clients.clone();
+    }
     let client = |(labels, cpu): (Labels, f64)| {
         let number = |name| {
             let mut series = metrics.series(name);
@@ -41,6 +33,7 @@ pub(crate) fn by_cpu_usage(metrics: &Metrics<'_>) -> Vec<ClientUsage> {
             requests: number("quorate_client_requests_per_second").unwrap_or_default(),
             received_bytes: number("quorate_client_received_bytes_per_second").unwrap_or_default(),
             rejected: number("quorate_client_rejected_per_second").unwrap_or_default(),
+            delayed: number("quorate_client_delayed_per_second").unwrap_or_default(),
             sent_bytes: number("quorate_client_sent_bytes_per_second").unwrap_or_default(),
         }
     };
@@ -50,18 +43,17 @@ pub(crate) fn by_cpu_usage(metrics: &Metrics<'_>) -> Vec<ClientUsage> {
     clients
 }
 
-impl ClientUsage {
-    /// Returns a display name: the authenticated user, or else the address and user agent. The user
-    /// agent is untrusted input, so escape the result before printing it.
-    pub(crate) fn name(&self) -> String {
-        client_name(&self.user, &self.address, &self.agent)
-    }
+/// Returns a display name: the authenticated user, or else the address and user agent. The user
+/// agent is untrusted input, so escape the result before printing it.
+pub(crate) fn usage_name(client: &ClientUsage) -> String {
+    client_name(&client.user, &client.address, &client.agent)
 }
 
 pub(super) fn client_name(user: &str, address: &str, agent: &str) -> String {
-    match (user, agent) {
-        ("", "") => address.to_owned(),
-        ("", agent) => format!("{address} ({agent})"),
-        (user, _) => format!("user {user}"),
+    match (user, address, agent) {
+        ("", "", "") => UNNAMED.to_owned(),
+        ("", address, "") => address.to_owned(),
+        ("", address, agent) => format!("{address} ({agent})"),
+        (user, ..) => format!("user {user}"),
     }
 }

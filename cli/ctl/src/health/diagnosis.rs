@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb as pb;
 pub(crate) use super::finding::{Finding, finding};
 use super::metrics::Metrics;
 pub(crate) use super::unreachable::diagnose_unreachable;
-use super::{certificates, clients, space};
+use super::{certificates, space};
 
 /// A disk is reported as slow if its slowest recent WAL fsync took at least this many seconds. Such
 /// a delay is likely to cause a leader election. On a healthy disk, an fsync takes under 10 ms.
@@ -30,15 +30,6 @@ const CPU_WAIT_RATIO_MAX: f64 = 0.75;
 
 /// Pauses are reported at this many per minute. A start or a snapshot can cause a single one.
 const PAUSES_MAX: f64 = 3.0;
-
-/// The minimum CPU usage, in cores, at which a client can be reported as noisy. The usage is the
-/// CPU time that the member spends serving that client. A client that saturates one of the member's
-/// I/O threads delays the other connections on that thread.
-const CLIENT_CPU_MAX: f64 = 0.75;
-
-/// A client is reported as noisy only if it accounts for at least this fraction of the CPU time
-/// that the member spends on all clients. The client's CPU usage must also reach `CLIENT_CPU_MAX`.
-const CLIENT_SHARE_MAX: f64 = 0.8;
 
 /// Maximum number of committed entries that a healthy member has not yet applied.
 const LAG_MAX: u64 = 5_000;
@@ -174,7 +165,6 @@ pub(crate) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
     }
     findings.extend(check_cpu(&metrics));
     findings.extend(check_pauses(&metrics));
-    findings.extend(check_noisy_client(&metrics));
     findings.extend(certificates::check(&metrics, now));
     let lag = committed.saturating_sub(status.raft_applied_index);
     if lag > LAG_MAX {
@@ -330,28 +320,6 @@ fn check_pauses(metrics: &Metrics<'_>) -> Option<Finding> {
             "check for CPU throttling (`cpu.stat` of its cgroup), swapping and steal time \
              (`vmstat 1`)",
         )
-    })
-}
-
-/// Reports a client that dominates the member's CPU time. If the member has only one client,
-/// nothing is reported, because there is no other client to delay.
-fn check_noisy_client(metrics: &Metrics<'_>) -> Option<Finding> {
-    let clients = clients::by_cpu_usage(metrics);
-    let (first, others) = clients.split_first()?;
-    let share = first.cpu / clients.iter().map(|client| client.cpu).sum::<f64>();
-    let is_noisy = first.cpu >= CLIENT_CPU_MAX && share >= CLIENT_SHARE_MAX;
-    (is_noisy && !others.is_empty()).then(|| {
-        finding(
-            format!(
-                "noisy client: {}% of the CPU time spent on clients goes to {}, at {} requests/s",
-                (share * 100.0) as u64,
-                first.name(),
-                first.requests as u64
-            ),
-            "reduce the rate or size of that client's requests; `quoratectl top` compares it with \
-             the other clients",
-        )
-        .warning()
     })
 }
 
@@ -562,35 +530,6 @@ mod tests {
         assert_eq!(problems(0.0, 5), slow, "the member is idle");
         assert_eq!(problems(0.01, 5), "", "the disk has recovered");
         assert_eq!(problems(0.03, 199), "", "one old stall raises the mean");
-    }
-
-    #[test]
-    fn noisy_client_is_reported() {
-        let metrics = |cpu: f64, other: f64| {
-            let noisy = r#"{address="10.0.0.7",agent="a/1",user=""}"#;
-            format!(
-                "quorate_client_processor_ratio{noisy} {cpu}\n\
-                 quorate_client_processor_ratio{{address=\"\",agent=\"\",user=\"root\"}} {other}\n\
-                 quorate_client_requests_per_second{noisy} 41000.5\n"
-            )
-        };
-        assert_eq!(
-            problems_in(&metrics(0.9, 0.1)),
-            "noisy client: 90% of the CPU time spent on clients goes to 10.0.0.7 (a/1), at 41000 \
-             requests/s"
-        );
-        assert_eq!(
-            problems_in(&metrics(0.9, 0.5)),
-            "",
-            "no client has a dominant share of the CPU time"
-        );
-        assert_eq!(
-            problems_in(&metrics(0.2, 0.01)),
-            "",
-            "total CPU usage is low"
-        );
-        let alone = metrics(0.9, 0.1).replace("\"root\"} 0.1", "\"root\"} x");
-        assert_eq!(problems_in(&alone), "", "there is only one client");
     }
 
     #[test]

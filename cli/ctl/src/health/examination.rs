@@ -3,10 +3,11 @@
 use futures_util::future::join_all;
 use quorate_client::raw::with_deadline;
 use quorate_net::client::Client;
-use quorate_net::internal::MemberReport;
+use quorate_net::internal::{ClientUsage, MemberReport};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::clients::by_cpu_usage;
 use super::diagnosis::{self, MemberState, StatusError};
 use super::finding::{Finding, Unchecked, unchecked};
 use super::observation::Observation;
@@ -21,6 +22,7 @@ pub(crate) struct Examination {
     pub(crate) is_out_of_reach: bool,
     /// `None` if the member did not respond.
     pub(crate) load: Option<Result<PrefixReport, String>>,
+    pub(crate) clients: Vec<ClientUsage>,
     pub(crate) role: &'static str,
     pub(crate) findings: Vec<Finding>,
     pub(crate) unchecked: Vec<Unchecked>,
@@ -129,6 +131,7 @@ pub(crate) async fn examine(
             state: status.clone().map(|status| MemberState { status, metrics }),
             is_out_of_reach,
             load: evidence.load.clone(),
+            clients: evidence.clients(),
             role: match own.state.map(|it| &it.status) {
                 Some(status) if status.leader != 0 && status.leader == member.id => "leader",
                 Some(status) if status.is_learner => "learner",
@@ -171,6 +174,12 @@ impl Evidence {
         }
     }
 
+    fn clients(&self) -> Vec<ClientUsage> {
+        let report = self.report.iter().flatten().next();
+        let clients = |state: &MemberState| by_cpu_usage(&state.metrics(), report);
+        self.state.as_ref().map(clients).unwrap_or_default()
+    }
+
     /// Runs the checks that concern only this member. `all` has the known states of all members.
     fn diagnose(&self, member: &Member, all: &[&MemberState], now: i64) -> Vec<Finding> {
         let (observation, state) = (&self.observation, self.state.as_ref());
@@ -210,7 +219,7 @@ impl Evidence {
             committed.unwrap_or(0),
             now,
         ));
-        findings.extend(load::check(state, load));
+        findings.extend(load::check(state, &self.clients(), load));
         findings.extend(usage::check(state, self.peer(member).report, load));
         findings
     }

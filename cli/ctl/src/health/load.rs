@@ -1,10 +1,21 @@
-//! Diagnoses harmful load: list storms, rapid growth, frequent compactions and load shedding.
+//! Diagnoses harmful load: noisy clients, list storms, rapid growth, frequent compactions and
+//! load shedding.
 
 use quorate_etcd_cli::table::size;
+use quorate_net::internal::ClientUsage;
 
-use super::clients::{self, ClientUsage};
+use super::clients::usage_name;
 use super::diagnosis::{Finding, MemberState, finding};
 use crate::prefixes::{PrefixReport, Ranking, Rates};
+
+/// The minimum CPU usage, in cores, at which a client can be reported as noisy. The usage is the
+/// CPU time that the member spends serving that client. A client that saturates one of the member's
+/// I/O threads delays the other connections on that thread.
+const CLIENT_CPU_MAX: f64 = 0.75;
+
+/// A client is reported as noisy only if it accounts for at least this fraction of the CPU time
+/// that the member spends on all clients. The client's CPU usage must also reach `CLIENT_CPU_MAX`.
+const CLIENT_SHARE_MAX: f64 = 0.8;
 
 /// Reads are a list storm if they scan this many keys, or return this many bytes, per second.
 const STORM_KEYS: f64 = 100_000.0;
@@ -21,16 +32,41 @@ const FULL_WITHIN_SECONDS: f64 = 600.0;
 const COMPACTIONS_MAX: f64 = 5.0;
 
 /// Checks the requests that one member receives. `report` is `None` if the member has none.
-pub(super) fn check(state: &MemberState, report: Option<&PrefixReport>) -> Vec<Finding> {
-    let clients = clients::by_cpu_usage(&state.metrics());
+pub(super) fn check(
+    state: &MemberState,
+    clients: &[ClientUsage],
+    report: Option<&PrefixReport>,
+) -> Vec<Finding> {
     let load = Ranking::new(report.as_slice(), u32::MAX);
     let findings = [
-        check_lists(&load, &clients),
-        check_growth(state, &load, &clients),
-        check_rejections(&clients),
+        check_noisy_client(clients),
+        check_lists(&load, clients),
+        check_growth(state, &load, clients),
+        check_rejections(clients),
         check_compactions(state),
     ];
     findings.into_iter().flatten().collect()
+}
+
+/// Reports a client that dominates the member's CPU time. If the member has only one client,
+/// nothing is reported, because there is no other client to delay.
+fn check_noisy_client(clients: &[ClientUsage]) -> Option<Finding> {
+    let (first, others) = clients.split_first()?;
+    let share = first.cpu / clients.iter().map(|client| client.cpu).sum::<f64>();
+    let is_noisy = first.cpu >= CLIENT_CPU_MAX && share >= CLIENT_SHARE_MAX;
+    (is_noisy && !others.is_empty()).then(|| {
+        finding(
+            format!(
+                "noisy client: {}% of the CPU time spent on clients goes to {}, at {} requests/s",
+                (share * 100.0) as u64,
+                usage_name(first),
+                first.requests as u64
+            ),
+            "reduce the rate or size of that client's requests; `quoratectl top` compares it with \
+             the other clients",
+        )
+        .warning()
+    })
 }
 
 fn check_lists(load: &Ranking<Rates>, clients: &[ClientUsage]) -> Option<Finding> {
@@ -127,7 +163,7 @@ pub(super) fn blame_client(clients: &[ClientUsage], measure: fn(&ClientUsage) ->
         .iter()
         .max_by(|a, b| measure(a).total_cmp(&measure(b)));
     client.map_or_else(String::new, |it| {
-        format!("; the top client is {}", it.name())
+        format!("; the top client is {}", usage_name(it))
     })
 }
 
@@ -136,6 +172,7 @@ mod tests {
     use quorate_proto::etcdserverpb as pb;
 
     use super::*;
+    use crate::health::{Metrics, by_cpu_usage};
     use crate::prefixes::tests::{Load, load_report};
 
     fn problems(load: Load, metrics: &str) -> String {
@@ -148,11 +185,31 @@ mod tests {
                 "quorate_client_processor_ratio{{user=\"ann\"}} 0.1\n{metrics}"
             )),
         };
-        let findings = check(&state, Some(&load_report("/jobs/", load)));
+        let clients = by_cpu_usage(&state.metrics(), None);
+        let findings = check(&state, &clients, Some(&load_report("/jobs/", load)));
         for finding in &findings {
             assert_eq!(finding.is_warning, !finding.problem.starts_with("overload"));
         }
         findings.into_iter().map(|it| it.problem).collect()
+    }
+
+    #[test]
+    fn noisy_client_is_reported_even_without_its_name() {
+        let problem = |cpus: &[f64]| {
+            let mut text = "quorate_client_requests_per_second{rank=\"1\"} 41000.5\n".to_owned();
+            for (rank, cpu) in (1..).zip(cpus) {
+                text += &format!("quorate_client_processor_ratio{{rank=\"{rank}\"}} {cpu}\n");
+            }
+            check_noisy_client(&by_cpu_usage(&Metrics(&text), None)).map(|it| it.problem)
+        };
+        assert_eq!(
+            problem(&[0.9, 0.1]).unwrap(),
+            "noisy client: 90% of the CPU time spent on clients goes to a client (log in as root \
+             to see which), at 41000 requests/s"
+        );
+        assert_eq!(problem(&[0.9, 0.5]), None, "no client dominates");
+        assert_eq!(problem(&[0.2, 0.01]), None, "total CPU usage is low");
+        assert_eq!(problem(&[0.9]), None, "there is only one client");
     }
 
     #[test]

@@ -27,7 +27,7 @@ use quorate_proto::internal::errors;
 use tokio::time::Instant;
 
 pub(crate) use self::certificates::check_own_certificates;
-pub(crate) use self::clients::{ClientUsage, by_cpu_usage};
+pub(crate) use self::clients::{by_cpu_usage, usage_name};
 pub(crate) use self::diagnosis::{MemberState, StatusError};
 pub(crate) use self::discovery::discover;
 pub(crate) use self::examination::{Examination, Verdict, examine};

@@ -113,9 +113,11 @@ pub(super) fn check_leases(states: &[&MemberState], reports: &[&MemberReport]) -
     );
     let mut holders = Vec::<Holder>::new();
     for holder in reports.iter().flat_map(|it| &it.leases) {
+        // Holders without a name may be different clients.
+        let is_named = !holder.user.is_empty() || !holder.address.is_empty();
         match holders
             .iter_mut()
-            .find(|it| holder_name(it) == holder_name(holder))
+            .find(|it| is_named && holder_name(it) == holder_name(holder))
         {
             Some(sum) => {
                 sum.count += holder.count;
@@ -195,7 +197,8 @@ fn check_hot_key(
             || rates.reads >= HOT_READS.max(total.reads / 2.0)
     };
     let HotKey { name, rates } = hot_keys(report).into_iter().find(is_hot)?;
-    let client = blame_client(&by_cpu_usage(&state.metrics()), |it| it.requests);
+    let clients = by_cpu_usage(&state.metrics(), Some(report));
+    let client = blame_client(&clients, |it| it.requests);
     let found = finding(
         format!(
             "hot key: {name} gets {:.0} writes/s and {:.0} reads/s{client}",
@@ -249,6 +252,21 @@ mod tests {
         assert_eq!(problem(12_000, 6_000), None);
         let keyless = problem(10, 6_000).unwrap();
         assert!(keyless.is_warning && keyless.remedy == END_LEASES);
+    }
+
+    #[test]
+    fn holders_without_a_name_are_not_summed() {
+        let state = state("quorate_leases 6000\netcd_debugging_mvcc_keys_total 6000".to_owned());
+        let holder = Holder {
+            count: 3_000,
+            connections: 1,
+            ..Holder::default()
+        };
+        let report = MemberReport {
+            leases: vec![holder; 2],
+            ..MemberReport::default()
+        };
+        assert_eq!(check_leases(&[&state], &[&report]), None);
     }
 
     #[test]

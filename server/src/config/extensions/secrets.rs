@@ -1,6 +1,9 @@
-//! Hides passwords, keys and URL credentials before a setting is logged.
+//! Hides passwords, keys and URL credentials before a setting is logged or served.
 
 pub(crate) const HIDDEN: &str = "***";
+
+/// Only administrators see the values of these flags, because they name keys or storage locations.
+pub(crate) const PRIVATE_FLAGS: [&str; 2] = ["backup-dir", "prefix-quota-bytes"];
 
 /// Returns the text to log for the value of the flag or variable `name`.
 pub(crate) fn redact(name: &str, value: &str) -> String {
@@ -36,8 +39,23 @@ pub(crate) fn may_hold_credentials(text: &str) -> bool {
     has_parameters || (host.contains([':', '@']) && rest.contains('@'))
 }
 
-/// Returns the command line to show in the log and at `/debug/vars`.
+/// Returns the command line to show in the log.
 pub(crate) fn redact_arguments(arguments: &[String]) -> Vec<String> {
+    replace_values(arguments, redact)
+}
+
+/// Returns the command line to show at the debug endpoints, which need no login.
+pub(crate) fn public_arguments(arguments: &[String]) -> Vec<String> {
+    replace_values(arguments, |flag, value| {
+        match PRIVATE_FLAGS.contains(&flag.trim_start_matches('-')) {
+            true => HIDDEN.to_owned(),
+            false => redact(flag, value),
+        }
+    })
+}
+
+/// Replaces the value of each flag in `arguments` with `redact(flag, value)`.
+fn replace_values(arguments: &[String], redact: fn(&str, &str) -> String) -> Vec<String> {
     let mut flag = "";
     let mut shown = Vec::new();
     for argument in arguments {

@@ -1,5 +1,5 @@
-//! The `quorate.Diagnostics` service, which reports what the metrics must not reveal: key names,
-//! settings and idle clients. It uses only local state, so it works without a leader.
+//! The `quorate.Diagnostics` service, which reports what the metrics must not reveal: the names of
+//! keys and clients, and settings. It uses only local state, so it works without a leader.
 
 use std::sync::Arc;
 
@@ -121,7 +121,7 @@ async fn member(
             used_bytes,
         };
         let is_admin = reader.rules.permit_admin(&reader.identity).is_ok();
-        Ok(MemberReport {
+        let mut report = MemberReport {
             settings: state.settings.report(is_admin),
             quotas: state.prefix_quotas.usage().map(quota).collect(),
             watches: state.holdings.watch_holders(),
@@ -129,9 +129,29 @@ async fn member(
             hot_keys: Some(hot_keys),
             connect_errors,
             jwt_ttl_seconds: state.guard.jwt_ttl().map(|it| it.as_secs()),
-        })
+            clients: state.metrics.top_clients(),
+        };
+        if !is_admin {
+            hide_other_clients(&mut report, &reader.identity.user);
+        }
+        Ok(report)
     };
     run_blocking(build).await.map(Response::new)
+}
+
+/// Removes the name of every client except `caller`. As in etcd, only administrators may list users.
+fn hide_other_clients(report: &mut MemberReport, caller: &str) {
+    let holders = report.watches.iter_mut().chain(&mut report.leases);
+    let holders = holders.map(|it| (&mut it.user, &mut it.address, &mut it.agent));
+    let clients = report.clients.iter_mut();
+    let clients = clients.map(|it| (&mut it.user, &mut it.address, &mut it.agent));
+    for (user, address, agent) in holders.chain(clients) {
+        if user != caller {
+            user.clear();
+        }
+        address.clear();
+        agent.clear();
+    }
 }
 
 /// Builds a report of the rows that the caller may read now, which can be long after the call began.

@@ -30,10 +30,10 @@ const TOP_CLIENTS_MAX: usize = 10;
 /// and the previous period.
 const PERIOD: Duration = Duration::from_secs(30);
 
-/// Limits the length of each label value, because clients control these strings.
+/// Limits the length of each name, because clients control these strings.
 const NAME_CHARACTERS_MAX: usize = 64;
 
-/// The identity of a client in metrics: its user name, or else its address and user agent.
+/// The identity of a client in diagnostics: its user name, or else its address and user agent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Client {
     /// A hash of the other fields. The derived comparisons check this field first, so they rarely

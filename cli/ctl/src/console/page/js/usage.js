@@ -6,6 +6,7 @@ import { capitalized, clock, compact, shortSize } from "./format.js";
 import { addressOf, state } from "./state.js";
 import { cells, note, panel, table } from "./widgets.js";
 const CLIENTS_MAX = 8;
+const UNNAMED = "other clients (log in as root to see which)";
 const SUMMED_FIELDS = ["processor", "requests", "received_bytes", "sent_bytes", "rejected"];
 export function clientsPanel(members) {
     const rows = sumByClient(members)
@@ -13,7 +14,7 @@ export function clientsPanel(members) {
         .slice(0, CLIENTS_MAX)
         .map((client) => {
         const name = [
-            quoted(client.user ? `user ${client.user}` : client.address),
+            quoted(client.user ? `user ${client.user}` : client.address || UNNAMED),
             client.rejected > 0 && [" ", h("span", { class: "badge bad" }, `${compact(client.rejected)}/s rejected`)],
             note(client.agent && [quoted(client.agent), " · "], quoted(client.members.join(", "))),
         ];
