@@ -83,6 +83,26 @@ impl Cluster {
 }
 
 #[test]
+fn follower_promotes_a_caught_up_learner_only_if_it_is_connected() {
+    let mut cluster = Cluster::new(3);
+    cluster.connect_all();
+    let leader = cluster.leader();
+    let follower = leader % 3 + 1;
+    cluster.change_members(leader, add(4, true)).unwrap();
+    cluster.join(4);
+    let request = Request::PromoteCaughtUp(MemberId(4));
+    cluster.set_connected(follower, 4, false);
+    let rejected = cluster.call(follower, request.clone());
+    assert_eq!(rejected, Err(RequestError::LearnerNotReady));
+
+    cluster.set_connected(follower, 4, true);
+    cluster.call(follower, request.clone()).unwrap();
+    cluster.run_until("the promotion", |it| !it.status(4).is_learner);
+    let repeated = cluster.call(follower, request);
+    assert_eq!(repeated, Err(RequestError::MemberNotLearner));
+}
+
+#[test]
 fn cluster_grows_from_one_to_three_members_and_shrinks_back() {
     let mut cluster = Cluster::new(1);
     cluster.put(1, "key", "old").unwrap();

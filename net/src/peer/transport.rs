@@ -380,6 +380,17 @@ impl Transport {
             .await
     }
 
+    /// Makes `member` perform a linearizable read, which completes once it has applied every entry
+    /// that was committed before this call. Needs no credentials, and works with etcd 3.5 or later.
+    pub async fn wait_until_caught_up(&self, member: MemberId) -> Result<(), CallError> {
+        // This is the only request of etcd's peer protocol that performs such a read.
+        let call = |client: PeerClient, endpoint| async move {
+            client.downgrade_enabled(&endpoint).await.map(drop)
+        };
+        self.forward(member, |link| &link.request_permits, call)
+            .await
+    }
+
     /// Forwards a lease renewal to the leader and returns the TTL in seconds.
     pub async fn lease_renew(&self, leader: MemberId, id: LeaseId) -> Result<i64, CallError> {
         let batches = match self.lock().members.get(&leader) {

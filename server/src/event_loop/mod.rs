@@ -196,7 +196,10 @@ impl EventLoop {
         permit: Option<Permit>,
     ) -> ResponseFuture<'_> {
         let local = self.local();
-        let is_write = matches!(request, Request::Propose(_) | Request::ChangeMembers(_));
+        let is_write = matches!(
+            request,
+            Request::Propose(_) | Request::ChangeMembers(_) | Request::PromoteCaughtUp(_)
+        );
         let opened = local.requests.borrow_mut().open(ticket, request, permit);
         if opened.is_ok() {
             local.schedule();

@@ -1,7 +1,12 @@
 //! Tests of runtime membership changes: adding, promoting and removing members.
 
+use quorate_net::grpc::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb as pb;
-use quorate_testkit::{Cluster, Member, assert_contains, retry, wait_until};
+use quorate_testkit::requests::enable_auth;
+use quorate_testkit::{
+    CertificateAuthority, Cluster, Member, assert_contains, free_address, http, retry, tls_channel,
+    wait_until,
+};
 use tonic::{Code, Status};
 
 async fn promote(member: &Member, id: u64) {
@@ -149,4 +154,59 @@ async fn learner_is_promoted_automatically_when_configured() {
     // The promoted learner is a voter, so this write needs both members.
     put(&learner, "two").await;
     assert_eq!(member_ids(&first).await.len(), 2);
+}
+
+#[tokio::test]
+async fn certificate_user_promotes_a_learner_through_a_follower() {
+    let ca = CertificateAuthority::new();
+    for name in ["root", "alice"] {
+        ca.issue(name, name, &[]);
+    }
+    let mut tls_addresses = Vec::new();
+    let with_tls = |member: Member| {
+        let address = free_address();
+        let member = member.with_tls_listener(&address);
+        tls_addresses.push(address);
+        member.with_certificate(&ca).with_client_cert_auth(&ca)
+    };
+    let members = Cluster::temporary(2).map(with_tls);
+    let members = members
+        .with_args(&["--strict-reconfig-check=false"])
+        .started();
+    let mut learner = Member::temporary(2).joining(&members);
+    let id = members[0].add_member(&learner, true).await;
+    let leader = members.leader().await;
+    let (follower, voter) = (1 - leader, members[leader].id().await);
+    enable_auth(members[follower].channel()).await;
+
+    let promote_as = async |name, id| {
+        let channel = tls_channel(&tls_addresses[follower], &ca.identity(name)).await;
+        let request = pb::MemberPromoteRequest { id };
+        ClusterClient::new(channel.unwrap())
+            .member_promote(request)
+            .await
+    };
+    for (id, error) in [
+        (id, "in sync with leader"),
+        (voter, "can only promote a learner member"),
+        (77, "member not found"),
+    ] {
+        assert_contains(promote_as("root", id).await.unwrap_err().message(), error);
+    }
+
+    learner.start();
+    let denied = promote_as("alice", id).await.unwrap_err();
+    assert_eq!(denied.code(), Code::PermissionDenied, "{denied:?}");
+    // The leader's peer port still requires a token.
+    let anonymous = http::request(&format!("POST /members/promote/{id}"), &["host: x"], "");
+    let response = http::send(&members[leader].peer_address(), &anonymous).unwrap();
+    assert_eq!(response.status, 500, "{response:?}");
+
+    let promotion = async || promote_as("root", id).await;
+    let promoted = retry::until_accepted(retry::NOT_IN_SYNC, promotion).await;
+    let list = promoted.into_inner().members;
+    assert!(
+        list.len() == 3 && list.iter().all(|it| !it.is_learner),
+        "{list:?}"
+    );
 }

@@ -39,6 +39,20 @@ impl Reconfiguration {
         }
     }
 
+    /// Proposes the promotion of a learner whose lag the driver has measured, or replies with the
+    /// error. The learner must be connected, because another process may have responded at its URL.
+    pub(super) fn promote_caught_up(&self, cx: &mut Context, ticket: Ticket, learner: MemberId) {
+        let checked = match self.is_connected(learner) {
+            true => check_quorum_after_promotion(cx),
+            false => Err(RequestError::LearnerNotReady),
+        };
+        let change = MembersChange::Promote(learner);
+        match checked {
+            Ok(()) => cx.proposals.open(cx.now, ticket, proposal(ticket, &change)),
+            Err(error) => cx.reply(ticket, Err(error)),
+        }
+    }
+
     /// Proposes a membership change on behalf of the leader's automatic cluster management, such as
     /// a learner promotion. No client waits for a reply. Returns `false` if the safety checks
     /// reject the change.
@@ -147,7 +161,11 @@ fn check_promotion(cx: &Context, id: MemberId) -> Result<(), RequestError> {
     if !is_ready(matched, leader_matched) {
         return Err(RequestError::LearnerNotReady);
     }
-    // Check the quorum as it will be after the promotion, counting the learner as a started voter.
+    check_quorum_after_promotion(cx)
+}
+
+/// Checks the quorum as it will be after a promotion, counting the learner as a started voter.
+fn check_quorum_after_promotion(cx: &Context) -> Result<(), RequestError> {
     let voters = cx.state.membership.voters().count() + 1;
     let is_strict = cx.config.strict_reconfig_check;
     if is_strict && started_voters(cx, None) + 1 < quorum(voters) {

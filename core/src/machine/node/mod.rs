@@ -425,6 +425,7 @@ impl Node {
             Request::ReadIndex => cx.reads.enqueue(cx.now, ticket, ReadPurpose::Read),
             Request::ChangeMembers(MembersChange::Promote(id)) => query(Query::Promotion(id)),
             Request::ChangeMembers(change) => self.reconfiguration.on_request(cx, ticket, &change),
+            Request::PromoteCaughtUp(id) => self.reconfiguration.promote_caught_up(cx, ticket, id),
             Request::LeaseRenew(id) => self.leases.on_renew(cx, ticket, id),
             Request::LeaseTimeToLive { id, keys } => query(Query::TimeToLive { id, keys }),
             Request::LeaseLeases => query(Query::Leases),

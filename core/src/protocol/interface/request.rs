@@ -42,6 +42,9 @@ pub enum Request {
     /// Proposes a membership change. Only one change runs at a time. The reply,
     /// `Response::Members`, is sent once this member has applied the change.
     ChangeMembers(MembersChange),
+    /// Proposes a learner's promotion on any member, and replies like `ChangeMembers`. Only the
+    /// leader tracks replication, so the driver must have confirmed that the learner has caught up.
+    PromoteCaughtUp(MemberId),
     /// Transfers leadership to a voter. `None` selects the most up-to-date voter (used at
     /// shutdown).
     TransferLeader(Option<MemberId>),

@@ -30,7 +30,7 @@ use crate::primitives::types::{ClusterId, MemberId};
 pub enum MembersChange {
     /// Adds a voter or learner, whose ID comes from [`member_id`].
     Add(MemberRecord),
-    /// Promotes a learner to voter. Only the leader handles a promotion, because only the leader
+    /// Promotes a learner to voter. Only the leader accepts this request, because only the leader
     /// knows how far the learner has caught up.
     Promote(MemberId),
     /// Removes a member permanently.

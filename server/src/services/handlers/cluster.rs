@@ -16,6 +16,7 @@ use quorate_core::types::MemberId;
 use quorate_net::grpc::etcdserverpb::cluster_server;
 use quorate_proto::etcdserverpb as pb;
 use tokio::select;
+use tokio::time::timeout;
 use tonic::{Request, Response, Status, async_trait};
 use tracing::info;
 
@@ -107,7 +108,10 @@ impl cluster_server::Cluster for Api {
         let id = MemberId(request.into_inner().id);
         let local = || promote_locally(&self.event_loop, id);
         let promoted = forward::promote(&self.event_loop, id, caller.token(), local).await;
-        let members = promoted.or_status()?;
+        let members = match promoted {
+            Err(RequestError::PermissionDenied) => promote_as_follower(&caller, id).await?,
+            promoted => promoted.or_status()?,
+        };
         Ok(Response::new(pb::MemberPromoteResponse {
             header: Some(self.state().header_without_revision()),
             members,
@@ -153,7 +157,14 @@ async fn change(
     change: MembersChange,
 ) -> Result<Vec<pb::Member>, RequestError> {
     let description = format!("{change:?}");
-    let request = NodeRequest::ChangeMembers(change);
+    submit(event_loop, NodeRequest::ChangeMembers(change), description).await
+}
+
+async fn submit(
+    event_loop: &EventLoop,
+    request: NodeRequest,
+    description: String,
+) -> Result<Vec<pb::Member>, RequestError> {
     let NodeResponse::Members(members) = event_loop.query(request).await? else {
         return Err(mismatch_error());
     };
@@ -167,14 +178,62 @@ async fn promote_locally(
     learner: MemberId,
 ) -> Result<Vec<pb::Member>, RequestError> {
     let promoted = change(event_loop, MembersChange::Promote(learner)).await;
-    let work = &event_loop.state().metrics.work;
-    match &promoted {
+    count_promotion(event_loop.state(), &promoted);
+    promoted
+}
+
+/// Promotes a learner for a caller whom the leader cannot authorize. Like any other membership
+/// change, the promotion is then authorized here and proposed through Raft, so the leader needs no
+/// proof of the caller's identity, and may run any version.
+async fn promote_as_follower(
+    caller: &Caller,
+    learner: MemberId,
+) -> Result<Vec<pb::Member>, Status> {
+    let event_loop = caller.event_loop();
+    // The leader may have rejected the caller because of a revocation that this member had not
+    // applied yet.
+    read_index(event_loop).await?;
+    caller.authorize(Rpc::MemberPromote).await?;
+    let promotion = async {
+        confirm_caught_up(event_loop, learner).await?;
+        let description = format!("{:?}", MembersChange::Promote(learner));
+        submit(
+            event_loop,
+            NodeRequest::PromoteCaughtUp(learner),
+            description,
+        )
+        .await
+    };
+    let promoted = promotion.await;
+    count_promotion(caller.state(), &promoted);
+    promoted.or_status()
+}
+
+/// Checks that `id` is a learner that lags by less than an election timeout. A rejoining member
+/// applies the same rule before it promotes itself.
+async fn confirm_caught_up(event_loop: &EventLoop, id: MemberId) -> Result<(), RequestError> {
+    let state = event_loop.state();
+    let members = state.status().members.to_vec();
+    let member = members.iter().find(|it| it.id == id.0);
+    if !member.ok_or(RequestError::MemberNotFound)?.is_learner {
+        return Err(RequestError::MemberNotLearner);
+    }
+    let peers = event_loop.peers().ok_or(RequestError::LearnerNotReady)?;
+    let lag_max = state.limits.election_timeout();
+    match timeout(lag_max, peers.wait_until_caught_up(id)).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(_)) | Err(_) => Err(RequestError::LearnerNotReady),
+    }
+}
+
+fn count_promotion(state: &ServerState, promoted: &Result<Vec<pb::Member>, RequestError>) {
+    let work = &state.metrics.work;
+    match promoted {
         Ok(_) => work.promotions.increment(),
         // Not counted as a failure, because the request is retried on the leader.
         Err(RequestError::NotLeader) => {}
         Err(error) => work.promotion_refused(error.message()),
     }
-    promoted
 }
 
 /// Handles a promotion that another member forwarded, and authorizes it with the original caller's

@@ -76,17 +76,34 @@ fn unknown_lease_to_response(
 
 /// Promotes a learner through the leader, because only the leader knows the learner's replication
 /// progress.
+///
+/// Fails with `PermissionDenied` if the leader cannot authorize the caller. A client certificate
+/// cannot be forwarded, a leader that has restarted does not know older simple tokens, and older
+/// etcd leaders ignore the forwarded token.
 pub(crate) async fn promote<F: Future<Output = Result<Vec<pb::Member>, RequestError>>>(
     event_loop: &EventLoop,
     learner: MemberId,
     token: Option<HeaderValue>,
     local: impl Fn() -> F,
 ) -> F::Output {
+    let state = event_loop.state();
+    let needs_login = state.guard.rules.is_enabled();
+    if needs_login && token.is_none() && state.leader() != Some(state.member) {
+        return Err(RequestError::PermissionDenied);
+    }
     let remote = |peers: Arc<Transport>, leader| {
         let token = token.clone();
         async move { peers.promote(leader, learner, token).await }
     };
-    call_leader(event_loop, local, remote, promotion_error).await
+    let permanent_error = |error: &CallError| match error {
+        // The peer protocol has no status of its own for rejected credentials.
+        CallError::Refused {
+            status: StatusCode::INTERNAL_SERVER_ERROR,
+            ..
+        } if needs_login => Some(RequestError::PermissionDenied),
+        _ => promotion_error(error),
+    };
+    call_leader(event_loop, local, remote, permanent_error).await
 }
 
 fn promotion_error(error: &CallError) -> Option<RequestError> {
