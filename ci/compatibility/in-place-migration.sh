@@ -19,6 +19,8 @@ if [ -z "${ETCD_3_4:-}${ETCD_3_5:-}" ]; then
     ETCD_3_5=${etcd%/*}
 fi
 require_binaries quorate quoratectl quorateutl
+# The histories write a v2 key. etcd does not read this variable.
+export QUORATE_V2_DEPRECATION=write-only-skip-check
 work=$(mktemp -d)
 declare -A pids peer_port
 trap 'stop KILL "${!pids[@]}"; rm -rf "$work"' EXIT
@@ -186,6 +188,13 @@ migrate() {
     stop KILL "${!pids[@]}"
     cp -a --sparse=always "$work/data" "$work/original"
     [ -z "${FIXTURES:-}" ] || save_fixture
+
+    if [ "$history" = promoted ] || [ "$history" = snapshotted ]; then
+        QUORATE_V2_DEPRECATION=write-only start "$bin/quorate" 1
+        retry grep -q 'custom content in v2store: /flannel' "$work/n1.log"
+        stop KILL 1
+        [ "$(checksums "$work/data")" = "$(checksums "$work/original")" ] || fail "a refused start changed the files"
+    fi
 
     start "$bin/quorate" 1
     retry grep -q 'recovering from the WAL' "$work/n1.log"

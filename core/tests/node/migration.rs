@@ -9,8 +9,8 @@ use quorate_core::checkpoint::{
     self, Contents, DATABASE, DIRECTORY, MemberRecord, SnapshotFileWriter,
 };
 use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::internal::OpenFailure;
 use quorate_core::internal::interface::{Input, Write};
+use quorate_core::internal::{OpenFailure, V2Policy, open_directory_with};
 use quorate_core::node::{LogContents, Recovered};
 use quorate_core::offline::{self, Survivor};
 use quorate_core::replica::{self, Opened, Replica, Work};
@@ -147,8 +147,9 @@ fn options() -> wal::Options {
     }
 }
 
+/// Opens `disk`, and discards the v2 key that most fixtures have.
 fn open(disk: &TestDisk) -> Result<(Recovered, Replica<TestDisk>), OpenFailure> {
-    match replica::open_directory(disk.clone(), options())? {
+    match open_directory_with(disk.clone(), options(), V2Policy::Discard)? {
         Opened::Ready(found) => found.recover_state(lease::Config::default(), None),
         _ => panic!("the directory must contain an initialized member"),
     }
@@ -294,6 +295,39 @@ fn db_file_behind_the_wal_is_rejected_without_modifying_files() {
     rewrite(&mut disk, |contents| contents.consistent_index = Index(0));
     let error = open_error(disk);
     assert!(error.contains("snap/db ends at index 0"), "{error}");
+}
+
+#[test]
+fn v2_keys_in_the_snapshot_or_the_wal_are_rejected_without_modifying_files() {
+    for fixture in ALL {
+        let (disk, name) = (fixture.disk(), fixture.name);
+        let before = files(&disk);
+        let error = replica::open_directory(disk.clone(), options()).err();
+        // A restore leaves the v2 key behind.
+        let is_restored = name.ends_with("restored") || name.ends_with("upgraded");
+        assert_eq!(error.is_none(), is_restored, "{name}: {error:?}");
+        if let Some(error) = error {
+            assert!(error.to_string().contains("v2store: /flannel."), "{error}");
+            assert_eq!(error.damage(), None, "a rejoin would replace the files");
+            assert_eq!(files(&disk), before, "{name}");
+        }
+    }
+}
+
+#[test]
+fn v2_store_is_rejected_only_where_etcd_3_6_rejects_it() {
+    let check = |keys: &str, users: &str| {
+        let auth = format!(r#""enabled":{{"Value":"false"}},"users":{{"Children":{{{users}}}}}"#);
+        let namespaces =
+            format!(r#""0":{{}},"1":{{"Children":{{{keys}}}}},"2":{{"Children":{{{auth}}}}}"#);
+        let json = format!(r#"{{"Root":{{"Children":{{{namespaces}}}}}}}"#);
+        let checked = V2Policy::Refuse.check_snapshot(json.as_bytes());
+        checked.err().map(|it| it.to_string()).unwrap_or_default()
+    };
+    assert_eq!(check("", ""), "");
+    assert_eq!(check(r#""_hidden":{}"#, ""), "");
+    assert!(check(r#""_hidden":{},"a":{}"#, "").contains("v2store: /a."));
+    assert!(check("", r#""root":{}"#).contains("v2store: users or roles."));
 }
 
 #[test]

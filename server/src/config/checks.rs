@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
+use quorate_core::internal::V2Policy;
 use quorate_etcd_cli::go::duration;
 
 use super::ConfigError;
 use super::flags::Support;
+use super::member::v2_policy;
 use super::notice::Notice;
 use super::retention::Retention;
 use super::settings::Settings;
@@ -318,6 +320,10 @@ const DEPRECATED: [(&str, &str); 2] = [
 /// setting is silently ignored.
 fn check_supported(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
     for flag in settings.set_flags() {
+        // etcd's warning says that the value is ignored, which is false for this one.
+        if flag.name == "v2-deprecation" && v2_policy(settings) == V2Policy::Discard {
+            continue;
+        }
         if let Some((_, message)) = DEPRECATED.iter().find(|(name, _)| *name == flag.name) {
             notices.push(Notice::warn(message));
         }

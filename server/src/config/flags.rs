@@ -204,7 +204,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     flag(Clustering, "pre-vote", Bool, "true", Works, "Use Raft's pre-vote phase, so that a rejoining member does not disrupt the leader."),
     flag(Clustering, "auto-compaction-retention", Text, "0", Works, "Amount of history that automatic compaction keeps (0 to disable). See --auto-compaction-mode."),
     flag(Clustering, "auto-compaction-mode", Text, "periodic", Works, "Unit of --auto-compaction-retention: 'periodic' for a duration, 'revision' for a number of revisions."),
-    flag(Clustering, "v2-deprecation", Choice(&["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "", NoEffect("there is no v2 store"), "Deprecation stage of the v2 store (deprecated)."),
+    flag(Clustering, "v2-deprecation", Choice(&["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "", Works, "Set to 'write-only-skip-check' to discard the data of etcd's v2 API, instead of refusing to start. Other values have no effect."),
 
     flag(Security, "cert-file", Text, "", Works, "Path to the TLS certificate for the client URLs."),
     flag(Security, "key-file", Text, "", Works, "Path to the private key for --cert-file."),

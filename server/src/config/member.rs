@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_core::internal::V2Policy;
 use quorate_core::policy::Policies;
 use quorate_etcd_cli::go::duration;
 use quorate_net::peer::limits;
@@ -88,6 +89,8 @@ pub struct MemberConfig {
     /// Whether to reject membership changes that would cause a loss of quorum
     /// (`--strict-reconfig-check`).
     pub strict_reconfig_check: bool,
+    /// Whether data of etcd's v2 API may be discarded (`--v2-deprecation`).
+    pub v2_policy: V2Policy,
     /// The number of WAL segments that can follow a checkpoint before its purge (`--max-wals`).
     pub max_wals: u64,
     /// The maximum number of learners (`--max-learners`).
@@ -227,6 +230,7 @@ impl MemberConfig {
             pre_vote: settings.bool("pre-vote"),
             retention: checks::retention(settings)?,
             strict_reconfig_check: settings.bool("strict-reconfig-check"),
+            v2_policy: v2_policy(settings),
             max_wals: settings.unsigned("max-wals"),
             max_learners: usize::try_from(settings.signed("max-learners")).unwrap_or(0),
             corrupt_check_interval: settings.duration_or_zero("corrupt-check-time"),
@@ -394,4 +398,12 @@ pub(super) fn positive(nanoseconds: i64) -> Option<Duration> {
 pub(crate) fn go_duration(text: &str) -> Result<Duration, String> {
     let nanoseconds = duration::parse(text).map_err(|error| error.short_reason().to_owned())?;
     positive(nanoseconds).ok_or_else(|| format!("the TTL must be positive, got {text}"))
+}
+
+/// As in etcd 3.6, the other values are ignored, even `write-only-drop-data`.
+pub(super) fn v2_policy(settings: &Settings) -> V2Policy {
+    match settings.text("v2-deprecation").as_str() {
+        "write-only-skip-check" => V2Policy::Discard,
+        _ => V2Policy::Refuse,
+    }
 }

@@ -17,13 +17,14 @@ use std::time::Instant;
 use bytes::Bytes;
 use hyper::body::Body;
 use quorate_core::checkpoint::SnapshotFileWriter;
-use quorate_core::internal::interface::Input;
+use quorate_core::internal::V2Policy;
+use quorate_core::internal::interface::{Input, StopReason};
 use quorate_core::lease;
 use quorate_core::replica;
 use quorate_core::types::{Index, MemberId};
 use quorate_net::peer::IncomingSnapshot;
 use quorate_proto::raftpb::Message;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::host::queue::Queue;
 use crate::host::{SharedDisk, Worker};
@@ -40,6 +41,8 @@ pub(crate) enum Work {
     Begin {
         id: u64,
         index: Index,
+        /// The JSON of etcd's v2 store, from the Raft message.
+        v2_store: Bytes,
     },
     Chunk {
         id: u64,
@@ -108,7 +111,12 @@ impl SnapshotReceiver {
             id,
             is_finished: false,
         };
-        self.work.push(Work::Begin { id, index });
+        let v2_store = snapshot.data.clone().unwrap_or_default();
+        self.work.push(Work::Begin {
+            id,
+            index,
+            v2_store,
+        });
         let mut length = 0;
         while let Some(bytes) = incoming.next().await? {
             length += bytes.len() as u64;
@@ -144,9 +152,11 @@ pub(crate) struct SnapshotWriter<D: SharedDisk> {
     disk: D,
     inbox: Arc<Queue<Input>>,
     lease: lease::Config,
+    v2_policy: V2Policy,
+    stop: mpsc::UnboundedSender<StopReason>,
     metrics: Arc<Metrics>,
-    /// The transfers in progress, by ID. A transfer whose file could not be created holds that
-    /// error instead.
+    /// The transfers in progress, by ID. A transfer that could not begin holds that error
+    /// instead.
     transfers: BTreeMap<u64, Result<IncomingTransfer<D>, String>>,
 }
 
@@ -162,12 +172,12 @@ impl<D: SharedDisk> Worker for SnapshotWriter<D> {
     fn work(&mut self, batch: &mut Vec<Work>) {
         for work in batch.drain(..) {
             match work {
-                Work::Begin { id, index } => {
-                    let transfer = SnapshotFileWriter::begin(self.disk.clone(), index, id);
-                    let started = Instant::now();
-                    let transfer = transfer
-                        .map(|writer| IncomingTransfer { writer, started })
-                        .map_err(|error| error.to_string());
+                Work::Begin {
+                    id,
+                    index,
+                    v2_store,
+                } => {
+                    let transfer = self.begin(id, index, &v2_store);
                     self.transfers.insert(id, transfer);
                 }
                 Work::Chunk { id, bytes, ack } => {
@@ -208,15 +218,34 @@ impl<D: SharedDisk> SnapshotWriter<D> {
         disk: D,
         inbox: Arc<Queue<Input>>,
         lease: lease::Config,
+        v2_policy: V2Policy,
+        stop: mpsc::UnboundedSender<StopReason>,
         metrics: Arc<Metrics>,
     ) -> Self {
         Self {
             disk,
             inbox,
             lease,
+            v2_policy,
+            stop,
             metrics,
             transfers: BTreeMap::new(),
         }
+    }
+
+    /// Creates the file for a transfer. If the snapshot has v2 data, stops the member instead,
+    /// because every retry would have that data too.
+    fn begin(&self, id: u64, index: Index, v2_store: &[u8]) -> Result<IncomingTransfer<D>, String> {
+        if let Err(error) = self.v2_policy.check_snapshot(v2_store) {
+            // The send fails if the main thread is already shutting down.
+            let _ = self.stop.send(StopReason::V2Data(error.clone()));
+            return Err(error.to_string());
+        }
+        let writer = SnapshotFileWriter::begin(self.disk.clone(), index, id);
+        Ok(IncomingTransfer {
+            writer: writer.map_err(|error| error.to_string())?,
+            started: Instant::now(),
+        })
     }
 
     /// Syncs and loads the received snapshot, then passes it to the consensus thread together with

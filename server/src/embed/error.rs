@@ -65,9 +65,10 @@ impl Error {
         let kind = match reason {
             StopReason::Removed => ErrorKind::Removed,
             StopReason::LostState(_) if reason.damage().is_some() => ErrorKind::Damaged,
-            StopReason::LostState(_) | StopReason::PartialRestore | StopReason::CannotApply(_) => {
-                ErrorKind::Other
-            }
+            StopReason::LostState(_)
+            | StopReason::PartialRestore
+            | StopReason::CannotApply(_)
+            | StopReason::V2Data(_) => ErrorKind::Other,
         };
         Self::new(kind, reason)
     }

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::checkpoint;
+use quorate_core::internal::V2Policy;
 use quorate_core::internal::interface::{self, Input, RequestIds, SpaceCommand, StopReason};
 use quorate_core::internal::{PurgeDelay, SpaceMonitor};
 use quorate_core::lease;
@@ -117,6 +118,7 @@ struct DriverLinks {
     /// Carries Raft entries from the WAL thread to the thread that uploads automatic backups.
     copies: mpsc::UnboundedSender<Copied>,
     lease: lease::Config,
+    v2_policy: V2Policy,
     scrub_interval: Option<Duration>,
     value_cache_bytes: Option<usize>,
 }
@@ -231,6 +233,7 @@ impl Member {
                 peer_tasks,
                 copies,
                 lease: bootstrap::lease_config(config),
+                v2_policy: config.v2_policy,
                 scrub_interval: config.repair.scrub_interval,
                 value_cache_bytes: config.value_cache_bytes,
             },
@@ -405,7 +408,14 @@ impl Driver {
         };
         let cancel_checkpoint = checkpointer.disk.cancel.clone();
         let disk = IncrementalSyncDisk::new(disk);
-        let store = snapshots::SnapshotWriter::new(disk, Arc::clone(&inbox), links.lease, metrics);
+        let store = snapshots::SnapshotWriter::new(
+            disk,
+            Arc::clone(&inbox),
+            links.lease,
+            links.v2_policy,
+            stop_sender.clone(),
+            metrics,
+        );
         let snapshot_queue = links.snapshot_queue;
         let wal_thread = host::start_worker("log", Arc::clone(&log), writer)?;
         let checkpoint_thread =

@@ -61,6 +61,7 @@ mod three_members;
 mod tls_ports;
 mod traces;
 mod unusual_clients;
+mod v2_data;
 mod watches;
 mod websockets;
 

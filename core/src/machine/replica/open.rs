@@ -11,6 +11,7 @@ use crate::machine::node::{LogContents, MissingEntries, RecoverError, Recovered}
 use crate::primitives::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile as _};
 use crate::primitives::repair::Cause;
 use crate::protocol::interface::SnapshotRecord;
+use crate::state::apply::v2_data::V2Policy;
 use crate::state::apply::{self, State};
 use crate::store::lease;
 
@@ -181,10 +182,19 @@ pub fn prepare<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
 }
 
 /// Opens a member's disk: recovers the WAL, truncates any torn tail, and finishes installing the
-/// snapshot that the WAL refers to.
+/// snapshot that the WAL refers to. Rejects a disk that holds data of etcd's v2 API.
 pub fn open_directory<D: Disk + Clone>(
+    disk: D,
+    log: wal::Options,
+) -> Result<Opened<D>, OpenFailure> {
+    open_directory_with(disk, log, V2Policy::Refuse)
+}
+
+/// Like [`open_directory`], but `v2` decides about data of etcd's v2 API.
+pub fn open_directory_with<D: Disk + Clone>(
     mut disk: D,
     log: wal::Options,
+    v2: V2Policy,
 ) -> Result<Opened<D>, OpenFailure> {
     prepare(&mut disk)?;
     if !wal::exists(&disk, &log)? {
@@ -193,7 +203,7 @@ pub fn open_directory<D: Disk + Clone>(
             None => Ok(Opened::Empty(EmptyDisk { disk, log })),
         };
     }
-    let base = preflight(&mut disk, &log)?.map(|result| result.base);
+    let base = preflight(&mut disk, &log, v2)?.map(|result| result.base);
     let (mut recovered, skipped) = wal::recover_skipping_covered_damage(disk.clone(), log)?;
     let skipped = skipped.map(|damage| recovered.wal.retire_segment(damage));
     let damage = Vec::from_iter(skipped.transpose()?);

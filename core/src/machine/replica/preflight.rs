@@ -18,6 +18,7 @@ use crate::primitives::disk::{Disk, DiskError};
 use crate::primitives::types::Index;
 use crate::protocol::interface::SnapshotRecord;
 use crate::state::apply::reconcile::{BaseSnapshot, Reconciled, UnverifiedMembership, reconcile};
+use crate::state::apply::v2_data::V2Policy;
 use crate::state::apply::{RecoverError, entry};
 
 /// The result of a successful check that a member can start from its data directory.
@@ -37,6 +38,7 @@ pub(crate) struct Preflight {
 pub(crate) fn preflight<D: Disk + Clone>(
     disk: &mut D,
     options: &wal::Options,
+    v2: V2Policy,
 ) -> Result<Option<Preflight>, OpenFailure> {
     let Some(mut contents) = read_contents(disk, DATABASE)? else {
         return Ok(None);
@@ -61,11 +63,16 @@ pub(crate) fn preflight<D: Disk + Clone>(
     }
     log.check_against(contents.consistent_index)?;
     let base = read_base(disk, &record)?;
+    let commit = Index(log.hard_state.commit);
+    // etcd can apply an entry before its WAL records the entry as committed.
+    let decided = commit.max(contents.consistent_index);
+    let decided = log.entries.partition_point(|it| it.index <= decided.0);
+    v2.check(base.store.as_ref(), &log.entries[..decided])
+        .map_err(RecoverError::V2Data)?;
     let Some(stored) = UnverifiedMembership::from_contents(&contents) else {
         let reconciled = None;
         return Ok(Some(Preflight { base, reconciled }));
     };
-    let commit = Index(log.hard_state.commit);
     let reconciled = Some(reconcile(&stored, &base, &log.entries, commit)?);
     let unapplied = stored.index().0 + 1..=commit.0;
     let entries = log.entries.iter();

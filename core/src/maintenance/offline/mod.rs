@@ -37,6 +37,7 @@ use crate::machine::replica::{self, OpenError};
 use crate::primitives::disk::{Disk, DiskError, DiskFile, remove_on_error};
 use crate::primitives::types::{Index, MemberId, Revision, Term};
 use crate::protocol::interface::{SnapshotRecord, Write};
+use crate::state::apply::v2_data::V2Policy;
 use crate::state::apply::{self, ApplyError, Reconciliation, RecoverError};
 use crate::state::member::bootstrap_change;
 use crate::store::mvcc::{self, Row};
@@ -431,7 +432,8 @@ pub fn reconcile_membership<D: Disk + Clone>(
     disk: &mut D,
     log: &wal::Options,
 ) -> Result<Option<Reconciliation>, OfflineError> {
-    let Some(reconciled) = replica::preflight(disk, log)
+    // Any v2 data stays in the `.snap` file and the WAL, where the next start finds it.
+    let Some(reconciled) = replica::preflight(disk, log, V2Policy::Discard)
         .map_err(OpenFailure::into_open_error)?
         .and_then(|it| it.reconciled)
     else {

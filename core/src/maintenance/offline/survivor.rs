@@ -15,6 +15,7 @@ use crate::machine::replica::open::OpenFailure;
 use crate::machine::replica::{self, Opened};
 use crate::primitives::disk::Disk;
 use crate::primitives::types::{Index, MemberId, Revision, Term};
+use crate::state::apply::v2_data::V2Policy;
 use crate::store::lease;
 
 /// A summary of the Raft state on a member's disk.
@@ -64,8 +65,9 @@ impl Survivor {
         learners_max: usize,
         mut should_apply: impl FnMut(&Replay, &Entry) -> bool,
     ) -> Result<Self, OfflineError> {
-        let Opened::Ready(found) =
-            replica::open_directory(disk, log).map_err(OpenFailure::into_open_error)?
+        // v2 data must not block a disaster recovery, which keeps the old files anyway.
+        let Opened::Ready(found) = replica::open::open_directory_with(disk, log, V2Policy::Discard)
+            .map_err(OpenFailure::into_open_error)?
         else {
             return Err(OfflineError::NoMember);
         };

@@ -14,6 +14,7 @@ use crate::primitives::error::core_error::CoreError;
 use crate::primitives::repair::{Cause, PARTIAL_RESTORE, PeerState, ValueQuery};
 use crate::primitives::types::{Index, MemberId, Revision, Ticket};
 use crate::state::apply::ApplyError;
+use crate::state::apply::v2_data::V2DataError;
 use crate::state::auth::TokenChange;
 
 /// An action for the driver to execute. Outputs must be executed in order.
@@ -141,6 +142,9 @@ pub enum StopReason {
     /// This version cannot apply a committed entry.
     #[error(transparent)]
     CannotApply(ApplyError),
+    /// The leader's snapshot holds data of etcd's v2 API.
+    #[error("cannot install the leader's snapshot: {0}")]
+    V2Data(V2DataError),
 }
 
 impl StopReason {
@@ -148,7 +152,7 @@ impl StopReason {
     pub fn damage(&self) -> Option<&Cause> {
         match self {
             Self::LostState(cause) => Some(cause).filter(|it| !it.needs_operator()),
-            Self::Removed | Self::PartialRestore | Self::CannotApply(_) => None,
+            Self::Removed | Self::PartialRestore | Self::CannotApply(_) | Self::V2Data(_) => None,
         }
     }
 }

@@ -15,6 +15,7 @@ pub(crate) mod kv;
 pub(crate) mod reconcile;
 mod restore;
 pub(crate) mod v2;
+pub(crate) mod v2_data;
 
 use std::collections::BTreeSet;
 use std::task::{Poll, ready};

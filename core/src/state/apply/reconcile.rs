@@ -51,7 +51,7 @@ pub(crate) struct BaseSnapshot {
     /// The voters and learners as of this snapshot. Both lists are empty if the snapshot's index is
     /// 0, or if the Raft configuration is unknown.
     conf_state: ConfState,
-    store: Option<V2Contents>,
+    pub(crate) store: Option<V2Contents>,
 }
 
 /// The cluster membership, as rebuilt from a Raft snapshot and the log entries that follow that

@@ -4,6 +4,7 @@ use quorate_proto::{ETCD_VERSION, raftpb};
 
 use super::State;
 use super::reconcile::{BaseSnapshot, Reconciliation, UnverifiedMembership};
+use super::v2_data::V2DataError;
 use crate::files::checkpoint::{self, Contents, DATABASE, Install, Loaded};
 use crate::primitives::disk::Content;
 use crate::primitives::types::{Index, MemberId};
@@ -25,6 +26,9 @@ pub enum RecoverError {
     /// The WAL and the checkpoint are inconsistent with each other.
     #[error("the WAL and snap/db are inconsistent: {0}")]
     Mismatch(String),
+    /// The data directory holds data of etcd's v2 API.
+    #[error(transparent)]
+    V2Data(#[from] V2DataError),
     /// `--force-new-cluster` was used on a member that was removed or has not finished joining.
     #[error(
         "--force-new-cluster: member {:x} was removed from its cluster or has not finished joining \

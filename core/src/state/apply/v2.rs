@@ -97,6 +97,12 @@ fn encode_put(id: u64, path: String, value: String) -> Bytes {
     request.encode_to_vec().into()
 }
 
+/// Returns the path that `entry` writes, if it is a v2 request that can create a key.
+pub(super) fn written_path(entry: &Bytes) -> Option<String> {
+    let request = Request::decode(entry.clone()).ok()?;
+    matches!(request.method.as_str(), "PUT" | "POST").then_some(request.path)
+}
+
 fn decode_put(entry: &Bytes) -> Option<Request> {
     let request = Request::decode(entry.clone()).ok()?;
     (request.method == "PUT").then_some(request)

@@ -27,15 +27,15 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::disk::{Disk, DiskError};
-use quorate_core::internal::OpenFailure;
 use quorate_core::internal::interface::Write;
+use quorate_core::internal::{OpenFailure, open_directory_with};
 use quorate_core::lease;
 use quorate_core::lifecycle::needs_operator;
 use quorate_core::node::{RecoverError, Recovered};
 use quorate_core::rejoin::{JOURNAL, Journal, cause_of_opened};
 use quorate_core::repair::{Cause, REMEDY};
 use quorate_core::replica::{
-    self, EmptyDisk, ExistingData, OpenError, Opened, PreloadedCheckpoint, Replica, Work,
+    EmptyDisk, ExistingData, OpenError, Opened, PreloadedCheckpoint, Replica, Work,
 };
 use quorate_core::types::MemberId;
 use quorate_core::wal::{self, Metadata, WalError};
@@ -197,7 +197,7 @@ async fn open<D: SharedDisk>(
 ) -> Result<Outcome<D>, BootstrapError> {
     progress.enter(Phase::Log);
     let prefetched = prefetch::spawn(disk.clone(), lease_config(config));
-    let opened = replica::open_directory(disk, log)?;
+    let opened = open_directory_with(disk, log, config.v2_policy)?;
     progress.enter(match opened {
         Opened::Ready(_) => Phase::Checkpoint,
         Opened::Empty(_) | Opened::Begun(_) => Phase::Others,

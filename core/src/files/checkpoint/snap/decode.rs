@@ -16,6 +16,8 @@ pub(crate) struct V2Contents {
     pub(crate) removed: Vec<MemberId>,
     /// The top-level keys and directories that clients of the v2 API created.
     pub(crate) client_keys: Vec<String>,
+    /// Whether the v2 API has users or roles, which are separate from those of the v3 API.
+    pub(crate) has_accounts: bool,
 }
 
 #[derive(Deserialize)]
@@ -36,6 +38,8 @@ struct Namespaces {
     cluster: Node,
     #[serde(rename = "1")]
     keys: Option<Keys>,
+    #[serde(rename = "2")]
+    auth: Option<Node>,
 }
 
 /// The v2 client keyspace. It is decoded only one level deep, because clients can nest directories
@@ -58,11 +62,22 @@ impl V2Contents {
     /// Parses the JSON of a v2 store. Returns `None` if `json` is not a valid v2 store.
     pub(crate) fn decode(json: &[u8]) -> Option<Self> {
         let store: Store = serde_json::from_slice(json).ok()?;
-        let Namespaces { cluster, keys } = store.root.children;
+        let Namespaces {
+            cluster,
+            keys,
+            auth,
+        } = store.root.children;
         let members = cluster.list("members").map(|(id, node)| member(id, node));
         let removed = cluster.list("removed_members").map(|(id, _)| parse_id(id));
         let keys = keys.and_then(|keys| keys.children).unwrap_or_default();
+        let has_accounts = |auth: Node| {
+            auth.list("users")
+                .chain(auth.list("roles"))
+                .next()
+                .is_some()
+        };
         Some(Self {
+            has_accounts: auth.is_some_and(has_accounts),
             members: members.collect::<Option<_>>()?,
             removed: removed.collect::<Option<_>>()?,
             client_keys: keys.keys().map(|name| format!("/{name}")).collect(),

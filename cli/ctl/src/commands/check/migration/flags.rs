@@ -3,7 +3,7 @@
 //! member is restarted.
 
 /// Flags that Quorate accepts but ignores, as listed in `docs/reference/compatibility.md`.
-const IGNORED: [&str; 15] = [
+const IGNORED: [&str; 14] = [
     "snapshot-count",
     "max-snapshots",
     "backend-bbolt-freelist-type",
@@ -12,7 +12,6 @@ const IGNORED: [&str; 15] = [
     "bootstrap-defrag-threshold-megabytes",
     "grpc-keepalive-min-time",
     "socket-reuse-address",
-    "v2-deprecation",
     "compaction-batch-limit",
     "compaction-sleep-interval",
     "downgrade-check-time",

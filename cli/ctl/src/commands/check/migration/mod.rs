@@ -59,7 +59,7 @@ struct Report {
     members: Vec<MemberSummary>,
     obstacles: Vec<Obstacle>,
     /// Messages that describe the expected result of a migration from etcd 3.5 or older: the
-    /// resulting membership, and the v2 keys that will be dropped. Empty for newer versions.
+    /// resulting membership, and the v2 keys that Quorate rejects. Empty for newer versions.
     outcome: Vec<String>,
     #[serde(rename = "there")]
     migration: Vec<Step>,

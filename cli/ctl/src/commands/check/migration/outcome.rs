@@ -1,5 +1,5 @@
 //! Predicts the result of starting Quorate on a data directory from etcd 3.5 or older: the
-//! membership that Quorate starts with, and the v2 keys that it drops.
+//! membership that Quorate starts with, and the v2 keys that keep it from starting.
 //!
 //! These etcd versions build their member list from the v2 store and the WAL, and ignore the
 //! `members` bucket in bbolt. Quorate also uses the v2 store and the WAL, so it will start with the
@@ -14,8 +14,10 @@ use super::{InspectedMember, known_facts};
 /// owns them.
 const V2_KEYS_SHOWN: usize = 20;
 
+const DISCARD: &str = "To discard them, pass --v2-deprecation=write-only-skip-check.";
+
 /// Returns messages that predict the outcome of the migration: which membership Quorate will start
-/// with, and which v2 keys it will drop. Returns an empty list if no member runs etcd 3.5 or older.
+/// with, and which v2 keys it rejects. Returns an empty list if no member runs etcd 3.5 or older.
 pub(super) fn predict(members: &[InspectedMember]) -> Vec<String> {
     let old: Vec<_> = known_facts(members)
         .filter(|facts| facts.version().is_some_and(|version| version <= (3, 5)))
@@ -57,17 +59,22 @@ fn membership(members: &[InspectedMember]) -> String {
 fn v2_keys(old: &[&Facts]) -> String {
     let mut lists = old.iter().filter_map(|it| it.v2_keys.as_ref()).peekable();
     if lists.peek().is_none() {
-        return "Any v2 keys will be dropped. They cannot be listed while the v2 API is off; to check \
-                a stopped member, run etcd's `etcdutl check v2store --data-dir DIR`."
-            .to_owned();
+        return format!(
+            "Quorate refuses to start if it finds v2 keys. They cannot be listed while the v2 API \
+             is off; to check a stopped member, run etcd's `etcdutl check v2store --data-dir DIR`. \
+             {DISCARD}"
+        );
     }
     let keys: BTreeSet<_> = lists.flatten().map(String::as_str).collect();
     if keys.is_empty() {
-        return "No v2 keys will be dropped: there are none.".to_owned();
+        return format!(
+            "No v2 keys exist, but recently deleted ones can keep Quorate from starting. {DISCARD}"
+        );
     }
     let shown: Vec<_> = keys.iter().copied().take(V2_KEYS_SHOWN).collect();
     format!(
-        "The v2 keys under {} top-level name(s) will be dropped: {}. Copy them to the v3 API first.",
+        "The v2 keys under {} top-level name(s) keep Quorate from starting: {}. Copy them to the v3 \
+         API first. {DISCARD}",
         keys.len(),
         shown.join(", ")
     )

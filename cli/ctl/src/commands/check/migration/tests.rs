@@ -280,22 +280,26 @@ fn a_learner_that_never_started_is_predicted_to_be_a_learner() {
 }
 
 #[test]
-fn membership_and_dropped_v2_keys_are_predicted() {
+fn membership_and_v2_keys_are_predicted() {
     let mut members = cluster("3.5.16");
     members[2].facts.as_mut().unwrap().status.is_learner = true;
     let text = text::render(&Report::new(&members, None, &[]));
     assert!(text.contains("voters: m1, m2; learners: m3."), "{text}");
-    assert!(text.contains("Any v2 keys will be dropped"), "{text}");
+    assert!(text.contains("if it finds v2 keys"), "{text}");
     for (body, expected) in [
         (
             r#"{"action":"get","node":{"dir":true,"nodes":[{"key":"/flannel","dir":true}]}}"#,
-            "will be dropped: /flannel.",
+            "from starting: /flannel.",
         ),
         (r#"{"action":"get","node":{"dir":true}}"#, "No v2 keys"),
         ("404 page not found", "cannot be listed"),
     ] {
         members[0].facts.as_mut().unwrap().v2_keys = facts::v2_keys(body);
         let text = text::render(&Report::new(&members, None, &[]));
+        assert_eq!(
+            text.contains("has keys in the v2 API"),
+            body.contains("/flannel")
+        );
         assert!(text.contains(expected), "{text}");
     }
 }
