@@ -28,7 +28,7 @@ fn snapshot() -> raftpb::Snapshot {
 
 #[test]
 fn only_skip_check_starts_a_member_on_v2_keys() {
-    // The flag also keeps the member from dialing the peers that the files list.
+    // The flag lets the member become ready without the two peers that the files list.
     let mut member = Member::single().with_args(&["--force-new-cluster"]);
     let raftpb::SnapshotMetadata { term, index, .. } = snapshot().metadata;
     for (name, compressed) in [

@@ -16,7 +16,7 @@ const NAMES_SHOWN: usize = 5;
 /// Stands for all users and roles in the list of names.
 const ACCOUNTS: &str = "users or roles";
 
-/// What a member does with data of etcd's v2 API.
+/// The way that a member handles data of etcd's v2 API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum V2Policy {
     /// Refuse to run, and leave the data as it is.

@@ -139,7 +139,7 @@ async fn member(
     run_blocking(build).await.map(Response::new)
 }
 
-/// Removes the name of every client except `caller`. As in etcd, only administrators may list users.
+/// Removes the name of every client except `caller`. As in etcd, only the root role may list users.
 fn hide_other_clients(report: &mut MemberReport, caller: &str) {
     let holders = report.watches.iter_mut().chain(&mut report.leases);
     let holders = holders.map(|it| (&mut it.user, &mut it.address, &mut it.agent));

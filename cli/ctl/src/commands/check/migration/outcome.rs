@@ -73,8 +73,8 @@ fn v2_keys(old: &[&Facts]) -> String {
     }
     let shown: Vec<_> = keys.iter().copied().take(V2_KEYS_SHOWN).collect();
     format!(
-        "The v2 keys under {} top-level name(s) keep Quorate from starting: {}. Copy them to the v3 \
-         API first. {DISCARD}",
+        "The v2 keys under {} top-level name(s) keep Quorate from starting: {}. Copy them to the \
+         v3 API first. {DISCARD}",
         keys.len(),
         shown.join(", ")
     )
