@@ -599,7 +599,8 @@ fn warn_of_unknown_variables(known_variables: &[&str]) {
     };
     for (name, value) in std::env::vars_os() {
         let name = name.to_string_lossy();
-        if name.starts_with("ETCDCTL_") && !is_known(&name) {
+        // The warning shows the value, so no command may log the password for `auth init`.
+        if name.starts_with("ETCDCTL_") && !is_known(&name) && name != password::ROOT_VARIABLE {
             let assignment = format!("{name}={}", value.to_string_lossy());
             let message = "unrecognized environment variable";
             log_line("warn", message, "environment-variable", &assignment);

@@ -12,6 +12,7 @@ use super::HiddenArgs;
 use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context};
 use crate::output::{self, Output};
+use crate::password;
 
 /// The name of the user and of the role that must exist before authentication can be enabled.
 const ROOT: &str = "root";
@@ -27,7 +28,8 @@ pub(crate) enum Auth {
     /// Creates the root user and enables authentication, unless it is already enabled (not in
     /// etcdctl)
     Init {
-        /// Password to give the root user
+        /// Password to give the root user. The process list shows it, so prefer the prompt, stdin
+        /// or ETCDCTL_ROOT_PASSWORD
         #[arg(long, default_value = "")]
         root_password: String,
         #[arg(hide = true)]
@@ -36,19 +38,20 @@ pub(crate) enum Auth {
 }
 
 impl Auth {
-    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
+    pub(super) async fn run(mut self, context: &Context) -> Result<(), Failure> {
         let (name, args) = match &self {
             Self::Enable(hidden) => ("enable", &hidden.args),
             Self::Disable(hidden) => ("disable", &hidden.args),
             Self::Status(hidden) => ("status", &hidden.args),
-            Self::Init { root_password, .. } if root_password.is_empty() => {
-                return Err(Failure::arguments("auth init requires --root-password"));
-            }
             Self::Init { args, .. } => ("init", args),
         };
         if !args.is_empty() {
             let message = format!("auth {name} command does not accept any arguments");
             return Err(Failure::arguments(message));
+        }
+        // As in `user add`, the new password precedes the one for `--user` on stdin.
+        if let Self::Init { root_password, .. } = &mut self {
+            *root_password = password::read_for_root(root_password)?;
         }
         let session = context.open(CallTimeout::FromFlag).await?;
         let client = &session.client;

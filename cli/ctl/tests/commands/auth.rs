@@ -239,3 +239,49 @@ async fn a_piped_password_is_read_from_the_first_line_only() {
     let get = run("--user root get k", "se cret");
     assert_eq!(get, "Password: \nk\nvalue\nexit 0\n");
 }
+
+const ROOT_PASSWORD: (&str, &str) = ("ETCDCTL_ROOT_PASSWORD", "se cret");
+
+#[test]
+fn auth_init_takes_the_password_from_stdin_the_environment_or_its_flag() {
+    for (flags, input, variables) in [
+        (&[][..], "se cret", &[][..]),
+        (&[], "se cret\r\nse cret\r\n", &[]),
+        (&[], "ignored\n", &[ROOT_PASSWORD]),
+        (&["--root-password=se cret"], "ignored\n", &[]),
+    ] {
+        let member = quorate_testkit::Member::single().with_args(&["--bcrypt-cost=4"]);
+        let member = member.started();
+        let endpoint = member.client_address();
+        let arguments = [&["auth", "init"], flags].concat();
+        let init = || super::run_at(&endpoint, &arguments, input.as_bytes(), variables);
+        assert_eq!(init(), "Authentication Enabled\nexit 0\n");
+        assert_eq!(init(), "Authentication is already enabled\nexit 0\n");
+        let put = ["--user=root:se cret", "put", "k", "v"];
+        assert_eq!(super::run_at(&endpoint, &put, b"", &[]), "OK\nexit 0\n");
+    }
+}
+
+#[test]
+fn auth_init_rejects_a_missing_or_ambiguous_password() {
+    let (missing, requests) = run("auth init");
+    assert!(requests.is_empty());
+    let (ambiguous, _) = run_with(
+        &["auth", "init", "--root-password=a"],
+        b"",
+        &[ROOT_PASSWORD],
+    );
+    expect![[r#"
+        2> Error: the root password is empty; pass it on stdin or in ETCDCTL_ROOT_PASSWORD
+        exit 128
+        2> Error: both --root-password and ETCDCTL_ROOT_PASSWORD are set; unset one
+        exit 128
+    "#]]
+    .assert_eq(&(missing + &ambiguous));
+}
+
+#[test]
+fn other_commands_do_not_log_the_root_password_variable() {
+    let (text, _) = run_with(&["put", "a", "2"], b"", &[ROOT_PASSWORD]);
+    assert_eq!(text, "OK\nexit 0\n");
+}
