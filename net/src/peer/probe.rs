@@ -1,21 +1,28 @@
 //! Periodic health probe that checks whether a peer is up, and measures the round-trip time and the
 //! clock drift.
 //!
-//! Each probe also opens a new connection. The open ones outlive a change to a certificate, a DNS
-//! record or a firewall, so they do not show whether the next reconnect will succeed.
+//! Each probe also opens a new connection, and checks which member responds on it. The open ones
+//! outlive a change to a certificate, a DNS record or a firewall, so they do not show whether the
+//! next reconnect will succeed.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::select_ok;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use http::{Method, StatusCode};
+use http_body_util::Full;
 use jiff::{SignedDuration, Timestamp};
+use prost::Message as _;
+use quorate_core::MemberId;
+use quorate_proto::raftpb::{Message, MessageType};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use tracing::warn;
 
-use super::client::PeerClient;
+use super::client::{CallError, PeerClient, request};
 use super::endpoint::Endpoint;
-use super::limits::PROBE_INTERVAL;
+use super::identity::X_CLUSTER_ID;
+use super::limits::{IO_TIMEOUT, PROBE_INTERVAL};
 use super::picker::EndpointPicker;
 use super::status::Status;
 use super::transport::Shared;
@@ -37,6 +44,58 @@ struct Health {
     now: String,
 }
 
+/// The reason why a probe of one URL failed.
+#[derive(Debug, thiserror::Error)]
+enum ProbeError {
+    /// Members fail over to the peer's other URLs, so this is harmless if one of them works.
+    #[error("{0}")]
+    Unavailable(String),
+    /// Requests for the peer go to another server, whichever other URLs work.
+    #[error("{url} leads to {responder}")]
+    WrongServer {
+        url: String,
+        responder: &'static str,
+    },
+}
+
+impl ProbeError {
+    const NOT_A_MEMBER: &str = "a server that is not a member's peer port";
+
+    fn wrong_server(endpoint: &Endpoint, responder: &'static str) -> Self {
+        let url = endpoint.to_string();
+        Self::WrongServer { url, responder }
+    }
+
+    fn from_call(endpoint: &Endpoint, error: CallError) -> Self {
+        match error {
+            // A proxy responds with a 5xx status while the peer is down, as does a rejoining peer.
+            CallError::Refused { status, .. } if status.is_server_error() => {
+                Self::Unavailable(error.to_string())
+            }
+            CallError::Refused { .. } | CallError::NotFound(_) | CallError::Malformed(_) => {
+                Self::wrong_server(endpoint, Self::NOT_A_MEMBER)
+            }
+            CallError::UnknownMember | CallError::Unreachable(_) | CallError::Timeout(_) => {
+                Self::Unavailable(error.to_string())
+            }
+        }
+    }
+}
+
+/// Returns the message with which a probe checks that it has reached `peer`.
+///
+/// A probe response does not name its sender, but every member, including etcd since 3.5.14,
+/// rejects a Raft message that is addressed to another one. The right member ignores this message,
+/// because its type is valid only within a node. It has no sender, so that it does not count as a
+/// sign of life from this member's Raft thread.
+pub(super) fn identity_check(peer: MemberId) -> Message {
+    Message {
+        r#type: MessageType::MsgUnreachable.into(),
+        to: peer.0,
+        ..Message::default()
+    }
+}
+
 /// Returns the body of a probe response, with the current time.
 pub(crate) fn response_body() -> Vec<u8> {
     let health = Health {
@@ -50,15 +109,22 @@ pub(crate) fn response_body() -> Vec<u8> {
 
 /// Probes the peer every `PROBE_INTERVAL` until the task is aborted.
 pub(crate) async fn run(shared: Arc<Shared>, picker: Arc<EndpointPicker>, status: Arc<Status>) {
-    let peer = format!("{:x}", status.member().0);
+    let member = status.member();
+    let peer = format!("{:x}", member.0);
     let mut next_warning = Instant::now();
+    let mut is_misrouted = false;
     loop {
         let (started, sent) = (Instant::now(), Timestamp::now());
         if let Some(endpoint) = picker.pick() {
-            let health = fetch(&shared.client, &endpoint).await.ok();
-            let round_trip = started.elapsed();
+            let mut health = fetch(&shared.client, &endpoint).await.ok();
+            let (round_trip, received) = (started.elapsed(), Timestamp::now());
+            // The pooled connection leads to the wrong server too, unless it predates the fault.
+            if is_misrouted && health.is_some() {
+                let verified = verify(&shared, &shared.client, &endpoint, member).await;
+                health = health.filter(|_| verified.is_ok());
+            }
             status.record_probe(health.is_some().then_some(round_trip));
-            let offset = health.and_then(|it| clock_offset(sent, &it.now, Timestamp::now()));
+            let offset = health.and_then(|it| clock_offset(sent, &it.now, received));
             let drift = offset.map_or(Duration::ZERO, |it| it.unsigned_abs());
             if drift > DRIFT_MAX && started >= next_warning {
                 next_warning = started + DRIFT_WARNING_INTERVAL;
@@ -71,43 +137,88 @@ pub(crate) async fn run(shared: Arc<Shared>, picker: Arc<EndpointPicker>, status
             }
             // The next probe must be on time. It keeps the pooled connection from closing, and
             // forwarded requests need that connection most when no new one can be opened.
-            let reconnected = timeout_at(started + PROBE_INTERVAL, reconnect(&shared, &picker))
-                .await
-                .unwrap_or_else(|_| Err("timed out".to_owned()));
-            if let Err(reason) = &reconnected
+            let reconnected = reconnect(&shared, &picker, member, started + PROBE_INTERVAL).await;
+            is_misrouted = matches!(reconnected, Err(ProbeError::WrongServer { .. }));
+            let (finished, error) = match reconnected {
+                Ok(responded) => (responded, None),
+                Err(error) => (Instant::now(), Some(error.to_string())),
+            };
+            if let Some(reason) = &error
                 && offset.is_some()
                 && status.probe_summary().connect_error.as_ref() != Some(reason)
             {
                 warn!(peer, reason, "failed to dial peer that is still connected");
             }
-            status.record_history(
-                started.elapsed(),
-                reconnected.err(),
-                offset.map(|it| it.as_secs_f64()),
-            );
+            status.record_history(finished - started, error, offset.map(|it| it.as_secs_f64()));
         }
         sleep_until(started + PROBE_INTERVAL).await;
     }
 }
 
-/// Probes the peer over new connections, at all of its URLs at once. One response is enough.
-async fn reconnect(shared: &Shared, picker: &EndpointPicker) -> Result<(), String> {
-    let endpoints = picker.all();
-    if endpoints.is_empty() {
-        return Ok(());
-    }
+/// Probes `peer` over new connections, at all of its URLs at once, and returns the time of its
+/// first response. One URL must lead to the peer, and none to another server.
+async fn reconnect(
+    shared: &Shared,
+    picker: &EndpointPicker,
+    peer: MemberId,
+    deadline: Instant,
+) -> Result<Instant, ProbeError> {
     // A new client has an empty pool, and dropping it closes its connections.
-    let client = PeerClient::with_connector(&shared.connector);
-    let attempts = endpoints.iter().map(|it| Box::pin(fetch(&client, it)));
-    select_ok(attempts).await.map(drop)
+    let client = &PeerClient::with_connector(&shared.connector);
+    let attempt = |endpoint| async move {
+        fetch(client, &endpoint).await?;
+        verify(shared, client, &endpoint, peer).await
+    };
+    let mut attempts: FuturesUnordered<_> = picker.all().into_iter().map(attempt).collect();
+    let mut responded = None;
+    let mut last_error = ProbeError::Unavailable("timed out".to_owned());
+    while let Ok(Some(result)) = timeout_at(deadline, attempts.next()).await {
+        match result {
+            Ok(()) => responded = responded.or(Some(Instant::now())),
+            Err(error @ ProbeError::WrongServer { .. }) => return Err(error),
+            Err(error @ ProbeError::Unavailable(_)) => last_error = error,
+        }
+    }
+    responded.ok_or(last_error)
 }
 
-async fn fetch(client: &PeerClient, endpoint: &Endpoint) -> Result<Health, String> {
+async fn fetch(client: &PeerClient, endpoint: &Endpoint) -> Result<Health, ProbeError> {
     let response = client.get(endpoint, PATH).await;
-    let response = response.map_err(|error| error.to_string())?;
+    let response = response.map_err(|error| ProbeError::from_call(endpoint, error))?;
     let health = serde_json::from_slice::<Health>(&response.body).ok();
     let health = health.filter(|it| it.ok);
-    health.ok_or_else(|| "the response is not that of a member".to_owned())
+    health.ok_or_else(|| ProbeError::wrong_server(endpoint, ProbeError::NOT_A_MEMBER))
+}
+
+/// Checks that the server at `endpoint` is the member `peer` of this cluster.
+async fn verify(
+    shared: &Shared,
+    client: &PeerClient,
+    endpoint: &Endpoint,
+    peer: MemberId,
+) -> Result<(), ProbeError> {
+    let body = Full::from(identity_check(peer).encode_to_vec());
+    let headers = shared.headers.clone();
+    let request = request(Method::POST, endpoint.uri("/raft"), headers, body);
+    // Only the headers count: etcd rejects the message with status 500, and never ends that body.
+    let response = timeout(IO_TIMEOUT, client.http().request(request)).await;
+    let response = response
+        .map_err(|_| CallError::timed_out())
+        .and_then(|it| it.map_err(CallError::unreachable))
+        .map_err(|error| ProbeError::from_call(endpoint, error))?;
+    let own_cluster = shared.identity.cluster_header();
+    let responder = match (response.headers().get(&X_CLUSTER_ID), response.status()) {
+        (Some(cluster), _) if *cluster != own_cluster => "a member of another cluster",
+        (Some(_), StatusCode::FORBIDDEN | StatusCode::INTERNAL_SERVER_ERROR) => {
+            "another member of this cluster"
+        }
+        (Some(_), StatusCode::NO_CONTENT) => return Ok(()),
+        (_, status) => {
+            let error = format!("{endpoint} rejects Raft messages with status {status}");
+            return Err(ProbeError::Unavailable(error));
+        }
+    };
+    Err(ProbeError::wrong_server(endpoint, responder))
 }
 
 /// Returns how far the peer's clock is ahead. The peer read its clock between `sent` and

@@ -17,7 +17,8 @@ const LATENESS_MIN: Duration = Duration::from_millis(180);
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ProbeSummary {
     pub member: MemberId,
-    /// The number of consecutive probes that could not use a new connection.
+    /// The number of consecutive probes that could not use a new connection, or reached another
+    /// server on one.
     pub connect_failures: u64,
     /// The cause of the last of those failures.
     pub connect_error: Option<String>,

@@ -21,6 +21,7 @@ use tokio::net::TcpListener;
 use tokio::time::{interval, sleep, timeout};
 
 use super::member::{Member, config, peer_client};
+use super::probes::first_probe;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -260,8 +261,17 @@ async fn etcd_leader_replicates_over_both_streams() {
         ([true, true], 0, 0)
     );
     assert!(status.healthy && status.round_trip.is_some());
+    assert_eq!(transport.probe_summaries()[0].connect_error, None);
     let log = etcd.log();
     for pattern in ["lost TCP streaming connection", "became inactive", "panic"] {
         assert!(!log.contains(pattern), "etcd logs {pattern:?}:\n{log}");
     }
+
+    // etcd reveals that it is not the member that a probe expects.
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let cluster = transport.identity().cluster;
+    let prober = Member::serve(MemberId(1), cluster, listener, config());
+    let summary = first_probe(&prober, MemberId(2), vec![etcd.peer_url.clone()]).await;
+    let error = summary.connect_error.unwrap();
+    assert!(error.ends_with("another member of this cluster"), "{error}");
 }

@@ -6,4 +6,5 @@ mod forwarding;
 mod links;
 mod member;
 mod port;
+mod probes;
 mod unknown_peers;

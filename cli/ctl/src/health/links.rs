@@ -69,8 +69,9 @@ fn diagnose_broken(own: Peer<'_>, (id, name): (u64, &str), is_open: bool) -> Fin
         ),
         false => finding(
             format!("broken peer link: it cannot reach member {name}{error}"),
-            "if that member runs, check the routes and firewalls from this member to its peer \
-             URL, and search both logs for \"failed to dial peer\" and \"rejected connection\"",
+            "if that member runs, check DNS, the routes and the firewalls from this member to its \
+             peer URL, and search both logs for \"failed to dial peer\" and \"rejected \
+             connection\"",
         ),
     }
 }

@@ -18,6 +18,7 @@ use crate::peer::identity::{
     SERVER_VERSION, X_PEER_URLS, X_PROCESS, X_RAFT_TO, X_SERVER_FROM, X_SERVER_VERSION, parse_hex,
 };
 use crate::peer::limits::MESSAGE_BYTES_MAX;
+use crate::peer::probe;
 use crate::peer::snapshot::IncomingSnapshot;
 use crate::peer::transport::PeerEvent;
 
@@ -51,9 +52,11 @@ impl<N: LocalNode> Service<N> {
                 "error processing raft message",
             );
         }
-        self.transport.record_received(from, bytes);
-        self.transport
-            .deliver(vec![PeerEvent::Received { from, message }]);
+        if message != probe::identity_check(MemberId(message.to)) {
+            self.transport.record_received(from, bytes);
+            self.transport
+                .deliver(vec![PeerEvent::Received { from, message }]);
+        }
         self.with_cluster_id(empty_response(StatusCode::NO_CONTENT))
     }
 
