@@ -1,6 +1,8 @@
 //! Tests of disaster recovery with `--force-new-cluster`: a sole surviving member continues with
 //! all data.
 
+use std::process::Command;
+
 use quorate_testkit::{Cluster, Member};
 
 use crate::membership_changes::{member_ids, put};
@@ -51,4 +53,76 @@ async fn sole_survivor_keeps_its_data_and_grows_to_three_members() {
         let ids = member_ids(member).await;
         assert!(ids.len() == 3 && ids.contains(&survivor_id), "{ids:x?}");
     }
+}
+
+#[tokio::test]
+async fn a_setting_that_is_left_in_place_does_not_break_up_the_regrown_cluster() {
+    let survivor = Member::temporary(0).with_args(&[FLAG]);
+    let mut members = vec![survivor.started()];
+    for number in [1, 2] {
+        let mut new = Member::temporary(number).joining(&members);
+        members[0].add_member(&new, false).await;
+        new.start();
+        members.push(new);
+    }
+    put(&members[0], "grown").await;
+    members[0].kill();
+    put(&members[1], "missed").await;
+    members[0].assert_start_fails("has not lost its quorum: 2 of the other 2 voters");
+    members[2].kill();
+    members[0].assert_start_fails("has not lost its quorum: 1 of the other 2 voters");
+
+    members[0].args.clear();
+    members[0].start();
+    put(&members[0], "again").await;
+    assert!(members[0].has_key("missed").await);
+    assert_eq!(member_ids(&members[0]).await.len(), 3);
+}
+
+#[tokio::test]
+async fn a_survivor_is_forced_while_a_minority_still_runs() {
+    let mut members = Cluster::temporary(4).started();
+    put(&members[0], "key").await;
+    for at in 0..3 {
+        members[at].kill();
+    }
+    members[0].args.push(FLAG.to_owned());
+    members[0].start();
+    assert_eq!(member_ids(&members[0]).await.len(), 1);
+}
+
+#[tokio::test]
+async fn one_of_two_voters_is_forced_while_the_other_runs() {
+    let mut members = Cluster::temporary(2).started();
+    put(&members[0], "key").await;
+    members[0].kill();
+    members[0].args.push(FLAG.to_owned());
+    members[0].start();
+    assert_eq!(member_ids(&members[0]).await.len(), 1);
+}
+
+#[tokio::test]
+async fn a_copy_is_forced_next_to_the_running_cluster() {
+    let mut members = Cluster::temporary(3).started();
+    put(&members[0], "key").await;
+    members[0].terminate();
+    let [mut elsewhere, mut same_url] = [7, 8].map(|number| {
+        let copy = Member::temporary(number).with_args(&[FLAG]);
+        let mut command = Command::new("cp");
+        command
+            .arg("-rT")
+            .args([&members[0].data_dir, &copy.data_dir]);
+        assert!(command.status().unwrap().success());
+        copy
+    });
+    elsewhere.start();
+    members[0].start();
+    same_url = same_url.with_flag("--initial-advertise-peer-urls", &members[0].peer_url);
+    same_url.initial_cluster = Some(format!("{}={}", same_url.name, members[0].peer_url));
+    same_url.start();
+    for copy in [&elsewhere, &same_url] {
+        assert!(copy.has_key("key").await);
+        assert_eq!(member_ids(copy).await.len(), 1);
+    }
+    assert_eq!(member_ids(&members[0]).await.len(), 3);
 }

@@ -16,6 +16,7 @@
 use quorate_proto::raftpb::{Entry, HardState};
 
 use super::{RecoverError, Recovered};
+use crate::files::checkpoint::MemberRecord;
 use crate::primitives::types::{MemberId, Term};
 use crate::protocol::interface::{MembersChange, SnapshotRecord, Write};
 use crate::state::apply::reconcile::conf_change as change_in;
@@ -27,6 +28,8 @@ pub struct ForcedNewCluster {
     /// The WAL writes that the caller must append in order, and then sync, before the member
     /// starts. The list is empty if this member is already the only member of the cluster.
     pub writes: Vec<Write>,
+    /// The members before the change, including this one. Empty if `writes` is.
+    pub previous_members: Vec<MemberRecord>,
     /// The members that are removed.
     pub removed: Vec<MemberId>,
     /// The number of entries that were dropped from the end of the Raft log. If an uncommitted
@@ -70,6 +73,7 @@ impl Recovered {
         let dropped = self.log.entries.len() - kept;
         self.log.entries.truncate(kept);
         Ok(ForcedNewCluster {
+            previous_members: members.members().cloned().collect(),
             writes: self.append_committed(members, &changes),
             removed,
             dropped,

@@ -3,7 +3,7 @@
 //!
 //! - If the WAL has data, the member restarts from its checkpoint (the `db` file) and WAL, and
 //!   ignores the initial cluster flags. With `--force-new-cluster`, it also appends entries that
-//!   remove all other members.
+//!   remove all other members, unless enough of them are running to form a quorum.
 //! - If there is neither a WAL nor a checkpoint, the member creates a new cluster. The initial
 //!   members come from `--initial-cluster`, from DNS (`--discovery-srv`) or from another etcd
 //!   cluster (`--discovery-token`), and the IDs derive from that list and the cluster token. With
@@ -223,7 +223,14 @@ async fn open<D: SharedDisk>(
             let last_term = log.entries.last().map_or(log.snapshot_term.0, |it| it.term);
             let request_ids_start_ms = log.request_ids_begin_ms(member, unix_ms(), host::entropy());
             let prefetched = prefetched.recv().ok();
-            let state = restart(config, existing, prefetched, request_ids_start_ms)?;
+            let state = restart(
+                config,
+                transport,
+                existing,
+                prefetched,
+                request_ids_start_ms,
+            )
+            .await?;
             let has_data = state.recovered.view().revision().0 > 1;
             // Only a restore creates data without an election.
             if !has_voted && !config.force_new_cluster && has_data {
@@ -310,8 +317,9 @@ async fn resume_bootstrap<D: Disk>(
     Ok(BootstrapState::new(recovered, replica))
 }
 
-fn restart<D: Disk>(
+async fn restart<D: Disk>(
     config: &MemberConfig,
+    transport: &TransportConfig,
     existing: ExistingData<D>,
     prefetched: Option<PreloadedCheckpoint>,
     request_ids_start_ms: u64,
@@ -321,7 +329,7 @@ fn restart<D: Disk>(
         lines::reconciled(reconciliation);
     }
     if config.force_new_cluster {
-        force_new_cluster(config, &mut recovered, &mut replica)?;
+        force_new_cluster(config, transport, &mut recovered, &mut replica).await?;
     }
     let writes = recovered.close_log_gap(replica.metadata().member, config.max_learners);
     if !writes.is_empty() {
@@ -338,13 +346,15 @@ fn restart<D: Disk>(
 }
 
 /// Removes all other members from the cluster, and syncs the change to the WAL.
-fn force_new_cluster<D: Disk>(
+async fn force_new_cluster<D: Disk>(
     config: &MemberConfig,
+    transport: &TransportConfig,
     recovered: &mut Recovered,
     replica: &mut Replica<D>,
 ) -> Result<(), BootstrapError> {
     let local = replica.metadata();
     let mut forced = recovered.force_new_cluster(local.member, config.max_learners)?;
+    peer_checks::check_quorum_is_lost(transport, &forced.previous_members, local, config).await?;
     append_durably(replica, std::mem::take(&mut forced.writes))?;
     lines::forcing_new_cluster(local, &forced);
     Ok(())

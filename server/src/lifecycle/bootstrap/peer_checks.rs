@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::BootstrapError;
-use crate::config::{ConfigError, MemberConfig};
+use crate::config::{ConfigError, MemberConfig, texts};
 
 /// Timeout for fetching the member list from a peer, the same as in etcd.
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -115,6 +115,55 @@ pub(super) async fn check_restore_is_complete(
         true => Err(ConfigError(PARTIAL_RESTORE.to_owned())),
         false => Ok(()),
     }
+}
+
+/// Fails if `--force-new-cluster` would break up a working cluster, as it would if it was left in
+/// place after a recovery. The other members may have writes that this member lacks.
+pub(super) async fn check_quorum_is_lost(
+    transport: &TransportConfig,
+    members: &[MemberRecord],
+    own: Metadata,
+    config: &MemberConfig,
+) -> Result<(), ConfigError> {
+    let Some(local) = members.iter().find(|it| it.id == own.member) else {
+        return Ok(());
+    };
+    let voters = members.iter().filter(|it| !it.is_learner);
+    let quorum = voters.clone().count() / 2 + 1;
+    let others: Vec<_> = voters.filter(|it| it.id != own.member).collect();
+    // If every quorum includes this member, it has every write.
+    if others.len() < quorum {
+        return Ok(());
+    }
+    // A copy of the data directory at another address does not affect the original cluster.
+    let advertised = texts(&config.initial_advertise_peer_urls);
+    if !local.peer_urls.iter().any(|url| advertised.contains(url)) {
+        return Ok(());
+    }
+    let client = PeerClient::new(transport);
+    let responses = join_all(others.iter().map(|it| is_running(&client, it, own.cluster))).await;
+    let running = responses.into_iter().filter(|it| *it).count();
+    let has_quorum = running + usize::from(!local.is_learner) >= quorum;
+    // This process does not serve its peer URLs yet, so a response there also shows it is a copy.
+    if !has_quorum || is_running(&client, local, own.cluster).await {
+        return Ok(());
+    }
+    Err(ConfigError(format!(
+        "--force-new-cluster is set, but the cluster has not lost its quorum: {running} of the \
+         other {} voters are running, and may have writes that this member lacks. Remove the \
+         setting from the flags, the configuration file or ETCD_FORCE_NEW_CLUSTER. To discard the \
+         other members, stop them first",
+        others.len()
+    )))
+}
+
+/// Returns whether a member of `cluster` responds at a peer URL of `member`.
+async fn is_running(client: &PeerClient, member: &MemberRecord, cluster: ClusterId) -> bool {
+    let urls = member.peer_urls.iter();
+    let endpoints: Vec<_> = urls.filter_map(|url| Endpoint::parse(url).ok()).collect();
+    let responses = join_all(endpoints.iter().map(|it| query_peer(client, it))).await;
+    let mut peers = responses.into_iter().flatten();
+    peers.any(|(peer, _)| peer.cluster == cluster)
 }
 
 /// Returns the reason to rejoin if this removed member has since run under another ID, for example
