@@ -258,6 +258,23 @@ groups:
           summary: "A thread of {{ $labels.instance }} spends {{ $value | humanizePercentage }} of its runnable time waiting for a CPU."
           description: "Raise the container's CPU limit, add CPUs, or move competing processes to another machine."
 
+      - alert: QuorateMemberCrashes
+        expr: |
+          quorate_recent_crashes{job=~".*(quorate|etcd).*"} >= 2
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has crashed {{ $value }} times within 5 minutes."
+          description: "Read its log before the last start, and check for the OOM killer and for a failing liveness probe."
+
+      - alert: QuorateForceNewClusterIsSet
+        expr: |
+          quorate_force_new_cluster{job=~".*(quorate|etcd).*"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} was started with --force-new-cluster."
+          description: "A restart with this setting either fails or removes all other members. Remove it, and restart the member."
+
       - alert: QuorateMemberPauses
         expr: |
           quorate_recent_pauses{job=~".*(quorate|etcd).*"} >= 3

@@ -26,6 +26,7 @@ use tracing::{error, info, warn};
 
 use super::availability::AvailabilityReporter;
 use super::corruption_check::{self, HashQuery};
+use super::elections::ElectionDetector;
 use super::events::{self, HeartbeatReporter};
 use super::peers::{PeerOutbox, PeerTask};
 use super::tickets::slot_of;
@@ -71,6 +72,7 @@ pub(crate) struct Consensus {
     published: Status,
     availability: AvailabilityReporter,
     heartbeats: HeartbeatReporter,
+    elections: ElectionDetector,
     space: SpaceStatus,
     /// The unrepaired damage that has been logged.
     damage: Vec<FileDamage>,
@@ -147,6 +149,7 @@ impl Consensus {
             published,
             availability: AvailabilityReporter::default(),
             heartbeats: HeartbeatReporter::default(),
+            elections: ElectionDetector::default(),
             space,
             damage: Vec::new(),
         }
@@ -171,6 +174,7 @@ impl Consensus {
             inputs.iter_mut().for_each(|input| it.before_input(input))
         });
         for input in inputs.drain(..) {
+            self.elections.on_input(&input);
             self.node.handle_input(now, input);
         }
         let mut outputs = std::mem::take(&mut self.outputs);
@@ -248,6 +252,9 @@ impl Consensus {
             if status.leader != self.published.leader {
                 log_leader(&self.published, &status);
                 events::log_election(self.state.member, self.published.leader, &status);
+            }
+            if self.elections.on_status(self.state.member, &status) {
+                self.state.metrics.checks.elections.record(stopwatch());
             }
             if !Arc::ptr_eq(&self.published.alarms, &status.alarms) {
                 events::log_alarms(&self.published.alarms, &status.alarms);

@@ -5,6 +5,7 @@ mod availability;
 pub(crate) mod checkpointer;
 pub(crate) mod consensus;
 pub(crate) mod corruption_check;
+mod elections;
 mod events;
 pub(crate) mod eviction;
 pub(crate) mod incremental_sync;

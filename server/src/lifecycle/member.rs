@@ -478,6 +478,8 @@ fn server_state(
         gates: config.gates.clone(),
         extensive: config.metrics_extensive,
     });
+    let is_forced = i64::from(config.force_new_cluster);
+    metrics.checks.force_new_cluster.set(is_forced);
     let metrics = Arc::new(metrics.with_vitals(Arc::clone(&launch.vitals)));
     let mut state = ServerState::new(
         metadata,

@@ -25,7 +25,7 @@ mod startup_server;
 
 use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::internal::interface::StopReason;
@@ -130,6 +130,9 @@ async fn run_on<D: SharedDisk>(
     };
     let (config, transport) = (&*recovery.config, &recovery.transport);
     let launch = LaunchContext { config, ..launch };
+    if host::MEASURES_PROCESS {
+        launch.vitals.crashes.on_start(&mut disk, SystemTime::now());
+    }
     launch.vitals.start.enter(Phase::Cluster);
     let peers = PeerNetwork {
         transport: transport.clone(),
@@ -151,6 +154,9 @@ async fn run_on<D: SharedDisk>(
     };
     control.enter(Stage::Stopping);
     let state = shut_down(config, member, &exit).await;
+    if host::MEASURES_PROCESS && matches!(exit, Exit::Requested) {
+        launch.vitals.crashes.on_requested_shutdown(&mut disk);
+    }
     let exit = explain_removal(config, transport, &state, exit).await;
     record_lost_state(config, &mut disk, &exit, stop_receiver)?;
     Ok(exit)

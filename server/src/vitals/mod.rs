@@ -1,5 +1,5 @@
-//! Health monitoring: startup progress, WAL fsync latency, CPU starvation, memory usage, disk
-//! space and certificate expiry.
+//! Health monitoring: startup progress, crashes, WAL fsync latency, CPU starvation, memory usage,
+//! disk space and certificate expiry.
 //!
 //! The member's threads share this state through [`Vitals`], and act on it: they reject writes,
 //! evict values, free disk space and divert clients. Metrics only read it. A watchdog thread checks
@@ -7,6 +7,7 @@
 
 mod availability;
 pub(crate) mod cpu;
+mod crashes;
 mod memory;
 mod repair;
 mod space;
@@ -19,6 +20,7 @@ use std::sync::Mutex;
 
 pub(crate) use self::availability::SharedAvailability;
 pub use self::cpu::CpuWaits;
+pub(crate) use self::crashes::INSTABILITY_WINDOW;
 pub(crate) use self::repair::Repair;
 pub(crate) use self::space::{SharedSpace, Spool};
 pub use self::start::{Activity, Phase, STARTUP_STALL_TIMEOUT, StartupProgress};
@@ -41,6 +43,7 @@ pub struct Vitals {
     /// The CPU scheduling delay of the latency-critical threads.
     pub waits: CpuWaits,
     pub(crate) availability: SharedAvailability,
+    pub(crate) crashes: crashes::Crashes,
     pub(crate) memory: memory::Memory,
     pub(crate) repair: Repair,
     pub(crate) space: SharedSpace,

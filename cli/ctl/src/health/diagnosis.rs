@@ -155,6 +155,15 @@ pub(crate) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
         );
         findings.push(pending.critical().needs_quorum());
     }
+    if metrics.is_set("quorate_force_new_cluster") {
+        let forced = finding(
+            "started with --force-new-cluster: if the setting remains, a restart either fails or \
+             removes all other members",
+            "remove it from the member's flags, its configuration file or \
+             ETCD_FORCE_NEW_CLUSTER, and restart the member",
+        );
+        findings.push(forced.warning());
+    }
     findings.extend(space::check(status, &metrics));
     // The remedy for a slow disk would distract from the one for a hung disk.
     if !matches!(

@@ -12,7 +12,9 @@ use super::diagnosis::{self, MemberState, StatusError};
 use super::finding::{Finding, Unchecked, unchecked};
 use super::observation::Observation;
 use super::peers::{self, Peer};
-use super::{Member, advertised, certificates, links, load, repair, unix_now, unreachable, usage};
+use super::{
+    Member, advertised, certificates, links, load, repair, stability, unix_now, unreachable, usage,
+};
 use crate::prefixes::{self, PrefixReport};
 
 /// The data fetched from one member, and the problems that it shows.
@@ -85,6 +87,7 @@ pub(crate) async fn examine(
     let states: Vec<_> = all.iter().filter_map(|it| it.state).collect();
     let reports: Vec<_> = all.iter().filter_map(|it| it.report).collect();
     let leases = usage::check_leases(&states, &reports);
+    let elections = stability::check_elections(&all);
     let witnesses = witnesses.iter().flatten();
     let witnesses = witnesses.filter(|(id, _)| members.iter().any(|it| it.id == *id));
     let mut observers = states.clone();
@@ -117,6 +120,8 @@ pub(crate) async fn examine(
             findings.extend(wrong);
             gaps.extend(unvisited);
         }
+        findings.extend(stability::check_crashes(own, &all));
+        findings.extend(elections.clone().filter(|_| own.state.is_some()));
         findings.extend(links::check_loss(own, &all));
         findings.extend(peers::check_clock(own, &all));
         findings.extend(peers::check_backup(own, &all));
@@ -249,6 +254,10 @@ impl Evidence {
             )),
             (Ok(text), _) if !text.contains("\nquorate_data_directory_changed") => {
                 let check = "clock, packet loss and new peer connections";
+                gaps.push(unchecked(check, "this release does not report them"));
+            }
+            (Ok(text), _) if !text.contains(stability::CRASHES) => {
+                let check = "crashes, elections and --force-new-cluster";
                 gaps.push(unchecked(check, "this release does not report them"));
             }
             _ => {}

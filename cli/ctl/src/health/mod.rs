@@ -14,6 +14,7 @@ mod observation;
 mod peers;
 mod repair;
 mod space;
+mod stability;
 mod unreachable;
 mod usage;
 

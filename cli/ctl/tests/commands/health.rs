@@ -396,6 +396,119 @@ async fn a_member_that_keeps_pausing_is_not_healthy() {
 }
 
 #[tokio::test]
+async fn a_single_member_in_a_crash_loop_is_not_healthy_until_it_restarts_cleanly() {
+    let mut member = Member::temporary(0).started();
+    let endpoint = member.client_address();
+    for _ in 0..3 {
+        // A checkpoint must not erase the evidence.
+        member.defragment().await;
+        member.kill();
+        member.start();
+    }
+    let cause = "cause:  repeated crashes: it restarted 3 times";
+    diagnosis(&endpoint, &[], cause).await;
+    member.terminate();
+    member.start();
+    assert!(!health(&endpoint, &[]).contains("repeated crashes"));
+}
+
+#[tokio::test]
+async fn only_the_follower_in_a_crash_loop_is_blamed() {
+    let mut cluster = Cluster::temporary(3).serving().await.unwrap();
+    let follower = (cluster.leader().await + 1) % 3;
+    for _ in 0..3 {
+        cluster[follower].kill();
+        cluster[follower].start();
+    }
+    let endpoints = cluster.client_urls().join(",");
+    let text = diagnosis(&endpoints, &[], "cause:  repeated crashes").await;
+    assert_eq!(text.matches("repeated crashes").count(), 1, "{text}");
+    assert!(!text.contains("all of these members:\n  cause:  repeated crashes"));
+}
+
+#[tokio::test]
+async fn repeated_elections_without_restarts_are_not_healthy() {
+    let mut cluster = Cluster::temporary(3).serving().await.unwrap();
+    for _ in 0..4 {
+        let leader = cluster.leader().await;
+        let (id, witness) = (cluster[leader].id().await, (leader + 1) % 3);
+        cluster[leader].pause(true);
+        wait_until("another member leads", async || {
+            ![0, id].contains(&cluster[witness].status().await.leader)
+        })
+        .await;
+        cluster[leader].pause(false);
+        wait_until("the old leader follows", async || {
+            ![0, id].contains(&cluster[leader].status().await.leader)
+        })
+        .await;
+    }
+    let endpoints = cluster.client_urls().join(",");
+    diagnosis(&endpoints, &[], "cause:  repeated elections").await;
+}
+
+#[tokio::test]
+async fn rolling_restarts_one_crash_and_leadership_transfers_are_not_reported() {
+    let mut cluster = Cluster::temporary(3).serving().await.unwrap();
+    for at in [0, 1, 2, 0, 1, 2] {
+        cluster[at].terminate();
+        cluster[at].start();
+    }
+    let leader = cluster.leader().await;
+    cluster[leader].kill();
+    cluster[leader].start();
+    for at in [0, 1, 2, 0, 1, 2] {
+        let target_id = cluster[at].id().await;
+        wait_until("leadership moves", async || {
+            let mut leader = cluster[cluster.leader().await].maintenance();
+            let moved = leader.move_leader(pb::MoveLeaderRequest { target_id });
+            moved.await.is_ok()
+        })
+        .await;
+    }
+    let text = health(&cluster.client_urls().join(","), &[]);
+    assert_contains(&text, ", leader, ");
+    assert!(
+        !text.contains("repeated crashes") && !text.contains("repeated elections"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+async fn force_new_cluster_gets_a_warning_until_a_restart_without_it() {
+    let mut member = Member::temporary(0).with_args(&["--force-new-cluster"]);
+    member.start();
+    let endpoint = member.client_address();
+    let warning = "warning: started with --force-new-cluster";
+    diagnosis(&endpoint, &["--strict"], warning).await;
+    member.terminate();
+    member.args.clear();
+    member.start();
+    assert!(!health(&endpoint, &[]).contains(warning));
+}
+
+#[tokio::test]
+async fn a_peer_url_that_leads_to_another_cluster_is_named_until_it_is_corrected() {
+    let cluster = Cluster::temporary(3).serving().await.unwrap();
+    let other = Member::temporary(3).started();
+    let id = cluster[2].id().await;
+    let set_urls = async |peer_urls| {
+        let request = pb::MemberUpdateRequest { id, peer_urls };
+        let mut membership = cluster[0].membership();
+        membership.member_update(request).await.unwrap();
+    };
+    let (endpoint, own) = (cluster[0].client_address(), &cluster[2].peer_url);
+    set_urls(vec![own.clone(), other.peer_url.clone()]).await;
+    let cause = format!("{} leads to a member of another cluster", other.peer_url);
+    diagnosis(&endpoint, &[], &cause).await;
+    set_urls(vec![own.clone()]).await;
+    wait_until("the finding ends", async || {
+        !health(&endpoint, &[]).contains(&cause)
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn frequent_compaction_gets_a_warning() {
     let member = Member::temporary(0).started();
     let (endpoint, warning) = (member.client_address(), "warning: frequent compaction");

@@ -11,20 +11,25 @@ use quorate_net::rt::ConnectionLimit;
 use super::exposition::Exposition;
 use super::{Gauge, lock};
 use crate::host::clock::stopwatch;
+use crate::vitals::INSTABILITY_WINDOW;
 
 /// Bounds the memory of [`RecentEvents`]. Every threshold is far lower.
 const RECENT_EVENTS_MAX: usize = 240;
+
+const MINUTE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct CheckMetrics {
     pub(crate) leases: Gauge,
     pub(crate) pauses: RecentEvents,
     pub(crate) compactions: RecentEvents,
+    pub(crate) elections: RecentEvents,
+    pub(crate) force_new_cluster: Gauge,
     client_limit: Mutex<Option<ConnectionLimit>>,
     sample: Mutex<CheckSample>,
 }
 
-/// Counts events in the last minute. `check health` scrapes once, so it cannot use a counter.
+/// Counts events in a sliding window. `check health` scrapes once, so it cannot use a counter.
 #[derive(Debug, Default)]
 pub(crate) struct RecentEvents(Mutex<VecDeque<Duration>>);
 
@@ -35,8 +40,8 @@ impl RecentEvents {
         times.push_front(now);
     }
 
-    fn count(&self, now: Duration) -> u64 {
-        lock(&self.0).partition_point(|at| now < *at + Duration::from_secs(60)) as u64
+    fn count(&self, now: Duration, window: Duration) -> u64 {
+        lock(&self.0).partition_point(|at| now < *at + window) as u64
     }
 }
 
@@ -72,10 +77,16 @@ impl CheckMetrics {
             .gauge(connections.unwrap_or_default());
         out.metric("quorate_recent_pauses")
             .help("Times that the Raft thread ran 250 ms or more late in the last minute.")
-            .gauge(self.pauses.count(stopwatch()));
+            .gauge(self.pauses.count(stopwatch(), MINUTE));
         out.metric("quorate_recent_compactions")
             .help("Compactions that this member finished as leader in the last minute, up to 240.")
-            .gauge(self.compactions.count(stopwatch()));
+            .gauge(self.compactions.count(stopwatch(), MINUTE));
+        out.metric("quorate_recent_elections")
+            .help("Elections that this member won in the last 5 minutes, except leadership transfers.")
+            .gauge(self.elections.count(stopwatch(), INSTABILITY_WINDOW));
+        out.metric("quorate_force_new_cluster")
+            .help("1 if this member was started with --force-new-cluster; otherwise 0.")
+            .gauge(&self.force_new_cluster);
         out.metric("quorate_settings_hash")
             .help("A 16-bit hash of the settings that must be equal on all members.")
             .gauge(u64::from(sample.settings_hash));
@@ -125,8 +136,11 @@ mod tests {
         let (events, seconds) = (RecentEvents::default(), Duration::from_secs);
         events.record(seconds(0));
         events.record(seconds(30));
-        assert_eq!([59, 60, 90].map(|it| events.count(seconds(it))), [2, 1, 0]);
+        assert_eq!(
+            [59, 60, 90].map(|it| events.count(seconds(it), MINUTE)),
+            [2, 1, 0]
+        );
         (0..1000).for_each(|_| events.record(seconds(100)));
-        assert_eq!(events.count(seconds(100)), 240);
+        assert_eq!(events.count(seconds(100), MINUTE), 240);
     }
 }

@@ -25,7 +25,7 @@ type Case = (
 );
 
 #[rustfmt::skip]
-const CASES: [Case; 23] = [
+const CASES: [Case; 25] = [
     ("QuorumLost", "up{", ["0", "0", "0"], ["1", "1", "0"]),
     ("NoTargets", "up{", [""; 3], ["0"; 3]),
     ("MemberMissing", "up{", ["1", "", ""], ["1", "0", "0"]),
@@ -43,6 +43,8 @@ const CASES: [Case; 23] = [
     ("SettingsDiffer", "quorate_settings_hash{", ["7", "7", "8"], ["7"; 3]),
     ("BackupNotOnAllMembers", "quorate_backup_conflict{", ["0", "0", ""], ["0"; 3]),
     ("AuthNotEnabled", "quorate_auth_setup_pending{", ["1"; 3], ["0"; 3]),
+    ("MemberCrashes", "quorate_recent_crashes{", ["2", "0", "0"], ["1"; 3]),
+    ("ForceNewClusterIsSet", "quorate_force_new_cluster{", ["1", "0", "0"], ["0"; 3]),
     ("MemberPauses", "quorate_recent_pauses{", ["3", "0", "0"], ["2"; 3]),
     ("CompactsOften", "quorate_recent_compactions{", ["5", "0", "0"], ["4"; 3]),
     ("LeaseLeak", "quorate_leases{", ["5000"; 3], ["900"; 3]),

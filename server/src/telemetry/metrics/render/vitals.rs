@@ -2,6 +2,7 @@
 //! certificate validity.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::SystemTime;
 
 use quorate_core::internal::{Shortage, SpaceStatus};
 
@@ -31,6 +32,9 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
             .labels(&[("phase", phase.name())])
             .gauge(duration.as_secs_f64());
     }
+    out.metric("quorate_recent_crashes")
+        .help("Starts in the last 5 minutes that followed a crash. A clean shutdown resets it.")
+        .gauge(vitals.crashes.count(SystemTime::now()));
     out.metric("quorate_wal_sync_in_flight_seconds")
         .help("Elapsed time of the WAL fsync in progress, in seconds; 0 if there is none.")
         .gauge(vitals.syncs.in_flight(now).as_secs_f64());
