@@ -12,8 +12,9 @@ use tracing::warn;
 
 use crate::host::lock;
 
-/// The Unix time of each start since the last requested shutdown, one per line, oldest first.
-const STARTS: &str = "member/starts";
+/// The Unix time of each start since the last requested shutdown, one per line, oldest first. It
+/// lies next to the checkpoint, so that emptying that directory for a restore also deletes it.
+const STARTS: &str = "member/snap/starts";
 
 /// Bounds the file. The threshold of `check health` is far lower.
 const STARTS_MAX: usize = 100;
@@ -87,7 +88,7 @@ mod tests {
     fn disk() -> (MmapDisk, tempfile::TempDir) {
         let directory = tempfile::tempdir().unwrap();
         let mut disk = MmapDisk::open(directory.path()).unwrap();
-        disk.make_directory("member").unwrap();
+        disk.make_directory("member/snap").unwrap();
         (disk, directory)
     }
 
