@@ -5,4 +5,4 @@ cd "$(dirname "$0")/../.."
 source ci/lib/tools.sh
 
 debian_tool shellcheck shellcheck
-git ls-files -z .ci/run '*.sh' '*.postinst' '*.postrm' | xargs -0 shellcheck -x
+git ls-files -z .ci/run '*.sh' '*.preinst' '*.postinst' '*.postrm' | xargs -0 shellcheck -x

@@ -325,4 +325,39 @@ dpkg --remove quorate-etcd
 without_adduser dpkg --purge quorate-etcd
 [ ! -e /var/lib/etcd ] || fail "data of a purged package are left"
 
+echo "== Debian package etcd-server, purged after and during the switch"
+dpkg --purge etcd-server
+! $boots || rm /usr/sbin/policy-rc.d
+for when in after during; do
+    dpkg -i ./etcd-server_*.deb
+    cp /tmp/customised /etc/default/etcd
+    start_service etcd
+    "$ctl" put purged "$when"
+    [ "$when" = after ] || echo etcd-server purge | dpkg --set-selections
+    replace_service etcd "$package" 143
+    dpkg --purge etcd-server
+    [ -d /var/lib/etcd/default/member ] || fail "purging etcd-server $when the switch deleted the data"
+    cmp /etc/default/etcd /tmp/customised
+    [ -L /etc/systemd/system/multi-user.target.wants/etcd.service ] || fail "purging etcd-server disabled the service"
+    stop_service etcd
+    start_service etcd
+    same purged "$when"
+    stop_service etcd
+    dpkg --purge quorate-etcd
+    [ -z "$(dpkg-divert --list quorate-etcd)" ] || fail "a purged package left a diversion"
+done
+
+echo "== Debian packages, purged while the archive's binary uses their data"
+for name in quorate-etcd quorate; do
+    data=/var/lib/${name#quorate-}/data
+    dpkg -i "./$name"_*.deb
+    dpkg --remove "$name"
+    run env -i /tmp/archive/quorate --data-dir "$data" \
+        --listen-client-urls "$ETCDCTL_ENDPOINTS" --advertise-client-urls "$ETCDCTL_ENDPOINTS"
+    wal=$(stat --format=%i "$data"/member/wal/*.wal)
+    dpkg --purge "$name"
+    [ "$(stat --format=%i "$data"/member/wal/*.wal)" = "$wal" ] || fail "purging $name deleted data in use"
+    end
+done
+
 echo "all packages were installed, used, replaced and removed"
