@@ -22,6 +22,7 @@ use quorate_core::lease;
 use quorate_core::member::{cluster_id, member_id};
 use quorate_core::offline::{OfflineError, ProbeResult, RestorePlan, Survivor, check_recovery};
 use quorate_core::rejoin::{JOURNAL, OLD_SUFFIX};
+use quorate_core::types::Revision;
 use quorate_core::wal::Metadata;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 
@@ -37,6 +38,9 @@ use crate::{bump, files, output};
 /// that the cluster did add.
 const LEARNERS_MAX: usize = usize::MAX;
 
+/// The default increase for a revision that is ahead of the clock. No member lags by this much.
+const LOST_REVISIONS_MAX: i64 = 1_000_000_000;
+
 pub(crate) const FLAGS: &[Flag] = &[
     Flag::new(
         "assume-down",
@@ -47,9 +51,9 @@ pub(crate) const FLAGS: &[Flag] = &[
     Flag::new(
         "bump-revision",
         Kind::Uint,
-        "1000000000",
-        "Amount to add to the latest revision, so that clients cannot resume from a revision that \
-         was lost",
+        "0",
+        "Amount to add to the latest revision. By default, the new revision is the current time \
+         in microseconds, so that no revision is used twice",
     ),
     bump::BUMP_REVISION_TO,
     Flag::text(
@@ -103,7 +107,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         error => Failure::general(error),
     })?;
     let disk_summary = survivor.summary();
-    let bumped = bump::new_revision(disk_summary.revision, arguments)?;
+    let bumped = first_revision(disk_summary.revision, arguments)?;
     let prober = Prober::new(arguments)?;
     let mut others = probe(&prober, &survivor, arguments)?;
     output::write(&report::table(&survivor, &others));
@@ -150,6 +154,21 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     old_data.finish()?;
     output::write(&report::next_steps(metadata, started.elapsed()));
     Ok(())
+}
+
+/// Returns the new cluster's revision, or `None` to keep `latest`.
+///
+/// The default is the time. A fixed increase would repeat the revisions of an earlier recovery from
+/// another member's disk.
+fn first_revision(latest: Revision, arguments: &Arguments) -> Result<Option<Revision>, Failure> {
+    if arguments.is_given("bump-revision") || bump::target(arguments) > 0 {
+        return bump::new_revision(latest, arguments);
+    }
+    let now = Revision(jiff::Timestamp::now().as_microsecond());
+    if now > latest {
+        return Ok(Some(now));
+    }
+    Ok(Some(Revision(latest.0.saturating_add(LOST_REVISIONS_MAX))))
 }
 
 /// Checks whether each of the other members is running. An unreachable member counts as down if

@@ -150,8 +150,9 @@ pub(super) fn next_steps(new: Metadata, elapsed: Duration) -> String {
          Recovered in {}: cluster {:x} with member {:x}. Do not run this command on another \
          member.\n\
          Next steps:\n\
-         1. Start this member with the same flags as before. It can serve clients immediately.\n\
-         2. On each other machine, stop the old member and move its data directory away.\n\
+         1. On each other machine, stop the old member and move its data and WAL directories \
+         away.\n   Otherwise the old cluster can resume next to the new one.\n\
+         2. Start this member with the same flags as before. It can serve clients immediately.\n\
          3. Add the other members one at a time: run `quoratectl member add NAME --peer-urls URL \
          --learner`,\n   start the member with --initial-cluster-state=existing, then run \
          `quoratectl member promote ID`.\n",

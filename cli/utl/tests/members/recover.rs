@@ -147,6 +147,30 @@ async fn second_survivor_cannot_be_recovered_after_the_first() {
 }
 
 #[tokio::test]
+async fn a_recovery_from_another_old_disk_reuses_no_revision() {
+    let mut members = stopped_cluster().await;
+    let mut latest = 0;
+    for index in 0..2 {
+        let (succeeded, text) = recover(&members[index].data_dir, "yes");
+        assert!(succeeded, "{text}");
+        members[index].start();
+        let revision = members[index].put("k", "v").await;
+        assert!(revision > latest, "revision {revision} follows {latest}");
+        latest = revision;
+        members[index].kill();
+    }
+}
+
+#[tokio::test]
+async fn an_explicit_increase_applies_even_if_it_is_zero() {
+    let mut members = stopped_cluster().await;
+    let command = ["recover", "--yes", "--data-dir=.", "--bump-revision=0"];
+    run_ok(&members[0].data_dir, &command);
+    members[0].start();
+    assert_eq!(members[0].put("k", "v").await, 3);
+}
+
+#[tokio::test]
 async fn a_member_that_returns_while_the_prompt_is_open_prevents_recovery() {
     let members = stopped_cluster().await;
     let mut child = spawn_recover(&members[0].data_dir);

@@ -230,6 +230,11 @@ impl Arguments {
         parse_bool(self.text(flag)).expect(VALIDATED)
     }
 
+    /// Returns whether `flag` is on the command line, even if with its default value.
+    pub fn is_given(&self, flag: &str) -> bool {
+        self.given.contains(&flag)
+    }
+
     /// Returns the items of a [`Kind::List`] flag, omitting empty items.
     pub fn list(&self, flag: &str) -> Vec<String> {
         let items = self.text(flag).split(',').filter(|item| !item.is_empty());
