@@ -43,7 +43,7 @@ auth:
   rbac:
     # Members create the root user and enable authentication before they serve clients, and reject `auth disable`.
     create: true
-    # If empty, a password is generated and stored in a Secret.
+    # If empty, a password is generated and stored in a Secret. `helm template` needs this value or existingSecret.
     rootPassword: ""
     existingSecret: ""
     existingSecretPasswordKey: etcd-root-password
@@ -69,12 +69,16 @@ auth:
     secureTransport: false
     useAutoTLS: false
     existingSecret: ""
-    # Requires clients to present a certificate signed by the CA in caFilename.
+    # Requires clients to present a certificate signed by the CA in caFilename. Needs TLS with existingSecret.
     enableAuthentication: false
     certFilename: tls.crt
     certKeyFilename: tls.key
     caFilename: ca.crt
   peer:
+    # The peer port bypasses client authentication. A new cluster that authenticates clients therefore uses mutual TLS
+    # for peers, with a generated certificate unless you provide one. Set this to true if the network protects the port.
+    allowUnauthenticated: false
+    # Enables TLS with the certificate in existingSecret, or with a generated one (useAutoTLS).
     secureTransport: false
     useAutoTLS: false
     existingSecret: ""

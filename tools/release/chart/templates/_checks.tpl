@@ -46,6 +46,29 @@
 {{- end -}}
 {{- end -}}
 
+{{/* Rejects a new cluster that would be less protected than its values ask for. Existing ones get a warning instead. */}}
+{{- define "quorate.checkAuthentication" -}}
+{{- $client := .Values.auth.client -}}
+{{- if and $client.enableAuthentication (not (include "quorate.mutualTLS" $client)) -}}
+  {{- if include "quorate.isNew" . -}}
+    {{- fail "client certificates would not be checked: auth.client.enableAuthentication needs auth.client.secureTransport=true and auth.client.useAutoTLS=false" -}}
+  {{- end -}}
+{{- end -}}
+
+{{- $peer := include "quorate.peer" . | fromJson -}}
+{{- /* The StatefulSet reports a missing Secret name more precisely. */ -}}
+{{- $hasOwn := include "quorate.certificates" $peer -}}
+{{- if and $peer.isOpen (or (not $hasOwn) $peer.existingSecret) -}}
+  {{- if include "quorate.isNew" . -}}
+    {{- $remedy := "Without access to Kubernetes, as in `helm template`, the chart cannot keep a generated certificate. Set auth.peer.secureTransport=true and auth.peer.existingSecret, without auth.peer.useAutoTLS" -}}
+    {{- if $hasOwn -}}
+      {{- $remedy = "Put a private CA into auth.peer.existingSecret, under the key auth.peer.caFilename" -}}
+    {{- end -}}
+    {{- fail (printf "the peer port would let anyone bypass authentication. %s. If the cluster already runs, set initialClusterState=existing instead. If the network protects the port, set auth.peer.allowUnauthenticated=true" $remedy) -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/*
 Rejects changes that would cost the running cluster its quorum or start a second cluster.
 `lookup` finds nothing without access to Kubernetes, as in `helm template`, so there nothing is rejected.
@@ -80,7 +103,7 @@ Rejects changes that would cost the running cluster its quorum or start a second
 
 {{- $first := include "quorate.initialCluster" . | splitList "," | first -}}
 {{- if and (gt (len $members) 1) (ne (first $members) $first) (not .Values.allowPeerUrlChange) -}}
-  {{- fail (printf "the peer URLs would change (%s to %s), and the members would lose contact. Keep auth.peer.secureTransport, containerPorts.peer and clusterDomain, or set allowPeerUrlChange=true and run `etcdctl member update` for each member" (first $members) $first) -}}
+  {{- fail (printf "the peer URLs would change (%s to %s), and the members would lose contact. Keep auth.peer, containerPorts.peer and clusterDomain, or set allowPeerUrlChange=true and run `etcdctl member update` for each member" (first $members) $first) -}}
 {{- end -}}
 {{- end -}}
 

@@ -53,7 +53,7 @@ imagePullSecrets:
 {{- end -}}
 
 {{- define "quorate.peerScheme" -}}
-{{- ternary "https" "http" .Values.auth.peer.secureTransport -}}
+{{- ternary "https" "http" (include "quorate.peer" . | fromJson).secureTransport -}}
 {{- end -}}
 
 {{/* Where members know each other by name. */}}
@@ -123,7 +123,7 @@ service.nodePorts. The peer port also needs mutual TLS, because anyone who can u
 {{- $isInternal := eq .Values.service.type "ClusterIP" -}}
 {{- $requested := .Values.service.nodePorts -}}
 client
-{{- if or $isInternal (and $requested.peer (include "quorate.mutualTLS" .Values.auth.peer)) }} peer{{ end -}}
+{{- if or $isInternal (and $requested.peer (include "quorate.mutualTLS" (include "quorate.peer" . | fromJson))) }} peer{{ end -}}
 {{- if and (eq (include "quorate.pages" .) "metrics") (or $isInternal $requested.metrics) }} metrics{{ end -}}
 {{- end -}}
 
@@ -156,17 +156,19 @@ The CA that a member verifies the peers that it dials with, which it needs even 
 Left out if the values already configure a CA, or if the secret has none because a public CA issued the certificate.
 */}}
 {{- define "quorate.peerCA" -}}
-{{- $peer := .Values.auth.peer -}}
+{{- $peer := include "quorate.peer" . | fromJson -}}
 {{- $overrides := list .Values.extraEnvVars .Values.command .Values.args | toJson -}}
 {{- $isConfigured := regexMatch "(?i)peer.trusted.ca.file" $overrides -}}
+{{- $skipsNameCheck := $peer.isGenerated -}}
 {{- if and (not $peer.enableAuthentication) (not $isConfigured) -}}
 {{- if include "quorate.hasCA" (dict "of" $peer "context" $) }}
 - { name: ETCD_PEER_TRUSTED_CA_FILE, value: {{ printf "/etc/quorate/peer/%s" $peer.caFilename | quote }} }
-{{- /* A CA also turns on a reverse DNS check of connecting peers, which only enableAuthentication asks for. */}}
-{{- if not (regexMatch "(?i)peer.skip.client.san" $overrides) }}
+{{- $skipsNameCheck = true }}
+{{- end }}
+{{- end }}
+{{- /* A CA also turns on a reverse DNS check of connecting peers, which only auth.peer.enableAuthentication asks for. */}}
+{{- if and $skipsNameCheck (not (regexMatch "(?i)peer.skip.client.san" $overrides)) }}
 - { name: ETCD_PEER_SKIP_CLIENT_SAN_VERIFICATION, value: "true" }
-{{- end }}
-{{- end }}
 {{- end }}
 {{- end -}}
 

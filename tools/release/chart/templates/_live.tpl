@@ -1,11 +1,12 @@
 {{/*
 Describes the release as it runs now, in JSON. Without access to Kubernetes, as in `helm template`, it finds nothing.
 
-  exists   whether the StatefulSet exists
-  members  the entries of its --initial-cluster, which still lists members that `kubectl scale` has stopped
-  state    its --initial-cluster-state
-  size     the number of members
-  pods     "ready", "down", "pending" or "missing" for each member
+  exists      whether the StatefulSet exists
+  members     the entries of its --initial-cluster, which still lists members that `kubectl scale` has stopped
+  state       its --initial-cluster-state
+  peerSecret  the Secret with its peer certificate
+  size        the number of members
+  pods        "ready", "down", "pending" or "missing" for each member
 */}}
 {{- define "quorate.live" -}}
 {{- /* The result is cached, so that all templates decide on the same state. */ -}}
@@ -24,6 +25,12 @@ Describes the release as it runs now, in JSON. Without access to Kubernetes, as 
     {{- if and (eq $container.name "etcd") .value (not (hasKey $variables .name)) -}}
       {{- $_ := set $variables .name .value -}}
     {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- $peerSecret := "" -}}
+{{- range dig "spec" "template" "spec" "volumes" list $set -}}
+  {{- if eq .name "peer-certificates" -}}
+    {{- $peerSecret = dig "secret" "secretName" "" . -}}
   {{- end -}}
 {{- end -}}
 {{- $members := get $variables "ETCD_INITIAL_CLUSTER" | splitList "," | compact -}}
@@ -49,7 +56,24 @@ Describes the release as it runs now, in JSON. Without access to Kubernetes, as 
   {{- end -}}
   {{- $pods = append $pods $status -}}
 {{- end -}}
-{{- dict "exists" (not (empty $set)) "members" $members "state" (get $variables "ETCD_INITIAL_CLUSTER_STATE") "size" $size "pods" $pods | toJson -}}
+{{- dict "exists" (not (empty $set)) "members" $members "state" (get $variables "ETCD_INITIAL_CLUSTER_STATE") "peerSecret" $peerSecret "size" $size "pods" $pods | toJson -}}
+{{- end -}}
+
+{{/*
+Whether Helm has no access to Kubernetes, as in `helm template`. Such a render cannot keep a generated secret.
+Even an empty list is an object, and Helm itself needs the permission to list Secrets.
+*/}}
+{{- define "quorate.isOffline" -}}
+{{- if not (lookup "v1" "Secret" .Release.Namespace "") }}yes{{ end -}}
+{{- end -}}
+
+{{/* Whether nothing shows that the release has members or their volumes already. */}}
+{{- define "quorate.isNew" -}}
+{{- $live := include "quorate.live" . | fromJson -}}
+{{- if not (or $live.exists (gt (int $live.size) 0) (eq .Values.initialClusterState "existing")) -}}
+  {{- /* With access, this is an upgrade of an install that Kubernetes has rejected. */ -}}
+  {{- if or (not .Release.IsUpgrade) (not (include "quorate.isOffline" .)) }}yes{{ end -}}
+{{- end -}}
 {{- end -}}
 
 {{/*

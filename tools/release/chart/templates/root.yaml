@@ -4,6 +4,11 @@
 {{- if .Values.auth.rbac.create }}
 {{- if not .Values.auth.rbac.existingSecret }}
 {{- $kept := (lookup "v1" "Secret" .Release.Namespace $secret).data | default dict }}
+{{- if not (or (get $kept $key) .Values.auth.rbac.rootPassword) }}
+{{- if include "quorate.isOffline" . }}
+{{- fail "every render without access to Kubernetes, as in `helm template` or Argo CD, would replace the root password: set auth.rbac.existingSecret or auth.rbac.rootPassword. For a dry run, use --dry-run=server" }}
+{{- end }}
+{{- end }}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -73,7 +78,7 @@ spec:
         - name: auth
           image: {{ include "quorate.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: ["etcdctl", "--command-timeout=60s", "auth", "init", "--root-password=$(ROOT_PASSWORD)"]
+          command: ["etcdctl", "--command-timeout=60s", "auth", "init"]
           {{- if .Values.containerSecurityContext.enabled }}
           securityContext: {{- toYaml (omit .Values.containerSecurityContext "enabled") | nindent 12 }}
           {{- end }}
@@ -83,7 +88,7 @@ spec:
           env:
             - name: ETCDCTL_ENDPOINTS
               value: {{ join "," $endpoints }}
-            - name: ROOT_PASSWORD
+            - name: ETCDCTL_ROOT_PASSWORD
               valueFrom: { secretKeyRef: { name: {{ $secret | quote }}, key: {{ $key | quote }} } }
       {{- $files := dict }}
       {{- if include "quorate.hasCA" (dict "of" $client "context" $) }}

@@ -2,10 +2,12 @@
 {{- $domain := include "quorate.domain" . }}
 {{- $client := include "quorate.clientScheme" . }}
 {{- $peer := include "quorate.peerScheme" . }}
+{{- $tls := dict "client" .Values.auth.client "peer" (include "quorate.peer" . | fromJson) }}
 {{- $ports := .Values.containerPorts }}
 {{- /* `helm upgrade --reuse-values` from an older chart has no defaults for these values. */}}
 {{- $encryption := (.Values.backup | default dict).encryption | default dict }}
 {{- include "quorate.checkValues" . }}
+{{- include "quorate.checkAuthentication" . }}
 {{- include "quorate.checkMembership" . }}
 {{- include "quorate.checkRollout" . }}
 apiVersion: apps/v1
@@ -121,8 +123,8 @@ spec:
             - { name: ETCD_AUTH_TOKEN, value: {{ printf "jwt,priv-key=/etc/quorate/token/%s,sign-method=%s,ttl=%s" .privateKey.filename .signMethod .ttl | quote }} }
             {{- end }}
             {{- end }}
-            {{- include "quorate.tls" (dict "of" .Values.auth.client "at" "/etc/quorate/client" "prefix" "") | nindent 12 }}
-            {{- include "quorate.tls" (dict "of" .Values.auth.peer "at" "/etc/quorate/peer" "prefix" "PEER_") | nindent 12 }}
+            {{- include "quorate.tls" (dict "of" $tls.client "at" "/etc/quorate/client" "prefix" "") | nindent 12 }}
+            {{- include "quorate.tls" (dict "of" $tls.peer "at" "/etc/quorate/peer" "prefix" "PEER_") | nindent 12 }}
             {{- include "quorate.peerCA" . | nindent 12 }}
             {{- with .Values.extraEnvVars }}
             {{- toYaml . | nindent 12 }}
@@ -168,7 +170,7 @@ spec:
             - { name: token, mountPath: /etc/quorate/token, readOnly: true }
             {{- end }}
             {{- range $side := list "client" "peer" }}
-            {{- if include "quorate.certificates" (index $.Values.auth $side) }}
+            {{- if include "quorate.certificates" (index $tls $side) }}
             - { name: {{ $side }}-certificates, mountPath: /etc/quorate/{{ $side }}, readOnly: true }
             {{- end }}
             {{- end }}
@@ -192,7 +194,7 @@ spec:
             secretName: {{ required "auth.token.privateKey.existingSecret must name the secret that contains the JWT signing key" .Values.auth.token.privateKey.existingSecret | quote }}
         {{- end }}
         {{- range $side := list "client" "peer" }}
-        {{- with index $.Values.auth $side }}
+        {{- with index $tls $side }}
         {{- if include "quorate.certificates" . }}
         - name: {{ $side }}-certificates
           secret:

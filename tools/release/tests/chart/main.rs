@@ -169,6 +169,8 @@ fn helm_lints_and_renders_the_chart() {
         Command::new("helm")
             .args(command)
             .arg(chart())
+            .args(["--set", "auth.rbac.rootPassword=password"])
+            .args(["--set", "auth.peer.allowUnauthenticated=true"])
             .args(set_flags)
             .output()
     };

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -25,6 +25,9 @@ const EXISTING_PASSWORD: &str = "-$(it's: odd)";
 /// The content of the Secret that `backup.encryption.existingSecret` names.
 const BACKUP_KEY: &str =
     "AGE-SECRET-KEY-1YHPK8NGCZ5PW8YKG8NK523ENDHX9S5VAPMFHJM065ERVH6JHRU5Q5ZJ3GM";
+
+/// The first pod's mount of the peer certificate.
+const PEER_FILES: &str = "0/etc/quorate/peer";
 
 pub(crate) struct Pods {
     members: BTreeMap<u64, Process>,
@@ -115,6 +118,31 @@ impl Pods {
         fs::copy(CertificateAuthority::new().ca_file(), mounted).unwrap();
     }
 
+    /// Gives the first pod the chart's own peer certificate. Call this before [`Self::start`].
+    pub(crate) fn mount_peer_files(&self, release: &Release) {
+        let directory = self.directory.path().join(PEER_FILES);
+        fs::create_dir_all(&directory).unwrap();
+        for (name, encoded) in release.peer_files().as_object().unwrap() {
+            let content = STANDARD.decode(text(encoded)).unwrap();
+            fs::write(directory.join(name), content).unwrap();
+        }
+    }
+
+    /// Returns whether the first pod responds at its advertised peer URL, with a valid certificate.
+    pub(crate) fn lists_members_on_peer_port(&self, release: &Release, as_peer: bool) -> bool {
+        let initial_cluster = release.variable("ETCD_INITIAL_CLUSTER").unwrap();
+        let (_, url) = initial_cluster.split_once('=').unwrap();
+        let address = format!("::127.0.0.1:{}", self.ports[&(0, 2380)]);
+        let mut curl = Command::new("curl");
+        curl.current_dir(self.directory.path().join(PEER_FILES))
+            .args(["--fail", "--noproxy", "*", "--cacert", "ca.crt"])
+            .args(["--connect-to", &address, &format!("{url}/members")]);
+        if as_peer {
+            curl.args(["--cert", "tls.crt", "--key", "tls.key"]);
+        }
+        curl.output().unwrap().status.success()
+    }
+
     /// Runs the chart's Kubernetes `Job` that enables auth, and asserts that it succeeds.
     pub(crate) fn run_job(&self, release: &Release) {
         let output = self.job(release).output().unwrap();
@@ -131,33 +159,41 @@ impl Pods {
     pub(crate) fn etcdctl(&self, release: &Release, arguments: &str) -> bool {
         let prefix = "etcdctl --endpoints=http://127.0.0.1:2379 --dial-timeout=60s";
         let command_line: Vec<_> = prefix.split(' ').chain(arguments.split(' ')).collect();
-        self.exec(release, &command_line).status.success()
+        let output = self.exec(release, &command_line).output();
+        output.unwrap().status.success()
     }
 
-    /// Runs the instructions in the chart's `NOTES.txt`, and returns their output. This takes two
-    /// steps:
+    /// Returns the command that the instructions in `NOTES.txt` run in the first pod.
     ///
-    /// 1. A shell runs the instructions with a stub `kubectl`, which prints the command that was
-    ///    passed to `kubectl exec`.
-    /// 2. The printed command runs in the first pod.
-    pub(crate) fn run_notes(&self, release: &Release) -> Output {
-        let kubectl =
-            r#"kubectl() { if [ "$1" = get ]; then echo "$SECRET"; else printf '%s\n' "$@"; fi; }"#;
+    /// A shell runs the instructions with a stub `kubectl`, which prints the command that was
+    /// passed to `kubectl exec`, and saves its input.
+    pub(crate) fn notes_command(&self, release: &Release) -> Command {
+        let kubectl = r#"kubectl() {
+            case "$*" in
+                get*) echo "$SECRET" ;;
+                *--stdin*) printf '%s\n' "$@" && cat >"$INPUT" ;;
+                *) printf '%s\n' "$@" ;;
+            esac
+        }"#;
+        let input = self.directory.path().join("input");
+        fs::write(&input, "").unwrap();
         let commands = release.notes.lines().filter(|line| line.starts_with("  "));
         let script: Vec<_> = [kubectl].into_iter().chain(commands).collect();
         let output = Command::new("sh")
             .args(["-ec", &script.join("\n")])
             .env("SECRET", STANDARD.encode(root_password(release)))
+            .env("INPUT", &input)
             .output();
         let stdout = String::from_utf8(output.unwrap().stdout).unwrap();
         let arguments: Vec<_> = stdout.lines().skip_while(|word| *word != "--").collect();
-        self.exec(release, &arguments[1..])
+        let mut command = self.exec(release, &arguments[1..]);
+        command.stdin(fs::File::open(input).unwrap());
+        command
     }
 
-    /// Runs a command in the first pod, like `kubectl exec`.
-    fn exec(&self, release: &Release, arguments: &[&str]) -> Output {
-        let mut command = self.command(release, release.pod("StatefulSet"), 0, arguments);
-        command.output().unwrap()
+    /// Prepares a command in the first pod, like `kubectl exec`.
+    fn exec(&self, release: &Release, arguments: &[&str]) -> Command {
+        self.command(release, release.pod("StatefulSet"), 0, arguments)
     }
 
     fn command(&self, release: &Release, pod: &Value, ordinal: u64, arguments: &[&str]) -> Command {
@@ -320,7 +356,9 @@ impl Pods {
 }
 
 pub(crate) fn root_password(release: &Release) -> String {
-    let data = release.object("Secret")["data"].as_object();
+    let is_root = |it: &&Value| it["kind"] == "Secret" && it["data"]["tls.key"].is_null();
+    let secret = release.objects.iter().find(is_root);
+    let data = secret.and_then(|secret| secret["data"].as_object());
     let Some(encoded) = data.and_then(|data| data.values().next()) else {
         return EXISTING_PASSWORD.to_owned();
     };

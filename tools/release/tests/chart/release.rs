@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use saphyr::{LoadableYamlNode as _, Yaml};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
 /// Name prefix of the pods, given that the tests name their Helm release `store`. Each pod is named
@@ -21,16 +21,16 @@ pub(crate) struct Release {
 
 impl Release {
     pub(crate) fn install(values: &Value) -> Result<Self, String> {
-        Self::render(values, &[])
+        Self::render(&with_offline_defaults(values), &[])
     }
 
     pub(crate) fn upgrade(values: &Value) -> Result<Self, String> {
-        Self::render(values, &["--is-upgrade"])
+        Self::render(&with_offline_defaults(values), &["--is-upgrade"])
     }
 
     /// Renders the chart with `helm template`. Returns Helm's error output if it rejects the
     /// values.
-    fn render(values: &Value, flags: &[&str]) -> Result<Self, String> {
+    pub(crate) fn render(values: &Value, flags: &[&str]) -> Result<Self, String> {
         // `helm template` does not print `NOTES.txt`, so add a `ConfigMap` that contains the
         // rendered text.
         let notes = "apiVersion: v1\nkind: ConfigMap\nmetadata: { name: notes }\ndata:\n  \
@@ -59,6 +59,12 @@ impl Release {
         found.unwrap_or(&Value::Null)
     }
 
+    /// Returns the base64-encoded files of the generated peer certificate.
+    pub(crate) fn peer_files(&self) -> &Value {
+        let mut data = self.objects.iter().map(|object| &object["data"]);
+        data.find(|data| data["tls.key"].is_string()).unwrap()
+    }
+
     /// Returns the pod spec of the object of `kind`, which is `StatefulSet` or `Job`.
     pub(crate) fn pod(&self, kind: &str) -> &Value {
         &self.object(kind)["spec"]["template"]["spec"]
@@ -70,6 +76,12 @@ impl Release {
         let found = variables.iter().rfind(|variable| variable["name"] == name);
         found.map(|variable| text(&variable["value"]))
     }
+}
+
+/// Adds the values that `helm template` needs, because it cannot keep generated secrets.
+fn with_offline_defaults(values: &Value) -> Value {
+    let auth = json!({"rbac": {"rootPassword": "default"}, "peer": {"allowUnauthenticated": true}});
+    crate::merged(&json!({"auth": auth}), values)
 }
 
 /// Runs a Helm command on the release `store`.

@@ -114,7 +114,12 @@ fn every_value_of_the_schema_starts_a_member_or_is_rejected_by_name() {
     let run_case = |case: &Case| {
         let nest = |value, name: &String| json!({name: value});
         let change = case.path.iter().rfold(case.value.clone(), nest);
-        let values = merged(&all_features_on(), &change);
+        let mut values = merged(&all_features_on(), &change);
+        let client = &mut values["auth"]["client"];
+        if client["secureTransport"] == false || client["useAutoTLS"] == true {
+            // A new cluster would be rejected, because it could not check certificates.
+            client["enableAuthentication"] = false.into();
+        }
         let check = || match Release::install(&values) {
             Ok(release) => check(&release, &values, &started),
             Err(error) => {
@@ -153,9 +158,10 @@ fn every_combination_of_tls_values_forms_a_cluster() {
         });
         println!("{tls}");
         let values = json!({"replicaCount": 2, "auth": {"client": tls, "peer": tls}});
-        let release = Release::install(&values).unwrap();
-        check(&release, &values, &Mutex::default());
         let is_ineffective = bits & 4 != 0 && bits != 5;
+        assert_eq!(Release::install(&values).is_err(), is_ineffective);
+        let release = Release::upgrade(&values).unwrap();
+        check(&release, &values, &Mutex::default());
         assert_eq!(release.notes.contains("WARNING"), is_ineffective);
     }
 }
@@ -192,7 +198,7 @@ fn check(release: &Release, values: &Value, started: &Mutex<BTreeSet<String>>) {
     if !release.object("Job").is_null() {
         pods.run_job(release);
     }
-    let health = pods.run_notes(release);
+    let health = pods.notes_command(release).output().unwrap();
     assert!(health.status.success(), "{health:?}");
 }
 

@@ -111,3 +111,46 @@ fn external_services_publish_only_the_client_port_by_default() {
         assert_eq!(release.notes.contains("not published"), is_withheld);
     }
 }
+
+#[test]
+#[ignore = "needs helm: run ci/all.sh chart"]
+fn no_command_line_holds_the_root_password() {
+    let values = json!({"auth": {"rbac": {"rootPassword": "s3cret"}}});
+    let release = Release::install(&values).unwrap();
+    let mut pods = Pods::new(&values);
+    pods.start(&release);
+    for command in [pods.job(&release), pods.notes_command(&release)] {
+        let arguments = format!("{:?}", command.get_args());
+        assert!(!arguments.contains("s3cret"), "{arguments}");
+    }
+}
+
+#[test]
+#[ignore = "needs helm: run ci/all.sh chart"]
+fn an_offline_render_is_reproducible_or_names_the_missing_value() {
+    let auth = |auth| json!({"auth": auth});
+    let password = auth(json!({"rbac": {"existingSecret": "root"}}));
+    let tls = auth(json!({"peer": {"secureTransport": true, "existingSecret": "tls"}}));
+    let auto_tls = auth(json!({"peer": {"secureTransport": true, "useAutoTLS": true}}));
+    let running = json!({"initialClusterState": "existing"});
+    for (values, missing) in [
+        (tls.clone(), "auth.rbac.existingSecret"),
+        (running.clone(), "auth.rbac.existingSecret"),
+        (password.clone(), "auth.peer.existingSecret"),
+        (merged(&password, &auto_tls), "auth.peer.existingSecret"),
+    ] {
+        let error = Release::render(&values, &[]).expect_err(missing);
+        assert!(error.contains(missing), "{error}");
+    }
+    for (values, flags, scheme) in [
+        (merged(&password, &tls), &[][..], "https:"),
+        (merged(&password, &running), &[], "http:"),
+        (password, &["--is-upgrade"], "http:"),
+        (auth(json!({"rbac": {"create": false}})), &[], "http:"),
+    ] {
+        let [first, second] = [(); 2].map(|()| Release::render(&values, flags).unwrap());
+        assert_eq!(first.objects, second.objects);
+        let urls = first.variable("ETCD_LISTEN_PEER_URLS").unwrap();
+        assert!(urls.starts_with(scheme), "{values}: {urls}");
+    }
+}

@@ -60,7 +60,7 @@ fn upgrades_that_would_split_the_cluster_are_rejected() {
     let grown = json!({"replicaCount": 7, "initialClusterState": "new"});
     check_upgrade(&live, &grown, "second cluster");
     for change in [
-        json!({"auth": {"peer": {"secureTransport": true, "useAutoTLS": true}}}),
+        json!({"auth": {"peer": {"allowUnauthenticated": true}}}),
         json!({"containerPorts": {"peer": 2390}}),
         json!({"clusterDomain": "other.local"}),
     ] {
@@ -80,7 +80,8 @@ fn the_ca_is_used_unless_the_secret_has_none_or_the_values_set_it() {
     const VARIABLE: &str = "ETCD_PEER_TRUSTED_CA_FILE";
     let live = Namespace::new();
     let tls = json!({"secureTransport": true, "existingSecret": "tls"});
-    let values = json!({"auth": {"client": tls, "peer": tls}});
+    let peer = merged(&tls, &json!({"allowUnauthenticated": true}));
+    let values = json!({"auth": {"client": tls, "peer": peer}});
     for (key, expected) in [
         ("ca.crt", Some("/etc/quorate/peer/ca.crt")),
         ("tls.crt", None),

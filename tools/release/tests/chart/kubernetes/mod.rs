@@ -3,6 +3,7 @@
 mod control_plane;
 mod kubeadm;
 mod membership;
+mod secrets;
 mod upgrades;
 
 use serde_json::Value;
