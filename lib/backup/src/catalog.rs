@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::marker::Marker;
 use crate::moment::Moment;
 use crate::object::{Kind, Object};
 
@@ -13,6 +14,7 @@ use crate::object::{Kind, Object};
 pub struct Catalog {
     /// The clusters that have backups, sorted by cluster ID.
     pub clusters: Vec<Cluster>,
+    pub(crate) markers: Vec<Marker>,
 }
 
 /// The backups of one cluster.
@@ -41,8 +43,10 @@ impl Catalog {
     /// pairs. Ignores files that are neither snapshots nor segments of the Raft log.
     pub fn new(listing: impl IntoIterator<Item = (String, u64)>) -> Self {
         let mut clusters: BTreeMap<u64, BTreeMap<String, Timeline>> = BTreeMap::new();
+        let mut markers = Vec::new();
         for (path, bytes) in listing {
             let Some(object) = Object::parse(&path, bytes) else {
+                markers.extend(Marker::parse(&path));
                 continue;
             };
             let Some((timeline, _)) = path.rsplit_once('/') else {
@@ -81,6 +85,7 @@ impl Catalog {
         };
         Self {
             clusters: clusters.into_iter().map(cluster).collect(),
+            markers,
         }
     }
 

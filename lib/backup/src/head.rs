@@ -18,6 +18,7 @@ use prost::Message as _;
 use quorate_proto::raftpb::Entry;
 use sha2::{Digest as _, Sha256};
 
+use crate::history::Origin;
 use crate::segment::{Damaged, checked_content};
 
 /// The name of the directory that holds a cluster's backup progress records (`Head`), which the
@@ -80,6 +81,9 @@ pub(crate) struct Head {
     /// The number of times that the process has moved its head to a new path.
     #[prost(uint64, tag = "12")]
     pub(crate) generation: u64,
+    /// How the lineage's Raft log began. Version 0.1.4 and earlier neither write nor keep this.
+    #[prost(message, optional, tag = "13")]
+    pub(crate) origin: Option<Origin>,
 }
 
 /// The point at which a clone (another cluster with the same ID) took over a timeline (the backup

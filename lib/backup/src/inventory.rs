@@ -9,7 +9,8 @@
 //! Lineages are ordered by these heartbeats, never by name. For an older lineage A and a newer
 //! lineage B:
 //!
-//! - If B started after A had stopped, B is the successor of A.
+//! - If B started after A had stopped, B is the successor of A, provided that it continues A's
+//!   history (see [`crate::history`]).
 //! - If B ran only while A was running, B is a clone, and is restored only on request.
 //! - If B started while A was running and then outlived A, the operator must choose between them.
 
@@ -17,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalog::{Cluster, Timeline};
 use crate::head::{Head, Heads};
+use crate::history::{Origin, count_unrelated};
 use crate::moment::Moment;
 use crate::object::Object;
 use crate::plan::{Plan, RestoreError, Source};
@@ -66,6 +68,7 @@ pub struct Summary {
     pub is_clone: bool,
     pub(crate) lineage: String,
     pub(crate) lineage_start: i64,
+    pub(crate) origin: Option<Origin>,
     pub(crate) heartbeat: i64,
     /// The index of the last Raft entry that was uploaded. It stays the same if the backup file
     /// that held the entry is deleted.
@@ -176,15 +179,24 @@ impl Inventory {
         timelines.map(Summary::original).collect()
     }
 
+    /// Returns whether the newest timeline fails to continue the history of an older one.
+    pub(crate) fn is_newest_unrelated(&self) -> bool {
+        let eligible = self.eligible();
+        !eligible.is_empty() && count_unrelated(&eligible) == eligible.len()
+    }
+
     fn plan_by_default(&self, point: RestorePoint) -> Result<Plan, RestoreError> {
         let eligible = self.eligible();
         let newest = *eligible.last().ok_or(NoRecipe::Empty)?;
         self.check_no_concurrent_cluster(newest)?;
+        let unrelated = count_unrelated(&eligible);
+        if unrelated == eligible.len() {
+            return Err(RestoreError::Unrelated);
+        }
         let mut plan = self.plan_among(&eligible, point)?;
-        let mut chosen = eligible
-            .iter()
-            .filter(|summary| summary.name() == plan.timeline);
-        let chosen = chosen.next().expect("the plan uses an eligible timeline");
+        let mut related = eligible[unrelated..].iter();
+        let chosen = related.find(|summary| summary.name() == plan.timeline);
+        let chosen = chosen.ok_or(RestoreError::Unrelated)?;
         self.check_no_concurrent_cluster(chosen)?;
         let others = self.timelines.iter();
         let others =
@@ -322,6 +334,7 @@ impl Summary {
             is_clone: false,
             lineage: head.map_or_else(|| path.clone(), |head| head.lineage.clone()),
             lineage_start,
+            origin: heads.for_timeline(&path).find_map(|head| head.origin),
             heartbeat: heartbeat.unwrap_or(lineage_start).max(lineage_start),
             end: head.map_or(0, |head| head.end),
             before_fork: None,
@@ -344,6 +357,11 @@ impl Summary {
     pub fn name(&self) -> &str {
         let path = &self.timeline.path;
         path.rsplit_once('/').map_or(path, |(_, name)| name)
+    }
+
+    /// Returns the time at which the backup of this Raft log began. Retention does not change it.
+    pub fn started(&self) -> Moment {
+        Moment(self.lineage_start)
     }
 
     /// Returns the first Raft index whose entry was uploaded but is now missing from the backup
@@ -393,7 +411,7 @@ impl Summary {
         ran_together || (is_outlived && other.last() < self.last())
     }
 
-    fn last(&self) -> u64 {
+    pub(crate) fn last(&self) -> u64 {
         self.timeline.newest().map_or(0, Object::last).max(self.end)
     }
 

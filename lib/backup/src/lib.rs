@@ -5,6 +5,7 @@
 //!   TARGET/<cluster>/<timeline>/image-<index>-r<revision>-<time>.db        full snapshot
 //!                               log-<first>-<last>-r<revision>-<time>.pb   committed Raft entries
 //!   TARGET/<cluster>/heads/<timeline>.<term>-<writer>                      a leader's progress
+//!   TARGET/<cluster>/members/<member>-<retention>-<generation>             a member's marker
 //! ```
 //!
 //! A [`Timeline`] is a directory that holds a gapless Raft log, split into segment files, and
@@ -46,8 +47,10 @@
 mod catalog;
 mod compat;
 mod head;
+mod history;
 mod inventory;
 mod label;
+mod marker;
 mod moment;
 #[cfg(feature = "museum")]
 #[doc(hidden)]
@@ -71,6 +74,8 @@ pub use catalog::{Catalog, Cluster, Timeline};
 pub use head::Heads;
 #[cfg_attr(doc, doc(hidden))]
 pub use inventory::{Inventory, Summary};
+#[cfg_attr(doc, doc(hidden))]
+pub use marker::Marker;
 #[cfg_attr(doc, doc(hidden))]
 pub use moment::Moment;
 #[cfg_attr(doc, doc(hidden))]

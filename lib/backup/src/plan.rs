@@ -78,6 +78,11 @@ pub enum RestoreError {
     )]
     Rivals(String, String),
     #[error(
+        "the backup target holds unrelated histories with one cluster ID: a later cluster started \
+         empty, or from an older state. Choose one with --timeline"
+    )]
+    Unrelated,
+    #[error(
         "the newest timeline, {newest}, has no full snapshot; --timeline {older} restores an older \
          state"
     )]

@@ -7,6 +7,7 @@ use crate::catalog::{Catalog, cluster_path};
 use crate::head::{self, Heads};
 use crate::inventory::{Inventory, Summary};
 use crate::label;
+use crate::marker;
 use crate::writer::{Action, Outcome};
 
 /// The maximum number of attempts to read the heads. Each attempt lists the heads and then reads
@@ -58,6 +59,10 @@ impl Action {
         Ok(match self {
             Self::ReadHeads => Outcome::Heads(read_heads(store, cluster).await?),
             Self::List => Outcome::Catalog(read_catalog(store, Some(cluster)).await?),
+            Self::ListMarkers => {
+                let listing = store.list(&marker::directory(cluster)).await?;
+                Outcome::Markers(Catalog::new(listing).markers)
+            }
             Self::Read(path) => Outcome::Content(store.read(&path).await?),
             Self::Probe(path) => Outcome::Exists(store.contains(&path).await?),
             Self::Put(path, content) => {

@@ -52,6 +52,8 @@ pub struct Observation {
     /// Whether a linearizable read (ReadIndex) succeeded after the time `before`, and before the
     /// status was read.
     pub is_confirmed: bool,
+    /// The current term.
+    pub term: u64,
     /// The current term, if this member is the leader.
     pub leader_term: Option<u64>,
     /// The applied index.
@@ -76,6 +78,7 @@ impl Observation {
             before,
             after,
             is_confirmed,
+            term: status.term.0,
             leader_term: (status.leader == Some(member)).then_some(status.term.0),
             applied: status.applied.0,
             revision: status.revision.0,

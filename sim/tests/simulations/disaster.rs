@@ -20,14 +20,15 @@ fn run_passing(simulation: Simulation, seeds: Range<u64>) -> BTreeSet<&'static s
 
 #[test]
 fn backup_seeds_pass_and_reach_every_script_and_alarm() {
-    let events = run_passing(Simulation::Backup, 0..36);
+    let events = run_passing(Simulation::Backup, 0..39);
     let scripts = events.iter().filter(|it| it.starts_with("script: "));
-    assert_eq!(scripts.count(), 23, "{events:?}");
+    assert_eq!(scripts.count(), 26, "{events:?}");
     for event in [
         "promise: kept",
         "restores to a time",
         "losses repaired",
         "notice: conflict",
+        "notice: unrelated history",
         "notice: gap in the WAL",
         "notice: objects expired",
         "restore-backup",

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use super::BackupTargetError;
 use crate::catalog::Timeline;
 use crate::head::is_head;
+use crate::marker::{self, Marker};
 use crate::object::Object;
 
 /// The file name suffix of uploads in progress.
@@ -254,13 +255,16 @@ fn may_hold_objects(directory: &str) -> bool {
 fn is_foreign(path: &str) -> bool {
     match path.split('/').collect::<Vec<_>>()[..] {
         [cluster] => cluster.len() != 16 || !may_hold_objects(path),
-        [_, name] => name != crate::head::DIRECTORY && Timeline::start_time(path).is_none(),
+        [_, name] => {
+            ![crate::head::DIRECTORY, marker::DIRECTORY].contains(&name)
+                && Timeline::start_time(path).is_none()
+        }
         _ => !is_object(path),
     }
 }
 
 fn is_object(path: &str) -> bool {
-    is_head(path) || Object::parse(path, 0).is_some()
+    is_head(path) || Object::parse(path, 0).is_some() || Marker::parse(path).is_some()
 }
 
 /// Returns whether `path` names the temporary file of an object upload.

@@ -1,14 +1,18 @@
 //! The backup writer, as a sans-IO state machine. See `lib/backup/README.md`.
 //!
-//! A follower writes nothing. A new leader first runs a `TimelineSearch` to select a timeline,
-//! which is the directory that holds the backup of one Raft log. It then runs a `Session`, which
-//! uploads Raft entries to that timeline. The session has two helpers: `SnapshotScheduler` takes
-//! and uploads full snapshots, and `Upkeep` looks for missing objects and applies retention.
+//! Every member runs a `Monitor`, which checks the backup target. Only the leader writes backups.
+//! It first runs a `TimelineSearch` to select a timeline, which is the directory that holds the
+//! backup of one Raft log. It then runs a `Session`, which uploads Raft entries to that timeline.
+//! The session has two helpers: `SnapshotScheduler` takes and uploads full snapshots, and `Upkeep`
+//! looks for missing objects and applies retention.
 //!
 //! The caller, called the driver here, reports the member's status to [`Writer::observe`] and
 //! executes the actions from [`Writer::poll`]. Any action may fail, or take effect arbitrarily
 //! late. This module never reads a clock or accesses the backup target.
 
+mod monitor;
+mod origin;
+mod retention;
 mod rotation;
 mod search;
 mod seek;
@@ -19,12 +23,15 @@ mod upkeep;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_core::node::Status;
 use quorate_proto::raftpb::Entry;
 
+use self::monitor::Monitor;
 use self::search::{SearchReason, TimelineSearch};
 use self::session::Session;
 use crate::catalog::Catalog;
 use crate::head::Heads;
+use crate::marker::Marker;
 use crate::moment::Moment;
 use crate::timestamps::{ClockReading, Observation, Timestamps};
 
@@ -66,6 +73,8 @@ pub enum Lane {
     Image,
     /// Checks the backup target for missing objects, and deletes expired objects.
     Upkeep,
+    /// Watches the leader's progress, and writes this member's marker.
+    Monitor,
 }
 
 /// An IO operation that the caller of [`Writer::poll`] must execute. Its result is
@@ -95,6 +104,8 @@ pub enum Action {
     ReadHeads,
     /// List all of the cluster's objects. Results in [`Outcome::Catalog`].
     List,
+    /// List the markers of the cluster's members. Results in [`Outcome::Markers`].
+    ListMarkers,
     /// Read the object at this path. Results in [`Outcome::Content`].
     Read(String),
     /// Check whether the object at this path exists. Results in [`Outcome::Exists`].
@@ -130,6 +141,8 @@ pub enum Outcome {
     Heads(Heads),
     /// The list of the cluster's backup objects, such as snapshots and log segments.
     Catalog(Catalog),
+    /// The markers of the cluster's members.
+    Markers(Vec<Marker>),
     /// The content of the backup object that `Action::Read` requested.
     Content(Bytes),
     /// Whether the object exists.
@@ -156,6 +169,8 @@ pub enum Notice {
     Foreign(Vec<String>),
     /// An IO operation of the backup writer (an `Action`) failed and will be retried.
     Failed(String),
+    /// This member could not read or write the backup target when it checked it.
+    CheckFailed(String),
     /// A deletion failed and will be retried.
     RemoveFailed(String),
     /// The backup of the Raft log has resumed after a failure.
@@ -166,23 +181,26 @@ pub enum Notice {
     /// Another cluster with the same cluster ID has written to a timeline (the backup of one Raft
     /// log). Holds the path of that timeline.
     Conflict(String),
+    /// This cluster does not continue an older backup with its ID.
+    Unrelated,
     /// The wall clock jumped by this many milliseconds. The backup's timestamps come from that
     /// clock, so the timestamps of all later entries are shifted by the same amount.
     ClockStep(i64),
 }
 
-/// The state machine that writes one member's backups. It writes only while the member is the
-/// leader.
+/// The state machine that writes one member's backups. It uploads data only while the member is
+/// the leader.
 #[derive(Debug)]
 pub struct Writer {
     context: Context,
     role: Role,
-    /// The running action of each [`Lane`], if any. A lane is a category of actions: log, snapshot
-    /// or upkeep. Each element holds the value of `epoch` at the time when the action was issued.
+    monitor: Monitor,
+    /// The running action of each [`Lane`], if any. A lane is a category of actions: log, snapshot,
+    /// upkeep or monitor. Each element holds the value of `epoch` when the action was issued.
     ///
     /// `epoch` is incremented whenever `role` changes. The result of an action from an earlier
     /// epoch is dropped.
-    running: [Option<u64>; 3],
+    running: [Option<u64>; 4],
     epoch: u64,
     /// Whether the writer still has to emit [`Action::DiscardImage`], which tells the caller to
     /// release its snapshot of the store. The caller took that snapshot for an upload, but `role`
@@ -205,6 +223,8 @@ struct Context {
     settings: Settings,
     now: ClockReading,
     timestamps: Timestamps,
+    /// The IDs of the cluster's members.
+    members: Vec<u64>,
     /// The current Raft term, if this member is the leader.
     term: Option<u64>,
     /// The start time of the last linearizable read that succeeded in the current Raft term.
@@ -240,7 +260,8 @@ impl Writer {
                 ..Context::default()
             },
             role: Role::Follower,
-            running: [None; 3],
+            monitor: Monitor::default(),
+            running: [None; 4],
             epoch: 0,
             must_discard: false,
             retry_at: None,
@@ -253,6 +274,7 @@ impl Writer {
     /// - Several times per second, with a status that it read right after a successful linearizable
     ///   read.
     pub fn observe(&mut self, observation: &Observation) {
+        self.monitor.observe(observation);
         let context = &mut self.context;
         context.timestamps.record(observation);
         context.observe_wall_clock(observation.after);
@@ -273,12 +295,19 @@ impl Writer {
         }
     }
 
+    /// Records the cluster's membership. Only a current member can extend the retention period.
+    pub fn observe_members(&mut self, status: &Status) {
+        let members = &mut self.context.members;
+        members.clear();
+        members.extend(status.members.iter().map(|it| it.id));
+    }
+
     /// Returns the next action to start. Call this repeatedly until it returns `None`. Do so after
     /// each call of [`Writer::observe`] or [`Writer::complete`], and at least several times per
     /// second.
     pub fn poll(&mut self, now: ClockReading) -> Option<(Lane, Action)> {
         self.context.now = now;
-        for lane in [Lane::Log, Lane::Image, Lane::Upkeep] {
+        for lane in [Lane::Log, Lane::Image, Lane::Upkeep, Lane::Monitor] {
             if self.running[lane as usize].is_some() {
                 continue;
             }
@@ -307,6 +336,7 @@ impl Writer {
             (Lane::Log, Role::Writing(session)) => session.poll(context),
             (Lane::Image, Role::Writing(session)) => session.poll_snapshot(context, is_backing_off),
             (Lane::Upkeep, Role::Writing(session)) => session.poll_upkeep(context),
+            (Lane::Monitor, _) => self.monitor.poll(context),
             _ => None,
         }
     }
@@ -318,7 +348,11 @@ impl Writer {
     /// If `result` holds a different `Outcome` variant than the one documented for that `Action`.
     pub fn complete(&mut self, now: ClockReading, lane: Lane, result: Result<Outcome, String>) {
         self.context.now = now;
-        if self.running[lane as usize].take() != Some(self.epoch) {
+        let epoch = self.running[lane as usize].take();
+        if lane == Lane::Monitor {
+            return self.monitor.complete(&mut self.context, result);
+        }
+        if epoch != Some(self.epoch) {
             self.must_discard |= matches!(result, Ok(Outcome::Taken { .. }));
             return;
         }
@@ -383,11 +417,11 @@ impl Writer {
         })
     }
 
-    /// Returns the monotonic time since which the backup has been lagging, or `None` if it is up to
-    /// date or this member is a follower.
+    /// Returns the monotonic time since which the backup in this member's target has been lagging,
+    /// or `None` if it is up to date.
     pub fn behind_since(&self) -> Option<Duration> {
         match &self.role {
-            Role::Follower => None,
+            Role::Follower => self.monitor.behind_since(self.context.now.monotonic),
             Role::Searching(search) => Some(search.since),
             Role::Writing(session) => session.behind_since(&self.context),
         }
@@ -401,6 +435,17 @@ impl Writer {
     ///   select this cluster's backup by default.
     pub fn has_conflict(&self) -> bool {
         matches!(&self.role, Role::Writing(session) if session.has_conflict(&self.context))
+    }
+
+    /// Returns whether this member leads a cluster that does not continue an older backup with its
+    /// ID, for example because it started empty.
+    pub fn is_unrelated(&self) -> bool {
+        matches!(&self.role, Role::Writing(session) if session.is_unrelated())
+    }
+
+    /// Returns whether this member's last attempts to write to the backup target have failed.
+    pub fn is_unwritable(&self) -> bool {
+        self.monitor.is_unwritable()
     }
 
     /// Returns the notices that have accumulated since the last call.

@@ -109,6 +109,7 @@ mod tests {
                 Action::List => {
                     Outcome::Catalog(Catalog::new(self.objects.keys().map(|it| (it.clone(), 0))))
                 }
+                Action::ListMarkers => Outcome::Markers(Vec::new()),
                 Action::Probe(path) => Outcome::Exists(self.objects.contains_key(&path)),
                 Action::Put(path, content) => self.put(path, content)?,
                 Action::Remove(_) if !self.may_delete => return Err("AccessDenied".to_owned()),
@@ -139,6 +140,7 @@ mod tests {
                 before: now,
                 after: now,
                 is_confirmed: true,
+                term: 1,
                 leader_term: Some(1),
                 applied: second,
                 revision: second as i64,

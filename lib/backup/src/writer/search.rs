@@ -18,11 +18,13 @@ use bytes::Bytes;
 #[cfg(feature = "museum")]
 use quorate_core::internal::bugs::{Bug, planted};
 
+use super::origin::OriginLookup;
 use super::seek::PositionLookup;
 use super::session::Session;
 use super::{Action, CLOCK_STEP_MIN_MS, Context, Notice, Outcome, unexpected};
 use crate::catalog::{Catalog, Timeline};
 use crate::head::{Fork, Head, Heads, Position, fingerprint};
+use crate::history::Origin;
 use crate::inventory::Inventory;
 use crate::moment::Moment;
 use crate::object::{Kind, Object};
@@ -83,7 +85,8 @@ enum Step {
     Compare(PositionLookup),
     List,
     ReadSegment,
-    Start(PositionLookup),
+    FindOrigin(OriginLookup),
+    Start(PositionLookup, Origin),
 }
 
 #[derive(Debug)]
@@ -135,25 +138,30 @@ impl TimelineSearch {
             if !is_confirmed {
                 return None;
             }
-            self.step = self.choose(context.timestamps.applied());
+            self.step = self.choose(context);
         }
         Some(match &self.step {
             Step::ReadHeads => Action::ReadHeads,
-            Step::Compare(lookup) | Step::Start(lookup) => lookup.action(),
+            Step::Compare(lookup) | Step::Start(lookup, _) => lookup.action(),
+            Step::FindOrigin(lookup) => lookup.action(),
             Step::List => Action::List,
             Step::ReadSegment => Action::Read(self.headless.last()?.segments.last()?.path.clone()),
             Step::Choose => unreachable!("`choose` never returns `Step::Choose`"),
         })
     }
 
-    fn choose(&mut self, applied: u64) -> Step {
+    fn choose(&mut self, context: &Context) -> Step {
+        let applied = context.timestamps.applied();
         let is_possible = |it: &Position| it.index <= applied && it.fingerprint != 0;
         self.candidates
             .retain(|candidate| candidate.unchecked.iter().all(is_possible));
         match self.candidates.last().and_then(|it| it.unchecked.last()) {
             Some(position) => Step::Compare(PositionLookup::new(position.index)),
             None if matches!(self.reason, SearchReason::Elected) && !self.has_listed => Step::List,
-            None => Step::Start(PositionLookup::new(applied)),
+            None => {
+                let revision = context.timestamps.sample(applied).map(|it| it.revision);
+                Step::FindOrigin(OriginLookup::new(applied, revision.unwrap_or(0)))
+            }
         }
     }
 
@@ -163,9 +171,14 @@ impl TimelineSearch {
         outcome: Outcome,
     ) -> Option<Box<Session>> {
         match (&mut self.step, outcome) {
-            (Step::Start(lookup), Outcome::Entries(entries)) => {
-                let position = lookup.complete(&entries)?;
-                return Some(self.start(context, position));
+            (Step::FindOrigin(lookup), Outcome::Entries(entries)) => {
+                let origin = lookup.complete(&entries)?;
+                self.step = Step::Start(PositionLookup::new(context.timestamps.applied()), origin);
+                return None;
+            }
+            (Step::Start(lookup, origin), Outcome::Entries(entries)) => {
+                let (position, origin) = (lookup.complete(&entries)?, *origin);
+                return Some(self.start(context, position, origin));
             }
             (Step::Compare(lookup), Outcome::Entries(entries)) => {
                 let position = lookup.complete(&entries)?;
@@ -289,7 +302,7 @@ impl TimelineSearch {
         }
     }
 
-    fn start(&self, context: &mut Context, position: Position) -> Box<Session> {
+    fn start(&self, context: &mut Context, position: Position, origin: Origin) -> Box<Session> {
         let (settings, lineage_start) = (&context.settings, context.heartbeat);
         let name = Timeline::new_path(settings.cluster, settings.member, Moment(lineage_start));
         let timeline = format!("{name}-{:04x}", settings.writer & 0xffff);
@@ -300,6 +313,7 @@ impl TimelineSearch {
             term: context.term(),
             writer: settings.writer,
             announced: position,
+            origin: Some(origin),
             end: position.index,
             complete_until: context.confirmed.unwrap_or_default().wall.0,
             ..Head::default()
@@ -332,6 +346,7 @@ impl TimelineSearch {
         if let Some(old) = predecessor {
             head.lineage = old.lineage.clone();
             head.lineage_start = old.lineage_start;
+            head.origin = old.origin;
         }
         Session::start(context, head, self.since)
     }

@@ -38,7 +38,7 @@ const SEGMENT_BYTES: usize = 8 << 20;
 
 /// The interval at which an idle leader rewrites its progress record in the backup target, to show
 /// that the backup is still complete.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The maximum number of log segments that the leader uploads between two updates of its progress
 /// record in the backup target. The record also shows that the leader is alive, so it needs regular
@@ -402,6 +402,10 @@ impl Session {
 
     pub(super) fn has_conflict(&self, context: &Context) -> bool {
         self.upkeep.has_conflict(context)
+    }
+
+    pub(super) fn is_unrelated(&self) -> bool {
+        self.upkeep.is_unrelated()
     }
 
     pub(super) fn has_pinned_snapshot(&self) -> bool {

@@ -15,10 +15,11 @@ use std::time::Duration;
 #[cfg(feature = "museum")]
 use quorate_core::internal::bugs::{Bug, planted};
 
+use super::retention::Retention;
 use super::snapshots::SnapshotScheduler;
 use super::{Action, Context, Notice, Outcome, unexpected};
 use crate::catalog::{Cluster, Timeline, expired};
-use crate::head::{Head, Heads, is_head};
+use crate::head::{Head, Heads};
 use crate::inventory::{CONCURRENT_MS, Inventory, Summary};
 use crate::object::Object;
 
@@ -71,6 +72,9 @@ pub(super) struct Upkeep {
     /// cluster with the same ID also has a backup there. Such a restore would either select the
     /// other cluster's backup, or fail because the choice is ambiguous.
     is_shadowed: bool,
+    /// Whether this cluster does not continue an older backup with its ID.
+    is_unrelated: bool,
+    retention: Retention,
 }
 
 #[derive(Debug, Default)]
@@ -130,6 +134,10 @@ impl Upkeep {
         self.is_shadowed || self.has_seen_other_writer(context)
     }
 
+    pub(super) fn is_unrelated(&self) -> bool {
+        self.is_unrelated
+    }
+
     fn has_seen_other_writer(&self, context: &Context) -> bool {
         let is_recent = |seen| context.now.monotonic < seen + CONFLICT_DURATION;
         self.conflict_seen_at.is_some_and(is_recent)
@@ -143,7 +151,10 @@ impl Upkeep {
     ) -> Option<Action> {
         let now = context.now.monotonic;
         if !self.expired.is_empty() {
-            let objects = self.expired.iter().filter(|it| !is_head(it));
+            let objects = self
+                .expired
+                .iter()
+                .filter(|it| Object::parse(it, 0).is_some());
             self.step = Step::Remove(objects.count());
             return Some(Action::Remove(std::mem::take(&mut self.expired)));
         }
@@ -185,6 +196,7 @@ impl Upkeep {
                 },
                 Ok(Outcome::Catalog(catalog)),
             ) => {
+                self.retention.on_markers(context, catalog.markers);
                 // Skip the check for lost backup objects if a snapshot was uploaded while the
                 // object list was being fetched. The list might omit that snapshot, and the check
                 // would then report it as lost.
@@ -238,6 +250,12 @@ impl Upkeep {
                 format!("{damaged}; delete this head object, because no leader will rewrite it");
             context.notices.push(Notice::Failed(error));
         }
+
+        let is_unrelated = inventory.is_newest_unrelated();
+        if is_unrelated && !self.is_unrelated {
+            context.notices.push(Notice::Unrelated);
+        }
+        self.is_unrelated = is_unrelated;
 
         let empty = Timeline::empty(&own_head.timeline);
         let summary = all
@@ -336,7 +354,7 @@ impl Upkeep {
         lineage.push(timeline);
 
         let settings = &context.settings;
-        let objects = settings.retention.map(|retention| {
+        let objects = self.retention.period(context).map(|retention| {
             expired(
                 &lineage,
                 context.now.wall,
@@ -363,6 +381,7 @@ impl Upkeep {
         let heads = heads.filter(|it| it.fork.as_ref().is_none_or(|it| !has_objects(&it.timeline)));
         let heads = superseded(&self.heads, own_head).into_iter().chain(heads);
         self.expired.extend(heads.map(Head::path));
+        self.expired.extend(self.retention.take_stale_markers());
     }
 }
 

@@ -101,6 +101,7 @@ impl Driver {
     }
 
     fn receive_observations(&mut self) {
+        self.writer.observe_members(&self.executor.state.status());
         while let Ok(observation) = self.observations.try_recv() {
             self.writer.observe(&observation);
         }

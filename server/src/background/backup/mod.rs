@@ -1,5 +1,5 @@
 //! Continuous backup: the leader uploads snapshots and applied Raft entries to the backup target,
-//! which is the location given by `--backup-dir`.
+//! which is the location given by `--backup-dir`. Every member checks that target.
 //!
 //! The main thread samples the member's Raft status. [`Writer`], a sans-IO state machine, turns
 //! those samples into actions, and [`Driver`] executes the actions. The driver gets Raft entries

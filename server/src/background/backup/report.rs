@@ -43,6 +43,8 @@ impl Reporter {
         metrics
             .set_oldest_pending_write(writer.behind_since().map(|since| observer.instant(since)));
         metrics.conflict.set(writer.has_conflict().into());
+        metrics.unrelated.set(writer.is_unrelated().into());
+        metrics.unwritable.set(writer.is_unwritable().into());
         for notice in writer.take_notices() {
             self.on_notice(notice);
         }
@@ -78,7 +80,22 @@ impl Reporter {
                 "retention skips timelines that may belong to another cluster with the same id; \
                  delete them when they are no longer needed"
             ),
-            Notice::Failed(error) => self.on_failure(error),
+            Notice::Failed(error) => {
+                self.failing_since.get_or_insert_with(Instant::now);
+                if self.record_failure(&error, "upload") {
+                    let place = &self.target;
+                    warn!(place, error, "cannot write to the backup target; retrying");
+                }
+            }
+            Notice::CheckFailed(error) => {
+                if self.record_failure(&error, "check") {
+                    let place = &self.target;
+                    warn!(
+                        place,
+                        error, "cannot use the backup target from this member"
+                    );
+                }
+            }
             Notice::RemoveFailed(error) => warn!(error, "cannot remove old backups"),
             Notice::Recovered => {
                 self.logged.clear();
@@ -101,6 +118,11 @@ impl Reporter {
                 "another cluster with the same id is writing backups to this target; give it its \
                  own --backup-dir"
             ),
+            Notice::Unrelated => error!(
+                place,
+                "this cluster started empty, or from an older state, next to the backup of an \
+                 earlier cluster with the same id; run `quorateutl backup verify` to list both"
+            ),
             Notice::ClockStep(step_ms) => warn!(
                 step_ms,
                 "backup timestamps jumped after a clock change; use --revision to restore to a \
@@ -110,17 +132,18 @@ impl Reporter {
         }
     }
 
-    fn on_failure(&mut self, error: String) {
+    /// Counts a failure of `operation`, and returns whether to log it.
+    fn record_failure(&mut self, error: &str, operation: &str) -> bool {
         self.metrics.work.backups.failures.increment();
-        self.failing_since.get_or_insert_with(Instant::now);
         self.logged.retain(|(_, at)| at.elapsed() < REPEAT_INTERVAL);
         // Suppress repeats by comparing only the root cause, which follows the last ": " in the
         // message. The text before it includes a file path, which differs between attempts.
         let cause = error.rsplit(": ").next().unwrap_or_default();
-        if self.logged.iter().all(|(known, _)| known != cause) {
-            self.logged.push((cause.to_owned(), Instant::now()));
-            let place = &self.target;
-            warn!(place, error, "cannot write to the backup target; retrying");
+        let failure = format!("{operation}: {cause}");
+        let is_new = self.logged.iter().all(|(known, _)| *known != failure);
+        if is_new {
+            self.logged.push((failure, Instant::now()));
         }
+        is_new
     }
 }

@@ -24,13 +24,17 @@ pub struct BackupMetrics {
     /// 1 if this member is the leader and has detected another cluster with the same ID writing to
     /// the same backup location. Otherwise 0.
     pub(crate) conflict: Gauge,
+    /// 1 if this member leads a cluster that does not continue an older backup with its ID.
+    pub(crate) unrelated: Gauge,
+    /// 1 if this member cannot write to the backup target.
+    pub(crate) unwritable: Gauge,
     /// The time of the oldest write that has not been backed up yet.
     oldest_pending_write: Mutex<Option<Instant>>,
 }
 
 impl BackupMetrics {
     /// Sets the time of the oldest write that has not been backed up. Pass `None` if the backup is
-    /// current or this member is not the leader.
+    /// current.
     pub fn set_oldest_pending_write(&self, since: Option<Instant>) {
         *lock(&self.oldest_pending_write) = since;
     }

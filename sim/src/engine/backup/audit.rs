@@ -2,7 +2,7 @@
 //! the writer, and not to the restore that later reads it.
 
 use bytes::Bytes;
-use quorate_backup::{Catalog, Kind, Moment, Object, Segment};
+use quorate_backup::{Catalog, Kind, Marker, Moment, Object, Segment};
 
 use super::site::{Site, wall_clock};
 use super::store::{Change, Host};
@@ -20,6 +20,8 @@ pub(super) fn check(sites: &[Site], host: Host, change: &Change, skew_ms: u64) -
             let mut objects = timelines.flat_map(|it| it.images.iter().chain(&it.segments));
             objects.try_for_each(|object| check_upload(site, object, content, skew_ms))
         }
+        // Clones have the same member IDs, and so share the paths of their markers.
+        Change::Removed(path, _) if Marker::parse(path).is_some() => Ok(()),
         Change::Removed(path, owner) if sites[owner.site].log != site.log => {
             let evidence = format!(
                 "retention on {host} deleted {path}, which {owner} of another cluster wrote"

@@ -109,6 +109,7 @@ impl Driver {
         let times = (confirmed.unwrap_or(clock), clock);
         self.observed = Observation::new(id, status, times, confirmed.is_some());
         self.writer.observe(&self.observed);
+        self.writer.observe_members(status);
         let is_due = self.confirmation.is_none() && now.ms >= self.confirm_at_ms;
         if is_due && Observation::can_confirm(status) {
             self.confirmation = Some((

@@ -2,6 +2,7 @@
 //!
 //! - The backup catches up, and a restore without options returns the cluster's latest state.
 //! - The conflict alarm clears, unless another cluster's backup really makes a restore ambiguous.
+//! - The same holds for the alarm of an unrelated history, and no follower reports a lag.
 //! - Expired objects are deleted, and snapshots keep being taken.
 //! - The loss of an object that the latest state needs is reported and repaired.
 
@@ -10,7 +11,7 @@ use quorate_backup::{RestoreError, RestorePoint, Summary};
 
 use super::restore::Listing;
 use super::safety;
-use super::site::wall_clock;
+use super::site::{Site, wall_clock};
 use super::state::Backups;
 use super::store::DELAY_MAX_MS;
 use crate::check::outcome::{Checked, violation};
@@ -107,6 +108,19 @@ fn has_recovered(backups: &mut Backups) -> Checked<Checked> {
         let evidence = "the leader's backup is still behind".to_owned();
         return Ok(violation("backup.live", evidence));
     };
+    if let Some(problem) = find_false_alarm(site, backups.now_ms) {
+        return Ok(violation("backup.alarms", problem));
+    }
+    // A restored or copied cluster that took over may have started from an older state.
+    let is_unrelated = backups.sites.len() > 1 && matches!(newest, Err(RestoreError::Unrelated));
+    match (is_unrelated, leader.driver.writer.is_unrelated()) {
+        (true, true) => return Ok(check_retention(backups, own)),
+        (false, true) if newest.is_ok() => {
+            let evidence = "the leader reports an unrelated history, but a restore selects it";
+            return Ok(violation("backup.alarms", evidence.to_owned()));
+        }
+        _ => {}
+    }
     let is_ambiguous = matches!(newest, Err(RestoreError::Rivals(..)));
     let latest = newest.map_err(|it| it.to_string());
     let latest = latest.and_then(|it| it.expect_latest(site));
@@ -123,6 +137,17 @@ fn has_recovered(backups: &mut Backups) -> Checked<Checked> {
             let evidence = format!("a restore does not return the latest state ({problem})");
             violation(Symptom::LatestStateNotRestorable, evidence)
         }
+    })
+}
+
+/// Describes a member that has a working leader and a working store, but reports a problem.
+fn find_false_alarm(site: &Site, now_ms: u64) -> Option<String> {
+    (0..site.members.len()).find_map(|member| {
+        let process = site.members[member].process.as_ref()?;
+        let writer = &process.driver.writer;
+        let is_alarmed = writer.behind_since().is_some() || writer.is_unwritable();
+        (process.is_confirmed(now_ms) && is_alarmed)
+            .then(|| format!("{} reports a stale or unwritable target", site.host(member)))
     })
 }
 

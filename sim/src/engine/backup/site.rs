@@ -78,6 +78,8 @@ pub(super) struct Member {
     pub(super) id: MemberId,
     pub(super) process: Option<Process>,
     pub(super) clock_skew_ms: i64,
+    /// Replaces the retention period of the site's schedule from the member's next start.
+    pub(super) retention_ms: Option<u64>,
     /// The disk, while the member runs with the cluster's data and that disk is intact.
     pub(super) disk: Option<SimDisk>,
     /// The offset of the machine's wall clock at the last tick. A change is a clock jump.
@@ -127,6 +129,7 @@ impl Site {
                 id,
                 process: None,
                 clock_skew_ms: 0,
+                retention_ms: None,
                 disk: None,
                 clock_offset_ms: None,
                 is_paused: false,
@@ -150,8 +153,7 @@ impl Site {
     /// Returns the leader's process, if a quorum has confirmed it within the last few heartbeats. A
     /// writer can make progress only under such a leader.
     pub(super) fn healthy_leader(&self, now_ms: u64) -> Checked<&Process> {
-        let is_confirmed = |it: &&Process| now_ms - it.driver.confirmed_at_ms <= CONFIRMED_MS;
-        match self.leader_process().filter(is_confirmed) {
+        match self.leader_process().filter(|it| it.is_confirmed(now_ms)) {
             Some(leader) => Ok(leader),
             None => {
                 let evidence = format!("c{} has no leader that serves reads", self.number + 1);
@@ -314,7 +316,9 @@ impl Site {
         settings.writer = mix(machine.settings.seed ^ mix(machine.id.0 ^ now_ms));
         settings.lease_ttl_min = self.setup.lease_config().ttl_min;
         settings.image_interval = Duration::from_millis(self.schedule.snapshot_interval_ms);
-        let retention_ms = Some(self.schedule.retention_ms).filter(|it| *it != u64::MAX);
+        let retention_ms = self.members[member].retention_ms;
+        let retention_ms = retention_ms.or(Some(self.schedule.retention_ms));
+        let retention_ms = retention_ms.filter(|it| *it != u64::MAX);
         settings.retention = retention_ms.map(Duration::from_millis);
         let connection = Connection {
             store: Rc::clone(store),
@@ -341,6 +345,11 @@ impl Member {
 }
 
 impl Process {
+    /// Returns whether a linearizable read has succeeded within the last few heartbeats.
+    pub(super) fn is_confirmed(&self, now_ms: u64) -> bool {
+        now_ms - self.driver.confirmed_at_ms <= CONFIRMED_MS
+    }
+
     fn on_notice(&mut self, notice: &Notice, journal: &mut Journal) {
         match notice {
             Notice::Started(path, _) | Notice::Resumed(path, _) => {
@@ -353,6 +362,7 @@ impl Process {
             Notice::Lost(why) if why.contains("WAL") => journal.count("notice: gap in the WAL"),
             Notice::Lost(_) => journal.count("notice: object lost"),
             Notice::Conflict(_) => journal.count("notice: conflict"),
+            Notice::Unrelated => journal.count("notice: unrelated history"),
             _ => {}
         }
     }

@@ -10,7 +10,7 @@ use crate::runtime::units::Number::{Between, Fixed};
 use crate::runtime::units::Unit::{self, Bytes, Count, Duration, Fraction, Rate, SignedDuration};
 
 /// The number of built-in backup scripts.
-pub(crate) const BACKUP_SCRIPTS: u64 = 23;
+pub(crate) const BACKUP_SCRIPTS: u64 = 26;
 const VOTERS: i64 = super::VOTERS_MAX as i64;
 const MS: i64 = super::MILLISECOND as i64;
 const SECOND: i64 = 1000 * MS;

@@ -20,6 +20,7 @@ use self::key::Key;
 pub(super) use self::stream::{Decryptor, Encryptor};
 use crate::head::is_head;
 use crate::label;
+use crate::marker::Marker;
 use crate::moment::Moment;
 use crate::store::BackupTargetError;
 
@@ -79,9 +80,13 @@ impl Encryption {
         self.keys.iter().map(|key| key.id.as_str()).collect()
     }
 
-    /// Returns the encryptor for an upload, or `None` if there is no key.
+    /// Returns the encryptor for an upload, or `None` if there is no key. A marker stays
+    /// unencrypted: it has no content, and a forged one can only delay a deletion.
     pub(super) fn encryptor(&self, path: &str, bytes: u64) -> Option<Box<Encryptor>> {
-        let key = self.keys.first()?;
+        let key = self
+            .keys
+            .first()
+            .filter(|_| Marker::parse(path).is_none())?;
         Some(Box::new(Encryptor::new(key, path, bytes)))
     }
 

@@ -167,12 +167,12 @@ impl Metrics {
         let oldest_pending = backups.oldest_pending_write();
         out.metric("quorate_backup_behind_seconds")
             .help(
-                "Age of the oldest write that this leader has not yet backed up, in seconds; 0 if \
-             there is none.",
+                "Seconds by which the backup in this member's target is behind; 0 if it is current. \
+                 A follower counts from the last upload that it found there.",
             )
             .gauge(oldest_pending.map_or(0.0, |since| since.elapsed().as_secs_f64()));
         out.metric("quorate_backup_failures_total")
-            .help("Number of failed attempts to write to the backup target.")
+            .help("Number of failed attempts to read or write the backup target.")
             .counter(&backups.failures);
         out.metric("quorate_backup_losses_total")
             .help(
@@ -185,6 +185,15 @@ impl Metrics {
                 "1 if another cluster with the same ID is writing to this leader's backup target.",
             )
             .gauge(&backups.conflict);
+        out.metric("quorate_backup_unrelated")
+            .help(
+                "1 if this leader's cluster started empty, or from an older state, next to the \
+                 backup of an earlier cluster with the same ID.",
+            )
+            .gauge(&backups.unrelated);
+        out.metric("quorate_backup_unwritable")
+            .help("1 if this member cannot write to the backup target.")
+            .gauge(&backups.unwritable);
         out.metric("quorate_backup_image_timestamp_seconds")
             .help(
                 "Time of the last full snapshot that this member backed up, as a Unix timestamp in \

@@ -1,7 +1,7 @@
 //! Scripts in which a second cluster with the same ID, site 1, shares the backup target.
 
 use quorate_backup::writer::Writer;
-use quorate_backup::{RestoreError, RestorePoint};
+use quorate_backup::{Marker, RestoreError, RestorePoint};
 
 use super::steps::MEMBERS;
 use crate::check::outcome::{Checked, OrViolation, violation};
@@ -9,12 +9,15 @@ use crate::check::restored::expect_equal;
 use crate::check::symptoms::Symptom;
 use crate::engine::backup::restore::Listing;
 use crate::engine::backup::site::{Schedule, wall_clock};
-use crate::engine::backup::state::Backups;
+use crate::engine::backup::state::{Backups, TICK_MS};
 use crate::engine::backup::{clones, safety};
 
 const CONFLICT: (&str, fn(&Writer) -> bool) = ("a conflict", Writer::has_conflict);
+const UNRELATED: (&str, fn(&Writer) -> bool) = ("an unrelated history", Writer::is_unrelated);
 /// Longer than the interval at which an idle leader rewrites its head.
 const HEARTBEAT_MS: u64 = 6_000;
+/// The interval at which a leader lists a small backup.
+const AUDIT_MS: u64 = 10_000;
 
 /// A drill raises a conflict for a while, and never hides the backup of an idle cluster.
 pub(super) async fn short_drill(backups: &mut Backups) -> Checked {
@@ -83,11 +86,7 @@ pub(super) async fn clone_outlives_the_original(backups: &mut Backups) -> Checke
         matches!(result, Err(RestoreError::Rivals(..)))
     })?;
     backups.expect_alarm(1, CONFLICT, true)?;
-    let restored = Listing::of(backups).restore(backups, RestorePoint::Newest, Some(&original))?;
-    let restored = restored.map_err(|it| it.to_string());
-    let latest = restored.and_then(|it| it.expect_latest(&backups.sites[0]));
-    let latest = latest.map_err(|it| format!("the restore of timeline {original} fails: {it}"));
-    latest.or_violation("backup.kept")?;
+    backups.expect_latest_in(0, Some(&original))?;
 
     backups.lose(&format!("/{original}/"));
     backups.await_backup(1).await?;
@@ -123,12 +122,11 @@ pub(super) async fn retention_after_a_takeover(backups: &mut Backups) -> Checked
     backups.write_for(&[1], 4).await;
     destroy(backups, 1);
     let foreign = |backups: &Backups| {
+        // The original's members overwrite the markers of their copies.
         let store = backups.store.borrow();
-        store
-            .objects
-            .values()
-            .filter(|it| it.writer.site == 1)
-            .count()
+        let objects = store.objects.iter();
+        let objects = objects.filter(|(path, _)| Marker::parse(path).is_none());
+        objects.filter(|(_, it)| it.writer.site == 1).count()
     };
     let before = foreign(backups);
     backups.write_for(&[0], 40).await;
@@ -154,8 +152,8 @@ pub(super) async fn simultaneous_leaders(backups: &mut Backups) -> Checked {
     Ok(())
 }
 
-/// A successor reuses revisions. A restore falls back to the original for a revision that the
-/// successor never had, but not for a state whose objects were lost.
+/// A successor that starts from an older state reuses revisions, so the operator must choose. If
+/// the original is gone, a restore does not hide the loss of the successor's objects.
 pub(super) async fn reused_revisions(backups: &mut Backups) -> Checked {
     start_restored(backups, u64::MAX).await?;
     backups.sites[1].is_alive = false;
@@ -165,22 +163,57 @@ pub(super) async fn reused_revisions(backups: &mut Backups) -> Checked {
     backups.sites[1].is_alive = true;
     backups.await_backup(1).await?;
     backups.write_for(&[1], 3).await;
+    let timelines = expect_a_choice(backups).await?;
+    backups.lose(&format!("/{}/", timelines[0]));
+    backups.expect_latest(1)?;
+    backups.lose(&format!("{}/log-", timelines[1]));
+    let latest = RestorePoint::Revision(backups.sites[1].revision());
+    backups.expect_restore(latest, "a gap", Result::is_err)?;
+    backups.lose(&format!("{}/image-", timelines[1]));
+    backups.expect_restore(RestorePoint::Newest, "a missing snapshot", Result::is_err)
+}
+
+/// Members that restart on empty disks neither replace nor expire the lost cluster's backup, even
+/// if they pass its revision before they reach the store.
+pub(super) async fn restart_on_empty_disks(backups: &mut Backups) -> Checked {
+    backups.await_backup(0).await?;
+    destroy(backups, 0);
+    let outage_seconds = *backups.random.pick(&[0, 12]);
+    backups.store.borrow_mut().outage_until_ms = u64::MAX;
+    clones::bootstrap(backups);
+    backups.run(TICK_MS).await;
+    backups.await_leader(1).await?;
+    backups.write_for(&[1], outage_seconds).await;
+    backups.store.borrow_mut().outage_until_ms = 0;
+    backups.write_for(&[1], 45).await;
+    let timelines = expect_a_choice(backups).await?;
+    backups.lose(&format!("/{}/", timelines[0]));
+    backups.run(2 * AUDIT_MS).await;
+    backups.expect_alarm(1, UNRELATED, false)?;
+    backups.expect_latest(1)
+}
+
+/// Checks that a restore refuses to choose between the two sites, that each can be restored by the
+/// name of its timeline, and that site 1 raises the alarm. Returns those names.
+async fn expect_a_choice(backups: &mut Backups) -> Checked<Vec<String>> {
     backups.await_backup(1).await?;
-    let points = [0, 1].map(|it| RestorePoint::Revision(backups.sites[it].revision()));
-    for (site, point) in points.into_iter().enumerate() {
-        backups.expect_restore(point, &format!("the state of c{}", site + 1), |result| {
-            result.as_ref().is_ok_and(|it| it.site == site)
+    backups.run(2 * AUDIT_MS).await;
+    backups.expect_alarm(1, UNRELATED, true)?;
+    backups.expect_alarm(1, CONFLICT, false)?;
+    let revisions = [0, 1].map(|it| RestorePoint::Revision(backups.sites[it].revision()));
+    for point in revisions.into_iter().chain([RestorePoint::Newest]) {
+        backups.expect_restore(point, "a choice of timelines", |result| {
+            matches!(result, Err(RestoreError::Unrelated))
         })?;
     }
-    let timeline = Listing::of(backups)
-        .timelines()
-        .last()
-        .map(|it| it.name().to_owned());
-    let timeline = timeline.expect("two revisions were just restored");
-    backups.lose(&format!("{timeline}/log-"));
-    backups.expect_restore(points[1], "a gap", Result::is_err)?;
-    backups.lose(&format!("{timeline}/image-"));
-    backups.expect_restore(RestorePoint::Newest, "a missing snapshot", Result::is_err)
+    backups.expect_timelines(2)?;
+    let listing = Listing::of(backups);
+    let names = listing.timelines().iter().map(|it| it.name().to_owned());
+    let names: Vec<_> = names.collect();
+    for (site, name) in names.iter().enumerate() {
+        backups.expect_latest_in(site, Some(name))?;
+    }
+    Ok(names)
 }
 
 /// Copies all data directories, or one with `--force-new-cluster`, as site 1.

@@ -3,6 +3,7 @@
 
 mod clocks;
 mod clusters;
+mod members;
 mod steps;
 mod uploads;
 
@@ -45,6 +46,9 @@ const SCRIPTS: [Script; BACKUP_SCRIPTS as usize] = [
     ("script: crash before the first snapshot", FOREVER, |it| Box::pin(uploads::crash_before_the_first_snapshot(it))),
     ("script: superseded timeline", FOREVER, |it| Box::pin(uploads::superseded_timeline(it))),
     ("script: large backlog", FOREVER, |it| Box::pin(uploads::large_backlog(it))),
+    ("script: restart on empty disks", 1_000, |it| Box::pin(clusters::restart_on_empty_disks(it))),
+    ("script: followers check the target", FOREVER, |it| Box::pin(members::followers_check_the_target(it))),
+    ("script: leader with a short retention", 3_600_000, |it| Box::pin(members::short_retention(it))),
 ];
 
 pub(crate) fn script_name(number: u64) -> &'static str {

@@ -133,7 +133,12 @@ impl Backups {
 
     /// Checks that a restore without options returns the current state of `site`.
     pub(super) fn expect_latest(&mut self, site: usize) -> Checked {
-        let restored = self.restore(RestorePoint::Newest)?;
+        self.expect_latest_in(site, None)
+    }
+
+    /// Checks that a restore with this `--timeline` returns the current state of `site`.
+    pub(super) fn expect_latest_in(&mut self, site: usize, timeline: Option<&str>) -> Checked {
+        let restored = Listing::of(self).restore(self, RestorePoint::Newest, timeline)?;
         let restored = restored.map_err(|it| it.to_string());
         let latest = restored.and_then(|it| it.expect_latest(&self.sites[site]));
         let describe = |it| format!("a restore does not return the state of c{}: {it}", site + 1);

@@ -50,7 +50,10 @@ pub(super) async fn crash_before_the_first_snapshot(backups: &mut Backups) -> Ch
     ));
     backups.sites[1].crash(leader, u64::MAX);
     backups.await_backup(1).await?;
-    backups.expect_latest(1)
+    // The new cluster started empty, so a restore does not choose it by itself.
+    let leader = backups.sites[1].healthy_leader(backups.now_ms)?;
+    let timeline = leader.timeline.clone();
+    backups.expect_latest_in(1, timeline.as_deref())
 }
 
 /// A leader that is elected again ignores the results of the requests from its earlier term.
