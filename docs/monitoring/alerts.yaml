@@ -307,8 +307,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The last {{ $value }} s of writes are not backed up."
-          description: "The --backup-dir target may be full, slow or unreachable. Check the log of {{ $labels.instance }} for the cause."
+          summary: "The backup in the target of {{ $labels.instance }} is {{ $value }} s behind."
+          description: "The --backup-dir target may be full, slow, unreachable or not shared by all members, or the leader may run etcd. Run quoratectl check health."
 
       - alert: QuorateBackupFailing
         expr: |
@@ -317,7 +317,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Backup operations of {{ $labels.instance }} keep failing."
-          description: "Full snapshots or audits may be failing even though Raft log segments are still uploaded. The member's log gives the cause."
+          description: "A follower may be unable to use the target, or a leader's snapshots or audits may be failing. The member's log gives the cause."
 
       - alert: QuorateBackupHistoryLost
         expr: |
@@ -335,6 +335,14 @@ groups:
         annotations:
           summary: "Two clusters with the same ID share the backup target of {{ $labels.instance }}."
           description: "Give the other cluster its own --backup-dir, and remove its timelines. quorateutl backup list shows them."
+
+      - alert: QuorateBackupUnrelated
+        expr: |
+          quorate_backup_unrelated{job=~".*(quorate|etcd).*"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster of {{ $labels.instance }} started empty, or from an older state, next to an earlier backup."
+          description: "If data was lost, restore the earlier timeline. Otherwise, move it out of the target. quorateutl backup verify lists both."
 
       - alert: QuorateDiskDamage
         expr: |

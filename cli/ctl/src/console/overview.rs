@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::health::{MemberState, StatusError};
+use crate::health::{MemberState, StatusError, is_backup_failing};
 
 /// A member whose fsync has run for this long stores nothing, even if it reports no condition.
 const HUNG_FSYNC_SECONDS: f64 = 5.0;
@@ -32,7 +32,7 @@ enum Service {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Backup {
-    /// The age of the oldest write that is not backed up. Only the leader knows it.
+    /// The longest lag that a member finds in its backup target.
     lag_seconds: Option<f64>,
     /// Known only while the member that uploaded the snapshot keeps running.
     snapshot_age_seconds: Option<f64>,
@@ -67,11 +67,13 @@ impl Overview {
             it.metrics()
                 .value("quorate_backup_image_timestamp_seconds", "")
         });
+        let lags = reachable
+            .iter()
+            .filter_map(|it| it.metrics().value("quorate_backup_behind_seconds", ""));
         let backup = snapshots.reduce(f64::max).map(|taken| Backup {
-            lag_seconds: leader
-                .and_then(|it| it.metrics().value("quorate_backup_behind_seconds", "")),
+            lag_seconds: lags.reduce(f64::max),
             snapshot_age_seconds: (taken > 0.0).then(|| (now as f64 - taken).max(0.0)),
-            is_failing: leader.is_some_and(MemberState::is_backup_failing),
+            is_failing: reachable.iter().any(|it| is_backup_failing(it)),
         });
         Self {
             service,
@@ -136,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn backup_lag_is_the_leaders_and_the_snapshot_is_the_newest() {
+    fn backup_lag_is_the_longest_and_the_snapshot_is_the_newest() {
         let member = |lag, taken| {
             let lag = format!("quorate_backup_behind_seconds {lag}");
             Ok(state(
@@ -153,12 +155,7 @@ mod tests {
             (Some(90.0), Some(600.0))
         );
         assert!(backup.is_failing);
-        assert_eq!(
-            Overview::new(&[&former], None, 0)
-                .backup
-                .unwrap()
-                .lag_seconds,
-            None
-        );
+        let backup = Overview::new(&[&former], None, 0).backup.unwrap();
+        assert_eq!((backup.lag_seconds, backup.is_failing), (Some(0.0), false));
     }
 }

@@ -34,13 +34,6 @@ const PAUSES_MAX: f64 = 3.0;
 /// Maximum number of committed entries that a healthy member has not yet applied.
 const LAG_MAX: u64 = 5_000;
 
-/// The threshold for reporting that the continuous backup (`--backup-dir`) lags behind the latest
-/// write, in seconds. A working backup lags by only a few seconds.
-const BACKUP_SECONDS_MAX: f64 = 60.0;
-
-/// The threshold once an upload has failed, which a slow first snapshot cannot explain.
-const FAILING_BACKUP_SECONDS_MAX: f64 = 10.0;
-
 /// A warning is reported when a member uses this fraction of its storage quota, of the data that
 /// its volume can hold, or of its file descriptor or connection limit.
 pub(crate) const NEARLY_FULL_RATIO: f64 = 0.8;
@@ -97,10 +90,6 @@ impl MemberState {
     pub(super) fn sees_quorum(&self) -> bool {
         let condition = self.condition();
         self.status.leader != 0 && !matches!(condition.as_deref(), Some("quorum_hung" | "isolated"))
-    }
-
-    pub(crate) fn is_backup_failing(&self) -> bool {
-        check_backup(&self.metrics()).is_some()
     }
 }
 
@@ -183,7 +172,6 @@ pub(crate) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
         ));
     }
     findings.extend(check_connections(&metrics).or_else(|| check_open_files(&metrics)));
-    findings.extend(check_backup(&metrics));
     findings
 }
 
@@ -365,30 +353,6 @@ fn check_open_files(metrics: &Metrics<'_>) -> Option<Finding> {
     })
 }
 
-fn check_backup(metrics: &Metrics<'_>) -> Option<Finding> {
-    if metrics.is_set("quorate_backup_conflict") {
-        return Some(finding(
-            "backup conflict: another cluster with the same ID writes to the backup target",
-            "stop the other cluster, or give it its own --backup-dir",
-        ));
-    }
-    let lag = metrics.value("quorate_backup_behind_seconds", "")?;
-    let lag_max = match metrics.is_set("quorate_backup_failures_total") {
-        true => FAILING_BACKUP_SECONDS_MAX,
-        false => BACKUP_SECONDS_MAX,
-    };
-    (lag >= lag_max).then(|| {
-        finding(
-            format!(
-                "backup lag: the last {} s of writes are not backed up",
-                lag as u64
-            ),
-            "search the member's log for \"cannot write to the backup target\"; the --backup-dir \
-             target may be full, slow or unreachable",
-        )
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -539,19 +503,6 @@ mod tests {
         assert_eq!(problems(0.0, 5), slow, "the member is idle");
         assert_eq!(problems(0.01, 5), "", "the disk has recovered");
         assert_eq!(problems(0.03, 199), "", "one old stall raises the mean");
-    }
-
-    #[test]
-    fn backup_lag_is_reported() {
-        let lag = |seconds| problems_in(&format!("quorate_backup_behind_seconds {seconds}"));
-        assert_eq!(lag(30.0), "");
-        let failing = "quorate_backup_behind_seconds 30\nquorate_backup_failures_total 4";
-        assert!(problems_in(failing).starts_with("backup lag"));
-        assert!(problems_in("quorate_backup_conflict 1").starts_with("backup conflict"));
-        assert_eq!(
-            lag(90.5),
-            "backup lag: the last 90 s of writes are not backed up"
-        );
     }
 
     #[test]

@@ -13,7 +13,8 @@ use super::finding::{Finding, Unchecked, unchecked};
 use super::observation::Observation;
 use super::peers::{self, Peer};
 use super::{
-    Member, advertised, certificates, links, load, repair, stability, unix_now, unreachable, usage,
+    Member, advertised, backup, certificates, links, load, repair, stability, unix_now,
+    unreachable, usage,
 };
 use crate::prefixes::{self, PrefixReport};
 
@@ -124,7 +125,7 @@ pub(crate) async fn examine(
         findings.extend(elections.clone().filter(|_| own.state.is_some()));
         findings.extend(links::check_loss(own, &all));
         findings.extend(peers::check_clock(own, &all));
-        findings.extend(peers::check_backup(own, &all));
+        findings.extend(backup::check(own, &all));
         findings.extend(peers::check_settings(own, &all));
         findings.extend(leases.clone().filter(|_| own.state.is_some()));
         if !has_quorum {

@@ -1,6 +1,7 @@
 //! Fetches each member's state and diagnoses its problems, for the commands and the console.
 
 mod advertised;
+mod backup;
 mod certificates;
 mod clients;
 pub(crate) mod diagnosis;
@@ -27,6 +28,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::internal::errors;
 use tokio::time::Instant;
 
+pub(crate) use self::backup::is_backup_failing;
 pub(crate) use self::certificates::check_own_certificates;
 pub(crate) use self::clients::{by_cpu_usage, usage_name};
 pub(crate) use self::diagnosis::{MemberState, StatusError};

@@ -1,4 +1,4 @@
-//! Compares a member with its peers: their clocks, their backups and their settings.
+//! Compares a member with its peers: their clocks and their settings.
 
 use quorate_net::internal::MemberReport;
 
@@ -33,10 +33,6 @@ impl Peer<'_> {
             "" => format!("{:x}", self.id),
             name => name.to_owned(),
         }
-    }
-
-    fn has_backup(&self) -> bool {
-        self.metric("quorate_backup_behind_seconds").is_some()
     }
 
     fn setting(&self, flag: &str) -> Option<&str> {
@@ -76,19 +72,6 @@ pub(super) fn check_clock(own: Peer<'_>, all: &[Peer<'_>]) -> Option<Finding> {
     let remedy = "synchronize this host's clock (`timedatectl`, `chronyc tracking`); JWTs, \
                   certificates and the times in backups depend on it";
     Some(finding(problem, remedy).warning_if(!expires_tokens))
-}
-
-/// Reports a member that lacks the backup which its peers have. Only the leader backs up.
-pub(super) fn check_backup(own: Peer<'_>, all: &[Peer<'_>]) -> Option<Finding> {
-    let state = own.state.filter(|it| it.is_quorate())?;
-    let remedy = "restart this member with the same --backup-dir as the others";
-    (!own.has_backup() && all.iter().any(Peer::has_backup)).then(|| {
-        let problem = match state.status.leader == own.id {
-            true => "backups have stopped: this leader has no --backup-dir, unlike other members",
-            false => "no --backup-dir, unlike other members: backups stop whenever it is leader",
-        };
-        finding(problem, remedy)
-    })
 }
 
 /// Reports the settings in which `own` differs from the majority.

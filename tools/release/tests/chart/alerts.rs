@@ -25,7 +25,7 @@ type Case = (
 );
 
 #[rustfmt::skip]
-const CASES: [Case; 25] = [
+const CASES: [Case; 26] = [
     ("QuorumLost", "up{", ["0", "0", "0"], ["1", "1", "0"]),
     ("NoTargets", "up{", [""; 3], ["0"; 3]),
     ("MemberMissing", "up{", ["1", "", ""], ["1", "0", "0"]),
@@ -42,6 +42,7 @@ const CASES: [Case; 25] = [
     ("PrefixQuotaFull", "quorate_prefix_quota_usage_ratio{", ["1.1"; 3], ["0.9"; 3]),
     ("SettingsDiffer", "quorate_settings_hash{", ["7", "7", "8"], ["7"; 3]),
     ("BackupNotOnAllMembers", "quorate_backup_conflict{", ["0", "0", ""], ["0"; 3]),
+    ("BackupUnrelated", "quorate_backup_unrelated{", ["1", "0", "0"], ["0"; 3]),
     ("AuthNotEnabled", "quorate_auth_setup_pending{", ["1"; 3], ["0"; 3]),
     ("MemberCrashes", "quorate_recent_crashes{", ["2", "0", "0"], ["1"; 3]),
     ("ForceNewClusterIsSet", "quorate_force_new_cluster{", ["1", "0", "0"], ["0"; 3]),
