@@ -181,13 +181,13 @@ fn restore(
         bumped,
     };
     match &replayed {
-        Some(replayed) => derive_ids_from_state(&mut plan, replayed.state.fingerprint(), arguments),
+        Some(replayed) => derive_ids_from_state(&mut plan, replayed.state.fingerprint()),
         // The other arms mix a hash of the restored state into the member IDs, so that members
         // restored from different states reject each other. That is unnecessary for a file with a
         // digest. Such a file was written by `snapshot save` and never changes, so every member
         // restores the same state. Keep the IDs that etcdutl would assign.
         None if source.has_digest() && bump::target(arguments) == 0 => {}
-        None => derive_ids_from_state(&mut plan, backup.fingerprint(revision), arguments),
+        None => derive_ids_from_state(&mut plan, backup.fingerprint(revision)),
     }
     let disk = MmapDisk::open(&destination.data).map_err(Failure::general)?;
     let restored = match replayed {
@@ -284,15 +284,11 @@ fn replay_wal(
 /// Members that were restored from different states would hold different data at the same Raft
 /// index, and would never converge. The fingerprint makes such members compute different member
 /// IDs, so they reject each other's messages. The same holds for `--bump-revision-to`.
-pub(crate) fn derive_ids_from_state(
-    plan: &mut RestorePlan,
-    fingerprint: u64,
-    arguments: &Arguments,
-) {
+pub(crate) fn derive_ids_from_state(plan: &mut RestorePlan, fingerprint: u64) {
     if plan.members.len() == 1 {
         return;
     }
-    let fingerprint = fingerprint ^ bump::target(arguments);
+    let fingerprint = fingerprint ^ plan.bumped.map_or(0, |it| it.0.unsigned_abs());
     let derive_id = |id: MemberId| member_id(&[], &format!("{:x}-{fingerprint:x}", id.0), None);
     for member in &mut plan.members {
         member.id = derive_id(member.id);

@@ -18,7 +18,7 @@ use quorate_proto::etcdserverpb as pb;
 use super::rebuild::rebuild;
 use super::{
     BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, coverage, load_snapshot_file,
-    named_timeline, plan, print_warnings, restore_point, timeline_of,
+    named_timeline, print_warnings, restore_point, timeline_of,
 };
 use crate::failure::Failure;
 use crate::key_argument::{self, PREFIX, QUOTED};
@@ -54,8 +54,7 @@ async fn read_backup(
     target: RestorePoint,
 ) -> Result<(ExportHeader, Replay), Failure> {
     let source = BackupSource::open_at(arguments, target).await?;
-    let cluster = source.cluster(arguments)?;
-    let plan = plan(cluster, target, arguments)?;
+    let (cluster, plan) = source.plan(target, arguments).await?;
     super::encryption::check_is_latest(&source.storage, cluster, target, arguments)?;
     let timeline = timeline_of(cluster, &plan);
     if named_timeline(arguments).is_none() && cluster.is_superseded(timeline) {

@@ -9,7 +9,7 @@ use quorate_core::offline::Replay;
 use quorate_etcd_cli::cobra::Arguments;
 
 use super::rebuild::{SegmentReader, load_snapshot};
-use super::{BackupSource, block_on, coverage, named_timeline, plan, print_warnings};
+use super::{BackupSource, block_on, coverage, named_timeline, print_warnings};
 use crate::changes::{BackupEnd, EntryTime, Tracer};
 use crate::failure::Failure;
 use crate::progress::{Progress, Unit};
@@ -18,8 +18,7 @@ use crate::progress::{Progress, Unit};
 pub(crate) fn trace(arguments: &Arguments, tracer: &mut Tracer) -> Result<(), Failure> {
     block_on(async {
         let source = BackupSource::open(arguments).await?;
-        let cluster = source.cluster(arguments)?;
-        let newest = plan(cluster, RestorePoint::Newest, arguments)?;
+        let (cluster, newest) = source.plan(RestorePoint::Newest, arguments).await?;
         let mut warnings = newest.warnings;
         let (chosen, others): (Vec<_>, Vec<_>) = cluster
             .timelines()
@@ -38,6 +37,9 @@ pub(crate) fn trace(arguments: &Arguments, tracer: &mut Tracer) -> Result<(), Fa
             let names: Vec<_> = others.iter().map(|it| it.name()).collect();
             let names = names.join(", ");
             warnings.push(format!("to search {names} too, use --timeline"));
+        }
+        if source.clusters.len() > 1 && arguments.text("cluster").is_empty() && !is_named {
+            warnings.push("to search the time before a restore too, use --cluster".to_owned());
         }
         if let Some(index) = chosen.missing() {
             warnings.push(format!(

@@ -8,10 +8,12 @@
 //! - `restore` loads a snapshot, applies the later entries, and writes a new data directory.
 //! - `verify` restores into a temporary directory, and reads the result back.
 
+mod choice;
 mod coverage;
 pub(crate) mod encryption;
 pub(crate) mod export;
 pub(crate) mod history;
+mod identity;
 pub(crate) mod list;
 mod rebuild;
 pub(crate) mod restore;
@@ -30,7 +32,7 @@ use crate::snapshot_file;
 
 pub(crate) const CLUSTER: Flag = Flag::text(
     "cluster",
-    "Cluster ID in hexadecimal; required if the backup target holds several clusters",
+    "Cluster ID in hexadecimal; required if the backup target holds unrelated clusters",
 );
 
 pub(crate) const REVISION: Flag = Flag::new(
@@ -49,7 +51,7 @@ pub(crate) const TIME: Flag = Flag::text(
 pub(crate) const TIMELINE: Flag = Flag::text(
     "timeline",
     "Restore from this timeline (one continuous backup history) in `backup list` (default: the \
-     newest cluster's)",
+     newest, if it continues the older ones)",
 );
 
 /// The backup target (a directory or S3 prefix) named on the command line, with an inventory of
@@ -83,49 +85,6 @@ impl BackupSource {
         }
         Ok(Self { storage, clusters })
     }
-
-    /// Returns the cluster selected by `--cluster`. The flag may be omitted if the backup target
-    /// holds backups of only one cluster.
-    fn cluster(&self, arguments: &Arguments) -> Result<&Inventory, Failure> {
-        let clusters = &self.clusters;
-        let ids = || {
-            let ids: Vec<_> = clusters
-                .iter()
-                .map(|it| format!("{:x}", it.cluster()))
-                .collect();
-            ids.join(", ")
-        };
-        match (arguments.text("cluster"), clusters.as_slice()) {
-            ("", [only]) => {
-                encryption::check_is_newest_cluster(&self.storage, only)?;
-                Ok(only)
-            }
-            ("", _) => Err(Failure::general(format!(
-                "the backup target holds several clusters; choose one with --cluster: {}",
-                ids()
-            ))),
-            (id, _) => {
-                let parsed = u64::from_str_radix(id, 16).ok();
-                let found = parsed.and_then(|id| clusters.iter().find(|it| it.cluster() == id));
-                found.ok_or_else(|| {
-                    let message = format!(
-                        "--cluster {id}: no backups of this cluster; found backups of {}",
-                        ids()
-                    );
-                    Failure::general(message)
-                })
-            }
-        }
-    }
-}
-
-/// Selects the full snapshot and the Raft log segments that a restore needs. `target` is the
-/// revision or time to restore to.
-fn plan(cluster: &Inventory, target: RestorePoint, arguments: &Arguments) -> Result<Plan, Failure> {
-    let plan = cluster.plan(target, named_timeline(arguments));
-    let mut plan = plan.map_err(Failure::general)?;
-    encryption::warn_of_unencrypted(&mut plan, arguments);
-    Ok(plan)
 }
 
 fn named_timeline(arguments: &Arguments) -> Option<&str> {

@@ -4,8 +4,9 @@
 use std::path::Path;
 use std::time::Instant;
 
-use quorate_backup::{RestorePoint, RestoredState};
+use quorate_backup::{Inventory, RestorePoint, RestoredState, Summary};
 use quorate_core::offline::{Replay, RestorePlan};
+use quorate_core::types::Revision;
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::duration;
 use quorate_server::disk::MmapDisk;
@@ -13,8 +14,8 @@ use quorate_server::disk::MmapDisk;
 use super::encryption::check_is_latest;
 use super::rebuild::rebuild;
 use super::{
-    BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, coverage, load_snapshot_file, plan,
-    print_warnings, restore_point, timeline_of,
+    BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, coverage, identity,
+    load_snapshot_file, print_warnings, restore_point, timeline_of,
 };
 use crate::bump::{self, bumped_revision, check_bump};
 use crate::destination::Destination;
@@ -23,6 +24,12 @@ use crate::progress::{Progress, Unit};
 use crate::restore::{self, derive_ids_from_state, initial_members};
 use crate::{output, snapshot_file};
 
+const KEEP_REVISIONS: Flag = Flag::switch(
+    "keep-revisions",
+    "Keep the backup's revision and history; clients that saw later revisions can then miss changes \
+     (default: start above every earlier revision)",
+);
+
 pub(crate) const FLAGS: &[Flag] = &[
     bump::BUMP_REVISION,
     bump::BUMP_REVISION_TO,
@@ -30,8 +37,12 @@ pub(crate) const FLAGS: &[Flag] = &[
     restore::DATA_DIR,
     restore::INITIAL_ADVERTISE_PEER_URLS,
     restore::INITIAL_CLUSTER,
-    restore::INITIAL_CLUSTER_TOKEN,
+    Flag::text(
+        "initial-cluster-token",
+        "Derive the cluster and member IDs from this token (default: new IDs)",
+    ),
     restore::INITIAL_MEMORY_MAP_SIZE,
+    KEEP_REVISIONS,
     bump::MARK_COMPACTED,
     restore::NAME,
     REVISION,
@@ -40,49 +51,93 @@ pub(crate) const FLAGS: &[Flag] = &[
     restore::WAL_DIR,
 ];
 
+/// A rebuilt state, and what is known of the clusters that came before it.
+struct Restored {
+    replay: Replay,
+    summary: String,
+    cluster: Option<u64>,
+    /// The highest revision in the source, on any timeline of any cluster.
+    highest_revision: i64,
+}
+
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     check_bump(arguments)?;
+    if arguments.is_set(KEEP_REVISIONS.name) && is_bump_given(arguments) {
+        return Err(Failure::arguments(
+            "--keep-revisions cannot be used with --bump-revision or --bump-revision-to",
+        ));
+    }
     let target = restore_point(arguments)?;
-    let (members, identity) = initial_members(arguments).map_err(Failure::general)?;
+    let (mut members, mut own) = initial_members(arguments).map_err(Failure::general)?;
     let destination = Destination::from_arguments(arguments)?;
     let started = Instant::now();
     let data = destination.data.as_path();
-    let restored = block_on(async {
-        let (replay, summary) = if snapshot_file::is_given(arguments) {
-            read_snapshot(arguments, target)?
-        } else {
-            read_backup(arguments, target, data).await?
-        };
+    let written = block_on(async {
+        let restored = read(arguments, target, data).await?;
         std::fs::create_dir_all(data).map_err(Failure::general)?;
-        let bumped = bumped_revision(replay.revision(), arguments)?;
+        let bumped = choose_revision(&restored, arguments)?;
+        let first = bumped.unwrap_or(restored.replay.revision());
+        if arguments.text("initial-cluster-token").is_empty() {
+            identity::assign_new_ids(&mut members, &mut own, restored.cluster, first);
+        }
         let mut plan = RestorePlan {
             members,
-            own: identity,
+            own,
             log: destination.wal_options(),
             bumped,
         };
-        derive_ids_from_state(&mut plan, replay.fingerprint(), arguments);
-        write_data_dir(replay, data, &plan)?;
-        Ok(summary)
+        derive_ids_from_state(&mut plan, restored.replay.fingerprint());
+        write_data_dir(restored.replay, data, &plan)?;
+        Ok((restored.summary, plan.own.cluster.0, first.0))
     });
-    let summary = restored.inspect_err(|_| destination.clean_up())?;
+    let (summary, cluster, first) = written.inspect_err(|_| destination.clean_up())?;
     output::write(&format!(
-        "Restored {summary}\nin {} to {}.\n",
+        "Restored {summary}\nin {} to {}.\n\
+         The new cluster has the ID {cluster:x}, and starts at revision {first}.\n",
         duration::format(started.elapsed()),
         data.display()
     ));
     Ok(())
 }
 
-/// Returns the state at `target`, and its description. Temporary files go in `data`.
-async fn read_backup(
+fn is_bump_given(arguments: &Arguments) -> bool {
+    bump::target(arguments) > 0 || arguments.uint("bump-revision") > 0
+}
+
+/// Returns the new cluster's first revision, or `None` to keep that of the state.
+fn choose_revision(
+    restored: &Restored,
+    arguments: &Arguments,
+) -> Result<Option<Revision>, Failure> {
+    if arguments.is_set(KEEP_REVISIONS.name) || is_bump_given(arguments) {
+        return bumped_revision(restored.replay.revision(), arguments);
+    }
+    let highest = restored.highest_revision;
+    let first = identity::first_revision(highest).ok_or_else(|| {
+        Failure::general(format!(
+            "revision {highest} is too close to the largest possible one; pass --bump-revision-to"
+        ))
+    });
+    first.map(Some)
+}
+
+/// Returns the state at `target`. Temporary files go in `data`.
+async fn read(
     arguments: &Arguments,
     target: RestorePoint,
     data: &Path,
-) -> Result<(Replay, String), Failure> {
+) -> Result<Restored, Failure> {
+    if snapshot_file::is_given(arguments) {
+        let (replay, summary) = read_snapshot(arguments, target)?;
+        return Ok(Restored {
+            highest_revision: replay.revision().0,
+            replay,
+            summary,
+            cluster: None,
+        });
+    }
     let source = BackupSource::open_at(arguments, target).await?;
-    let cluster = source.cluster(arguments)?;
-    let plan = plan(cluster, target, arguments)?;
+    let (cluster, plan) = source.plan(target, arguments).await?;
     check_is_latest(&source.storage, cluster, target, arguments)?;
     // Create the data directory only after the backup was found, so that a mistyped backup
     // location leaves nothing behind.
@@ -91,8 +146,14 @@ async fn read_backup(
     let rebuilt = rebuild(&source.storage, plan, data).await?;
     coverage::check(timeline, target)?;
     print_warnings(&rebuilt.warnings);
-    let summary = describe_state(&rebuilt);
-    Ok((rebuilt.replay, summary))
+    let timelines = source.clusters.iter().flat_map(Inventory::timelines);
+    let revisions = timelines.filter_map(Summary::latest).map(|it| it.0);
+    Ok(Restored {
+        summary: describe_state(&rebuilt),
+        cluster: Some(cluster.cluster()),
+        highest_revision: revisions.fold(rebuilt.replay.revision().0, i64::max),
+        replay: rebuilt.replay,
+    })
 }
 
 /// Returns the state in a snapshot file, and its description.

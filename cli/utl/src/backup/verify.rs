@@ -3,9 +3,9 @@
 //! rebuilt from the backup.
 
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use quorate_backup::{Inventory, Kind as ObjectKind, RestorePoint, Segment, Summary};
+use quorate_backup::{Inventory, Kind as ObjectKind, Moment, RestorePoint, Segment, Summary};
 use quorate_core::checkpoint::{DATABASE, MemberRecord};
 use quorate_core::member::{cluster_id, member_id};
 use quorate_core::offline::{self, Replay, RestorePlan};
@@ -14,6 +14,7 @@ use quorate_core::wal::{self, Metadata};
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::duration;
 use quorate_etcd_cli::table::size;
+use quorate_etcd_cli::units::parse_duration;
 
 use super::rebuild::{rebuild, verify_snapshot};
 use super::restore::{describe_state, read_snapshot, write_data_dir};
@@ -22,7 +23,7 @@ use super::{
     restore_point, timeline_of,
 };
 use crate::destination::for_new_wal;
-use crate::failure::Failure;
+use crate::failure::{Failure, reject_flags};
 use crate::status::integrity_error;
 use crate::{files, hashkv, output, snapshot_file};
 
@@ -33,6 +34,10 @@ pub(crate) const FLAGS: &[Flag] = &[
          fail on any gap",
     ),
     CLUSTER,
+    Flag::text(
+        "max-age",
+        "Fail if the backup ends longer ago than this, such as 5m (default: accept any age)",
+    ),
     REVISION,
     Flag::text(
         "scratch-dir",
@@ -47,6 +52,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let started = Instant::now();
     let scratch = ScratchDir::create(arguments.text("scratch-dir"))?;
     let (replay, heading) = if snapshot_file::is_given(arguments) {
+        reject_flags(arguments, &["max-age"], "an automatic backup")?;
         let (replay, summary) = read_snapshot(arguments, target)?;
         let heading = format!("The snapshot is valid.\nRestored: {summary}");
         (replay, heading)
@@ -95,25 +101,53 @@ async fn read_backup(
     target: RestorePoint,
     scratch: &Path,
 ) -> Result<(Replay, String), Failure> {
+    let age_max = parse_age_max(arguments)?;
     let source = BackupSource::open_at(arguments, target).await?;
-    let cluster = source.cluster(arguments)?;
+    let (cluster, chosen) = source.plan(target, arguments).await?;
+    let timeline = timeline_of(cluster, &chosen);
+    // Measured before the reads, which can take long.
+    let age = check_age(timeline, age_max)?;
     if arguments.is_set("all") {
         verify_all_objects(&source, cluster).await?;
     }
-    let chosen = super::plan(cluster, target, arguments)?;
     super::encryption::check_is_latest(&source.storage, cluster, target, arguments)?;
-    let timeline = timeline_of(cluster, &chosen);
     let rebuilt = rebuild(&source.storage, chosen, scratch).await?;
     coverage::check(timeline, target)?;
     check_inventory(cluster, timeline.name(), target, arguments)?;
     print_warnings(&rebuilt.warnings);
     let heading = format!(
-        "The backup of cluster {:x} is valid.\nRestored: {}\nTimeline: {}",
+        "The backup of cluster {:x} is valid.\nRestored: {}\nTimeline: {}\nAge:      {age}",
         cluster.cluster(),
         describe_state(&rebuilt),
         timeline.name(),
     );
     Ok((rebuilt.replay, heading))
+}
+
+fn parse_age_max(arguments: &Arguments) -> Result<Duration, Failure> {
+    let text = arguments.text("max-age");
+    if text.is_empty() {
+        return Ok(Duration::MAX);
+    }
+    let invalid = |problem: &str| Failure::arguments(format!("--max-age {text}: {problem}"));
+    match u64::try_from(parse_duration(text).map_err(invalid)?) {
+        Ok(nanos) if nanos > 0 => Ok(Duration::from_nanos(nanos)),
+        _ => Err(invalid("expected a positive duration")),
+    }
+}
+
+/// Describes how long ago `timeline` ends. Fails if that is more than `age_max`.
+fn check_age(timeline: &Summary, age_max: Duration) -> Result<String, Failure> {
+    let (_, end) = timeline.latest().expect("a plan starts with a snapshot");
+    let age = Moment::now().since(end);
+    let text = duration::format(Duration::from_secs(age.as_secs()));
+    if age > age_max {
+        return Err(Failure::general(format!(
+            "the backup ends at {end}, {text} ago, which exceeds --max-age; if the cluster is \
+             running, run `quoratectl check health`"
+        )));
+    }
+    Ok(format!("{text} (the backup ends at {end})"))
 }
 
 /// Checks the rest of the backup, which the restore did not need, for these problems:

@@ -75,7 +75,12 @@ async fn until_restorable(target: &TestTarget, flag: &str, (_, hash): (i64, u32)
 
 fn contents(target: &TestTarget) -> BTreeMap<PathBuf, Vec<u8>> {
     let read = |path: PathBuf| Some((path.clone(), fs::read(path).ok()?));
-    objects(target, "").into_iter().filter_map(read).collect()
+    let files = objects(target, "").into_iter().filter_map(read);
+    // A marker is not encrypted, so it must have no content.
+    let is_marker = |(path, content): &(PathBuf, Vec<u8>)| {
+        path.parent().unwrap().ends_with("members") && content == b"\n"
+    };
+    files.filter(|it| !is_marker(it)).collect()
 }
 
 fn is_readable(target: &TestTarget, text: &str) -> bool {

@@ -3,6 +3,7 @@
 
 mod encryption;
 mod faults;
+mod histories;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -100,10 +101,16 @@ async fn stored_numbers(member: &Member) -> Vec<usize> {
     parsed
 }
 
-/// Deletes a member's data directory and restores it from the backup. Returns the command's stdout.
+/// The flags with which a restored member keeps its IDs and revisions.
+pub(crate) const UNCHANGED: [&str; 2] =
+    ["--keep-revisions", "--initial-cluster-token=etcd-cluster"];
+
+/// Deletes a member's data directory and restores it from the backup, with its IDs and revisions.
+/// Returns the command's stdout.
 fn restore(target: &TestTarget, member: &Member, extra_flags: &[&str]) -> String {
     let _ = std::fs::remove_dir_all(&member.data_dir);
-    let command = [&["backup", "restore", &target.address], extra_flags].concat();
+    let command = ["backup", "restore", &target.address];
+    let command = [&command[..], &UNCHANGED, extra_flags].concat();
     restore_member(&command, std::slice::from_ref(member), 0).0
 }
 

@@ -94,6 +94,7 @@ async fn the_timeline_from_before_a_restore_is_used_only_on_request() {
     member.terminate();
     member.wipe().unwrap();
     let restore = ["backup", "restore", path, "--revision=2"];
+    let restore = [&restore[..], &crate::automatic::UNCHANGED].concat();
     restore_member(&restore, std::slice::from_ref(&member), 0);
     member.start();
     member.wait_for_log("uploaded a full snapshot");
@@ -107,8 +108,10 @@ async fn the_timeline_from_before_a_restore_is_used_only_on_request() {
     let undo = format!("undo /a --rev 3 --yes --backup {path}");
     let output = ctl(&member, &undo, 1);
     assert!(!member.has_key("/a").await);
-    let flag = output.lines().find_map(|it| it.split_once("anyway, add "));
-    ctl(&member, &format!("{undo} {}", flag.unwrap().1), 0);
+    assert_contains(&output, "Choose one with --backup-timeline");
+    let row = output.lines().find(|it| it.contains(" - 3 │")).unwrap();
+    let timeline = row.split('│').nth(2).unwrap().trim();
+    ctl(&member, &format!("{undo} --backup-timeline {timeline}"), 0);
     assert_eq!(member.get("/a").await.unwrap(), "abandoned");
 }
 

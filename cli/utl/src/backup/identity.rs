@@ -1,0 +1,61 @@
+//! The first revision and the IDs that `backup restore` gives a cluster by default, so that it
+//! shares neither with an earlier one. Every host derives them from the backup, and so gets the same.
+
+use quorate_core::checkpoint::MemberRecord;
+use quorate_core::member::{cluster_id, member_id};
+use quorate_core::types::{ClusterId, Revision};
+use quorate_core::wal::Metadata;
+
+/// More revisions than a cluster issues in 100 days at 1,000 writes per second.
+const REVISION_STEP: i64 = 10_000_000_000;
+
+/// A restored cluster keeps these bits of its predecessor's ID, which shows where it came from.
+const FAMILY_BITS: u64 = 0xffff_ffff_0000_0000;
+
+/// Returns a revision that is at least one step above `highest`. It is rounded, so that hosts agree
+/// on it although the backup grows between their restores.
+pub(super) fn first_revision(highest: i64) -> Option<Revision> {
+    let steps = highest / REVISION_STEP + 2;
+    steps.checked_mul(REVISION_STEP).map(Revision)
+}
+
+/// Gives `members` and `own` the IDs of a cluster that starts at `first`. `source` is the ID of the
+/// cluster that wrote the backup, which a snapshot file does not record.
+pub(super) fn assign_new_ids(
+    members: &mut [MemberRecord],
+    own: &mut Metadata,
+    source: Option<u64>,
+    first: Revision,
+) {
+    let token = format!("restored-{:x}-{}", source.unwrap_or(0), first.0);
+    let own_id = own.member;
+    for member in members.iter_mut() {
+        let id = member_id(&member.peer_urls, &token, None);
+        if member.id == own_id {
+            own.member = id;
+        }
+        member.id = id;
+    }
+    members.sort_by_key(|it| it.id);
+    let ids: Vec<_> = members.iter().map(|it| it.id).collect();
+    let id = cluster_id(&ids).0;
+    own.cluster = ClusterId((source.unwrap_or(id) & FAMILY_BITS) | (id & !FAMILY_BITS));
+}
+
+/// Returns whether both clusters descend from one cluster through [`assign_new_ids`].
+pub(super) fn is_same_family(a: u64, b: u64) -> bool {
+    a & FAMILY_BITS == b & FAMILY_BITS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_revision_leaves_a_full_step_and_ignores_small_growth() {
+        let first = |highest| first_revision(highest).map(|it| it.0);
+        assert_eq!(first(1), first(5_000_000));
+        assert!(first(REVISION_STEP - 1) > Some(2 * REVISION_STEP - 1));
+        assert_eq!(first(i64::MAX - REVISION_STEP), None);
+    }
+}
