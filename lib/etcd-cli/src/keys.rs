@@ -2,6 +2,16 @@
 
 use crate::go::quote::quote;
 
+/// The default of the API server's `--etcd-prefix`.
+const DEFAULT_ROOT: &[u8] = b"/registry/";
+
+/// The names under which the API server stores its built-in resources that have a namespace.
+const NAMESPACED_RESOURCES: &str = "configmaps controllerrevisions controllers cronjobs \
+    csistoragecapacities daemonsets deployments endpointslices events horizontalpodautoscalers \
+    ingress jobs leases limitranges networkpolicies persistentvolumeclaims poddisruptionbudgets \
+    pods podtemplates replicasets resourceclaims resourceclaimtemplates resourcequotas \
+    rolebindings roles secrets serviceaccounts services statefulsets";
+
 /// The keys that a command line selects.
 #[derive(Clone, Debug, Default)]
 pub struct KeyFilter {
@@ -41,25 +51,58 @@ impl KeyFilter {
     pub fn contains(&self, key: &[u8]) -> bool {
         let is_in_range = key == self.key || self.is_prefix && key.starts_with(&self.key);
         let is_match = |pattern: &Vec<u8>| matches_pattern(pattern, key);
-        let is_in_namespace =
-            |name: &String| namespace_of(self.kubernetes_path(key)) == Some(name.as_bytes());
+        let is_in_namespace = |name: &String| {
+            self.kubernetes_path(key).and_then(namespace_of) == Some(name.as_bytes())
+        };
         is_in_range
             && (self.patterns.is_empty() || self.patterns.iter().any(is_match))
             && self.namespace.as_ref().is_none_or(is_in_namespace)
     }
 
-    /// Removes the API server's prefix. Under the default one, `self.key` may be more specific.
-    fn kubernetes_path<'k>(&self, key: &'k [u8]) -> &'k [u8] {
-        let in_default = key.strip_prefix(b"/registry/");
-        in_default.unwrap_or(&key[self.key.len()..])
+    /// Returns the key of the selected namespace's own object.
+    pub fn namespace_key(&self) -> Option<Vec<u8>> {
+        let name = self.namespace.as_ref()?.as_bytes();
+        let root = match self.is_for_default_root() {
+            true => DEFAULT_ROOT,
+            false => &self.key,
+        };
+        let root = root.strip_suffix(b"/").unwrap_or(root);
+        Some([root, b"/namespaces/", name].concat())
     }
+
+    /// Removes the API server's prefix from a key in the range.
+    fn kubernetes_path<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+        if self.is_for_default_root()
+            && let Some(path) = key.strip_prefix(DEFAULT_ROOT)
+        {
+            return Some(path);
+        }
+        // `/blue` is not the prefix of the API server at `/blue-2`.
+        let root = self.key.strip_suffix(b"/").unwrap_or(&self.key);
+        key[root.len()..].strip_prefix(b"/")
+    }
+
+    /// Returns whether `self.key` includes the default prefix, or is one resource under it. Any
+    /// other path below that prefix belongs to an API server of its own.
+    fn is_for_default_root(&self) -> bool {
+        let Some(path) = self.key.strip_prefix(DEFAULT_ROOT) else {
+            return DEFAULT_ROOT.starts_with(&self.key);
+        };
+        let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
+        first.is_empty() || first == b"namespaces" || is_namespaced_resource(first)
+    }
+}
+
+/// Returns whether a segment of a key names a built-in Kubernetes resource that has a namespace.
+pub fn is_namespaced_resource(segment: &[u8]) -> bool {
+    let mut resources = NAMESPACED_RESOURCES.split(' ');
+    resources.any(|resource| resource.as_bytes() == segment)
 }
 
 /// Returns the namespace of the Kubernetes object at `path`, which follows the API server's prefix.
 /// A namespace belongs to itself. No wildcard can do this, because a resource may have the same
 /// name as a namespace.
 fn namespace_of(path: &[u8]) -> Option<&[u8]> {
-    let path = path.strip_prefix(b"/").unwrap_or(path);
     let segments: Vec<&[u8]> = path.split(|byte| *byte == b'/').collect();
     // Only the API group of a custom resource has a dot.
     let is_group = segments[0].contains(&b'.');
@@ -123,7 +166,15 @@ mod tests {
 
     #[test]
     fn a_namespace_is_not_confused_with_a_resource_or_an_object_of_the_same_name() {
-        for prefix in ["/", "/registry/", "/other", "/other/"] {
+        for (prefix, root) in [
+            ("/", "/registry"),
+            ("/registry/", "/registry"),
+            ("/other", "/other"),
+            ("/other/", "/other"),
+            ("/registry/blue", "/registry/blue"),
+            ("/registry/blue/", "/registry/blue"),
+            ("/registry/eu.example/a/", "/registry/eu.example/a"),
+        ] {
             let filter = KeyFilter {
                 key: prefix.into(),
                 is_prefix: true,
@@ -143,14 +194,33 @@ mod tests {
                 ("namespaces/jobs-2", false),
                 ("", false),
             ] {
-                let root = if prefix.contains("other") {
-                    "/other"
-                } else {
-                    "/registry"
-                };
                 let key = format!("{root}/{path}");
                 assert_eq!(filter.contains(key.as_bytes()), expected, "{key}");
             }
+            let own = format!("{root}/namespaces/jobs");
+            assert_eq!(filter.namespace_key(), Some(own.into_bytes()));
+        }
+    }
+
+    #[test]
+    fn a_prefix_may_name_one_resource_but_does_not_reach_into_another_api_server() {
+        for (prefix, key, expected) in [
+            ("/registry/secrets/", "/registry/secrets/shop/db", true),
+            ("/registry/secrets/", "/registry/secrets/blog/shop", false),
+            ("/registry/blue", "/registry/blue.2/pods/shop/web", false),
+            (
+                "/registry/blue/",
+                "/registry/blue/shop/cluster-scoped",
+                false,
+            ),
+        ] {
+            let filter = KeyFilter {
+                key: prefix.into(),
+                is_prefix: true,
+                namespace: Some("shop".to_owned()),
+                ..KeyFilter::default()
+            };
+            assert_eq!(filter.contains(key.as_bytes()), expected, "{key}");
         }
     }
 

@@ -50,5 +50,5 @@ pub mod units;
 #[doc(hidden, alias = "unstable")]
 pub mod internal {
     pub use crate::changes::{Cause, Change, ChangeList, ChangeTime, Origin};
-    pub use crate::keys::{KeyFilter, escape_for_terminal};
+    pub use crate::keys::{KeyFilter, escape_for_terminal, is_namespaced_resource};
 }
