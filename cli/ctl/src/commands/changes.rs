@@ -68,6 +68,11 @@ impl<'c> Changes<'c> {
         Ok(changes)
     }
 
+    /// Returns the revision up to which all events have been returned.
+    pub(super) fn reached(&self) -> i64 {
+        self.reached
+    }
+
     /// Returns whether [`Self::next_until`] may end before it has returned all events.
     pub(super) fn lacks_progress(&self) -> bool {
         self.lacks_progress

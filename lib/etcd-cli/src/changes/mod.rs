@@ -117,9 +117,10 @@ impl ChangeList {
         if self.is_empty {
             "No change was found; check the key and --prefix."
         } else if self.has_range {
-            "To undo revision N, pass N-1 to `quoratectl undo --rev`. To find N in a range, add --all."
+            "To undo revisions M to N, pass --rev M-1 --unchanged-since N to `quoratectl undo`. \
+             To look into a range, add --all."
         } else {
-            "To undo revision N, pass N-1 to `quoratectl undo --rev`."
+            "To undo revisions M to N, pass --rev M-1 --unchanged-since N to `quoratectl undo`."
         }
     }
 

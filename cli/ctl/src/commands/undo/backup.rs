@@ -48,9 +48,9 @@ pub(super) struct BackupFlags {
     /// Also use the unencrypted objects of an encrypted backup, which could be forged
     #[arg(long)]
     allow_unencrypted: bool,
-    /// Use a snapshot file that is not from this cluster's history
+    /// Use a snapshot file or a saved plan that is not from this cluster's history
     #[arg(long)]
-    allow_other_cluster: bool,
+    pub(super) allow_other_cluster: bool,
 }
 
 impl BackupFlags {
@@ -67,6 +67,26 @@ impl BackupFlags {
     /// Returns whether the operator has chosen a backup that may be of another cluster.
     pub(super) fn is_explicit(&self) -> bool {
         self.backup_cluster.is_some() || self.backup_timeline.is_some() || self.allow_other_cluster
+    }
+
+    /// Returns whether a flag chooses a backup.
+    pub(super) fn has_choice(&self) -> bool {
+        self.is_given() || self.backup_cluster.is_some() || self.backup_timeline.is_some()
+    }
+
+    /// Returns the arguments of `quorateutl history` that open this automatic backup.
+    pub(super) fn history_arguments(&self, own_cluster: u64) -> [String; 6] {
+        let text = |flag: &Option<String>| flag.clone().unwrap_or_default();
+        let cluster = self.backup_cluster.clone();
+        let cluster = cluster.unwrap_or_else(|| format!("{own_cluster:x}"));
+        [
+            format!("--cluster={cluster}"),
+            format!("--timeline={}", text(&self.backup_timeline)),
+            format!("--backup-key-file={}", text(&self.backup_key_file)),
+            format!("--allow-unencrypted={}", self.allow_unencrypted),
+            "--".to_owned(),
+            text(&self.backup),
+        ]
     }
 
     /// Returns the path if it names neither a file, a directory nor a bucket.

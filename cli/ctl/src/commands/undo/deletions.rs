@@ -16,10 +16,11 @@ use super::error::UndoError;
 use super::scan::Scan;
 use crate::commands::changes::Changes;
 use crate::commands::selection::range_of;
+use crate::range::read_header;
 
 /// The wait for each response with past events, if no progress response ends them. etcd sends them on
 /// a timer of 100 ms.
-const REPLAY_WAIT: Duration = Duration::from_millis(500);
+pub(super) const REPLAY_WAIT: Duration = Duration::from_millis(500);
 
 /// The selected keys that were deleted after a revision. Only other clients' deletions take memory.
 pub(super) struct Deletions<'c> {
@@ -63,6 +64,26 @@ impl<'c> Deletions<'c> {
             })?;
         }
         Ok(deletions)
+    }
+
+    /// Tracks the deletions after `since`, or as many of them as the cluster still has.
+    pub(super) async fn watch_uncompacted(
+        client: &'c Client,
+        filter: &'c KeyFilter,
+        mut since: i64,
+    ) -> Result<Self, UndoError> {
+        loop {
+            let current = read_header(client, &filter.key).await?.revision;
+            match Self::watch(client, filter, since, current).await {
+                Err(UndoError::PlanCompacted(compacted)) if compacted > since => since = compacted,
+                result => return result,
+            }
+        }
+    }
+
+    /// Forgets the deletions that were found so far.
+    pub(super) fn forget(&mut self) {
+        self.keys.clear();
     }
 
     /// Returns the revision after which deletions are tracked.

@@ -14,6 +14,12 @@ use super::space::Budget;
 use crate::commands::changes::ChangesError;
 use crate::failure::{Failure, describe_cause, print_stderr};
 
+pub(super) const NAME_THE_END: &str = "Find the mistake's last revision in the plan, and pass it \
+    to --unchanged-since";
+const STOP_CONTROLLERS: &str = "Save the plan with --save-plan FILE, because the API server \
+    compacts the history within minutes. Then stop every kube-controller-manager, and the \
+    operators that manage these objects, and run `quoratectl undo --plan FILE`";
+
 /// An error in making or applying a plan.
 #[derive(Debug)]
 pub(super) enum UndoError {
@@ -35,6 +41,16 @@ pub(super) enum UndoError {
     NoSpace(Option<Budget>),
     /// No member reports its quota, and the plan needs this many bytes.
     UnknownQuota(u64),
+    /// Neither state has an object of this Kubernetes namespace.
+    NoNamespace(String),
+    ControllersRunning,
+    /// Nothing shows that the controllers, which might delete this object, are stopped.
+    ControllersUnknown(Bytes),
+    /// The plan would restore only the first revision of a cascade of deletions.
+    PartialCascade,
+    /// This many Kubernetes objects, such as this one, have not stayed.
+    DeletedAgain(Bytes, usize),
+    Interrupted,
     Backup(String),
     PlanFile(String),
     Spool(io::Error),
@@ -69,8 +85,8 @@ impl UndoError {
             }
             Self::PlanCompacted(revision) => format!(
                 "the changes up to revision {revision} have been compacted, so the keys cannot be \
-                 checked against them; apply a saved plan with --plan, or make a new plan, \
-                 without --unchanged-since"
+                 checked against them; apply a saved plan with --plan, or make a new plan, with an \
+                 automatic backup or without --unchanged-since"
             ),
             Self::FutureRevision { revision, current } => {
                 format!("revision {revision} is in the future; the cluster is at {current}")
@@ -98,6 +114,31 @@ impl UndoError {
                  yourself, and add --ignore-quotas",
                 size(bytes)
             ),
+            Self::NoNamespace(name) => format!(
+                "the namespace {} has no key under this prefix, at that revision or now; pass the \
+                 API server's --etcd-prefix, and a revision from before the mistake",
+                escape_for_terminal(name.as_bytes())
+            ),
+            Self::ControllersRunning => format!(
+                "kube-controller-manager is renewing its lease, and would delete or replace \
+                 objects as they return. {STOP_CONTROLLERS}"
+            ),
+            Self::ControllersUnknown(key) => format!(
+                "Kubernetes' controllers could delete or replace objects such as {} as they \
+                 return, and no lease shows that kube-controller-manager has stopped. \
+                 {STOP_CONTROLLERS}, with --controllers-stopped",
+                escape_for_terminal(&key)
+            ),
+            Self::PartialCascade => format!(
+                "Kubernetes deletes an object's dependents in later revisions, and replaces those \
+                 that do not return with it. {NAME_THE_END}"
+            ),
+            Self::DeletedAgain(key, count) => format!(
+                "{count} of the restored objects were deleted again, such as {}; a controller is \
+                 running, or their owners are gone",
+                escape_for_terminal(&key)
+            ),
+            Self::Interrupted => "undo was interrupted".to_owned(),
             Self::Backup(message) | Self::PlanFile(message) => message,
             Self::Spool(error) => format!(
                 "cannot keep the plan in {}: {}; set TMPDIR to a directory with free space",

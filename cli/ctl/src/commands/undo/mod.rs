@@ -2,24 +2,32 @@
 //!
 //! The `planner` joins the keys of the earlier state with the current ones, and stores the
 //! differences in temporary files. The earlier state comes from the cluster (`scan`) or from a
-//! `backup`. A `plan` can also be kept in a `plan_file`, and `resume` compares it with the cluster
-//! again. If it fits the cluster's `space` and the operator confirms it, `apply` writes it with
-//! compare-and-swap transactions. The writes use only etcd's public API.
+//! `backup`. The `plan` is then limited to one `mistake`, and to what `kubernetes` would not delete
+//! again. If it fits the cluster's `space` and the operator confirms it, it is saved in a
+//! `plan_file`, and `apply` writes it with compare-and-swap transactions. `resume` compares a saved
+//! plan with the cluster again. The writes use only etcd's public API.
 
 mod apply;
 mod backup;
 mod capacity;
 mod deletions;
 mod error;
+mod groups;
+mod kubernetes;
 mod leases;
+mod mistake;
+mod past_deletions;
 mod plan;
 mod plan_file;
 mod planner;
+mod progress;
 mod report;
 mod resume;
 mod scan;
+mod signals;
 mod space;
 mod spool;
+mod unfinished;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -27,16 +35,22 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use quorate_etcd_cli::internal::KeyFilter;
 use quorate_net::client::Client;
+use quorate_proto::etcdserverpb::ResponseHeader;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use self::apply::Applier;
 use self::backup::{BackupFlags, Export};
 use self::deletions::Deletions;
-use self::error::UndoError;
-use self::plan::Plan;
+use self::error::{NAME_THE_END, UndoError};
+use self::kubernetes::Survey;
+use self::mistake::Extent;
+use self::past_deletions::PastDeletions;
+use self::plan::{Action, Plan};
+use self::plan_file::{PlanFile, Saved};
 use self::planner::{Past, Planner, Policy};
 use self::report::{Question, Report, Totals};
 use self::scan::Scan;
+use self::signals::Signals;
 use self::space::Space;
 use super::selection::Selection;
 use crate::failure::{Failure, print_stderr};
@@ -60,7 +74,8 @@ pub(crate) struct Undo {
     backup: BackupFlags,
     #[command(flatten)]
     policy: Policy,
-    /// Skip keys that changed after this revision (default: the revision when the command starts)
+    /// Last revision of the mistake; keys that changed later are skipped (default: restore what one
+    /// revision, or the deletion of a Kubernetes namespace, has deleted)
     #[arg(long, value_name = "REV", value_parser = parse_int_flag)]
     unchanged_since: Option<i64>,
     /// List every key in the plan, instead of the first ten of each kind
@@ -75,6 +90,16 @@ pub(crate) struct Undo {
     /// Apply or resume the plan in this file, even after a compaction
     #[arg(long, value_name = "FILE")]
     plan: Option<PathBuf>,
+    /// With --plan, also restore keys that an earlier run wrote or may have written, and that are
+    /// gone
+    #[arg(long)]
+    restore_again: bool,
+    /// Declare that kube-controller-manager is stopped, if it has no lease that shows this
+    #[arg(long)]
+    controllers_stopped: bool,
+    /// Write Kubernetes objects like other keys, even if controllers then delete them
+    #[arg(long)]
+    ignore_kubernetes: bool,
     /// Write even if the plan may not fit, which can stop the writes of all clients
     #[arg(long)]
     ignore_quotas: bool,
@@ -83,16 +108,26 @@ pub(crate) struct Undo {
     yes: bool,
 }
 
+/// A plan that has been compared with the cluster.
+struct Prepared<'c> {
+    filter: &'c KeyFilter,
+    plan: Plan,
+    deletions: Deletions<'c>,
+    /// `None` until a new plan is confirmed.
+    file: Option<PlanFile>,
+    survey: Survey,
+    space: Space,
+}
+
 impl Undo {
-    /// Shows the plan, and applies it if it fits and is confirmed.
+    /// Shows the plan, and applies it if it is safe and confirmed.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let unwritten = |error: UndoError| error.failure(NOTHING_WRITTEN);
-        let (saved, filter) = match &self.plan {
+        let (mut saved, filter) = match &self.plan {
             Some(path) => {
                 self.validate_with_saved_plan()
                     .map_err(Failure::arguments)?;
-                let saved = plan_file::load(path).map_err(unwritten)?;
-                let filter = saved.subject.filter();
+                let saved = PlanFile::open(path, self.dry_run).map_err(unwritten)?;
+                let filter = saved.plan.subject.filter();
                 (Some(saved), filter)
             }
             None => {
@@ -103,53 +138,208 @@ impl Undo {
         };
         let session = context.open(CallTimeout::FromFlag).await?;
         let client = &session.client;
-        let report = Report::new(&session.printer, self.list, self.question())?;
-        let planned = match saved {
-            Some(saved) => resume::remaining(client, &filter, saved).await,
-            None => self.make_plan(client, &filter).await,
-        };
-        let (mut plan, deletions) = planned.map_err(unwritten)?;
-        let mut space = Space::measure(client, &mut plan).await.map_err(unwritten)?;
-        report.plan(&mut plan, &space).map_err(unwritten)?;
+        let header = read_header(client, &filter.key).await;
+        let header = header.map_err(|error| unwritten(error.into()))?;
+        if saved.is_none() {
+            saved = self.find_unfinished(&header, &filter).map_err(unwritten)?;
+        }
+        let report = Report::new(&session.printer, self.list, self.question(saved.is_some()))?;
+        let prepared = self.prepare(client, &filter, &header, saved).await;
+        let mut prepared = prepared.map_err(unwritten)?;
+        let (plan, space) = (&mut prepared.plan, &mut prepared.space);
+        report.plan(plan, space).map_err(unwritten)?;
         if self.ignore_quotas {
             space.ignore_limits();
         }
+        if prepared.survey.splits_cascade {
+            return Err(unwritten(UndoError::PartialCascade));
+        }
         if let Some(path) = &self.save_plan {
-            plan_file::save(&mut plan, path).map_err(unwritten)?;
+            PlanFile::create(plan, path).map_err(unwritten)?;
             let fits = !matches!(space.check(), Err(UndoError::NoSpace(_)));
             print_stderr(describe_saved(path, fits));
-            return check_complete(plan.missed_count);
+            return check_complete(plan, 0);
         }
         match space.check() {
             Err(error @ UndoError::NoSpace(_)) => {
-                let steps = space_remedy(self.plan.as_deref());
+                let steps = space_remedy(prepared.file.as_ref().map(PlanFile::path));
                 return Err(error.failure(&format!("{NOTHING_WRITTEN} {steps}")));
             }
             checked => checked.map_err(unwritten)?,
         }
         if self.dry_run {
+            if prepared.survey.needs_stopped_controllers() {
+                print_stderr("Stop kube-controller-manager before you apply this plan.");
+            }
             return Ok(());
         }
         if plan.write_count() == 0 {
-            return check_complete(plan.missed_count);
+            if let Some(file) = prepared.file {
+                close(file, plan, plan.count(Action::SkipDoomed) > 0).map_err(unwritten)?;
+            }
+            return check_complete(plan, 0);
         }
+        self.confirm(client, &prepared).await?;
+        self.apply(client, prepared, &report).await
+    }
+
+    /// Makes a plan, or finds the remainder of a saved one.
+    async fn prepare<'c>(
+        &self,
+        client: &'c Client,
+        filter: &'c KeyFilter,
+        header: &ResponseHeader,
+        mut saved: Option<Saved>,
+    ) -> Result<Prepared<'c>, UndoError> {
+        let (mut plan, deletions) = match &mut saved {
+            Some(saved) => {
+                if !self.backup.allow_other_cluster {
+                    resume::check_cluster(&saved.plan.subject, header)?;
+                }
+                resume::remaining(client, filter, header, saved, self.restore_again).await?
+            }
+            None => {
+                let (mut plan, deletions) = self.make_plan(client, filter, header).await?;
+                if plan.has_deleted_keys {
+                    let (subject, current) = (&plan.subject, header.revision);
+                    let past = PastDeletions::find(client, filter, subject, &self.backup, current);
+                    let past = past.await?;
+                    mistake::limit(&mut plan, filter, &past, self.extent())?;
+                }
+                (plan, deletions)
+            }
+        };
+        let survey = match self.ignore_kubernetes {
+            true => Survey::default(),
+            // A namespace may finish terminating before the saved plan is applied.
+            false if self.save_plan.is_some() => Survey::take(client, &mut plan).await?,
+            false => Survey::take(client, &mut plan).await?.adjust(&mut plan)?,
+        };
+        Ok(Prepared {
+            filter,
+            space: Space::measure(client, &mut plan).await?,
+            plan,
+            deletions,
+            file: saved.map(|saved| saved.file),
+            survey,
+        })
+    }
+
+    /// Fails unless the operator wants the plan, and no controller would work against it.
+    async fn confirm(&self, client: &Client, prepared: &Prepared<'_>) -> Result<(), Failure> {
+        let (survey, revision) = (&prepared.survey, prepared.plan.subject.revision);
+        let stopped = survey.check_controllers(client, revision, self.controllers_stopped);
+        let stopped = stopped.await.map_err(unwritten)?;
         if !self.yes && !is_confirmed().await? {
             return Err(Failure::general(
                 "undo canceled; nothing was written. To confirm without a prompt, pass --yes",
             ));
         }
-        let mut applier = Applier::new(client, deletions, space, &report);
-        match applier.run(&mut plan).await {
-            Ok(()) => check_complete(plan.missed_count + applier.totals().skipped),
-            Err(error) => Err(self.interrupted(error, applier.totals(), &mut plan)),
+        for controllers in stopped {
+            controllers.confirm(client).await.map_err(unwritten)?;
+        }
+        Ok(())
+    }
+
+    /// Saves the plan, because its source may be compacted at any time, and then writes it.
+    async fn apply(
+        &self,
+        client: &Client,
+        prepared: Prepared<'_>,
+        report: &Report<'_>,
+    ) -> Result<(), Failure> {
+        let Prepared {
+            filter,
+            mut plan,
+            deletions,
+            file,
+            survey,
+            space,
+        } = prepared;
+        let start = read_header(client, &filter.key).await;
+        let start = start.map_or(deletions.since(), |header| header.revision);
+        let signals = Signals::new()?;
+        // A new file has none of the skipped keys.
+        let has_doomed = file.is_some() && plan.count(Action::SkipDoomed) > 0;
+        let mut file = match file {
+            Some(file) => file,
+            None => {
+                plan.subject.request = self.fingerprint();
+                let path = unfinished::path(plan.subject.cluster_id, filter);
+                let file = PlanFile::create(&mut plan, &path).map_err(unwritten)?;
+                if report.is_text() {
+                    let resume = resume_command(&path);
+                    print_stderr(format_args!("If this run stops, resume it with {resume}."));
+                }
+                file
+            }
+        };
+        let mut applier = Applier::new(client, deletions, space, report, &mut file, signals);
+        let mut result = applier.run(&mut plan).await;
+        let (totals, has_remainder) = (applier.totals(), applier.has_remainder());
+        if result.is_ok() {
+            result = survey.check_survival(client, filter, start).await;
+        }
+        if let Err(error) = result {
+            return Err(describe_stop(error, totals, file.path(), &survey));
+        }
+        let closed = close(file, &plan, has_remainder || has_doomed);
+        closed.map_err(|error| error.failure("All keys were written or skipped."))?;
+        if survey.needs_stopped_controllers() {
+            print_stderr("Start kube-controller-manager again once all objects are back.");
+        }
+        check_complete(&plan, totals.skipped)
+    }
+
+    /// Returns the plan of an earlier run of this command that has not finished. A new plan would
+    /// bring back the keys that this run has restored, and that were deleted since.
+    fn find_unfinished(
+        &self,
+        header: &ResponseHeader,
+        filter: &KeyFilter,
+    ) -> Result<Option<Saved>, UndoError> {
+        let path = unfinished::path(header.cluster_id, filter);
+        if !unfinished::exists(&path)? {
+            return Ok(None);
+        }
+        let saved = PlanFile::open(&path, self.dry_run)?;
+        let subject = &saved.plan.subject;
+        let is_same_end = self
+            .unchanged_since
+            .is_none_or(|it| it == subject.unchanged_since);
+        // A relative time means another revision in each run.
+        let is_same_start = subject.request == self.fingerprint() && self.time.is_none();
+        if !is_same_start || !is_same_end || self.save_plan.is_some() {
+            return Err(UndoError::PlanFile(format!(
+                "an earlier undo of these keys has not finished. Resume it with {}, or delete \
+                 that file to make a new plan",
+                resume_command(&path)
+            )));
+        }
+        let path = path.display();
+        print_stderr(format_args!("Resuming the unfinished plan in {path}."));
+        Ok(Some(saved))
+    }
+
+    /// Identifies the flags that choose the earlier state and the actions.
+    fn fingerprint(&self) -> String {
+        let flags = (self.rev, &self.time, &self.backup, self.policy);
+        unfinished::fingerprint(&format!("{flags:?}"))
+    }
+
+    fn extent(&self) -> Extent {
+        match (self.unchanged_since, self.rev) {
+            (Some(end), _) => Extent::EndsAt(end),
+            (None, Some(_)) => Extent::StartsNext,
+            (None, None) => Extent::Unknown,
         }
     }
 
-    fn question(&self) -> Question {
-        match (&self.plan, &self.time) {
-            (Some(_), _) => Question::SavedPlan,
-            (None, Some(_)) => Question::Time,
-            (None, None) => Question::Revision,
+    fn question(&self, is_saved: bool) -> Question {
+        match (is_saved, &self.time) {
+            (true, _) => Question::SavedPlan,
+            (false, Some(_)) => Question::Time,
+            (false, None) => Question::Revision,
         }
     }
 
@@ -175,6 +365,8 @@ impl Undo {
             "--time requires --backup, because a cluster records no times"
         } else if backup.is_explicit() && !backup.is_given() {
             "--backup-cluster, --backup-timeline and --allow-other-cluster require --backup"
+        } else if self.restore_again {
+            "--restore-again requires --plan"
         } else if self.save_plan.is_some() && self.yes {
             "--save-plan writes no key, so omit --yes; then apply the file with --plan"
         } else {
@@ -185,7 +377,7 @@ impl Undo {
 
     fn validate_with_saved_plan(&self) -> Result<(), &'static str> {
         let has_point = self.rev.is_some() || self.time.is_some() || self.unchanged_since.is_some();
-        let has_source = self.backup.is_given() || self.backup.is_explicit();
+        let has_source = self.backup.has_choice();
         let has_choice = self.selection.is_given() || self.policy.is_given();
         if has_point || has_source || has_choice || self.save_plan.is_some() {
             return Err("--plan takes no key, and no flag that chooses the keys or their state");
@@ -198,8 +390,8 @@ impl Undo {
         &self,
         client: &'c Client,
         filter: &'c KeyFilter,
+        header: &ResponseHeader,
     ) -> Result<(Plan, Deletions<'c>), UndoError> {
-        let header = read_header(client, &filter.key).await?;
         let (current, is_explicit) = (header.revision, self.backup.is_explicit());
         let unchanged_since = self.unchanged_since.unwrap_or(current);
         // The revisions in another cluster's backup are unrelated to this cluster's.
@@ -208,12 +400,18 @@ impl Undo {
         if revision > current {
             return Err(UndoError::FutureRevision { revision, current });
         }
-        let deletions = Deletions::watch(client, filter, unchanged_since, current).await?;
+        // An automatic backup has the deletions that the cluster has compacted.
+        let deletions = if self.backup.is_given() && !self.backup.is_snapshot() {
+            Deletions::watch_uncompacted(client, filter, unchanged_since).await?
+        } else {
+            Deletions::watch(client, filter, unchanged_since, current).await?
+        };
         let planner = Planner {
             client,
             cluster_id: header.cluster_id,
             filter,
             policy: self.policy,
+            unchanged_since,
             deletions: &deletions,
             checks_history: !is_explicit,
         };
@@ -236,32 +434,57 @@ impl Undo {
         let plan = planner.plan(Past::Backup(Box::new(export))).await?;
         Ok((plan, deletions))
     }
-
-    /// Keeps the plan of a run that has stopped, because its source may be compacted at any time.
-    fn interrupted(&self, error: UndoError, totals: Totals, plan: &mut Plan) -> Failure {
-        if totals.written + totals.skipped == totals.planned {
-            return error.failure("All keys were written or skipped.");
-        }
-        let repetition = self.question().repetition(&plan.subject);
-        let path = self.plan.clone();
-        let path = path.or_else(|| plan_file::save_temporarily(plan).ok());
-        let steps = match (&error, path) {
-            (UndoError::NoSpace(_), path) => space_remedy(path.as_deref()),
-            (_, Some(path)) => format!(
-                "To resume, even after a compaction, run `quoratectl undo --plan {}`.",
-                path.display()
-            ),
-            (_, None) => format!("To resume, {repetition}, and run the command again."),
-        };
-        let (written, planned) = (totals.written, totals.planned);
-        error.failure(&format!(
-            "At least {written} of {planned} keys were written. {steps}"
-        ))
-    }
 }
 
-fn check_complete(skipped: u64) -> Result<(), Failure> {
-    match skipped {
+fn unwritten(error: UndoError) -> Failure {
+    error.failure(NOTHING_WRITTEN)
+}
+
+/// Ends the use of a plan's file. It stays as long as it has values that a later run may write.
+fn close(mut file: PlanFile, plan: &Plan, has_remainder: bool) -> Result<(), UndoError> {
+    file.sync()?;
+    if !has_remainder && plan.count(Action::SkipInDoubt) == 0 {
+        return file.finish();
+    }
+    let resume = resume_command(file.path());
+    print_stderr(format_args!(
+        "The plan keeps the skipped values for {resume}. Delete it if you do not need them."
+    ));
+    Ok(())
+}
+
+/// Returns the failure of a run that has started to write.
+fn describe_stop(error: UndoError, totals: Totals, path: &Path, survey: &Survey) -> Failure {
+    let resume = resume_command(path);
+    let steps = match error {
+        UndoError::NoSpace(_) => space_remedy(Some(path)),
+        UndoError::DeletedAgain(..) => {
+            format!("Remove the cause, and run {resume} with --restore-again, or delete that file.")
+        }
+        _ if survey.needs_stopped_controllers() => {
+            format!("Keep kube-controller-manager stopped, and resume with {resume}.")
+        }
+        _ => format!("To resume, even after a compaction, run {resume}."),
+    };
+    let (written, planned) = (totals.written, totals.planned);
+    error.failure(&format!(
+        "At least {written} of {planned} keys were written. {steps}"
+    ))
+}
+
+fn resume_command(path: &Path) -> String {
+    format!("`quoratectl undo --plan {}`", path.display())
+}
+
+fn check_complete(plan: &Plan, skipped: u64) -> Result<(), Failure> {
+    if plan.assumed_end.is_some() {
+        let count = plan.count(Action::SkipDeletedLater);
+        return Err(Failure::general(format!(
+            "{count} deleted keys were skipped, because they may not be part of the mistake. \
+             {NAME_THE_END}"
+        )));
+    }
+    match plan.missed_count + skipped {
         0 => Ok(()),
         count => Err(Failure::general(format!(
             "{count} of the planned writes were skipped; the output lists their keys"

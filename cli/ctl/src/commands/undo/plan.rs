@@ -2,8 +2,8 @@
 //!
 //! The plan is a contract. A key is written exactly as it is listed, or skipped and reported.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
@@ -34,6 +34,11 @@ pub(super) enum Action {
     SkipChanged = 104,
     /// Occurs only while the plan is applied, because a server does not publish its limit.
     SkipTooLarge = 105,
+    SkipDeletedLater = 106,
+    /// A run was killed before it learned whether it had written the key.
+    SkipInDoubt = 107,
+    /// Kubernetes would delete the object again.
+    SkipDoomed = 108,
 }
 
 impl Action {
@@ -72,6 +77,9 @@ pub(super) struct Subject {
     /// Keys that changed after this revision are not written.
     #[prost(int64, tag = "6")]
     pub(super) unchanged_since: i64,
+    /// A hash of the flags that made the plan. Empty in a file that the operator has named.
+    #[prost(string, tag = "7")]
+    pub(super) request: String,
 }
 
 impl Subject {
@@ -92,7 +100,8 @@ pub(super) struct PlannedKey {
     pub(super) action: i32,
     #[prost(bytes = "bytes", tag = "2")]
     pub(super) key: Bytes,
-    /// The earlier value. Empty for a skipped key.
+    /// The earlier value. Of the skipped keys, only those that were deleted later keep it, because
+    /// it may name an owner.
     #[prost(bytes = "bytes", tag = "3")]
     pub(super) value: Bytes,
     /// The earlier lease.
@@ -101,6 +110,15 @@ pub(super) struct PlannedKey {
     /// The version that the plan replaces, or `None` if the key was absent.
     #[prost(message, optional, tag = "5")]
     pub(super) seen: Option<Version>,
+    /// The revision that deleted an absent key, or 0 if it is unknown.
+    #[prost(int64, tag = "6")]
+    pub(super) deleted_at: i64,
+    /// Names the key in the records of progress. [`Plan::add`] replaces 0 with the key's position.
+    #[prost(uint64, tag = "7")]
+    pub(super) id: u64,
+    /// The key is written only after all keys of lower stages.
+    #[prost(uint32, tag = "8")]
+    pub(super) stage: u32,
 }
 
 /// Identifies a version of a key, even in a cluster that was restored and reuses its revisions.
@@ -125,6 +143,11 @@ impl Version {
 }
 
 impl PlannedKey {
+    /// Returns whether the key is absent, and is to be written or would be if it had not changed.
+    pub(super) fn is_deleted(&self) -> bool {
+        self.seen.is_none() && (self.action().is_write() || self.action() == Action::SkipChanged)
+    }
+
     /// Returns the lease to list with the key: the earlier one, or else the current one.
     pub(super) fn listed_lease(&self) -> i64 {
         match (self.lease, &self.seen) {
@@ -151,6 +174,12 @@ pub(super) struct Plan {
     pub(super) keys: BTreeMap<Action, Spool>,
     /// The number of skipped keys that the operator expects to be written.
     pub(super) missed_count: u64,
+    /// The revision after which deleted keys were skipped, although the operator has named none.
+    pub(super) assumed_end: Option<i64>,
+    /// Whether an absent key is to be written, or would be if it had not changed.
+    pub(super) has_deleted_keys: bool,
+    /// The combinations of stage and action that the writes have.
+    passes: BTreeSet<(u32, Action)>,
 }
 
 impl Plan {
@@ -159,7 +188,42 @@ impl Plan {
             subject,
             keys: BTreeMap::new(),
             missed_count: 0,
+            assumed_end: None,
+            has_deleted_keys: false,
+            passes: BTreeSet::new(),
         }
+    }
+
+    pub(super) fn count(&self, action: Action) -> u64 {
+        self.keys.get(&action).map_or(0, Spool::count)
+    }
+
+    /// Returns the stages and actions in the order of application. Deletions come last.
+    pub(super) fn passes(&self) -> Vec<(u32, Action)> {
+        let mut passes = Vec::from_iter(self.passes.iter().copied());
+        passes.sort_by_key(|(_, action)| action.is_delete());
+        passes
+    }
+
+    /// Returns the value of `--unchanged-since` that makes this plan again.
+    pub(super) fn end(&self) -> i64 {
+        self.assumed_end.unwrap_or(self.subject.unchanged_since)
+    }
+
+    /// Passes each key to `change`, which may also give it another action.
+    pub(super) fn revise(
+        &mut self,
+        mut change: impl FnMut(&mut PlannedKey),
+    ) -> Result<(), UndoError> {
+        self.passes.clear();
+        for mut keys in std::mem::take(&mut self.keys).into_values() {
+            for key in keys.read()? {
+                let mut key = key?;
+                change(&mut key);
+                self.add(key.action(), key)?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn write_count(&self) -> u64 {
@@ -173,9 +237,21 @@ impl Plan {
         all.filter(|(action, _)| action.is_write())
     }
 
+    /// Adds a skipped key that the operator expects to be written.
+    pub(super) fn add_missed(&mut self, reason: Action, key: PlannedKey) -> Result<(), UndoError> {
+        self.missed_count += 1;
+        self.add(reason, key)
+    }
+
     pub(super) fn add(&mut self, action: Action, mut key: PlannedKey) -> Result<(), UndoError> {
         key.set_action(action);
-        if !action.is_write() {
+        if key.id == 0 {
+            key.id = 1 + self.keys.values().map(Spool::count).sum::<u64>();
+        }
+        self.has_deleted_keys |= key.is_deleted();
+        if action.is_write() {
+            self.passes.insert((key.stage, action));
+        } else if !key.is_deleted() && action != Action::SkipDeletedLater {
             key.value = Bytes::new();
         }
         match self.keys.entry(action) {

@@ -3,9 +3,12 @@
 //! A file of format 1 has the line [`MAGIC`], a [`Subject`], a [`PlannedKey`] for each write, an
 //! empty message, and the SHA-256 of all of that. Each protobuf message follows its length, a
 //! big-endian 32-bit integer.
+//!
+//! The runs that apply the plan append their progress: any number of [`Record`]s, each followed by
+//! its own SHA-256. Each is synced before the next is written, so only the last one can be torn.
 
-use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::fs::{File, TryLockError};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest::{Context, SHA256};
@@ -14,44 +17,167 @@ use quorate_etcd_cli::go::os_error;
 
 use super::error::UndoError;
 use super::plan::{Action, Plan, PlannedKey, Subject};
+use super::progress::{Progress, Record};
 
 const MAGIC: &[u8] = b"quorate undo plan 1\n";
 
-/// Durably saves `plan` in a new file that only its owner can read.
-pub(super) fn save(plan: &mut Plan, path: &Path) -> Result<(), UndoError> {
-    let failed = |error: io::Error| {
-        let (path, cause) = (path.display(), os_error(&error));
-        UndoError::PlanFile(format!("cannot save the plan in {path}: {cause}"))
-    };
-    let absolute = std::path::absolute(path).map_err(failed)?;
-    let directory = absolute.parent().unwrap_or(&absolute);
-    let file = tempfile::NamedTempFile::new_in(directory).map_err(failed)?;
-    write(plan, BufWriter::new(file.as_file()), failed)?;
-    file.as_file().sync_all().map_err(failed)?;
-    file.persist_noclobber(path)
-        .map_err(|it| failed(it.error))?;
-    let synced = File::open(directory).and_then(|directory| directory.sync_all());
-    synced.map_err(failed)
+/// A plan's file, which is open to record progress.
+pub(super) struct PlanFile {
+    file: File,
+    path: PathBuf,
+    /// Whether the command has chosen the file, and deletes it once the plan is finished.
+    is_automatic: bool,
+    /// The progress that is not durable yet.
+    pending: Record,
 }
 
-/// Saves `plan` under a new name in the temporary directory.
-pub(super) fn save_temporarily(plan: &mut Plan) -> Result<PathBuf, UndoError> {
-    let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
-    let name = format!("quorate-undo-{time}-{}.plan", std::process::id());
-    let path = std::env::temp_dir().join(name);
-    save(plan, &path).map(|()| path)
+/// A file with its verified contents.
+pub(super) struct Saved {
+    pub(super) file: PlanFile,
+    pub(super) plan: Plan,
+    pub(super) progress: Progress,
 }
 
-/// Loads and verifies a whole file.
-pub(super) fn load(path: &Path) -> Result<Plan, UndoError> {
-    let failed = |error: io::Error| {
-        let cause = match error.kind() {
-            io::ErrorKind::UnexpectedEof => "it is truncated or damaged".to_owned(),
-            _ => os_error(&error),
+impl PlanFile {
+    /// Durably saves `plan` in a new file that only its owner can read.
+    pub(super) fn create(plan: &mut Plan, path: &Path) -> Result<Self, UndoError> {
+        let failed = |error| file_error("save the plan in", path, &error);
+        let absolute = std::path::absolute(path).map_err(failed)?;
+        let directory = absolute.parent().unwrap_or(&absolute);
+        let file = tempfile::NamedTempFile::new_in(directory).map_err(failed)?;
+        lock(file.as_file(), path)?;
+        write(plan, BufWriter::new(file.as_file()), failed)?;
+        file.as_file().sync_all().map_err(failed)?;
+        let file = file.persist_noclobber(path);
+        let file = file.map_err(|it| failed(it.error))?;
+        let synced = File::open(directory).and_then(|directory| directory.sync_all());
+        synced.map_err(failed)?;
+        Ok(Self::new(file, path, &plan.subject))
+    }
+
+    /// Loads and verifies a whole file. Only a dry run may leave it read-only.
+    pub(super) fn open(path: &Path, is_dry_run: bool) -> Result<Saved, UndoError> {
+        let failed = |error| file_error("read the plan", path, &error);
+        let unwritable = |error: io::Error| {
+            let (path, cause) = (path.display(), os_error(&error));
+            UndoError::PlanFile(format!(
+                "cannot record the progress in the plan {path}: {cause}; apply a writable copy"
+            ))
         };
-        UndoError::PlanFile(format!("cannot read the plan {}: {cause}", path.display()))
+        let mut file = File::open(path).map_err(failed)?;
+        if !is_dry_run {
+            let writable = File::options().read(true).append(true).open(path);
+            file = writable.map_err(unwritable)?;
+            lock(&file, path)?;
+        }
+        let mut input = BufReader::new(&file);
+        let plan = read(&mut input, failed)?;
+        let (progress, length) = read_progress(&mut input).map_err(failed)?;
+        if !is_dry_run {
+            file.set_len(length).map_err(unwritable)?;
+        }
+        Ok(Saved {
+            file: Self::new(file, path, &plan.subject),
+            plan,
+            progress,
+        })
+    }
+
+    fn new(file: File, path: &Path, subject: &Subject) -> Self {
+        Self {
+            file,
+            path: path.to_owned(),
+            is_automatic: !subject.request.is_empty(),
+            pending: Record::default(),
+        }
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Notes that a key must not be written again.
+    pub(super) fn settle(&mut self, id: u64) {
+        self.pending.settled.push(id);
+    }
+
+    /// Notes that a key's write has certainly failed.
+    pub(super) fn reject(&mut self, id: u64) {
+        self.pending.rejected.push(id);
+    }
+
+    /// Durably records that these keys are about to be written, after `revision`.
+    pub(super) fn announce(&mut self, ids: Vec<u64>, revision: i64) -> Result<(), UndoError> {
+        self.pending.sent = ids;
+        self.pending.revision = revision;
+        self.sync()
+    }
+
+    /// Makes the noted progress durable.
+    pub(super) fn sync(&mut self) -> Result<(), UndoError> {
+        let record = std::mem::take(&mut self.pending);
+        if record.encoded_len() == 0 {
+            return Ok(());
+        }
+        let written = write_record(&record, BufWriter::new(&self.file));
+        let synced = written.and_then(|()| self.file.sync_data());
+        synced.map_err(|error| file_error("record the progress in", &self.path, &error))
+    }
+
+    /// Deletes the file of a finished plan, unless the operator has named it.
+    pub(super) fn finish(self) -> Result<(), UndoError> {
+        if !self.is_automatic {
+            return Ok(());
+        }
+        let removed = std::fs::remove_file(&self.path);
+        removed.map_err(|error| file_error("delete the finished plan", &self.path, &error))
+    }
+}
+
+fn file_error(verb: &str, path: &Path, error: &io::Error) -> UndoError {
+    let cause = match error.kind() {
+        io::ErrorKind::UnexpectedEof => "it is truncated or damaged".to_owned(),
+        _ => os_error(error),
     };
-    read(BufReader::new(File::open(path).map_err(failed)?), failed)
+    UndoError::PlanFile(format!("cannot {verb} {}: {cause}", path.display()))
+}
+
+fn lock(file: &File, path: &Path) -> Result<(), UndoError> {
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(UndoError::PlanFile(format!(
+            "another undo is applying the plan {}; wait until it has ended",
+            path.display()
+        ))),
+        // Some network file systems have no locks.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(()),
+    }
+}
+
+fn write_record(record: &Record, output: impl Write) -> io::Result<()> {
+    let mut output = Checksummed::new(output);
+    output.write_message(record)?;
+    output.finish()
+}
+
+/// Returns the progress, and the length of the file without a torn record.
+fn read_progress(input: &mut (impl BufRead + Seek)) -> io::Result<(Progress, u64)> {
+    let mut progress = Progress::default();
+    loop {
+        let length = input.stream_position()?;
+        let mut record = Checksummed::new(&mut *input);
+        let message = record.read_message_bytes();
+        match message.and_then(|message| record.verify().map(|()| message)) {
+            Ok(message) => progress.add(Record::decode(&message[..])?),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                return Ok((progress, length));
+            }
+            Err(error) => {
+                // After a power loss, the unwritten part of the last record reads as zeros.
+                let is_last = input.bytes().all(|byte| matches!(byte, Ok(0)));
+                return is_last.then_some((progress, length)).ok_or(error);
+            }
+        }
+    }
 }
 
 fn write(
@@ -68,9 +194,7 @@ fn write(
         }
     }
     output.write_message(&()).map_err(failed)?;
-    let checksum = output.hash.clone().finish();
-    output.write(checksum.as_ref()).map_err(failed)?;
-    output.stream.flush().map_err(failed)
+    output.finish().map_err(failed)
 }
 
 fn read(
@@ -92,11 +216,7 @@ fn read(
             _ => return Err(invalid("it is damaged")),
         }
     }
-    let expected = input.hash.clone().finish();
-    let found = input.read(expected.as_ref().len() as u64).map_err(failed)?;
-    if found != expected.as_ref() {
-        return Err(invalid("it is damaged"));
-    }
+    input.verify().map_err(failed)?;
     Ok(plan)
 }
 
@@ -124,6 +244,12 @@ impl<S: Write> Checksummed<S> {
         self.write(&length.to_be_bytes())?;
         self.write(&message.encode_to_vec())
     }
+
+    /// Writes the checksum.
+    fn finish(mut self) -> io::Result<()> {
+        self.stream.write_all(self.hash.finish().as_ref())?;
+        self.stream.flush()
+    }
 }
 
 impl<S: Read> Checksummed<S> {
@@ -137,10 +263,23 @@ impl<S: Read> Checksummed<S> {
         Ok(bytes)
     }
 
+    /// Reads the checksum, and compares it.
+    fn verify(&mut self) -> io::Result<()> {
+        let expected = self.hash.clone().finish();
+        if self.read(expected.as_ref().len() as u64)? != expected.as_ref() {
+            return Err(io::Error::other("it is damaged"));
+        }
+        Ok(())
+    }
+
+    fn read_message_bytes(&mut self) -> io::Result<Vec<u8>> {
+        let length = self.read(4)?.try_into().expect("four bytes were read");
+        self.read(u32::from_be_bytes(length).into())
+    }
+
     /// Returns `None` for an empty message.
     fn read_message<M: Message + Default>(&mut self) -> io::Result<Option<M>> {
-        let length = self.read(4)?.try_into().expect("four bytes were read");
-        let bytes = self.read(u32::from_be_bytes(length).into())?;
+        let bytes = self.read_message_bytes()?;
         if bytes.is_empty() {
             return Ok(None);
         }
@@ -161,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_format_1_is_read_and_written_again_unchanged() {
+    fn a_file_of_format_1_is_read() {
         let mut plan = read(FORMAT_1, failed).unwrap();
         assert_eq!(plan.subject.key, b"/app/");
         let mut writes = Vec::new();
@@ -175,9 +314,38 @@ mod tests {
             (Action::Delete, "/app/new".into(), None, 6),
         ];
         assert_eq!(writes, expected);
-        let mut written = Vec::new();
-        write(&mut plan, &mut written, failed).unwrap();
-        assert_eq!(written, FORMAT_1);
+    }
+
+    #[test]
+    fn a_file_of_format_1_takes_progress_and_loses_only_a_torn_record() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("plan");
+        let open = |bytes: &[u8]| {
+            std::fs::write(&path, bytes).unwrap();
+            PlanFile::open(&path, false)
+        };
+        let mut file = open(FORMAT_1).unwrap().file;
+        assert!(PlanFile::open(&path, false).is_err(), "the file is locked");
+        file.announce(vec![1, 2], 7).unwrap();
+        let first_length = std::fs::read(&path).unwrap().len();
+        file.settle(1);
+        file.sync().unwrap();
+        drop(file);
+        let whole = std::fs::read(&path).unwrap();
+        let progress = open(&whole).unwrap().progress;
+        assert_eq!(progress.settled, [1].into());
+        assert_eq!(progress.in_doubt, [(2, 7)].into());
+
+        for length in first_length..whole.len() - 1 {
+            let zeroed = [&whole[..length], &vec![0; whole.len() - length]].concat();
+            for torn in [&whole[..length], &zeroed] {
+                assert_eq!(open(torn).unwrap().progress.in_doubt.len(), 2, "{length}");
+                assert_eq!(std::fs::read(&path).unwrap(), whole[..first_length]);
+            }
+        }
+        let mut damaged = whole;
+        damaged[first_length - 1] ^= 1;
+        assert!(open(&damaged).is_err());
     }
 
     #[test]

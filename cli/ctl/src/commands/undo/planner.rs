@@ -73,6 +73,8 @@ pub(super) struct Planner<'a, 'c> {
     pub(super) cluster_id: u64,
     pub(super) filter: &'c KeyFilter,
     pub(super) policy: Policy,
+    /// Keys that changed after this revision are skipped.
+    pub(super) unchanged_since: i64,
     pub(super) deletions: &'a Deletions<'c>,
     /// Whether to reject an earlier state that cannot have led to the current one.
     pub(super) checks_history: bool,
@@ -80,7 +82,7 @@ pub(super) struct Planner<'a, 'c> {
 
 impl Planner<'_, '_> {
     pub(super) async fn plan(&self, mut source: Past<'_>) -> Result<Plan, UndoError> {
-        let (revision, since) = (source.revision(), self.deletions.since());
+        let (revision, since) = (source.revision(), self.unchanged_since);
         let checks_history = self.checks_history && source.source() != Source::Cluster;
         let mut plan = Plan::new(Subject {
             cluster_id: self.cluster_id,
@@ -89,10 +91,14 @@ impl Planner<'_, '_> {
             revision,
             source: source.source().into(),
             unchanged_since: since,
+            request: String::new(),
         });
         let mut scan = Scan::new(self.client, self.filter, 0);
         let mut leases = Leases::default();
         let (mut past, mut current) = (source.next().await?, scan.next().await?);
+        if let (None, None, Some(namespace)) = (&past, &current, &self.filter.namespace) {
+            return Err(UndoError::NoNamespace(namespace.clone()));
+        }
         while let Some(versions) = Versions::take_first(&mut past, &mut current) {
             if versions.past.is_some() {
                 past = source.next().await?;

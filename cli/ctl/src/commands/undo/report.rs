@@ -8,8 +8,10 @@ use quorate_etcd_cli::internal::escape_for_terminal;
 use serde::Serialize;
 
 use super::error::UndoError;
-use super::plan::{Action, Plan, Source, Subject};
+use super::groups::Group;
+use super::plan::{Action, Plan, Source};
 use super::space::Space;
+use super::spool::Spool;
 use crate::conditional::Write;
 use crate::console::keys::format_lease_id;
 use crate::failure::Failure;
@@ -17,6 +19,8 @@ use crate::output::{self, Format, Printer};
 
 /// The number of keys that the text shows for each action, without `--list`.
 const SHOWN_KEYS: usize = 10;
+/// The number of groups of deleted keys that the text shows for each action, without `--list`.
+const SHOWN_GROUPS: usize = 40;
 
 /// The number of keys that a plan was to write, and what became of them.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -47,18 +51,26 @@ enum Line {
 }
 
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 struct Key {
     action: Action,
     /// In base64, as in the output of `get`.
     key: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     lease: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted_at: Option<i64>,
 }
 
 impl Key {
     fn new(action: Action, key: &[u8], lease: i64) -> Self {
         let (key, lease) = (STANDARD.encode(key), format_lease_id(lease));
-        Self { action, key, lease }
+        Self {
+            action,
+            key,
+            lease,
+            deleted_at: None,
+        }
     }
 }
 
@@ -72,11 +84,14 @@ pub(super) enum Question {
 }
 
 impl Question {
-    /// Returns the change to the command line that makes it repeat the plan for `subject`.
-    pub(super) fn repetition(self, subject: &Subject) -> String {
-        let add = format!("add --unchanged-since={}", subject.unchanged_since);
+    /// Returns the change to the command line that makes it repeat `plan`.
+    fn repetition(self, plan: &Plan) -> String {
+        let add = format!("add --unchanged-since={}", plan.end());
         match self {
-            Self::Time => format!("replace --time with --rev={}, and {add}", subject.revision),
+            Self::Time => format!(
+                "replace --time with --rev={}, and {add}",
+                plan.subject.revision
+            ),
             Self::Revision | Self::SavedPlan => add,
         }
     }
@@ -110,9 +125,13 @@ impl<'p> Report<'p> {
         })
     }
 
+    pub(super) fn is_text(&self) -> bool {
+        self.printer.format != Format::Json
+    }
+
     pub(super) fn plan(&self, plan: &mut Plan, space: &Space) -> Result<(), UndoError> {
         let subject = &plan.subject;
-        let (revision, unchanged_since) = (subject.revision, subject.unchanged_since);
+        let (revision, unchanged_since) = (subject.revision, plan.end());
         let source = match subject.source() {
             Source::Cluster => "cluster",
             Source::Backup => "backup",
@@ -141,11 +160,17 @@ impl<'p> Report<'p> {
             for planned in keys.read()?.take(self.keys_max) {
                 let planned = planned?;
                 let (key, lease) = (&planned.key, planned.listed_lease());
-                let line = Line::Planned(Key::new(*action, key, lease));
+                let line = Line::Planned(Key {
+                    deleted_at: Some(planned.deleted_at).filter(|it| *it > 0),
+                    ..Key::new(*action, key, lease)
+                });
                 self.print(&line, || format!("  {}\n", describe(key, lease)))?;
             }
             if let more @ 1.. = keys.count().saturating_sub(self.keys_max as u64) {
                 self.text(&format!("  and {more} more (--list shows all)\n"))?;
+            }
+            if action.is_write() || *action == Action::SkipDeletedLater {
+                self.groups(keys)?;
             }
         }
         let (count, is_saved) = (plan.write_count(), self.question == Question::SavedPlan);
@@ -159,17 +184,34 @@ impl<'p> Report<'p> {
                 }
             });
         }
-        let repetition = self.question.repetition(&plan.subject);
+        let repetition = self.question.repetition(plan);
         self.text(&match is_saved {
             true => format!("Keys to write: {count}.\n"),
             false => {
-                format!(
-                    "Keys to write: {count}. To apply or resume this plan later, {repetition}.\n"
-                )
+                format!("Keys to write: {count}. To make the same plan later, {repetition}.\n")
             }
         })?;
         for budget in &space.budgets {
             self.text(&format!("The plan needs {budget}.\n"))?;
+        }
+        Ok(())
+    }
+
+    /// Shows the revisions that deleted the absent ones of `keys`.
+    fn groups(&self, keys: &mut Spool) -> Result<(), UndoError> {
+        if !self.is_text() {
+            return Ok(());
+        }
+        let groups = Group::all(keys, self.keys_max)?;
+        let shown = self.keys_max.max(SHOWN_GROUPS);
+        for (at, group) in groups.iter().enumerate() {
+            // The last group shows where the deletions end.
+            if at < shown || at + 1 == groups.len() {
+                self.text(&format!("  {group}\n"))?;
+            } else if at == shown {
+                let more = groups.len() - shown - 1;
+                self.text(&format!("  and {more} more groups (--list shows all)\n"))?;
+            }
         }
         Ok(())
     }
@@ -194,7 +236,7 @@ impl<'p> Report<'p> {
 
     /// Prints text that the JSON output does not need.
     fn text(&self, text: &str) -> Result<(), UndoError> {
-        if self.printer.format == Format::Json {
+        if !self.is_text() {
             return Ok(());
         }
         output::write(text).map_err(UndoError::Output)
@@ -214,6 +256,13 @@ fn heading(action: Action) -> &'static str {
         Action::SkipLeased => "Skip, has a lease like a lock or an election (--with-leases writes)",
         Action::SkipLeaseGone => "Skip, lease is gone (--make-permanent writes without it)",
         Action::SkipChanged => "Skip, changed after the plan",
+        Action::SkipDeletedLater => "Skip, perhaps deleted on purpose (--unchanged-since decides)",
+        Action::SkipInDoubt => {
+            "Skip, a killed run may have written it before a deletion (--restore-again writes)"
+        }
+        Action::SkipDoomed => {
+            "Skip, Kubernetes would delete it: terminating object or namespace, or its owner is gone"
+        }
         Action::SkipTooLarge => {
             "Skip, too large (raise --max-request-bytes here and on the members)"
         }

@@ -51,11 +51,15 @@ impl Spool {
     pub(super) fn read_windows(
         &mut self,
     ) -> Result<impl Iterator<Item = Result<Vec<PlannedKey>, UndoError>>, UndoError> {
-        let mut keys = self.read()?;
-        Ok(std::iter::from_fn(move || {
-            next_window(&mut keys).transpose()
-        }))
+        Ok(windows(self.read()?))
     }
+}
+
+/// Forms groups of keys that may be requested concurrently.
+pub(super) fn windows(
+    mut keys: impl Iterator<Item = Result<PlannedKey, UndoError>>,
+) -> impl Iterator<Item = Result<Vec<PlannedKey>, UndoError>> {
+    std::iter::from_fn(move || next_window(&mut keys).transpose())
 }
 
 fn next_window(

@@ -59,8 +59,13 @@ async fn a_compacted_state_returns_by_revision_or_time() {
     assert_eq!(state(member).await, expected);
 
     ctl(member, "del / --prefix", 0);
-    wait_for_backup(&target, member.put("unrelated", "").await).await;
-    let output = ctl(member, &format!("{undo} --time {time}"), 0);
+    let end = member.put("unrelated", "").await;
+    wait_for_backup(&target, end).await;
+    let output = ctl(
+        member,
+        &format!("{undo} --time {time} --unchanged-since {end}"),
+        0,
+    );
     assert_contains(&output, "replace --time with --rev=");
     assert_contains(&output, "Wrote 301 of 301 keys.");
     assert_eq!(state(member).await, expected);

@@ -3,6 +3,8 @@
 
 mod backups;
 mod faults;
+mod kubernetes;
+mod mistakes;
 mod model;
 mod plans;
 mod snapshots;
@@ -105,6 +107,12 @@ impl Prompt {
     }
 }
 
+/// Returns the file of the `undo --plan` command that `output` suggests.
+fn saved_plan(output: &str) -> &str {
+    let command = output.split_once("undo --plan ").unwrap().1;
+    command.split_once('`').unwrap().0
+}
+
 /// Writes the keys `PREFIX00000` and up, and returns the last revision.
 pub(crate) async fn fill(member: &Member, prefix: &str, count: usize) -> i64 {
     let put = |number| Request::RequestPut(requests::put(&format!("{prefix}{number:05}"), "v"));
@@ -159,7 +167,7 @@ async fn check_default_and_full_undo(member: &Member) {
     let broken = member.put("/app/new", "new").await;
     expected.remove("/other");
 
-    let undo = format!("undo /app/ --prefix --rev {good} --with-leases");
+    let undo = format!("undo /app/ --prefix --rev {good} --unchanged-since {broken} --with-leases");
     let plan = ctl(member, &format!("{undo} --dry-run --yes"), 0);
     assert_contains(&plan, "Restore deleted keys: 300\n  /app/00000\n");
     assert_contains(&plan, "  /app/00009\n  and 290 more");
@@ -275,6 +283,7 @@ async fn check_request_limits(member: &Member) {
     let output = ctl(member, &format!("undo / --prefix --rev {good} --yes"), 1);
     assert_contains(&output, &format!("on the members): {long_key}\n"));
     assert_contains(&output, "Wrote 30 of 31 keys.");
+    std::fs::remove_file(saved_plan(&output)).unwrap();
     assert_eq!(state(member).await, expected);
 }
 
@@ -311,6 +320,7 @@ async fn undo_works_on_etcd() {
     check_changes_after_the_plan(&member).await;
     check_gone_leases(&member).await;
     check_locks(&member).await;
+    mistakes::check_later_deletion(&member).await;
     faults::check_resume_after_denial(&member).await;
     check_request_limits(&etcd().with_args(&LOW_LIMITS).started()).await;
 }
@@ -321,8 +331,10 @@ async fn patterns_select_keys_across_several_listings() {
     let good = fill(member, "/", 10_050).await;
     ctl(member, "del /0000 --prefix", 0);
     ctl(member, "del /09990 /10010", 0);
-    let undo = format!("undo / --prefix --rev {good} --yes --match /*9,*/10000");
-    let expected = "keys: 4\n  /00009\n  /09999\n  /10000\n  /10009\nKeys to write";
+    let (end, patterns) = (good + 2, "/*9,*/10000");
+    let undo =
+        format!("undo / --prefix --rev {good} --unchanged-since {end} --yes --match {patterns}");
+    let expected = "keys: 4\n  /00009\n  /09999\n  /10000\n  /10009\n  Revision";
     assert_contains(&ctl(member, &undo, 0), expected);
     assert_eq!(state(member).await.len(), 10_050 - 30 + 4);
 }
@@ -339,6 +351,22 @@ async fn a_kubernetes_namespace_returns_without_a_resource_of_the_same_name() {
     assert!(!ctl(member, &format!("history {selection}"), 0).contains("nightly"));
     ctl(member, &format!("undo {selection} --rev {good} --yes"), 0);
     assert_eq!(state(member).await, expected);
+}
+
+#[tokio::test]
+async fn a_namespace_returns_under_a_nested_prefix_and_a_wrong_prefix_fails() {
+    let member = &Member::single().started();
+    member.put("/registry/blue/namespaces/shop", "").await;
+    let good = member.put("/registry/blue/pods/shop/web", "").await;
+    let expected = state(member).await;
+    ctl(member, "del / --prefix", 0);
+    let flags = format!("--prefix --kubernetes-namespace shop --rev {good} --yes");
+    let output = ctl(member, &format!("undo /registry/ {flags}"), 1);
+    assert_contains(&output, "pass the API server's --etcd-prefix");
+    ctl(member, &format!("undo /registry/blue {flags}"), 0);
+    assert_eq!(state(member).await, expected);
+    let output = ctl(member, &format!("undo /registry/blue {flags}"), 0);
+    assert_contains(&output, "no key differs");
 }
 
 #[tokio::test]
@@ -360,7 +388,7 @@ async fn keys_are_escaped_in_text_and_exact_in_json() {
         json!([
             {"type": "plan", "revision": 2, "source": "cluster", "unchangedSince": 3,
                 "counts": {"restore": 1}, "bytes": 76},
-            {"type": "planned", "action": "restore", "key": "LxtbMkr/"},
+            {"type": "planned", "action": "restore", "key": "LxtbMkr/", "deletedAt": 3},
             {"type": "result", "planned": 1, "written": 1, "skipped": 0},
         ])
     );
@@ -395,6 +423,7 @@ fn invalid_arguments_are_rejected() {
         ),
         ("a --rev 1 --save-plan Cargo.toml", 128, "the file exists"),
         ("a --rev 1 --save-plan x --yes", 128, "omit --yes"),
+        ("a --rev 1 --restore-again", 128, "requires --plan"),
         ("a --rev 1 -w table", 4, "only simple or json"),
     ] {
         assert_contains(&ctl(member, &format!("undo {arguments}"), code), message);

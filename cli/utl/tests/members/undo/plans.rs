@@ -98,7 +98,7 @@ async fn a_plan_is_kept_if_another_client_takes_its_space_at_the_prompt() {
     let resume = resume.split_once('`').unwrap().0;
     ctl(member, &format!("{resume} --yes"), 0);
     assert_eq!(state(member).await.len(), 50);
-    std::fs::remove_file(resume.rsplit_once(' ').unwrap().1).unwrap();
+    assert!(!std::fs::exists(resume.rsplit_once(' ').unwrap().1).unwrap());
 }
 
 #[tokio::test]
@@ -111,6 +111,7 @@ async fn a_saved_plan_is_written_as_listed_or_reported() {
     ctl(member, "del /app/ --prefix", 0);
     ctl(member, "del /leader", 0);
     let undo = format!("undo / --prefix --rev {good} --with-leases --make-permanent");
+    let undo = format!("{undo} --unchanged-since {}", good + 2);
     ctl(member, &format!("{undo} --save-plan {file}"), 0);
 
     ctl(member, "lease revoke 7", 0);
@@ -129,16 +130,43 @@ async fn a_saved_plan_is_written_as_listed_or_reported() {
 }
 
 #[tokio::test]
-async fn a_script_fails_if_a_reviewed_key_has_changed() {
-    let member = &Member::single().started();
-    let good = member.put("/a", "good").await;
-    ctl(member, "del /a", 0);
-    let undo = format!("undo /a --rev {good} --unchanged-since {}", good + 1);
-    assert_contains(&ctl(member, &format!("{undo} --dry-run"), 0), "Restore");
-    member.put("/a", "later").await;
-    assert_contains(&ctl(member, &format!("{undo} --yes"), 1), "were skipped");
-    let directory = TempDir::new().unwrap();
-    let save = format!("{undo} --save-plan {}/plan", directory.path().display());
-    assert_contains(&ctl(member, &save, 1), "were skipped");
-    assert_eq!(member.get("/a").await.unwrap(), "later");
+async fn a_key_that_a_plan_has_restored_stays_deleted_after_a_compaction() {
+    let (member, directory) = (&Member::single().started(), TempDir::new().unwrap());
+    let file = directory.path().join("plan").display().to_string();
+    let good = fill(member, "/app/", 3).await;
+    ctl(member, "del /app/ --prefix", 0);
+    ctl(
+        member,
+        &format!("undo /app/ --prefix --rev {good} --save-plan {file}"),
+        0,
+    );
+    let apply = format!("undo --plan {file} --yes");
+    ctl(member, &apply, 0);
+    ctl(member, "del /app/00001", 0);
+    compact(member).await;
+    assert_contains(&ctl(member, &apply, 1), "after the plan: 1\n  /app/00001\n");
+    assert!(!member.has_key("/app/00001").await);
+    ctl(member, &format!("{apply} --restore-again"), 0);
+    assert!(member.has_key("/app/00001").await);
+}
+
+#[tokio::test]
+async fn a_saved_plan_applies_after_a_recovery_on_request() {
+    let (mut members, directory) = (Cluster::temporary(3).started(), TempDir::new().unwrap());
+    let file = directory.path().join("plan").display().to_string();
+    let good = fill(&members[0], "/app/", 3).await;
+    let expected = state(&members[0]).await;
+    ctl(&members[0], "del /app/ --prefix", 0);
+    let save = format!("undo /app/ --prefix --rev {good} --save-plan {file}");
+    ctl(&members[0], &save, 0);
+    compact(&members[0]).await;
+    members.kill();
+    let survivor = &mut members[0];
+    let data = survivor.data_dir.to_str().unwrap();
+    crate::run_ok(".", &["recover", "--data-dir", data, "--yes"]);
+    survivor.start();
+    let apply = format!("undo --plan {file} --yes");
+    assert_contains(&ctl(survivor, &apply, 1), "add --allow-other-cluster");
+    ctl(survivor, &format!("{apply} --allow-other-cluster"), 0);
+    assert_eq!(state(survivor).await, expected);
 }

@@ -33,8 +33,8 @@ async fn check_snapshot(member: &Member) {
     ctl(member, "del /app/00000 /app/00200", 0);
     ctl(member, "del /app/00299", 0);
     let undo = format!("undo /app/ --prefix --rev {good} --yes --unchanged-since");
-    let output = ctl_at(&proxy, &format!("{undo} {}", good + 1), 1);
-    assert_contains(&output, "after the plan: 1\n  /app/00299\n");
+    let output = ctl_at(&proxy, &format!("{undo} {}", good + 1), 0);
+    assert_contains(&output, "decides): 1\n  /app/00299\n");
     assert_contains(&output, "Wrote 200 of 200 keys.");
     assert_contains(&ctl_at(&proxy, "history /app/", 1), "member's endpoint");
 }

@@ -140,6 +140,8 @@ struct World {
     is_disturbed: bool,
     /// The keys that another client has deleted between two runs, and since the latest compaction.
     deleted: BTreeSet<String>,
+    /// The keys that the command has written. It must never write them again.
+    written: BTreeSet<String>,
     requests: usize,
     writes: usize,
     /// The number of runs that were interrupted.
@@ -161,6 +163,7 @@ impl World {
             made: BTreeSet::new(),
             is_disturbed: false,
             deleted: BTreeSet::new(),
+            written: BTreeSet::new(),
             requests: 0,
             writes: 0,
             run: 0,
@@ -257,6 +260,8 @@ impl World {
                 "lost another client's write"
             } else if self.deleted.contains(&key) {
                 "returned after another client had deleted it"
+            } else if !self.written.insert(key.clone()) {
+                "was written twice"
             } else {
                 continue;
             };
@@ -326,6 +331,10 @@ impl World {
             true => format!("--backup {snapshot}"),
             false => format!("--rev {good_revision}"),
         };
+        let source = format!(
+            "{source} --unchanged-since {}",
+            revision(&self.member).await
+        );
         let undo = format!("undo /app/ --prefix {source} --save-plan {file} -w json");
         let undo = [&[undo.as_str()], &self.case.flags[..]].concat().join(" ");
         let listed = listed_writes(&ctl(&self.member, &undo, 0));
@@ -421,11 +430,42 @@ async fn check(case: Case) {
         } else {
             let is_complete = world.made.len() == world.plan.len();
             assert!(code == Some(1) || is_complete, "{code:?} {:?}", world.made);
-            assert!(code == Some(0) || world.is_disturbed, "{error}");
+            // A compaction can hide the outcome of the writes that an interruption has cut off.
+            let is_in_doubt = world.run > 0
+                && case
+                    .before_resuming
+                    .iter()
+                    .any(|it| matches!(it, Operation::Compact))
+                && error.contains("The plan keeps the skipped values");
+            assert!(
+                code == Some(0) || world.is_disturbed || is_in_doubt,
+                "{error}"
+            );
             return;
         }
     }
     panic!("the undo does not end");
+}
+
+#[tokio::test]
+async fn a_write_with_an_unknown_outcome_is_not_repeated_after_a_deletion_and_a_compaction() {
+    let put = |key: &str| Operation::Put {
+        key: key.to_owned(),
+        lease: 0,
+        is_large: false,
+    };
+    check(Case {
+        good: vec![put("/app/a")],
+        mistake: vec![Operation::DeletePrefix],
+        flags: Vec::new(),
+        has_small_quota: false,
+        is_restored: false,
+        after_plan: Vec::new(),
+        concurrent: BTreeMap::new(),
+        interruption: Some((0, Interruption::FailAfterWrite)),
+        before_resuming: vec![Operation::DeletePrefix, Operation::Compact],
+    })
+    .await;
 }
 
 proptest! {

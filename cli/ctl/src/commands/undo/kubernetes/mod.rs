@@ -1,0 +1,262 @@
+//! Keeps Kubernetes from deleting the objects that a plan restores.
+//!
+//! No order of writes is safe while the controllers run. The garbage collector deletes an object
+//! whose owner is absent, and remembers absent owners until it restarts. An owner's controller
+//! replaces the dependents that have not returned yet. Most plans therefore need stopped
+//! `controllers`. The `graph` of owners finds the objects that would be deleted even so.
+
+mod controllers;
+mod graph;
+mod object;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_etcd_cli::internal::KeyFilter;
+use quorate_net::client::Client;
+
+use self::controllers::{Stopped, read};
+use self::graph::Graph;
+use self::object::Object;
+use super::deletions::Deletions;
+use super::error::UndoError;
+use super::plan::{Action, Plan};
+use super::scan::Scan;
+use crate::range::key_request;
+
+/// The controller manager neither creates dependents for these resources, nor deletes one of their
+/// objects that has no owner.
+const PASSIVE_RESOURCES: [&str; 16] = [
+    "clusterrolebindings",
+    "clusterroles",
+    "configmaps",
+    "events",
+    "horizontalpodautoscalers",
+    "ingress",
+    "ingressclasses",
+    "limitranges",
+    "networkpolicies",
+    "poddisruptionbudgets",
+    "priorityclasses",
+    "rolebindings",
+    "roles",
+    "secrets",
+    "serviceaccounts",
+    "storageclasses",
+];
+/// A running garbage collector deletes an orphan well within this time.
+const REACTION_TIME: Duration = Duration::from_secs(2);
+
+/// The risks for the Kubernetes objects of a plan.
+#[derive(Default)]
+pub(super) struct Survey {
+    /// The prefixes of the API servers whose controllers must be stopped, each with an object that
+    /// is the reason.
+    roots: BTreeMap<String, Bytes>,
+    /// The objects that a running controller might delete.
+    endangered: Vec<Bytes>,
+    /// The objects that Kubernetes would delete, even after a restart of its controllers.
+    doomed: HashSet<Bytes>,
+    stages: HashMap<Bytes, u32>,
+    /// Whether the plan may end amid the deletions that one request has caused.
+    pub(super) splits_cascade: bool,
+}
+
+impl Survey {
+    pub(super) async fn take(client: &Client, plan: &mut Plan) -> Result<Self, UndoError> {
+        let (planned, updated) = planned_objects(client, plan).await?;
+        if planned.is_empty() {
+            return Ok(Self::default());
+        }
+        let existing = related_objects(client, &planned).await?;
+        let graph = Graph::new(&planned, &existing);
+        let doomed = graph.doomed();
+        let mut survey = Self::default();
+        let is_created = |it: &&Object| !doomed.contains(&it.key) && !updated.contains(&it.key);
+        for object in planned.iter().filter(is_created) {
+            let is_readable = object.metadata.is_some();
+            let is_passive = PASSIVE_RESOURCES.contains(&&*object.resource);
+            // An unreadable object may have an owner, but stopping the controllers would save it
+            // only if that owner returned too.
+            let may_have_owner = !object.owners().is_empty() || !is_readable && planned.len() > 1;
+            let needs_stop = may_have_owner || !is_passive;
+            if needs_stop {
+                let root = survey.roots.entry(object.root.clone());
+                root.or_insert_with(|| object.key.clone());
+            }
+            if needs_stop || !is_readable {
+                survey.endangered.push(object.key.clone());
+            }
+        }
+        let has_unknown_end = plan.assumed_end.is_some() && survey.needs_stopped_controllers();
+        Ok(Self {
+            splits_cascade: has_unknown_end || leaves_dependent(plan, &planned, &updated)?,
+            doomed,
+            stages: graph.stages(),
+            ..survey
+        })
+    }
+
+    /// Orders the plan's objects, and skips those that Kubernetes would delete again.
+    pub(super) fn adjust(self, plan: &mut Plan) -> Result<Self, UndoError> {
+        if !self.stages.is_empty() {
+            plan.revise(|key| {
+                key.stage = self.stages.get(&key.key).copied().unwrap_or(0);
+                if self.doomed.contains(&key.key) {
+                    key.set_action(Action::SkipDoomed);
+                }
+            })?;
+            plan.missed_count += self.doomed.len() as u64;
+        }
+        Ok(self)
+    }
+
+    pub(super) fn needs_stopped_controllers(&self) -> bool {
+        !self.roots.is_empty()
+    }
+
+    /// Fails unless the controllers that matter are stopped. `revision` precedes the mistake.
+    pub(super) async fn check_controllers(
+        &self,
+        client: &Client,
+        revision: i64,
+        is_declared: bool,
+    ) -> Result<Vec<Stopped>, UndoError> {
+        let mut stopped = Vec::new();
+        for (root, example) in &self.roots {
+            stopped.push(Stopped::establish(client, root, revision, is_declared, example).await?);
+        }
+        Ok(stopped)
+    }
+
+    /// Fails if an object has been deleted again after revision `since`.
+    pub(super) async fn check_survival(
+        &self,
+        client: &Client,
+        filter: &KeyFilter,
+        since: i64,
+    ) -> Result<(), UndoError> {
+        if self.endangered.is_empty() {
+            return Ok(());
+        }
+        tokio::time::sleep(REACTION_TIME).await;
+        let deletions = Deletions::watch_uncompacted(client, filter, since).await?;
+        let mut deleted = self.endangered.iter().filter(|key| deletions.contains(key));
+        match deleted.next() {
+            Some(first) => Err(UndoError::DeletedAgain(first.clone(), 1 + deleted.count())),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns the objects to put, and the keys of those that only get an earlier version.
+async fn planned_objects(
+    client: &Client,
+    plan: &mut Plan,
+) -> Result<(Vec<Object>, HashSet<Bytes>), UndoError> {
+    let (mut objects, mut updated) = (Vec::new(), HashSet::new());
+    for (_, keys) in plan.writes() {
+        for key in keys.read()? {
+            let key = key?;
+            let Some(object) = Object::parse(&key.key, &key.value) else {
+                continue;
+            };
+            if key.seen.is_some() && is_update(client, &object).await? {
+                updated.insert(key.key);
+            }
+            objects.push(object);
+        }
+    }
+    let is_proof = |it: &&Object| it.has_own_encoding || it.resource == "namespaces";
+    let proofs = objects.iter().filter(is_proof);
+    let mut roots: BTreeSet<_> = proofs.map(|it| it.root.clone()).collect();
+    for root in BTreeSet::from_iter(objects.iter().map(|it| &it.root)) {
+        let namespace = format!("{root}namespaces/kube-system");
+        if root.starts_with("/registry/") || read(client, &namespace).await?.is_some() {
+            roots.insert(root.clone());
+        }
+    }
+    objects.retain(|it| roots.contains(&it.root));
+    Ok((objects, updated))
+}
+
+/// Returns whether the plan restores an object, but skips the later deletion of its dependent.
+fn leaves_dependent(
+    plan: &mut Plan,
+    planned: &[Object],
+    updated: &HashSet<Bytes>,
+) -> Result<bool, UndoError> {
+    let Some(later) = plan.keys.get_mut(&Action::SkipDeletedLater) else {
+        return Ok(false);
+    };
+    let graph = Graph::new(planned, &[]);
+    for key in later.read()? {
+        let key = key?;
+        let Some(object) = Object::parse(&key.key, &key.value) else {
+            continue;
+        };
+        let owners = object.owners().iter();
+        let mut owners = owners.filter_map(|owner| graph.owner(&object, owner));
+        if owners.any(|owner| !updated.contains(&owner.key)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns whether the same object still exists, so that writing it resembles `kubectl replace`.
+async fn is_update(client: &Client, object: &Object) -> Result<bool, UndoError> {
+    let current = read_object(client, object.key.clone()).await?;
+    Ok(
+        match (current.and_then(|it| it.metadata), &object.metadata) {
+            (Some(current), Some(past)) => current.uid == past.uid && !current.is_terminating,
+            _ => false,
+        },
+    )
+}
+
+/// Reads the namespaces and the possible owners that the plan lacks.
+async fn related_objects(client: &Client, planned: &[Object]) -> Result<Vec<Object>, UndoError> {
+    let graph = Graph::new(planned, &[]);
+    let mut namespaces = BTreeSet::new();
+    let mut owner_names: BTreeMap<&str, HashSet<&[u8]>> = BTreeMap::new();
+    for object in planned {
+        if !object.namespace.is_empty() && graph.namespace(object).is_none() {
+            namespaces.insert(format!("{}namespaces/{}", object.root, object.namespace));
+        }
+        for owner in object.owners() {
+            if graph.owner(object, owner).is_none() {
+                let names = owner_names.entry(&object.root).or_default();
+                names.insert(owner.name.as_bytes());
+            }
+        }
+    }
+    let mut related = Vec::new();
+    for key in namespaces {
+        let namespace = read(client, &key).await?;
+        related.extend(namespace.and_then(|kv| Object::parse(&kv.key, &kv.value)));
+    }
+    // A reference has the owner's kind, from which its key does not follow.
+    let replaced: HashSet<_> = planned.iter().map(|it| &it.key).collect();
+    for (root, names) in owner_names {
+        let filter = KeyFilter {
+            key: root.into(),
+            is_prefix: true,
+            ..KeyFilter::default()
+        };
+        let mut scan = Scan::new(client, &filter, 0);
+        while let Some(key) = scan.next_key().await? {
+            let name = key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+            if names.contains(name) && !replaced.contains(&key) {
+                related.extend(read_object(client, key).await?);
+            }
+        }
+    }
+    Ok(related)
+}
+
+async fn read_object(client: &Client, key: Bytes) -> Result<Option<Object>, UndoError> {
+    let kv = client.range(key_request(key)).await?.kvs.pop();
+    Ok(kv.and_then(|kv| Object::parse(&kv.key, &kv.value)))
+}
