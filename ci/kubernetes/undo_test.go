@@ -1,5 +1,4 @@
-// Follows the undo guide: a namespace is deleted, the store is compacted, and the objects return
-// from the backup while another client keeps writing.
+// Follows the undo guide for a deleted namespace, under a real controller manager.
 
 package kubernetes
 
@@ -10,6 +9,7 @@ import (
 	"fmt"
 	"maps"
 	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
@@ -30,8 +30,10 @@ import (
 const (
 	namespaceKey  = "/registry/namespaces/kept"
 	namespaceKeys = "--kubernetes-namespace=kept"
+	undoRounds    = 10
 )
 
+// The store is compacted, and the objects return from the backup while another client keeps writing.
 func TestUndo(t *testing.T) {
 	backups, utl, ctl := t.TempDir(), fromEnvironment(t, "QUORATEUTL"), fromEnvironment(t, "QUORATECTL")
 	members := startMembers(t, 3, "--backup-dir="+backups)
@@ -77,11 +79,14 @@ func TestUndo(t *testing.T) {
 	// The events have a lease.
 	undo := []string{endpoints, "undo", "/registry/", "--prefix", namespaceKeys, "--with-leases",
 		fmt.Sprint("--rev=", mistake-1), "--yes"}
-	if output, err := exec.Command(ctl, undo...).CombinedOutput(); err == nil || !strings.Contains(string(output), "compacted") {
-		t.Fatalf("undo without the backup must fail after the compaction: %s", output)
-	}
+	expectRefusal(t, "compacted", ctl, undo...)
+	undo = append(undo, "--backup="+backups)
+	// Without leader election, nothing in the store shows whether the controllers run.
+	expectRefusal(t, "--controllers-stopped", ctl, undo...)
+	controllers.kill(t)
 	before, start := written.Load(), time.Now()
-	t.Log("\n" + run(t, ctl, append(undo, "--backup="+backups)...))
+	t.Log("\n" + run(t, ctl, append(undo, "--controllers-stopped")...))
+	controllers.start(t)
 	t.Logf("the undo took %v, and %d other writes completed meanwhile", time.Since(start), written.Load()-before)
 	stopWriting()
 	compare(t, "the undo", want, withoutVersions(t, api.list(t)))
@@ -104,6 +109,152 @@ func TestUndo(t *testing.T) {
 		if found := len(strings.Fields(keys)); int64(found) != count {
 			t.Errorf("the default namespace has %d %s, expected %d", found, directory, count)
 		}
+	}
+}
+
+// Objects with owners keep their UIDs, although all controllers react to them.
+func TestUndoKeepsOwnedObjects(t *testing.T) {
+	members, ctl := startMembers(t, 1), fromEnvironment(t, "QUORATECTL")
+	endpoints := "--endpoints=" + members[0].client()
+	api := startAPI(t, members)
+	t.Cleanup(func() { api.kill(t) })
+	config := writeFile(t, fmt.Sprintf(kubeconfig, api.address, api.certificateFile, token))
+	key := filepath.Join(t.TempDir(), "tokens.key")
+	writeKey(t, key)
+	controllers := newProcess(t, "controller-manager", "CONTROLLER_MANAGER", "--kubeconfig="+config,
+		"--secure-port=0", "--service-account-private-key-file="+key, "--kube-api-qps=200")
+	controllers.start(t)
+	t.Cleanup(func() {
+		if controllers.running != nil {
+			controllers.kill(t)
+		}
+	})
+	want := api.createShop(t)
+
+	for round := range undoRounds {
+		var response struct{ Header struct{ Revision int64 } }
+		must(t, json.Unmarshal([]byte(run(t, ctl, endpoints, "get", "any", "--write-out=json")), &response))
+		api.call(t, "DELETE", "/api/v1/namespaces/shop", nil)
+		api.awaitDeletion(t, "/api/v1/namespaces/shop")
+		undo := []string{endpoints, "undo", "/registry/", "--prefix", "--kubernetes-namespace=shop",
+			fmt.Sprint("--rev=", response.Header.Revision), "--yes"}
+		expectRefusal(t, "is renewing its lease", ctl, undo...)
+		compare(t, "the refusal", nil, api.shopUIDs(t))
+
+		controllers.kill(t)
+		run(t, ctl, undo...)
+		controllers.start(t)
+		api.awaitControllers(t, fmt.Sprint("probe-", round))
+		compare(t, fmt.Sprint("undo ", round+1), want, api.shopUIDs(t))
+	}
+}
+
+// shopResources has the number of objects that the namespace has once the controllers are done.
+var shopResources = map[string]int{
+	"/apis/apps/v1/namespaces/shop/deployments":                1,
+	"/apis/apps/v1/namespaces/shop/replicasets":                1,
+	"/apis/apps/v1/namespaces/shop/statefulsets":               1,
+	"/apis/apps/v1/namespaces/shop/controllerrevisions":        1,
+	"/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices": 1,
+	"/api/v1/namespaces/shop/configmaps":                       1,
+	"/api/v1/namespaces/shop/persistentvolumeclaims":           3,
+	"/api/v1/namespaces/shop/pods":                             6,
+	"/api/v1/namespaces/shop/secrets":                          1,
+	"/api/v1/namespaces/shop/serviceaccounts":                  2,
+	"/api/v1/namespaces/shop/services":                         1,
+}
+
+func workloadNamed(name string, spec object) object {
+	labels := object{"app": name}
+	spec["replicas"], spec["selector"] = 3, object{"matchLabels": labels}
+	spec["template"] = object{"metadata": object{"labels": labels},
+		"spec": object{"containers": []object{{"name": "c", "image": "app"}}}}
+	return object{"metadata": object{"name": name}, "spec": spec}
+}
+
+// createShop returns the UIDs of a new namespace's objects.
+func (api *apiServer) createShop(t *testing.T) (uids map[string]string) {
+	const core, apps = "/api/v1/namespaces/shop/", "/apis/apps/v1/namespaces/shop/"
+	api.call(t, "POST", "/api/v1/namespaces", named("shop"))
+	api.call(t, "POST", apps+"deployments", workloadNamed("web", object{}))
+	claim := named("data")
+	claim["spec"] = object{"accessModes": []string{"ReadWriteOnce"}, "resources": object{"requests": object{"storage": "1Gi"}}}
+	api.call(t, "POST", apps+"statefulsets", workloadNamed("db", object{
+		"podManagementPolicy": "Parallel", "volumeClaimTemplates": []object{claim},
+		"persistentVolumeClaimRetentionPolicy": object{"whenDeleted": "Delete"},
+	}))
+	service := named("web")
+	service["spec"] = object{"selector": object{"app": "web"}, "ports": []object{{"port": 80}}}
+	api.call(t, "POST", core+"services", service)
+	api.call(t, "POST", core+"serviceaccounts", named("robot"))
+	api.call(t, "POST", core+"secrets", object{"type": "kubernetes.io/service-account-token",
+		"metadata": object{"name": "robot", "annotations": object{"kubernetes.io/service-account.name": "robot"}}})
+
+	total := 0
+	for _, count := range shopResources {
+		total += count
+	}
+	eventually(t, "the dependents", func(context.Context) error {
+		claims, err := api.ask("GET", core+"persistentvolumeclaims", nil)
+		must(t, err)
+		owned := strings.Count(string(claims), `"kind":"StatefulSet"`)
+		if uids = api.shopUIDs(t); len(uids) != total || owned != 3 {
+			return fmt.Errorf("%d claims have an owner, among %v", owned, uids)
+		}
+		return nil
+	})
+	return uids
+}
+
+// shopUIDs omits the objects that are being deleted.
+func (api *apiServer) shopUIDs(t *testing.T) map[string]string {
+	uids := map[string]string{}
+	for path := range shopResources {
+		content, err := api.ask("GET", path, nil)
+		must(t, err)
+		var list struct {
+			Items []struct {
+				Metadata struct{ Name, UID, DeletionTimestamp string }
+			}
+		}
+		must(t, json.Unmarshal(content, &list))
+		for _, item := range list.Items {
+			if item.Metadata.DeletionTimestamp == "" {
+				uids[path+"/"+item.Metadata.Name] = item.Metadata.UID
+			}
+		}
+	}
+	return uids
+}
+
+// awaitControllers waits until the StatefulSet controller and the garbage collector have reacted to
+// a new object, and thus to the objects that existed when they started.
+func (api *apiServer) awaitControllers(t *testing.T, name string) {
+	const sets = "/apis/apps/v1/namespaces/default/statefulsets"
+	pod := "/api/v1/namespaces/default/pods/" + name + "-0"
+	api.call(t, "POST", sets, workloadNamed(name, object{}))
+	eventually(t, pod, func(context.Context) error {
+		_, err := api.ask("GET", pod, nil)
+		return err
+	})
+	api.call(t, "DELETE", sets+"/"+name, nil)
+	api.awaitDeletion(t, pod)
+}
+
+func (api *apiServer) awaitDeletion(t *testing.T, path string) {
+	eventually(t, "the deletion of "+path, func(context.Context) error {
+		if status, _, err := api.send("GET", path, nil); status != 404 {
+			return fmt.Errorf("status %d, error %v", status, err)
+		}
+		return nil
+	})
+}
+
+func expectRefusal(t *testing.T, reason, program string, arguments ...string) {
+	t.Helper()
+	output, err := exec.Command(program, arguments...).CombinedOutput()
+	if err == nil || !strings.Contains(string(output), reason) {
+		t.Fatalf("%v must fail with %q: %s", arguments, reason, output)
 	}
 }
 
