@@ -5,6 +5,7 @@
 
 mod availability;
 mod backups;
+mod checkpoints;
 mod client;
 mod cluster;
 mod corruption;

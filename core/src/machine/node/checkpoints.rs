@@ -21,9 +21,6 @@ const AGE_MIN: Duration = Duration::from_secs(30);
 /// at most this many bytes per second. A small store is checkpointed once a change has been unsaved
 /// for [`AGE_MIN`]. A large store waits longer, to stay within the limit.
 const AGE_BYTES_PER_SECOND: u64 = 256 << 10;
-/// A store is quiet while the WAL since its checkpoint is this many times smaller than the data.
-/// Its checkpoints would mostly rewrite unchanged data, so they are this many times rarer.
-const QUIET_FACTOR: u64 = 16;
 /// A restart holds all entries since the checkpoint in memory, without their payloads. Their number
 /// is limited to this, or to a quarter of the store's rows if that is more.
 const ENTRIES_MAX: usize = 2_000_000;
@@ -345,10 +342,8 @@ impl Checkpoints {
             return false;
         }
         let stale_since = *self.stale_since.get_or_insert(cx.now);
-        // A failed checkpoint has reset `bytes_since`, so the store only seems quiet.
-        let is_quiet = self.bytes_since < self.data_bytes / QUIET_FACTOR && self.backoff.is_none();
         let size_estimate = self.data_bytes.saturating_add(self.bytes_since);
-        let is_old = cx.now >= stale_since.after(age_max(size_estimate, is_quiet));
+        let is_old = cx.now >= stale_since.after(age_max(size_estimate));
         // Write a checkpoint once the entries applied since the last checkpoint are as large as the
         // store was at that checkpoint. The threshold is at least `checkpoint_bytes_min`.
         //
@@ -525,29 +520,10 @@ fn repair_index(damage: &FileDamage) -> Index {
 
 /// Returns how long a change can remain unsaved before a checkpoint becomes due. The delay grows
 /// with `data_bytes`, the size of the store.
-fn age_max(data_bytes: u64, is_quiet: bool) -> Duration {
-    let bytes_per_second = match is_quiet {
-        true => AGE_BYTES_PER_SECOND / QUIET_FACTOR,
-        false => AGE_BYTES_PER_SECOND,
-    };
-    Duration::from_secs(data_bytes / bytes_per_second).max(AGE_MIN)
+fn age_max(data_bytes: u64) -> Duration {
+    Duration::from_secs(data_bytes / AGE_BYTES_PER_SECOND).max(AGE_MIN)
 }
 
 fn entries_max(rows: usize) -> usize {
     ENTRIES_MAX.max(rows / 4)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn timed_checkpoints_of_a_quiet_store_write_little() {
-        assert_eq!(age_max(400_000, true), AGE_MIN);
-        for data_bytes in [10 << 20, 1 << 30] {
-            let per_day = |is_quiet| data_bytes * 86_400 / age_max(data_bytes, is_quiet).as_secs();
-            assert!(per_day(true) < 1_500_000_000);
-            assert!(per_day(false) > 20_000_000_000);
-        }
-    }
 }

@@ -18,8 +18,6 @@ use crate::check::{Facts, show};
 /// `AGE_BYTES_PER_SECOND` instead, if that is longer.
 const AGE: Duration = Duration::from_secs(30);
 const AGE_BYTES_PER_SECOND: u64 = 256 << 10;
-/// A store whose log is this many times smaller than its data waits this many times longer.
-const QUIET_FACTOR: u64 = 16;
 /// The bounds of the backoff after a failed checkpoint.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -193,13 +191,7 @@ impl CheckpointSchedule {
         let backoff = self.failed_at.map_or(Duration::ZERO, |_| BACKOFF_MAX);
         let threshold = self.bytes_min.max(store_bytes);
         let is_long = !self.is_writing && self.log_bytes >= with_margin(threshold);
-        let is_quiet = self.log_bytes < with_margin(store_bytes) / QUIET_FACTOR;
-        let factor = if is_quiet && self.failed_at.is_none() {
-            QUIET_FACTOR
-        } else {
-            1
-        };
-        let seconds = factor * with_margin(store_bytes + self.log_bytes) / AGE_BYTES_PER_SECOND;
+        let seconds = with_margin(store_bytes + self.log_bytes) / AGE_BYTES_PER_SECOND;
         let age = Duration::from_secs(seconds).max(AGE);
         let (by_size, by_age) = (is_long.then_some(backoff), self.unsaved_since);
         let is_too_long = self.by_size.is_late(health, step.now_ns, by_size);
