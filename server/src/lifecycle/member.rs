@@ -27,6 +27,7 @@ use quorate_core::lifecycle::start_node;
 use quorate_core::node::Node;
 use quorate_core::replica::{self, Copied, Replica};
 use quorate_core::scrub::Scrubber;
+use quorate_core::types::Index;
 use quorate_core::wal::Metadata;
 use quorate_net::internal::TokenDigest;
 use quorate_net::peer::{Identity, TransportConfig};
@@ -79,6 +80,8 @@ pub(crate) struct Member {
     pub(crate) event_loop: EventLoop,
     /// The threads that serve client connections.
     pub(crate) io: Vec<IoThread>,
+    /// The index of the last log entry at startup.
+    pub(super) recovered_index: Index,
     driver: Driver,
     backup: Option<Backup>,
 }
@@ -180,6 +183,7 @@ impl Member {
             lines::skipping_tick_advance(config.election_ticks);
         }
         let mut node = start_node(node_config, recovered, clock.now(), advances_ticks);
+        let (recovered_index, _) = node.status().last;
         node.set_policies(config.policies);
         node.set_purge_delay(purge_delay(config));
         if config.repair.adaptive_availability {
@@ -251,6 +255,7 @@ impl Member {
             event_loop,
             driver,
             io,
+            recovered_index,
             backup,
         })
     }
@@ -267,11 +272,16 @@ impl Member {
         }
     }
 
-    /// Stops all threads. On return, every write that the WAL thread accepted is durable.
-    pub(crate) async fn close(self) {
-        for thread in self.io {
+    /// Closes the client connections, and stops their threads.
+    pub(super) async fn disconnect_clients(&mut self) {
+        for thread in std::mem::take(&mut self.io) {
             thread.close().await;
         }
+    }
+
+    /// Stops all threads. On return, every write that the WAL thread accepted is durable.
+    pub(crate) async fn close(mut self) {
+        self.disconnect_clients().await;
         if let Some(backup) = self.backup {
             backup.close().await;
         }

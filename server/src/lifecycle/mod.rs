@@ -153,7 +153,7 @@ async fn run_on<D: SharedDisk>(
         }
     };
     control.enter(Stage::Stopping);
-    let state = shut_down(config, member, &exit).await;
+    let state = shut_down(config, member, &mut disk, &exit).await;
     if host::MEASURES_PROCESS && matches!(exit, Exit::Requested) {
         launch.vitals.crashes.on_requested_shutdown(&mut disk);
     }
@@ -164,14 +164,23 @@ async fn run_on<D: SharedDisk>(
 
 /// Stops the member's threads. If the stop was requested, first flushes the backup, transfers
 /// leadership and writes a checkpoint.
-async fn shut_down(config: &MemberConfig, mut member: Member, exit: &Exit) -> Arc<ServerState> {
+async fn shut_down(
+    config: &MemberConfig,
+    mut member: Member,
+    disk: &mut impl SharedDisk,
+    exit: &Exit,
+) -> Arc<ServerState> {
     lines::closing_server(config);
+    let mut is_saved = false;
     if matches!(exit, Exit::Requested) {
         member.flush_backup().await;
-        shutdown::prepare_to_stop(&member.event_loop).await;
+        is_saved = shutdown::save_and_disconnect(&mut member).await;
     }
     let state = Arc::clone(member.event_loop.state());
     member.close().await;
+    if is_saved {
+        shutdown::record_clean_stop(disk);
+    }
     if let Some(spans) = &state.spans {
         spans.close();
     }

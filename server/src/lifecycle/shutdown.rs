@@ -1,12 +1,20 @@
 //! The steps of a graceful shutdown: a leadership transfer and a checkpoint, each with a timeout.
+//!
+//! Clients are served during that checkpoint, so it can lack the last writes. The `db` file is
+//! stamped as complete only if a restore from that file alone is as good as one from etcd's.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use quorate_core::internal::interface::Request;
+use quorate_backup::Moment;
+use quorate_core::checkpoint;
+use quorate_core::internal::interface::{Request, Response};
+use quorate_core::types::Index;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use super::member::Member;
 use crate::event_loop::EventLoop;
+use crate::host::SharedDisk;
 
 /// The time after which a process that is still shutting down is forced to exit.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,9 +27,45 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// entry.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Transfers leadership if this member is the leader, then writes a checkpoint to speed up the next
-/// start.
-pub(crate) async fn prepare_to_stop(event_loop: &EventLoop) {
+/// A member writes a second checkpoint, for its last writes, only if the first took less than this.
+/// Its clients are disconnected meanwhile, and cannot renew their leases.
+const QUICK_CHECKPOINT: Duration = Duration::from_millis(500);
+
+/// Transfers leadership, writes a checkpoint and disconnects the clients. Returns whether the `db`
+/// file is complete.
+pub(super) async fn save_and_disconnect(member: &mut Member) -> bool {
+    let event_loop = member.event_loop.clone();
+    step_down(&event_loop).await;
+    // After a restart, the commit index can lag behind acknowledged entries.
+    let recovered = member.recovered_index;
+    let last_write = || event_loop.state().status().committed.max(recovered);
+    let (started, last_write_at_stop) = (Instant::now(), last_write());
+    let saved = write_checkpoint(&event_loop, CHECKPOINT_TIMEOUT).await;
+    let is_quick = started.elapsed() < QUICK_CHECKPOINT;
+    member.disconnect_clients().await;
+    let Some(saved) = saved else {
+        return false;
+    };
+    // The cluster continues without a follower, so its file cannot have the later writes anyway.
+    let leader = event_loop.state().status().leader;
+    let required = match leader.is_some_and(|it| it != event_loop.state().member) {
+        true => last_write_at_stop,
+        false => last_write(),
+    };
+    if saved >= required {
+        return true;
+    }
+    is_quick && write_checkpoint(&event_loop, 2 * QUICK_CHECKPOINT).await >= Some(required)
+}
+
+/// Stamps the `db` file as complete. Call this after the member's threads have exited.
+pub(super) fn record_clean_stop(disk: &mut impl SharedDisk) {
+    if let Err(error) = checkpoint::stamp_complete(disk, Moment::now().0) {
+        warn!(%error, "cannot record the clean stop in the db file");
+    }
+}
+
+async fn step_down(event_loop: &EventLoop) {
     let state = event_loop.state();
     let status = state.status();
     if status.leader == Some(state.member) {
@@ -37,11 +81,17 @@ pub(crate) async fn prepare_to_stop(event_loop: &EventLoop) {
             info!("skipped leadership transfer for single voting member cluster");
         }
     }
-    match timeout(CHECKPOINT_TIMEOUT, event_loop.request(Request::Checkpoint)).await {
-        Ok(Ok(_)) => {}
+}
+
+/// Returns the index of the checkpoint, if it was written in time.
+async fn write_checkpoint(event_loop: &EventLoop, limit: Duration) -> Option<Index> {
+    match timeout(limit, event_loop.request(Request::Checkpoint)).await {
+        Ok(Ok(Response::Checkpointed(index))) => return Some(index),
+        Ok(Ok(_)) => unreachable!("a checkpoint request has one kind of response"),
         Ok(Err(error)) => warn!(error = %error, "cannot write a checkpoint at shutdown"),
         Err(_) => warn!("timed out writing a checkpoint at shutdown"),
     }
+    None
 }
 
 async fn transfer_leadership(event_loop: &EventLoop) {

@@ -248,7 +248,9 @@ async fn snapshot_is_the_checkpoint_followed_by_its_digest() {
         .flat_map(|blob| blob.blob.iter().copied())
         .collect();
     member.defragment().await;
-    let on_disk = std::fs::read(member.data_dir.join("member/snap/db")).unwrap();
+    let mut on_disk = std::fs::read(member.data_dir.join("member/snap/db")).unwrap();
+    // Only the member's own file has a stamp.
+    on_disk[3584..3616].fill(0);
     assert!(
         bytes == on_disk,
         "{} bytes sent, {} on the disk",

@@ -1,10 +1,11 @@
 //! Checkpoints: the complete state at one applied index, stored as etcd's bbolt `db` file. A
-//! checkpoint is replaced atomically and never modified in place.
+//! checkpoint is replaced atomically. Only its stamp ([`Freshness`]) is modified in place.
 //!
 //! This module owns the file format ([`bolt`]), etcd's buckets and keys ([`schema`]), and the order
 //! of writes, syncs and renames ([`Job`]). A backup streams the same bytes without using the disk
 //! ([`Job::stream`]). The caller decides when to take a checkpoint and what it contains. The
-//! encoding is deterministic: members at the same applied index write identical bytes.
+//! encoding is deterministic: members at the same applied index write identical bytes, apart from
+//! that stamp.
 //!
 //! ```text
 //! member/snap/db                    the current checkpoint
@@ -26,6 +27,7 @@ mod version;
 
 use bytes::Bytes;
 
+pub use bolt::{Freshness, freshness, stamp_complete, stamp_in_use};
 pub use error::DatabaseError;
 pub(crate) use install::read_snap_membership;
 pub use install::{
@@ -119,7 +121,7 @@ pub(crate) fn load_unchecked(bytes: Bytes) -> Result<Loaded, DatabaseError> {
 
 /// Reads only the following from a `db` file: the members, the cluster version, the storage
 /// version, and the applied index and term. Does not verify the file's checksum.
-pub(crate) fn load_membership(bytes: Bytes) -> Result<Contents, DatabaseError> {
+pub fn load_membership(bytes: Bytes) -> Result<Contents, DatabaseError> {
     schema::read_membership(&bolt::Database::open(bytes)?)
 }
 

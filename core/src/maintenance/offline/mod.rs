@@ -440,7 +440,9 @@ pub fn reconcile_membership<D: Disk + Clone>(
         return Ok(None);
     };
     if reconciled.report.is_file_stale {
-        let Loaded { mut contents, rows } = checkpoint::load(disk.open(DATABASE)?.read()?)?;
+        let file = disk.open(DATABASE)?.read()?;
+        let freshness = checkpoint::freshness(file.clone())?;
+        let Loaded { mut contents, rows } = checkpoint::load(file)?;
         if reconciled.index != contents.consistent_index {
             let reason = "the member did not shut down cleanly, and its membership cannot be \
                           verified offline; start it, let it catch up, and stop it";
@@ -453,6 +455,7 @@ pub fn reconcile_membership<D: Disk + Clone>(
         contents.members_removed = membership.removed().collect();
         let rows = rows.map(|row| row.map_err(OfflineError::from));
         checkpoint::write_checkpoint(disk, &contents, rows)?;
+        checkpoint::bolt::restamp(disk, |_| freshness)?;
     }
     Ok(Some(reconciled.report))
 }
@@ -501,7 +504,7 @@ fn copy_buckets(
             writer.put(&key, &value)?;
         }
     }
-    let (mut file, written) = writer.finish()?;
+    let (mut file, written) = writer.finish_with(db.freshness())?;
     file.sync()?;
     Ok(written.bytes)
 }

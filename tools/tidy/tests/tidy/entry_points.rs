@@ -80,6 +80,10 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "They store the wall clock's time for offline tools. `sim/server` runs them with the server.",
+        &["checkpoint::stamp_complete", "checkpoint::stamp_in_use"],
+    ),
+    (
         "The simulator reaches it through `Url::parse_list`.",
         &["member::sort"],
     ),

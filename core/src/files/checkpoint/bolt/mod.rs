@@ -1,7 +1,9 @@
 //! The bbolt file format: a bulk-loading B+tree writer, a zero-copy reader, and a consistency
 //! checker that follows `bbolt check`.
 //!
-//! This module never modifies a file in place, has no cache, and does not interpret the buckets.
+//! This module never modifies a page's data in place, has no cache, and does not interpret the
+//! buckets.
+//!
 //! All integers are little-endian, and page `p` starts at byte `p * page_size`:
 //!
 //! ```text
@@ -32,13 +34,15 @@
 //! checksum  magic u64 | CRC-32 of all pages from 2 on u32 | CRC-32 of these 12 bytes u32
 //! ```
 //!
-//! In page 0, a table that locates damage follows the checksum (see `locate`).
+//! In page 0, a table that locates damage follows the checksum (see `locate`), and the last sector
+//! records whether the file is stale (see `stamp`).
 
 mod check;
 mod checksum;
 mod locate;
 mod page;
 mod read;
+mod stamp;
 mod write;
 
 pub use check::Pages;
@@ -47,6 +51,8 @@ use checksum::FileChecksum;
 pub(super) use checksum::without_checksum;
 pub(crate) use checksum::{HEADER_BYTES, Verifier};
 pub use read::{Bucket, Database, Item, Items};
+pub(crate) use stamp::restamp;
+pub use stamp::{Freshness, freshness, stamp_complete, stamp_in_use};
 pub(crate) use write::Packing;
 pub use write::{MemoryFile, Writer, Written};
 

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 
 use super::locate::BlockSums;
+use super::stamp::{Freshness, write_stamp};
 use super::{
     BUCKET_HEADER_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_FREELIST, FLAG_LEAF, FLAG_META,
     FileChecksum, ITEM_BUCKET, Meta,
@@ -118,6 +119,13 @@ impl<F: DiskFile> Writer<F> {
             pairs: self.pairs,
         };
         Ok((self.pages.finish(root)?, written))
+    }
+
+    /// Like [`Self::finish`], but also records the file's freshness.
+    pub(crate) fn finish_with(self, freshness: Freshness) -> Result<(F, Written), DiskError> {
+        let (mut file, written) = self.finish()?;
+        write_stamp(&mut file, TXID, freshness)?;
+        Ok((file, written))
     }
 
     fn end_bucket(&mut self) -> Result<(), DiskError> {
