@@ -92,6 +92,8 @@ fn migration_plan_is_printed_as_text_and_json() {
           m1 (ac7c97ef0ec193b0, leader, HERE): etcd 3.7.4, 16 kB
 
         Notes:
+          a copy of member/snap/db from a running member will lack recent writes, unlike on etcd
+            remedy: change any backup job that copies this file to run `quoratectl snapshot save`
           m1: its flags cannot be checked, because /debug/vars does not report its command line
             remedy: start quorate with the same flags, environment variables and configuration files as etcd
           m1: needs a volume of at least 103 MB, which cannot be checked from here

@@ -246,6 +246,13 @@ fn check_cluster(members: &[InspectedMember], notes: &mut ObstacleMap) {
             "replace the members whose etcd_debugging_auth_revision differs from the leader's",
         );
     }
+    if known().any(|facts| !facts.is_quorate) {
+        notes.add(
+            false,
+            "a copy of member/snap/db from a running member will lack recent writes, unlike on etcd",
+            "change any backup job that copies this file to run `quoratectl snapshot save`",
+        );
+    }
     let voters = members.iter().filter(|member| !member.is_learner()).count();
     if voters < 3 {
         notes.add(

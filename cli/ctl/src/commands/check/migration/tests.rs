@@ -76,6 +76,10 @@ fn healthy_cluster_gets_migration_and_rollback_steps() {
           m2 (2, follower, http://10.0.0.2:2379): etcd 3.7.4, 1.2 GB of 8.0 GB
           m3 (3, follower, http://10.0.0.3:2379): etcd 3.7.4, 1.2 GB of 8.0 GB
 
+        Notes:
+          a copy of member/snap/db from a running member will lack recent writes, unlike on etcd
+            remedy: change any backup job that copies this file to run `quoratectl snapshot save`
+
         Migration steps:
           1. quoratectl --endpoints http://10.0.0.2:2379 '--cacert=/etc/ca file.pem' snapshot save before-quorate.db
           2. m2: stop etcd (systemctl stop, or SIGTERM), then restart its service with this command:
@@ -124,7 +128,7 @@ fn a_volume_that_is_too_small_blocks_the_migration() {
     members[2].volume = Some(Volume::with_wal(2_900_000_000));
     let expected = expect!["m1: its volume has 2.5 GB for data, but Quorate needs 2.8 GB"];
     assert_blockers(&members, expected);
-    let unknown = &obstacles::find(&members)[1];
+    let unknown = &obstacles::find(&members)[2];
     assert!(unknown.members == ["m2"] && unknown.problem.contains("at least 2.8 GB"));
 }
 
@@ -228,6 +232,7 @@ fn advisory_notes_do_not_block() {
     expect![[r#"
         m1: --force-new-cluster must not be passed when the member restarts
         m1: Quorate accepts but ignores --snapshot-count
+        : a copy of member/snap/db from a running member will lack recent writes, unlike on etcd
         m2: is a learner, so the plan migrates it first
         m2: its flags cannot be checked, because /debug/vars does not report its command line
         : with only 1 voting member(s), the cluster is unavailable while one restarts"#]]
@@ -333,6 +338,7 @@ fn security_keys_are_checked_in_the_local_members_configuration_file() {
     let lines: Vec<_> = obstacles::find(&members).iter().map(describe).collect();
     expect![[r#"
         true m1: Quorate does not support peertlsinfo.allowedcn in FILE, and will not start
+        false : a copy of member/snap/db from a running member will lack recent writes, unlike on etcd
         false m2,m3: its configuration file FILE cannot be checked from here
         false m1: the security setting client-transport-security.alowed-hostname in FILE has no effect (unknown key)"#]]
     .assert_eq(&lines.join("\n").replace(path, "FILE"));
