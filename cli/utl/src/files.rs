@@ -51,7 +51,7 @@ pub(crate) fn map_database(
     })
     .unwrap_or_else(|| Err(timed_out(path)))?;
     // Closing `file` releases the lock, but the memory map stays safe to read: nothing writes to a
-    // saved snapshot, and a member replaces its database file instead of modifying it.
+    // saved snapshot, and a member changes only the stamp of its database file in place.
     let mapped = Mapped::new(&file).map_err(failed)?;
     Ok((file, mapped))
 }

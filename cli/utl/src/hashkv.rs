@@ -10,21 +10,26 @@ use quorate_proto::internal::errors;
 use crate::failure::Failure;
 use crate::files;
 use crate::output::{Cell, Format};
+use crate::snapshot_file::{self, ALLOW_STALE_DB, Options, WalChoice};
 use crate::status::integrity_error;
 
-pub(crate) const FLAGS: &[Flag] = &[Flag::new(
-    "rev",
-    Kind::Int,
-    "0",
-    "maximum revision to hash (default: latest revision)",
-)];
+pub(crate) const FLAGS: &[Flag] = &[
+    ALLOW_STALE_DB,
+    Flag::new(
+        "rev",
+        Kind::Int,
+        "0",
+        "maximum revision to hash (default: latest revision)",
+    ),
+];
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let file = &arguments.positional[0];
     let format = Format::parse(arguments.text("write-out"));
     files::stat(file)?;
     let format = format?;
-    let database = files::read_database(file, files::timeout(arguments))?;
+    let options = Options::new(file, arguments, WalChoice::AdjacentIfStale);
+    let database = snapshot_file::read_database(&options)?;
     let hash = hash_database(database, Revision(arguments.int("rev")))?;
     let (revision, compacted) = (hash.hash_revision.0, hash.compact_revision.0);
     format.print(&[

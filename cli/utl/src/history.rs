@@ -17,13 +17,15 @@ use crate::failure::{Failure, reject_flags};
 use crate::key_argument::{self, PREFIX, QUOTED};
 use crate::output::Format;
 use crate::progress::{Progress, Unit};
-use crate::{backup, files, snapshot_file, wal_replay};
+use crate::snapshot_file::{self, ALLOW_STALE_DB, Options, WalChoice};
+use crate::{backup, files, wal_replay};
 
 pub(crate) const FLAGS: &[Flag] = &[
     Flag::switch(
         "all",
         "List every change, instead of summarizing bulk changes",
     ),
+    ALLOW_STALE_DB,
     backup::CLUSTER,
     Flag::switch("deletes-only", "List only deletions"),
     Flag::text(
@@ -79,10 +81,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             trace_member(&member, arguments, &mut tracer)
         }
         None if snapshot_file::is_given(arguments) => {
-            reject_flags(arguments, &["wal-dir"], "a data directory")?;
             let flags = ["cluster", "since", "timeline"];
             reject_flags(arguments, &flags, "an automatic backup")?;
-            tracer.trace_checkpoint(&snapshot_file::load(arguments)?, None)
+            let wal = WalChoice::from_flag(arguments.text("wal-dir"));
+            let state = snapshot_file::load(&Options::new(location, arguments, wal))?;
+            tracer.trace_checkpoint(&state, None)
         }
         None => {
             reject_flags(arguments, &["wal-dir"], "a data directory")?;

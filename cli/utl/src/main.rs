@@ -174,7 +174,8 @@ static CLI: CliSpec<Handler> = CliSpec {
                         " <filename> [flags]",
                         "Gets backend snapshot status of a given file",
                         status::run,
-                    ),
+                    )
+                    .with_flags(status::FLAGS),
                 ],
             ),
             Command::<Handler>::new(

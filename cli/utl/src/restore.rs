@@ -6,13 +6,11 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
 use std::thread::{Scope, ScopedJoinHandle};
 
-use bytes::Bytes;
-use quorate_core::checkpoint::{DATABASE, MemberRecord};
+use quorate_core::checkpoint::MemberRecord;
 use quorate_core::member::member_id;
-use quorate_core::offline::{Backup, OfflineError, RestoreObserver, RestorePlan};
+use quorate_core::offline::{Backup, OfflineError, Replay, RestoreObserver, RestorePlan};
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::Metadata;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
@@ -26,9 +24,9 @@ use crate::bump::{
 };
 use crate::destination::Destination;
 use crate::failure::Failure;
+use crate::log;
+use crate::snapshot_file::{self, ALLOW_STALE_DB, Options, SnapshotFile, WalChoice};
 use crate::status::integrity_error;
-use crate::wal_replay::{self, Replayed, UnrelatedWal};
-use crate::{files, log};
 
 /// The length of the SHA-256 digest at the end of a snapshot.
 pub(crate) const DIGEST_BYTES: usize = 32;
@@ -97,6 +95,7 @@ pub(crate) const WAL_DIR: Flag = Flag::text(
 );
 
 pub(crate) const FLAGS: &[Flag] = &[
+    ALLOW_STALE_DB,
     BUMP_REVISION,
     BUMP_REVISION_TO,
     DATA_DIR,
@@ -127,17 +126,16 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     fields.push(("initial-memory-map-size", map_size));
     log::line("info", "restoring snapshot", &fields);
 
-    let source = SnapshotFile::open(file, arguments)?;
-    let path = files::resolve(file)?;
-    let data_dir = path.ancestors().nth(3).filter(|_| path.ends_with(DATABASE));
-    if let Some(reason) = data_dir.and_then(files::divergence) {
-        let fields = [("unverified", log::json_string(reason))];
-        log::line("warn", "restoring the data of a diverged member", &fields);
-    }
+    let is_verified = !arguments.is_set("skip-hash-check");
+    check_length(file, is_verified)?;
+    let wal = WalChoice::from_flag(arguments.text("source-wal-dir"));
+    let mut source = snapshot_file::open(&Options::new(file, arguments, wal))?;
+    let replayed = source.replayed.take();
     let revision = std::thread::scope(|scope| {
-        let mut monitor = source.start_reading(scope);
+        let mut monitor = ReadMonitor::start(&source, is_verified, scope);
         let restored = restore(
             &source,
+            replayed,
             &mut monitor,
             arguments,
             &destination,
@@ -157,20 +155,38 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Fails as etcdutl does if the file is too short, or lacks a digest that is to be verified.
+fn check_length(path: &str, is_verified: bool) -> Result<(), Failure> {
+    // Opening the file reports any other problem.
+    let Some(file) = std::fs::metadata(path).ok().filter(|it| it.is_file()) else {
+        return Ok(());
+    };
+    let length = file.len() as usize;
+    if length < DIGEST_BYTES {
+        return Err(Failure::general(format!("seek {path}: invalid argument")));
+    }
+    if is_verified && !snapshot_file::has_digest(length) {
+        return Err(Failure::general(
+            "snapshot missing hash but --skip-hash-check=false",
+        ));
+    }
+    Ok(())
+}
+
 /// Writes the data directory. Returns the revision of the restored data, before `--bump-revision`
 /// is added.
 fn restore(
     source: &SnapshotFile,
+    replayed: Option<Replay>,
     monitor: &mut ReadMonitor<'_, '_>,
     arguments: &Arguments,
     destination: &Destination,
     members: Vec<MemberRecord>,
     identity: Metadata,
 ) -> Result<Revision, Failure> {
-    let backup = Backup::open(source.database(), monitor).map_err(integrity_error)?;
-    let replayed = replay_wal(source, &backup, arguments)?;
+    let backup = Backup::open(source.database.clone(), monitor).map_err(integrity_error)?;
     let revision = match &replayed {
-        Some(replayed) => replayed.state.revision(),
+        Some(replayed) => replayed.revision(),
         None => backup.store_revision(monitor).map_err(integrity_error)?,
     };
     let bumped = bumped_revision(revision, arguments)?;
@@ -181,17 +197,17 @@ fn restore(
         bumped,
     };
     match &replayed {
-        Some(replayed) => derive_ids_from_state(&mut plan, replayed.state.fingerprint()),
+        Some(replayed) => derive_ids_from_state(&mut plan, replayed.fingerprint()),
         // The other arms mix a hash of the restored state into the member IDs, so that members
         // restored from different states reject each other. That is unnecessary for a file with a
         // digest. Such a file was written by `snapshot save` and never changes, so every member
         // restores the same state. Keep the IDs that etcdutl would assign.
-        None if source.has_digest() && bump::target(arguments) == 0 => {}
+        None if source.digest.is_some() && bump::target(arguments) == 0 => {}
         None => derive_ids_from_state(&mut plan, backup.fingerprint(revision)),
     }
     let disk = MmapDisk::open(&destination.data).map_err(Failure::general)?;
     let restored = match replayed {
-        Some(replayed) => replayed.state.restore(disk, &plan, monitor),
+        Some(replayed) => replayed.restore(disk, &plan, monitor),
         None => backup.restore(disk, &plan, monitor),
     };
     restored.map_err(|error| match error {
@@ -218,63 +234,6 @@ fn log_members(plan: &RestorePlan) {
             ("added-peer-is-learner", member.is_learner.to_string()),
         ];
         log::line("info", "added member", &fields);
-    }
-}
-
-/// Replays the WAL on top of the database in `source`. The behavior depends on where that file came
-/// from:
-///
-/// - A file without a trailing digest was copied from a data directory. This function fails if the
-///   WAL shows later writes that cannot be replayed. Without a WAL, it can only warn.
-/// - A file with a trailing digest comes from `snapshot save`. A WAL is replayed only if
-///   `--source-wal-dir` is given.
-fn replay_wal(
-    source: &SnapshotFile,
-    backup: &Backup,
-    arguments: &Arguments,
-) -> Result<Option<Replayed>, Failure> {
-    let given = arguments.text("source-wal-dir");
-    let directory: Option<PathBuf> = match given {
-        "" if source.has_digest() => return Ok(None),
-        "" => wal_replay::find(&arguments.positional[0]),
-        given => Some(files::resolve(given)?),
-    };
-    let warn_stale = |reason: String| {
-        let message = "restoring a copied database without its WAL: recent writes may be missing";
-        log::line("warn", message, &[("reason", log::json_string(reason))]);
-        Ok(None)
-    };
-    let Some(directory) = directory else {
-        return warn_stale(
-            "found no WAL directory next to the file; specify one with --source-wal-dir".to_owned(),
-        );
-    };
-    let path = directory.display().to_string();
-    match wal_replay::replay(source.database(), backup.last_entry(), &directory) {
-        Ok(replayed) => {
-            let entries = replayed.as_ref().map_or(0, |replayed| replayed.entries);
-            let fields = [
-                ("path", log::json_string(path)),
-                ("entries", entries.to_string()),
-            ];
-            log::line("info", "replayed the WAL on top of the database", &fields);
-            Ok(replayed)
-        }
-        Err(error) => {
-            let reason = format!("cannot replay the WAL in {path}: {error}");
-            if !given.is_empty() {
-                return Err(Failure::general(reason));
-            }
-            let (index, _) = backup.last_entry();
-            if error.is::<UnrelatedWal>() || !wal_replay::reaches_beyond(&directory, index) {
-                return warn_stale(reason);
-            }
-            Err(Failure::general(format!(
-                "{reason}. That WAL has writes that the database lacks. Use another copy, or \
-                 `quorateutl salvage`. To give up those writes, copy the db file to another \
-                 directory and restore it from there"
-            )))
-        }
     }
 }
 
@@ -320,70 +279,6 @@ pub(crate) fn initial_members(
     })
 }
 
-/// An open, memory-mapped snapshot file.
-struct SnapshotFile {
-    file: File,
-    mapped: Mapped,
-    /// The length of the database, excluding the trailing digest.
-    database_bytes: usize,
-    /// The expected SHA-256 digest, or `None` with `--skip-hash-check`.
-    digest: Option<Vec<u8>>,
-}
-
-impl SnapshotFile {
-    fn open(path: &str, arguments: &Arguments) -> Result<Self, Failure> {
-        let (file, mapped) = files::map_database(path, files::timeout(arguments))?;
-        let contents = mapped.bytes();
-        if contents.len() < DIGEST_BYTES {
-            return Err(Failure::general(format!("seek {path}: invalid argument")));
-        }
-        let has_digest = contents.len() % SECTOR_BYTES == DIGEST_BYTES;
-        let is_skipped = arguments.is_set("skip-hash-check");
-        if !has_digest && !is_skipped {
-            return Err(Failure::general(
-                "snapshot missing hash but --skip-hash-check=false",
-            ));
-        }
-        let database_bytes = if has_digest {
-            contents.len() - DIGEST_BYTES
-        } else {
-            contents.len()
-        };
-        Ok(Self {
-            file,
-            mapped,
-            database_bytes,
-            digest: (!is_skipped).then(|| contents[database_bytes..].to_vec()),
-        })
-    }
-
-    fn database(&self) -> Bytes {
-        self.mapped.bytes().slice(..self.database_bytes)
-    }
-
-    fn has_digest(&self) -> bool {
-        self.database_bytes < self.mapped.bytes().len()
-    }
-
-    /// Starts a background thread that verifies the snapshot's SHA-256 digest, if it has one. The
-    /// returned `ReadMonitor` keeps the restore from finishing unless the digest matches.
-    fn start_reading<'scope, 'env>(
-        &'env self,
-        scope: &'scope Scope<'scope, 'env>,
-    ) -> ReadMonitor<'scope, 'env> {
-        let digest = self.digest.as_ref();
-        let check = |digest: &'env Vec<u8>| {
-            scope.spawn(move || check_digest(&self.file, self.database_bytes, digest))
-        };
-        ReadMonitor {
-            mapped: &self.mapped,
-            unreleased_bytes: 0,
-            digest_thread: digest.map(check),
-            failure: None,
-        }
-    }
-}
-
 /// Verifies the SHA-256 digest of the first `database_bytes` of `file`. Uses `read` calls instead of
 /// the memory map, so that hashing does not add to resident memory.
 pub(crate) fn check_digest(
@@ -425,7 +320,24 @@ struct ReadMonitor<'scope, 'env> {
     failure: Option<Failure>,
 }
 
-impl ReadMonitor<'_, '_> {
+impl<'scope, 'env> ReadMonitor<'scope, 'env> {
+    /// If `is_verified`, starts a background thread that verifies the snapshot's SHA-256 digest.
+    fn start(
+        source: &'env SnapshotFile,
+        is_verified: bool,
+        scope: &'scope Scope<'scope, 'env>,
+    ) -> Self {
+        let digest = source.digest.as_deref().filter(|_| is_verified);
+        let (file, length) = (&source.file, source.database.len());
+        let check = |digest: &'env [u8]| scope.spawn(move || check_digest(file, length, digest));
+        Self {
+            mapped: &source.mapped,
+            unreleased_bytes: 0,
+            digest_thread: digest.map(check),
+            failure: None,
+        }
+    }
+
     /// Waits for the verification of the snapshot's SHA-256 digest to finish. If verification
     /// failed, only the first call returns the error, and later calls return `Ok`.
     fn wait_for_digest(&mut self) -> Result<(), Failure> {

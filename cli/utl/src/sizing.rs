@@ -5,23 +5,18 @@
 //! assumptions about the store's layout. For `--nodes`, it generates a sample of Kubernetes objects
 //! and scales the result.
 
-use std::fs::File;
-
-use quorate_core::disk::Content;
 use quorate_core::internal::volume_bytes_min;
-use quorate_core::lease;
 use quorate_core::mvcc::{Store, View};
-use quorate_core::offline::Replay;
 use quorate_core::replica::CacheBudget;
 use quorate_core::types::LeaseId;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_etcd_cli::table::size;
 use quorate_etcd_cli::units::parse_size;
-use quorate_server::disk::Mapped;
 
 use crate::failure::Failure;
 use crate::output::{self, Cell, Format};
 use crate::progress::{Progress, Unit};
+use crate::snapshot_file::{self, ALLOW_STALE_DB, Options, WalChoice};
 
 /// The memory that a member uses with an empty store.
 const BASE_MEMORY_BYTES: u64 = 8 << 20;
@@ -57,6 +52,7 @@ const SAMPLE_NODES: u64 = 100;
 const GIB: u64 = 1 << 30;
 
 pub(crate) const FLAGS: &[Flag] = &[
+    ALLOW_STALE_DB,
     Flag::text(
         "from",
         "Estimate for the data in this snapshot, or in member/snap/db of a stopped member",
@@ -136,7 +132,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             }
             measure_kubernetes(nodes, pods, pod_bytes)
         }
-        (file, 0) => measure_snapshot(file)?,
+        (file, 0) => measure_snapshot(file, arguments)?,
         _ => {
             return Err(Failure::arguments(
                 "--nodes and --from cannot be used together",
@@ -221,14 +217,8 @@ impl Requirements {
 }
 
 /// Loads a snapshot or checkpoint file and measures its data.
-fn measure_snapshot(path: &str) -> Result<DataSize, Failure> {
-    let failed = |error: std::io::Error| Failure::general(format!("{path}: {error}"));
-    let mapped = File::open(path)
-        .and_then(|file| Mapped::new(&file))
-        .map_err(failed)?;
-    let checkpoint = Content::new(mapped.bytes(), move || mapped.release());
-    let replay = Replay::begin(Some(checkpoint), lease::Config::default(), usize::MAX);
-    let replay = replay.map_err(crate::status::integrity_error)?;
+fn measure_snapshot(path: &str, arguments: &Arguments) -> Result<DataSize, Failure> {
+    let replay = snapshot_file::load(&Options::new(path, arguments, WalChoice::AdjacentIfStale))?;
     Ok(DataSize {
         index: index_bytes(&replay.view()),
         cache: CacheBudget::default().bytes_used_for(&replay.view().value_usage(), 1.0) as u64,

@@ -1,12 +1,15 @@
 //! `snapshot status`: verifies a snapshot file and prints its hash, revision, key count and size.
 
 use quorate_core::offline;
-use quorate_etcd_cli::cobra::Arguments;
+use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::table::size;
 
 use crate::failure::Failure;
 use crate::output::{Cell, Format};
+use crate::snapshot_file::{self, ALLOW_STALE_DB, Options, WalChoice};
 use crate::{files, log};
+
+pub(crate) const FLAGS: &[Flag] = &[ALLOW_STALE_DB];
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let [file] = arguments.positional.as_slice() else {
@@ -16,7 +19,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
     files::stat(file)?;
     let format = Format::parse(arguments.text("write-out"))?;
-    let database = files::read_database(file, files::timeout(arguments))?;
+    let options = Options::new(file, arguments, WalChoice::AdjacentIfStale);
+    let database = snapshot_file::read_database(&options)?;
     let status = offline::status(database).map_err(integrity_error)?;
     let version = log::json_string(&status.version);
     format.print(&[

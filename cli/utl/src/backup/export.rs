@@ -23,9 +23,17 @@ use super::{
 use crate::failure::Failure;
 use crate::key_argument::{self, PREFIX, QUOTED};
 use crate::output::write_error;
-use crate::snapshot_file;
+use crate::snapshot_file::{self, ALLOW_STALE_DB};
 
-pub(crate) const FLAGS: &[Flag] = &[CLUSTER, PREFIX, QUOTED, REVISION, TIME, TIMELINE];
+pub(crate) const FLAGS: &[Flag] = &[
+    ALLOW_STALE_DB,
+    CLUSTER,
+    PREFIX,
+    QUOTED,
+    REVISION,
+    TIME,
+    TIMELINE,
+];
 
 /// Few enough that a page of the largest values takes less than 100 MB.
 const PAGE_KEYS: i64 = 64;
@@ -82,7 +90,7 @@ fn read_snapshot(
     arguments: &Arguments,
     target: RestorePoint,
 ) -> Result<(ExportHeader, Replay), Failure> {
-    let replay = load_snapshot_file(arguments)?;
+    let replay = load_snapshot_file(arguments, arguments.is_set("allow-stale-db"))?;
     let (first, last) = (replay.compacted().0.max(1), replay.revision().0);
     let revision = match target {
         RestorePoint::Revision(revision) => revision,

@@ -28,7 +28,8 @@ use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_etcd_cli::units::parse_duration;
 
 use crate::failure::{Failure, reject_flags};
-use crate::snapshot_file;
+use crate::files;
+use crate::snapshot_file::{self, Options, WalChoice};
 
 pub(crate) const CLUSTER: Flag = Flag::text(
     "cluster",
@@ -99,10 +100,15 @@ fn timeline_of<'a>(cluster: &'a Inventory, plan: &Plan) -> &'a Summary {
 }
 
 /// Loads a snapshot file in place of an automatic backup.
-fn load_snapshot_file(arguments: &Arguments) -> Result<Replay, Failure> {
+fn load_snapshot_file(arguments: &Arguments, allows_stale: bool) -> Result<Replay, Failure> {
     let flags = ["cluster", "time", "timeline"];
     reject_flags(arguments, &flags, "an automatic backup")?;
-    snapshot_file::load(arguments)
+    snapshot_file::load(&Options {
+        path: &arguments.positional[0],
+        lock_timeout: files::timeout(arguments),
+        wal: WalChoice::Adjacent,
+        allows_stale,
+    })
 }
 
 fn print_warnings(warnings: &[String]) {

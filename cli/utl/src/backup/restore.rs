@@ -162,7 +162,7 @@ pub(super) fn read_snapshot(
     target: RestorePoint,
 ) -> Result<(Replay, String), Failure> {
     snapshot_file::require_checksum(arguments)?;
-    let replay = load_snapshot_file(arguments)?;
+    let replay = load_snapshot_file(arguments, false)?;
     let revision = replay.revision().0;
     if target != RestorePoint::Newest && target != RestorePoint::Revision(revision) {
         return Err(Failure::general(format!(

@@ -51,6 +51,9 @@ pub(super) struct BackupFlags {
     /// Use a snapshot file or a saved plan that is not from this cluster's history
     #[arg(long)]
     pub(super) allow_other_cluster: bool,
+    /// Use a copy of member/snap/db even if it lacks recent writes
+    #[arg(long)]
+    allow_stale_db: bool,
 }
 
 impl BackupFlags {
@@ -131,6 +134,7 @@ impl<'c> Export<'c> {
                 .arg(format!("--timeline={timeline}"))
                 .arg(format!("--backup-key-file={key_file}"))
                 .arg(format!("--allow-unencrypted={}", flags.allow_unencrypted))
+                .arg(format!("--allow-stale-db={}", flags.allow_stale_db))
                 .arg("--")
                 .args(&flags.backup)
                 .arg(quote(&filter.key))

@@ -112,6 +112,35 @@ async fn a_snapshot_answers_only_for_its_own_revisions_and_cluster() {
 }
 
 #[tokio::test]
+async fn a_copied_db_file_is_used_with_its_wal_or_on_request() {
+    let (member, directory) = (&Member::single().started(), TempDir::new().unwrap());
+    member.put("/app/password", "old").await;
+    member.defragment().await;
+    member.put("/app/password", "current").await;
+    member.put("/app/added", "current").await;
+    let expected = state(member).await;
+    let mut copy = std::process::Command::new("sh");
+    copy.args([
+        "-ec",
+        "mkdir snap wal; cp $0/snap/db snap; cp $0/wal/*.wal wal",
+    ]);
+    let copy = copy.arg(member.data_dir.join("member"));
+    assert!(copy.current_dir(&directory).status().unwrap().success());
+    ctl(member, "del /app/ --prefix", 0);
+    compact(member).await;
+    let file = directory.path().join("snap/db");
+    let undo = format!("undo /app/ --prefix --backup {} --yes", file.display());
+    ctl(member, &undo, 0);
+    assert_eq!(state(member).await, expected);
+
+    std::fs::remove_dir_all(directory.path().join("wal")).unwrap();
+    assert_contains(&ctl(member, &undo, 1), "holds revision 2 as of ");
+    assert_eq!(state(member).await, expected);
+    ctl(member, &format!("{undo} --allow-stale-db"), 0);
+    assert_eq!(member.get("/app/password").await.unwrap(), "old");
+}
+
+#[tokio::test]
 async fn the_backup_commands_accept_an_intact_snapshot() {
     let (mut member, directory) = (Member::single().started(), TempDir::new().unwrap());
     member.put("/a", "saved").await;
