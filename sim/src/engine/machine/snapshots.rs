@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use quorate_core::checkpoint::SnapshotFileWriter;
 use quorate_core::disk::DiskError;
+use quorate_core::internal::V2Policy;
 use quorate_core::internal::interface::Input;
 use quorate_core::node::RecoverError;
 use quorate_core::replica;
@@ -46,6 +47,10 @@ impl<S, E> Machine<S, E> {
         message: Message,
         file: &[u8],
     ) -> Result<(Index, Input), ReceiveError> {
+        let v2_store = message.snapshot.as_ref().and_then(|it| it.data.as_deref());
+        V2Policy::Refuse
+            .check_snapshot(v2_store.unwrap_or_default())
+            .map_err(|error| ReceiveError::Invalid(error.into()))?;
         let stored = self
             .store(&message, file)
             .and_then(SnapshotFileWriter::finish);

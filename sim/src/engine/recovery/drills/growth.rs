@@ -1,12 +1,14 @@
 //! Restores a backup as a cluster of one member, and adds a second member to it. The new cluster's
-//! Raft log lacks the restored data, so the new member must get that data from a snapshot.
+//! Raft log lacks the restored data, so the new member must get that data from a snapshot. It
+//! is then promoted.
 
+use quorate_core::RequestError;
 use quorate_core::checkpoint::MemberRecord;
-use quorate_core::internal::interface::{MembersChange, Request};
+use quorate_core::internal::interface::{Input, MembersChange, Request};
 use quorate_core::offline::{Backup, RestorePlan};
 use quorate_core::types::MemberId;
 
-use super::administration::{LEARNER, succeed};
+use super::administration::{LEARNER, learner, succeed};
 use super::{Drill, step};
 use crate::check::outcome::{Checked, Diagnose};
 use crate::check::source_hints::Hint;
@@ -47,11 +49,34 @@ impl Drill<'_> {
             is_same,
             "growing a restored cluster gave the new member other data",
         )
-        .hinted(REPLICATION)
+        .hinted(REPLICATION)?;
+        self.promote_caught_up_learner(&mut members[0])
+    }
+
+    /// Promotes [`LEARNER`] without the leader's check of its progress. It must be connected.
+    fn promote_caught_up_learner(&mut self, solo: &mut Solo) -> Checked {
+        step(
+            PROMOTION,
+            solo.wait_for("publish itself", |it| it.is_published),
+        )?;
+        let promote = Request::PromoteCaughtUp(LEARNER);
+        let error = step(PROMOTION, solo.request(promote.clone()))?.err();
+        let is_rejected = error == Some(RequestError::LearnerNotReady);
+        self.expect(is_rejected, "a disconnected learner was promoted")?;
+
+        let connected = Input::PeerActivity {
+            member: LEARNER,
+            is_active: true,
+        };
+        solo.machine.push_input(solo.now_ns, connected);
+        succeed(PROMOTION, solo.request(promote))?;
+        let is_voter = learner(&solo.node().status()).is_some_and(|it| !it.is_learner);
+        self.expect(is_voter, "a promoted learner is not a voter")
     }
 }
 
 const GROWTH: &str = "growing a restored cluster";
+const PROMOTION: &str = "promoting a learner";
 const REPLICATION: Hint = Hint::new(
     "replication after a restore",
     &[CONSENSUS, OFFLINE, NODE_RECOVER],
