@@ -55,3 +55,11 @@ pub(crate) fn reject_flags(
         None => Ok(()),
     }
 }
+
+/// Returns the error for a corrupt snapshot, in etcdutl's wording. The message always says "1
+/// errors", because verification stops at the first error.
+pub(crate) fn integrity_error(error: impl std::fmt::Display) -> Failure {
+    Failure::general(format!(
+        "snapshot file integrity check failed. 1 errors found.\n{error}"
+    ))
+}

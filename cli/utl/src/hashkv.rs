@@ -7,11 +7,10 @@ use quorate_core::types::Revision;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_proto::internal::errors;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, integrity_error};
 use crate::files;
 use crate::output::{Cell, Format};
 use crate::snapshot_file::{self, ALLOW_STALE_DB, Options, WalChoice};
-use crate::status::integrity_error;
 
 pub(crate) const FLAGS: &[Flag] = &[
     ALLOW_STALE_DB,

@@ -13,6 +13,7 @@ mod bump;
 mod changes;
 mod defrag;
 mod destination;
+mod digest;
 mod failure;
 mod files;
 mod hashkv;

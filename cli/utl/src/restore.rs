@@ -4,8 +4,6 @@
 //! SHA-256 digest. A member cannot start on the directory until both threads have finished. If the
 //! snapshot is corrupt or a write fails, the partial output is removed.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt as _;
 use std::thread::{Scope, ScopedJoinHandle};
 
 use quorate_core::checkpoint::MemberRecord;
@@ -17,26 +15,15 @@ use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_server::config::{ConfigError, Url};
 use quorate_server::disk::{Mapped, MmapDisk};
 use quorate_server::internal::load_config;
-use sha2::{Digest as _, Sha256};
 
 use crate::bump::{
     self, BUMP_REVISION, BUMP_REVISION_TO, MARK_COMPACTED, bumped_revision, check_bump,
 };
 use crate::destination::Destination;
-use crate::failure::Failure;
+use crate::digest::{DIGEST_BYTES, check_digest, has_digest};
+use crate::failure::{Failure, integrity_error};
 use crate::log;
 use crate::snapshot_file::{self, ALLOW_STALE_DB, Options, SnapshotFile, WalChoice};
-use crate::status::integrity_error;
-
-/// The length of the SHA-256 digest at the end of a snapshot.
-pub(crate) const DIGEST_BYTES: usize = 32;
-
-/// The length of a database file is always a multiple of this size. If a snapshot file's length
-/// leaves a remainder of 32 bytes, those last 32 bytes are its SHA-256 digest.
-pub(crate) const SECTOR_BYTES: usize = 512;
-
-/// The size of each read while computing the digest.
-const DIGEST_CHUNK_BYTES: usize = 256 << 10;
 
 /// To bound memory use, the pages of the memory-mapped snapshot are released each time this many
 /// bytes have been read.
@@ -165,7 +152,7 @@ fn check_length(path: &str, is_verified: bool) -> Result<(), Failure> {
     if length < DIGEST_BYTES {
         return Err(Failure::general(format!("seek {path}: invalid argument")));
     }
-    if is_verified && !snapshot_file::has_digest(length) {
+    if is_verified && !has_digest(length) {
         return Err(Failure::general(
             "snapshot missing hash but --skip-hash-check=false",
         ));
@@ -279,34 +266,6 @@ pub(crate) fn initial_members(
     })
 }
 
-/// Verifies the SHA-256 digest of the first `database_bytes` of `file`. Uses `read` calls instead of
-/// the memory map, so that hashing does not add to resident memory.
-pub(crate) fn check_digest(
-    file: &File,
-    database_bytes: usize,
-    expected: &[u8],
-) -> Result<(), Failure> {
-    let mut hasher = Sha256::new();
-    let mut chunk = vec![0; DIGEST_CHUNK_BYTES];
-    let mut offset = 0;
-    while offset < database_bytes {
-        let length = (database_bytes - offset).min(DIGEST_CHUNK_BYTES);
-        let read = file.read_exact_at(&mut chunk[..length], offset as u64);
-        read.map_err(Failure::general)?;
-        hasher.update(&chunk[..length]);
-        offset += length;
-    }
-    let found = hasher.finalize();
-    if expected != &found[..] {
-        return Err(Failure::general(format!(
-            "expected sha256 {}, got {}",
-            format_go_bytes(expected),
-            format_go_bytes(&found)
-        )));
-    }
-    Ok(())
-}
-
 /// Monitors a restore that reads a memory-mapped snapshot file. The monitor releases the file's
 /// pages after they have been read. It lets the restore finish only if the SHA-256 digest stored in
 /// the snapshot matches the snapshot's content.
@@ -362,10 +321,4 @@ impl RestoreObserver for ReadMonitor<'_, '_> {
         }
         self.failure.is_none()
     }
-}
-
-/// Formats bytes as Go prints a byte slice, such as `[1 2 3]`.
-fn format_go_bytes(bytes: &[u8]) -> String {
-    let values: Vec<String> = bytes.iter().map(u8::to_string).collect();
-    format!("[{}]", values.join(" "))
 }

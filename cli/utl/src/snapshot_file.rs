@@ -19,10 +19,10 @@ use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::duration;
 use quorate_server::disk::Mapped;
 
-use crate::failure::Failure;
+use crate::changes::note;
+use crate::digest::{DIGEST_BYTES, check_digest, has_digest};
+use crate::failure::{Failure, integrity_error};
 use crate::progress::{Progress, Unit};
-use crate::restore::{DIGEST_BYTES, SECTOR_BYTES, check_digest};
-use crate::status::integrity_error;
 use crate::wal_replay::{self, UnrelatedWal, disk_error};
 use crate::{files, log};
 
@@ -115,10 +115,6 @@ pub(crate) fn require_checksum(arguments: &Arguments) -> Result<(), Failure> {
     )))
 }
 
-pub(crate) fn has_digest(file_bytes: usize) -> bool {
-    file_bytes % SECTOR_BYTES == DIGEST_BYTES
-}
-
 /// Opens the file and replays its WAL. Fails if the result may lack writes, unless the options
 /// allow that.
 pub(crate) fn open(options: &Options<'_>) -> Result<SnapshotFile, Failure> {
@@ -202,7 +198,7 @@ pub(crate) fn load(options: &Options<'_>) -> Result<Replay, Failure> {
         ))
     })?;
     if source.digest.is_none() {
-        crate::changes::note(&format!("Warning: {path} has no SHA-256 checksum"));
+        note(&format!("Warning: {path} has no SHA-256 checksum"));
     }
     Ok(replay)
 }

@@ -4,7 +4,7 @@ use quorate_core::offline;
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::table::size;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, integrity_error};
 use crate::output::{Cell, Format};
 use crate::snapshot_file::{self, ALLOW_STALE_DB, Options, WalChoice};
 use crate::{files, log};
@@ -31,12 +31,4 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         Cell::new(["VERSION", "Version", "version"], version).shown_as(status.version),
     ]);
     Ok(())
-}
-
-/// Returns the error for a corrupt snapshot, in etcdutl's wording. The message always says "1
-/// errors", because verification stops at the first error.
-pub(crate) fn integrity_error(error: impl std::fmt::Display) -> Failure {
-    Failure::general(format!(
-        "snapshot file integrity check failed. 1 errors found.\n{error}"
-    ))
 }

@@ -15,9 +15,9 @@ use quorate_backup::{
 use quorate_core::disk::Content;
 use quorate_server::disk::Mapped;
 
+use crate::digest::DIGEST_BYTES;
 use crate::failure::Failure;
 use crate::progress::{Progress, Unit};
-use crate::restore::DIGEST_BYTES;
 
 /// The number of Raft log segments that are fetched from the backup target concurrently.
 const CONCURRENT_READS: usize = 8;

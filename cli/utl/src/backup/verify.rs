@@ -23,8 +23,7 @@ use super::{
     restore_point, timeline_of,
 };
 use crate::destination::for_new_wal;
-use crate::failure::{Failure, reject_flags};
-use crate::status::integrity_error;
+use crate::failure::{Failure, integrity_error, reject_flags};
 use crate::{files, hashkv, output, snapshot_file};
 
 pub(crate) const FLAGS: &[Flag] = &[

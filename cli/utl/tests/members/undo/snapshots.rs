@@ -134,8 +134,9 @@ async fn a_copied_db_file_is_used_with_its_wal_or_on_request() {
     assert_eq!(state(member).await, expected);
 
     std::fs::remove_dir_all(directory.path().join("wal")).unwrap();
+    ctl(member, "del /app/ --prefix", 0);
     assert_contains(&ctl(member, &undo, 1), "holds revision 2 as of ");
-    assert_eq!(state(member).await, expected);
+    assert!(!member.has_key("/app/password").await);
     ctl(member, &format!("{undo} --allow-stale-db"), 0);
     assert_eq!(member.get("/app/password").await.unwrap(), "old");
 }
