@@ -141,7 +141,7 @@ mod tests {
     const FROM_ETCD: Freshness = Freshness::Complete { unix_ms: None };
 
     fn disk_with_checkpoint() -> TestDisk {
-        let mut disk = TestDisk::default();
+        let mut disk = TestDisk::with_directory("member/snap");
         write_checkpoint::<_, DiskError>(&mut disk, &contents(10), std::iter::empty()).unwrap();
         disk
     }
