@@ -36,22 +36,17 @@ const QUICK_CHECKPOINT: Duration = Duration::from_millis(500);
 pub(super) async fn save_and_disconnect(member: &mut Member) -> bool {
     let event_loop = member.event_loop.clone();
     step_down(&event_loop).await;
-    // After a restart, the commit index can lag behind acknowledged entries.
-    let recovered = member.recovered_index;
-    let last_write = || event_loop.state().status().committed.max(recovered);
-    let (started, last_write_at_stop) = (Instant::now(), last_write());
+    let started = Instant::now();
     let saved = write_checkpoint(&event_loop, CHECKPOINT_TIMEOUT).await;
     let is_quick = started.elapsed() < QUICK_CHECKPOINT;
     member.disconnect_clients().await;
     let Some(saved) = saved else {
         return false;
     };
-    // The cluster continues without a follower, so its file cannot have the later writes anyway.
-    let leader = event_loop.state().status().leader;
-    let required = match leader.is_some_and(|it| it != event_loop.state().member) {
-        true => last_write_at_stop,
-        false => last_write(),
-    };
+    // A follower needs its last writes too, because the other members may be stopping as well.
+    // After a restart, the commit index can lag behind acknowledged entries.
+    let committed = event_loop.state().status().committed;
+    let required = committed.max(member.recovered_index);
     if saved >= required {
         return true;
     }

@@ -151,19 +151,31 @@ async fn a_stopped_members_file_restores_alone_also_after_a_defragmentation() {
 }
 
 #[tokio::test]
-async fn a_sole_members_file_has_the_writes_that_it_acknowledged_while_stopping() {
-    let (mut member, directory) = (Member::single().started(), TempDir::new().unwrap());
-    let (mut kv, mut acknowledged) = (member.kv(), 0);
-    let put = |number: i64| requests::put(&format!("k{number}"), "");
-    while kv.put(put(acknowledged)).await.is_ok() {
-        acknowledged += 1;
-        if acknowledged == 10 {
-            member.signal(Signal::TERM);
+async fn an_accepted_file_has_the_writes_that_its_member_acknowledged_while_stopping() {
+    for size in [1, 3] {
+        let (mut members, directory) =
+            (Cluster::temporary(size).started(), TempDir::new().unwrap());
+        let at = (members.leader().await + 1) % size;
+        let member = &mut members[at];
+        let (mut kv, mut acknowledged) = (member.kv(), 0);
+        let put = |number: i64| requests::put(&format!("k{number}"), "");
+        while kv.put(put(acknowledged)).await.is_ok() {
+            acknowledged += 1;
+            if acknowledged == 10 {
+                member.signal(Signal::TERM);
+            }
+        }
+        member.wait_exit();
+        let file = copy_without_wal(member, &directory);
+        // On a stalled machine, the member gives up on a second checkpoint.
+        let status = crate::quorateutl(".", &["snapshot", "status", file.to_str().unwrap()]).status;
+        if status.success() {
+            let (log, keys) = restore_alone(&file, &[]).await;
+            assert!(keys >= acknowledged, "{keys} of {acknowledged}: {log}");
+        } else {
+            assert_refused(&file);
         }
     }
-    member.wait_exit();
-    let (log, keys) = restore_alone(&copy_without_wal(&member, &directory), &[]).await;
-    assert!(keys >= acknowledged, "{keys} of {acknowledged}: {log}");
 }
 
 #[tokio::test]
