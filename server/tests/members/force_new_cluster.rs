@@ -70,9 +70,13 @@ async fn a_setting_that_is_left_in_place_does_not_break_up_the_regrown_cluster()
     put(&members[1], "missed").await;
     members[0].assert_start_fails("has not lost its quorum: 2 of the other 2 voters");
     members[2].kill();
+    let outdated = "--initial-advertise-peer-urls=http://localhost:1";
+    members[0].args.push(outdated.to_owned());
+    members[0].initial_cluster = Some(format!("{}=http://localhost:1", members[0].name));
     members[0].assert_start_fails("has not lost its quorum: 1 of the other 2 voters");
 
     members[0].args.clear();
+    members[0].initial_cluster = None;
     members[0].start();
     put(&members[0], "again").await;
     assert!(members[0].has_key("missed").await);

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::BootstrapError;
-use crate::config::{ConfigError, MemberConfig, texts};
+use crate::config::{ConfigError, MemberConfig, Url};
 
 /// Timeout for fetching the member list from a peer, the same as in etcd.
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -136,8 +136,7 @@ pub(super) async fn check_quorum_is_lost(
         return Ok(());
     }
     // A copy of the data directory at another address does not affect the original cluster.
-    let advertised = texts(&config.initial_advertise_peer_urls);
-    if !local.peer_urls.iter().any(|url| advertised.contains(url)) {
+    if !may_receive_peer_traffic(local, config) {
         return Ok(());
     }
     let client = PeerClient::new(transport);
@@ -150,11 +149,22 @@ pub(super) async fn check_quorum_is_lost(
     }
     Err(ConfigError(format!(
         "--force-new-cluster is set, but the cluster has not lost its quorum: {running} of the \
-         other {} voters are running, and may have writes that this member lacks. Remove the \
-         setting from the flags, the configuration file or ETCD_FORCE_NEW_CLUSTER. To discard the \
-         other members, stop them first",
+         other {} voters are running, and may have writes that this member lacks. If they have lost \
+         their data, or to discard them, stop them and keep the setting. If it is left from an \
+         earlier recovery, remove it from the flags, the configuration file or \
+         ETCD_FORCE_NEW_CLUSTER",
         others.len()
     )))
+}
+
+/// Returns whether the peers of `local` may reach this process. The advertised URLs have no effect
+/// after the first start, and so are often outdated. A listener on the same port therefore counts.
+fn may_receive_peer_traffic(local: &MemberRecord, config: &MemberConfig) -> bool {
+    let mut stored = local.peer_urls.iter().filter_map(|it| Url::parse(it).ok());
+    stored.any(|url| {
+        let mut listeners = config.listen_peer_urls.iter();
+        config.initial_advertise_peer_urls.contains(&url) || listeners.any(|it| it.port == url.port)
+    })
 }
 
 /// Returns whether a member of `cluster` responds at a peer URL of `member`.
