@@ -18,7 +18,6 @@ use prost::Message as _;
 use quorate_proto::raftpb::Entry;
 use sha2::{Digest as _, Sha256};
 
-use crate::history::Origin;
 use crate::segment::{Damaged, checked_content};
 
 /// The name of the directory that holds a cluster's backup progress records (`Head`), which the
@@ -84,6 +83,18 @@ pub(crate) struct Head {
     /// How the lineage's Raft log began. Version 0.1.4 and earlier neither write nor keep this.
     #[prost(message, optional, tag = "13")]
     pub(crate) origin: Option<Origin>,
+}
+
+/// How a lineage began, according to its first leader. Unlike the first snapshot, it never expires.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct Origin {
+    /// The revision up to which the lineage may share its history with the one before it. Zero if
+    /// the two logs differ, and no restore explains that.
+    #[prost(int64, tag = "1")]
+    pub(crate) revision: i64,
+    /// Whether the store had more revisions than the log can have created.
+    #[prost(bool, tag = "2")]
+    pub(crate) is_restored: bool,
 }
 
 /// The point at which a clone (another cluster with the same ID) took over a timeline (the backup

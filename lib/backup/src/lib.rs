@@ -47,7 +47,6 @@
 mod catalog;
 mod compat;
 mod head;
-mod history;
 mod inventory;
 mod label;
 mod marker;

@@ -7,8 +7,6 @@
 
 use std::time::Duration;
 
-use crate::catalog::cluster_path;
-
 pub(crate) const DIRECTORY: &str = "members";
 const FOREVER: &str = "forever";
 
@@ -22,16 +20,16 @@ pub struct Marker {
 }
 
 impl Marker {
-    pub(crate) fn new(cluster: u64, member: u64, retention: Duration, generation: u64) -> Self {
+    /// `cluster` is the cluster's directory.
+    pub(crate) fn new(cluster: &str, member: u64, retention: Duration, generation: u64) -> Self {
         let period = match retention {
             Duration::MAX => FOREVER.to_owned(),
             period => period.as_secs().to_string(),
         };
-        let directory = directory(cluster);
         Self {
             member,
             retention,
-            path: format!("{directory}/{member:x}-{period}-{generation}"),
+            path: format!("{cluster}/{DIRECTORY}/{member:x}-{period}-{generation}"),
         }
     }
 
@@ -55,10 +53,6 @@ impl Marker {
     }
 }
 
-pub(crate) fn directory(cluster: u64) -> String {
-    format!("{}/{DIRECTORY}", cluster_path(cluster))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -66,7 +60,7 @@ mod tests {
     #[test]
     fn marker_names_round_trip_and_other_names_are_ignored() {
         for retention in [Duration::from_secs(3600), Duration::MAX] {
-            let marker = Marker::new(7, 0xab, retention, 3);
+            let marker = Marker::new("7", 0xab, retention, 3);
             assert_eq!(Marker::parse(&marker.path).as_ref(), Some(&marker));
             assert_eq!(Marker::parse(&format!("{}.12-0.part", marker.path)), None);
         }

@@ -60,7 +60,8 @@ impl Action {
             Self::ReadHeads => Outcome::Heads(read_heads(store, cluster).await?),
             Self::List => Outcome::Catalog(read_catalog(store, Some(cluster)).await?),
             Self::ListMarkers => {
-                let listing = store.list(&marker::directory(cluster)).await?;
+                let prefix = format!("{}/{}", cluster_path(cluster), marker::DIRECTORY);
+                let listing = store.list(&prefix).await?;
                 Outcome::Markers(Catalog::new(listing).markers)
             }
             Self::Read(path) => Outcome::Content(store.read(&path).await?),

@@ -223,6 +223,8 @@ struct Context {
     settings: Settings,
     now: ClockReading,
     timestamps: Timestamps,
+    /// The store's revision after this process's first linearizable read.
+    first_served: Option<i64>,
     /// The IDs of the cluster's members.
     members: Vec<u64>,
     /// The current Raft term, if this member is the leader.
@@ -292,6 +294,9 @@ impl Writer {
         }
         if observation.is_confirmed {
             self.context.confirm(observation.before);
+            self.context
+                .first_served
+                .get_or_insert(observation.revision);
         }
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::rotation::Rotation;
 use super::session::HEARTBEAT_INTERVAL;
 use super::{Action, Context, Notice, Outcome, RETRY_INTERVAL, unexpected};
+use crate::catalog::cluster_path;
 use crate::head::Heads;
 use crate::marker::Marker;
 use crate::timestamps::Observation;
@@ -135,7 +136,7 @@ impl Monitor {
         let settings = &context.settings;
         let retention = settings.retention.unwrap_or(Duration::MAX);
         Marker::new(
-            settings.cluster,
+            &cluster_path(settings.cluster),
             settings.member,
             retention,
             self.generation,

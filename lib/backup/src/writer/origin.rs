@@ -1,12 +1,12 @@
-//! Reads the first entries of the local Raft log, to find its [`Origin`].
+//! Finds the [`Origin`] of a new lineage. The first entries of the local Raft log show whether the
+//! cluster was restored.
 
 use prost::Message as _;
 use quorate_proto::etcdserverpb::InternalRaftRequest;
 use quorate_proto::raftpb::{Entry, EntryType};
 
 use super::Action;
-use crate::head::fingerprint;
-use crate::history::Origin;
+use crate::head::Origin;
 
 /// Enough to pass the entries with which a cluster sets itself up.
 const ENTRIES_MAX: u64 = 128;
@@ -20,18 +20,20 @@ pub(super) struct OriginLookup {
     /// The highest revision that the log can have reached from an empty store. An entry counts as a
     /// write until it has been read.
     revision_max: u64,
-    log: Option<u64>,
+    first_served: Option<i64>,
 }
 
 impl OriginLookup {
-    /// `revision` is the store's revision at the index `applied`.
-    pub(super) fn new(applied: u64, revision: i64) -> Self {
+    /// `revision` is the store's revision at the index `applied`. `first_served` is given if the log
+    /// is known to differ from the newest one in the backup. It is the revision at which this
+    /// process began to serve, because the cluster may have taken many writes since.
+    pub(super) fn new(applied: u64, revision: i64, first_served: Option<i64>) -> Self {
         Self {
             applied,
             revision,
             next_index: 1,
             revision_max: 1 + applied,
-            log: None,
+            first_served,
         }
     }
 
@@ -50,10 +52,20 @@ impl OriginLookup {
         if !is_purged {
             entries.iter().for_each(|entry| self.read(entry));
         }
-        (is_purged || self.next_index > self.last_index()).then(|| Origin {
-            log: self.log.unwrap_or(0),
-            is_restored: self.revision.unsigned_abs() > self.revision_max,
-        })
+        (is_purged || self.next_index > self.last_index()).then(|| self.origin())
+    }
+
+    fn origin(&self) -> Origin {
+        let is_restored = self.revision.unsigned_abs() > self.revision_max;
+        let revision = match (self.first_served, is_restored) {
+            (None, _) => self.revision,
+            (Some(revision), true) => revision,
+            (Some(_), false) => 0,
+        };
+        Origin {
+            revision,
+            is_restored,
+        }
     }
 
     fn last_index(&self) -> u64 {
@@ -63,9 +75,6 @@ impl OriginLookup {
     fn read(&mut self, entry: &Entry) {
         self.next_index = entry.index + 1;
         let is_request = entry.kind() == Ok(EntryType::EntryNormal);
-        if is_request && self.log.is_none() {
-            self.log = fingerprint(entry);
-        }
         if !(is_request && may_write_keys(entry)) {
             self.revision_max -= 1;
         }
@@ -88,7 +97,11 @@ mod tests {
     use super::*;
 
     /// Looks up a log of an election and two puts, of which the WAL has `available`.
-    fn origin(revision: i64, available: std::ops::RangeFrom<usize>) -> Origin {
+    fn origin(
+        revision: i64,
+        available: std::ops::RangeFrom<usize>,
+        first_served: Option<i64>,
+    ) -> Origin {
         let put = InternalRaftRequest {
             put: Some(PutRequest::default()),
             ..InternalRaftRequest::default()
@@ -96,17 +109,22 @@ mod tests {
         let payloads = [Vec::new(), put.encode_to_vec(), put.encode_to_vec()];
         let entry = |(index, payload): (u64, Vec<u8>)| Entry::normal(2, index, payload.into());
         let entries: Vec<_> = (1..).zip(payloads).map(entry).collect();
-        let mut lookup = OriginLookup::new(3, revision);
+        let mut lookup = OriginLookup::new(3, revision, first_served);
         let mut reads = entries[available].chunks(1);
         reads.find_map(|it| lookup.complete(it)).unwrap()
     }
 
     #[test]
     fn a_store_is_restored_if_its_log_cannot_explain_its_revision() {
-        let [empty, restored] = [3, 4].map(|revision| origin(revision, 0..));
-        assert!(!empty.is_restored && restored.is_restored);
-        assert_ne!(empty.log, 0);
-        assert_eq!(origin(3, 1..), Origin::default());
-        assert!(origin(5, 1..).is_restored);
+        let is_restored = |revision, available| origin(revision, available, None).is_restored;
+        assert!(!is_restored(3, 0..) && is_restored(4, 0..));
+        assert!(!is_restored(4, 1..) && is_restored(5, 1..));
+    }
+
+    #[test]
+    fn another_log_shares_only_the_revisions_that_it_was_restored_with() {
+        assert_eq!(origin(3, 0.., None).revision, 3);
+        assert_eq!(origin(3, 0.., Some(2)).revision, 0);
+        assert_eq!(origin(52, 0.., Some(50)).revision, 50);
     }
 }

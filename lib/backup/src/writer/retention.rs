@@ -48,7 +48,7 @@ mod tests {
     #[test]
     fn the_longest_period_of_a_current_member_applies() {
         let seconds = Duration::from_secs;
-        let marker = |member, period| Marker::new(7, member, period, 0);
+        let marker = |member, period| Marker::new("7", member, period, 0);
         let (mut retention, mut context) = (Retention::default(), Context::default());
         context.settings.member = 1;
         context.settings.retention = Some(seconds(10));

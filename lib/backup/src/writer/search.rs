@@ -23,8 +23,7 @@ use super::seek::PositionLookup;
 use super::session::Session;
 use super::{Action, CLOCK_STEP_MIN_MS, Context, Notice, Outcome, unexpected};
 use crate::catalog::{Catalog, Timeline};
-use crate::head::{Fork, Head, Heads, Position, fingerprint};
-use crate::history::Origin;
+use crate::head::{Fork, Head, Heads, Origin, Position, fingerprint};
 use crate::inventory::Inventory;
 use crate::moment::Moment;
 use crate::object::{Kind, Object};
@@ -76,6 +75,8 @@ pub(super) struct TimelineSearch {
     candidates: Vec<Candidate>,
     headless: Vec<HeadlessTimeline>,
     has_listed: bool,
+    /// Whether the local log has another entry at a position that the newest timeline announces.
+    has_other_entry: bool,
 }
 
 #[derive(Debug)]
@@ -121,6 +122,7 @@ impl TimelineSearch {
             candidates: Vec::new(),
             headless: Vec::new(),
             has_listed: false,
+            has_other_entry: false,
         })
     }
 
@@ -160,9 +162,29 @@ impl TimelineSearch {
             None if matches!(self.reason, SearchReason::Elected) && !self.has_listed => Step::List,
             None => {
                 let revision = context.timestamps.sample(applied).map(|it| it.revision);
-                Step::FindOrigin(OriginLookup::new(applied, revision.unwrap_or(0)))
+                let first_served = context.first_served.filter(|_| self.is_other_log(context));
+                Step::FindOrigin(OriginLookup::new(
+                    applied,
+                    revision.unwrap_or(0),
+                    first_served,
+                ))
             }
         }
+    }
+
+    fn newest_head(&self) -> Option<&Head> {
+        self.heads.valid.iter().max_by_key(|head| head.heartbeat)
+    }
+
+    /// Returns whether the local log certainly differs from the newest one in the backup. This
+    /// leader was confirmed after it read the heads, so no head of its own cluster is ahead of it.
+    fn is_other_log(&self, context: &Context) -> bool {
+        let is_ahead = |head: &Head| {
+            let is_own = head.process() == context.settings.writer;
+            let has_later_term = !is_own && head.term >= context.term();
+            has_later_term || head.announced.index > context.timestamps.applied()
+        };
+        self.has_other_entry || self.newest_head().is_some_and(is_ahead)
     }
 
     pub(super) fn complete(
@@ -208,6 +230,10 @@ impl TimelineSearch {
     fn compare(&mut self, context: &mut Context, local_position: Position) -> Option<Box<Session>> {
         let mut candidate = self.candidates.pop()?;
         if candidate.unchecked.pop() != Some(local_position) {
+            // A position without a fingerprint was purged from the WAL, which proves nothing.
+            let newest = self.newest_head();
+            let is_newest = newest.is_some_and(|it| it.timeline == candidate.head.timeline);
+            self.has_other_entry |= is_newest && local_position.fingerprint != 0;
             return None;
         }
         if !candidate.unchecked.is_empty() {

@@ -10,15 +10,17 @@
 //! lineage B:
 //!
 //! - If B started after A had stopped, B is the successor of A, provided that it continues A's
-//!   history (see [`crate::history`]).
+//!   history (see [`history`]).
 //! - If B ran only while A was running, B is a clone, and is restored only on request.
 //! - If B started while A was running and then outlived A, the operator must choose between them.
 
+mod history;
+
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::history::count_unrelated;
 use crate::catalog::{Cluster, Timeline};
-use crate::head::{Head, Heads};
-use crate::history::{Origin, count_unrelated};
+use crate::head::{Head, Heads, Origin};
 use crate::moment::Moment;
 use crate::object::Object;
 use crate::plan::{Plan, RestoreError, Source};
@@ -68,7 +70,7 @@ pub struct Summary {
     pub is_clone: bool,
     pub(crate) lineage: String,
     pub(crate) lineage_start: i64,
-    pub(crate) origin: Option<Origin>,
+    origin: Option<Origin>,
     pub(crate) heartbeat: i64,
     /// The index of the last Raft entry that was uploaded. It stays the same if the backup file
     /// that held the entry is deleted.
@@ -411,7 +413,7 @@ impl Summary {
         ran_together || (is_outlived && other.last() < self.last())
     }
 
-    pub(crate) fn last(&self) -> u64 {
+    fn last(&self) -> u64 {
         self.timeline.newest().map_or(0, Object::last).max(self.end)
     }
 
