@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::identity::is_same_family;
 use super::rebuild::rebuild;
-use super::{BackupSource, encryption, named_timeline};
+use super::{BackupSource, coverage, encryption, named_timeline};
 use crate::failure::Failure;
 
 const COLUMNS: [&str; 6] = ["CLUSTER", "TIMELINE", "FROM", "TO", "REVISIONS", "KEYS"];
@@ -76,6 +76,16 @@ impl BackupSource {
         };
         encryption::warn_of_unencrypted(&mut plan, arguments);
         Ok((cluster, plan))
+    }
+
+    /// Returns a running cluster that `backup restore` created in place of `cluster`, with the
+    /// revision of its oldest snapshot.
+    pub(super) fn running_successor(&self, cluster: &Inventory) -> Option<(u64, i64)> {
+        self.clusters.iter().find_map(|it| {
+            let (revision, _) = it.timelines().iter().find_map(Summary::earliest)?;
+            let is_running = !it.timelines().iter().all(coverage::has_stopped);
+            (is_running && has_replaced(it, cluster)).then_some((it.cluster(), revision))
+        })
     }
 
     /// Adds a table of the timelines of `clusters` to `failure`.

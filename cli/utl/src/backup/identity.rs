@@ -1,6 +1,7 @@
 //! The first revision and the IDs that `backup restore` gives a cluster by default, so that it
 //! shares neither with an earlier one. Every host derives them from the backup, and so gets the same.
 
+use quorate_backup::Moment;
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::member::{cluster_id, member_id};
 use quorate_core::types::{ClusterId, Revision};
@@ -9,14 +10,31 @@ use quorate_core::wal::Metadata;
 /// More revisions than a cluster issues in 100 days at 1,000 writes per second.
 const REVISION_STEP: i64 = 10_000_000_000;
 
+/// The step for a cluster that has recently started at the time in microseconds, as after
+/// `recover`. A full step would put it hours ahead of the clock, and so above the next such start.
+const SMALL_REVISION_STEP: i64 = 100_000_000;
+
 /// A restored cluster keeps these bits of its predecessor's ID, which shows where it came from.
 const FAMILY_BITS: u64 = 0xffff_ffff_0000_0000;
 
 /// Returns a revision that is at least one step above `highest`. It is rounded, so that hosts agree
-/// on it although the backup grows between their restores.
-pub(super) fn first_revision(highest: i64) -> Option<Revision> {
-    let steps = highest / REVISION_STEP + 2;
-    steps.checked_mul(REVISION_STEP).map(Revision)
+/// on it although the backup grows between their restores. `end` is the time of the backup's end.
+pub(super) fn first_revision(highest: i64, end: Moment) -> Option<Revision> {
+    let is_near_clock = highest.abs_diff(microseconds(end)) < 2 * REVISION_STEP.unsigned_abs();
+    let step = match is_near_clock {
+        true => SMALL_REVISION_STEP,
+        false => REVISION_STEP,
+    };
+    (highest / step + 2).checked_mul(step).map(Revision)
+}
+
+/// Returns the [`first_revision`] of a cluster that has recently reached `revision`.
+pub(super) fn round_to_first(revision: i64) -> i64 {
+    revision - revision % SMALL_REVISION_STEP
+}
+
+pub(super) fn microseconds(time: Moment) -> i64 {
+    time.0.saturating_mul(1000)
 }
 
 /// Gives `members` and `own` the IDs of a cluster that starts at `first`. `source` is the ID of the
@@ -51,11 +69,28 @@ pub(super) fn is_same_family(a: u64, b: u64) -> bool {
 mod tests {
     use super::*;
 
+    const NOW: Moment = Moment(1_800_000_000_000);
+
+    fn first(highest: i64) -> Option<i64> {
+        first_revision(highest, NOW).map(|it| it.0)
+    }
+
     #[test]
     fn the_first_revision_leaves_a_full_step_and_ignores_small_growth() {
-        let first = |highest| first_revision(highest).map(|it| it.0);
         assert_eq!(first(1), first(5_000_000));
         assert!(first(REVISION_STEP - 1) > Some(2 * REVISION_STEP - 1));
         assert_eq!(first(i64::MAX - REVISION_STEP), None);
+    }
+
+    #[test]
+    fn a_revision_from_the_clock_does_not_overtake_the_clock() {
+        for minutes_ago in [4, 60, 330, 340, 10_000] {
+            let highest = microseconds(NOW) - minutes_ago * 60_000_000;
+            let first = first(highest).unwrap();
+            assert!(
+                highest < first && first <= microseconds(NOW),
+                "{minutes_ago}"
+            );
+        }
     }
 }

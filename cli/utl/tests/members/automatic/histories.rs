@@ -1,10 +1,10 @@
 //! Tests a target that holds more than one history: after a restart on an empty disk, and after a
 //! restore.
 
-use quorate_testkit::{Cluster, Member, assert_contains, wait_until};
+use quorate_testkit::{Cluster, Member, assert_contains, initial_cluster, wait_until};
 
-use super::faults::timelines;
-use super::{SNAPSHOT_UPLOADED, TestTarget, backed_up_to, put, start_member, verify};
+use super::faults::{copy_directory, timelines};
+use super::{SNAPSHOT_UPLOADED, TestTarget, backed_up_to, path_str, put, start_member, verify};
 use crate::undo::{compact, ctl, quoratectl, revision};
 use crate::{restore_member, run_failing};
 
@@ -83,7 +83,7 @@ async fn no_command_chooses_a_cluster_that_restarted_on_an_empty_disk() {
     let listed = timelines(target);
     let names = [0, 1].map(|at| listed[at]["timeline"].as_str().unwrap());
     for error in &errors {
-        for (name, keys) in names.iter().zip([" 3 │", " 1 │"]) {
+        for (name, keys) in names.iter().zip([" 3 │", " 2 │"]) {
             let row = error.lines().find(|it| it.contains(name));
             assert!(row.is_some_and(|it| it.ends_with(keys)), "{error}");
         }
@@ -93,6 +93,31 @@ async fn no_command_chooses_a_cluster_that_restarted_on_an_empty_disk() {
     start_and_await_snapshot(&mut member);
     assert!(member.has_key("key2").await && !member.has_key("key9").await);
     assert_contains(&verify(target, &["--all"]), "3 keys");
+}
+
+#[tokio::test]
+async fn a_member_that_restarts_on_an_old_disk_does_not_replace_the_backup() {
+    let target = &TestTarget::new();
+    let mut member = start_member(target);
+    let old_disk = target.scratch.path().join("old");
+    member.terminate();
+    copy_directory(&member.data_dir, &old_disk);
+    member.start();
+    put(&member, 0).await.unwrap();
+    member.terminate();
+    member.wipe().unwrap();
+    copy_directory(&old_disk, &member.data_dir);
+    // It passes the backup's revision and term before it reaches the target.
+    let flags = std::mem::take(&mut member.args);
+    member.start();
+    for _ in 0..10 {
+        put(&member, 9).await.unwrap();
+    }
+    member.terminate();
+    member.args = flags;
+    start_and_await_snapshot(&mut member);
+    let error = run_failing(".", &["backup", "verify", &target.address], 1);
+    assert_contains(&error, "unrelated histories");
 }
 
 #[tokio::test]
@@ -133,6 +158,66 @@ async fn an_empty_restart_does_not_hide_a_restored_cluster() {
     assert_contains(&error, "choose one with --cluster");
     let rows_with_keys = error.lines().filter(|it| it.ends_with(" 3 │"));
     assert_eq!(rows_with_keys.count(), 2, "{error}");
+}
+
+#[tokio::test]
+async fn a_host_that_is_restored_after_the_others_have_started_can_join_them() {
+    let target = &TestTarget::new();
+    lost_member(target).await;
+    let old_cluster = format!(
+        "--cluster={}",
+        timelines(target)[0]["cluster"].as_str().unwrap()
+    );
+    let mut members = Cluster::temporary(3).map(|member| backed_up_to(target, member));
+    let command = ["backup", "restore", &target.address];
+    let [output, _] = [0, 1].map(|at| restore_member(&command, &members, at).0);
+    members[0].launch();
+    members[1].start();
+    wait_until("the new cluster has a snapshot", async || {
+        members[0].has_logged(SNAPSHOT_UPLOADED) || members[1].has_logged(SNAPSHOT_UPLOADED)
+    })
+    .await;
+
+    let late = [
+        format!("--name={}", members[2].name),
+        format!("--initial-advertise-peer-urls={}", members[2].peer_url),
+        format!("--initial-cluster={}", initial_cluster(&members[..])),
+    ];
+    let plain = [&command[..], &late.each_ref().map(String::as_str)].concat();
+    let error = run_failing(&target.scratch, &plain, 1);
+    assert_contains(&error, "has not started yet");
+    let (_, first) = output.rsplit_once("starts at revision ").unwrap();
+    let first = first.trim_end_matches(['.', '\n']);
+    let named = [&plain[..], &[&old_cluster]].concat();
+    let error = run_failing(&target.scratch, &named, 1);
+    assert_contains(&error, &format!("add --bump-revision-to {first}."));
+    let first = format!("--bump-revision-to={first}");
+    restore_member(
+        &[&command[..], &[&old_cluster, &first]].concat(),
+        &members,
+        2,
+    );
+    members[2].start();
+    assert!(members[2].has_key("key2").await);
+}
+
+#[tokio::test]
+async fn restores_of_one_snapshot_file_reuse_no_revision() {
+    let (target, mut member) = (&TestTarget::new(), Member::single().started());
+    let file = target.scratch.path().join("saved.db");
+    ctl(&member, &format!("snapshot save {}", file.display()), 0);
+    let command = ["backup", "restore", path_str(&file)];
+    for _ in 0..2 {
+        let discarded = put(&member, 0).await.unwrap();
+        member.kill();
+        member.wipe().unwrap();
+        restore_member(&command, std::slice::from_ref(&member), 0);
+        member.start();
+        assert!(revision(&member).await > discarded);
+    }
+    let two = "--initial-cluster=default=http://localhost:2380,b=http://localhost:1";
+    let error = run_failing(&target.scratch, &[&command[..], &[two]].concat(), 128);
+    assert_contains(&error, "the same --bump-revision-to on every host");
 }
 
 #[tokio::test]
