@@ -64,7 +64,7 @@
     {{- if $hasOwn -}}
       {{- $remedy = "Put a private CA into auth.peer.existingSecret, under the key auth.peer.caFilename" -}}
     {{- end -}}
-    {{- fail (printf "the peer port would let anyone bypass authentication. %s. If the cluster already runs, set initialClusterState=existing instead. If the network protects the port, set auth.peer.allowUnauthenticated=true" $remedy) -}}
+    {{- fail (printf "the peer port would let anyone bypass authentication. %s. If `helm install` generated the certificate, its Secret is %s-generated-peer-tls. If the cluster already runs without peer TLS, set initialClusterState=existing instead. If the network protects the port, set auth.peer.allowUnauthenticated=true" $remedy (include "quorate.name" .)) -}}
   {{- end -}}
 {{- end -}}
 {{- end -}}

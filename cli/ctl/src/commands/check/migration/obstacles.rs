@@ -135,7 +135,8 @@ fn check_member(member: &InspectedMember, notes: &mut ObstacleMap) {
     }
     if facts.v2_keys.as_ref().is_some_and(|keys| !keys.is_empty()) {
         let problem = "has keys in the v2 API, so Quorate, like etcd 3.6, would refuse to start";
-        let remedy = "move the v2 clients and their keys to the v3 API, then turn the v2 API off";
+        let remedy = "move the v2 clients and their keys to the v3 API, turn the v2 API off, and \
+                      start Quorate with --v2-deprecation=write-only-skip-check";
         add(true, problem, remedy);
     }
     let Some(arguments) = facts.command_line.as_deref().and_then(|line| line.get(1..)) else {
