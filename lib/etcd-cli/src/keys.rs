@@ -52,7 +52,9 @@ impl KeyFilter {
         let is_in_range = key == self.key || self.is_prefix && key.starts_with(&self.key);
         let is_match = |pattern: &Vec<u8>| matches_pattern(pattern, key);
         let is_in_namespace = |name: &String| {
-            self.kubernetes_path(key).and_then(namespace_of) == Some(name.as_bytes())
+            let paths = [self.kubernetes_path(key), self.custom_resource_path(key)];
+            let mut namespaces = paths.into_iter().flatten().filter_map(namespace_of);
+            namespaces.any(|namespace| namespace == name.as_bytes())
         };
         is_in_range
             && (self.patterns.is_empty() || self.patterns.iter().any(is_match))
@@ -80,6 +82,15 @@ impl KeyFilter {
         // `/blue` is not the prefix of the API server at `/blue-2`.
         let root = self.key.strip_suffix(b"/").unwrap_or(&self.key);
         key[root.len()..].strip_prefix(b"/")
+    }
+
+    /// Removes the default prefix from a key in the range, if `self.key` may name a custom resource
+    /// under it. Only the depth of a key tells that from an API server's prefix with a dot.
+    fn custom_resource_path<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+        let path = self.key.strip_prefix(DEFAULT_ROOT)?;
+        let group = &path[..path.iter().position(|byte| *byte == b'/')?];
+        key.strip_prefix(DEFAULT_ROOT)
+            .filter(|_| group.contains(&b'.'))
     }
 
     /// Returns whether `self.key` includes the default prefix, or is one resource under it. Any

@@ -83,7 +83,10 @@ struct Prompt {
 
 impl Prompt {
     fn new(endpoints: &str, arguments: &str) -> Self {
-        let mut command = quoratectl(endpoints, arguments);
+        Self::of(quoratectl(endpoints, arguments))
+    }
+
+    fn of(mut command: Command) -> Self {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.stderr(Stdio::piped()).spawn().unwrap();
         let mut stdout = BufReader::new(process.stdout.take().unwrap());
@@ -367,6 +370,19 @@ async fn a_namespace_returns_under_a_nested_prefix_and_a_wrong_prefix_fails() {
     assert_eq!(state(member).await, expected);
     let output = ctl(member, &format!("undo /registry/blue {flags}"), 0);
     assert_contains(&output, "no key differs");
+}
+
+#[tokio::test]
+async fn a_namespace_is_selected_under_the_prefix_of_a_custom_resource() {
+    let (member, prefix) = (&Member::single().started(), "/registry/example.com/queues/");
+    member.put(&format!("{prefix}shop/a"), "").await;
+    let expected = state(member).await;
+    let good = member.put(&format!("{prefix}blog/shop"), "").await;
+    ctl(member, "del / --prefix", 0);
+    let selection = format!("{prefix} --prefix --kubernetes-namespace shop");
+    assert_contains(&ctl(member, &format!("history {selection}"), 0), "shop/a");
+    ctl(member, &format!("undo {selection} --rev {good} --yes"), 0);
+    assert_eq!(state(member).await, expected);
 }
 
 #[tokio::test]
