@@ -2,6 +2,7 @@
 //! export`.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Stdio;
 
@@ -65,6 +66,13 @@ impl BackupFlags {
         self.backup
             .as_ref()
             .is_some_and(|it| Path::new(it).is_file())
+    }
+
+    /// Returns a value that changes when the snapshot file is replaced or rewritten.
+    pub(super) fn snapshot_version(&self) -> Option<impl std::fmt::Debug + use<>> {
+        let file = std::fs::metadata(self.backup.as_ref()?).ok()?;
+        let version = (file.ino(), file.len(), file.ctime(), file.ctime_nsec());
+        file.is_file().then_some(version)
     }
 
     /// Returns whether the operator has chosen a backup that may be of another cluster.

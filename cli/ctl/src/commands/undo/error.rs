@@ -9,7 +9,7 @@ use quorate_etcd_cli::table::size;
 use quorate_net::client::ClientError;
 use quorate_proto::internal::errors;
 
-use super::plan::Source;
+use super::plan::{Action, Source};
 use super::space::Budget;
 use crate::commands::changes::ChangesError;
 use crate::failure::{Failure, describe_cause, print_stderr};
@@ -48,6 +48,15 @@ pub(super) enum UndoError {
     ControllersUnknown(Bytes),
     /// The plan would restore only the first revision of a cascade of deletions.
     PartialCascade,
+    /// The plan would restore an owner, but skip this terminating or deleted dependent.
+    LostDependent(Bytes, Action),
+    /// The plan would restore an owner of volume claims that the selection leaves out.
+    UnselectedClaims {
+        example: Bytes,
+        root: String,
+        namespace: String,
+    },
+    NamespaceTerminating(String),
     /// This many Kubernetes objects, such as this one, have not stayed.
     DeletedAgain(Bytes, usize),
     Interrupted,
@@ -86,7 +95,8 @@ impl UndoError {
             Self::PlanCompacted(revision) => format!(
                 "the changes up to revision {revision} have been compacted, so the keys cannot be \
                  checked against them; apply a saved plan with --plan, or make a new plan, with an \
-                 automatic backup or without --unchanged-since"
+                 automatic backup or with --unchanged-since={revision}, which counts all of those \
+                 changes as the mistake"
             ),
             Self::FutureRevision { revision, current } => {
                 format!("revision {revision} is in the future; the cluster is at {current}")
@@ -132,6 +142,35 @@ impl UndoError {
             Self::PartialCascade => format!(
                 "Kubernetes deletes an object's dependents in later revisions, and replaces those \
                  that do not return with it. {NAME_THE_END}"
+            ),
+            Self::LostDependent(key, action) => format!(
+                "the plan restores the owner of {0}, but skips that object, which is deleted or \
+                 may be terminating. Kubernetes would replace it, and a new claim is empty. {1}",
+                escape_for_terminal(&key),
+                match action {
+                    Action::SkipModified => "Add --overwrite, or wait until the object is gone",
+                    _ => "Make a new plan with --overwrite and a later --unchanged-since, or add \
+                          --ignore-kubernetes to accept the replacement",
+                }
+            ),
+            Self::UnselectedClaims {
+                example,
+                root,
+                namespace,
+            } => format!(
+                "the plan restores an owner of volume claims without selecting them (see {}), and \
+                 Kubernetes replaces a missing claim with an empty one. Select the keys with `{} \
+                 --prefix --kubernetes-namespace {}`",
+                escape_for_terminal(&example),
+                escape_for_terminal(root.as_bytes()),
+                escape_for_terminal(namespace.as_bytes())
+            ),
+            Self::NamespaceTerminating(name) => format!(
+                "the namespace {} is still terminating, so the plan would miss the objects that \
+                 are deleted next. Run `quoratectl snapshot save` before the next compaction, and \
+                 wait until the namespace is gone. If it is stuck, stop kube-controller-manager \
+                 and add --overwrite",
+                escape_for_terminal(name.as_bytes())
             ),
             Self::DeletedAgain(key, count) => format!(
                 "{count} of the restored objects were deleted again, such as {}; a controller is \

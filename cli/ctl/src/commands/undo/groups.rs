@@ -10,7 +10,7 @@ use super::spool::Spool;
 
 /// The keys that one revision has deleted, or several revisions in one directory.
 pub(super) struct Group {
-    /// 0 if the revision is unknown.
+    /// 0 if the revision is unknown. `last_revision` is then its upper bound, or 0.
     first_revision: i64,
     last_revision: i64,
     count: u64,
@@ -21,7 +21,11 @@ pub(super) struct Group {
 impl Group {
     /// Returns the groups of the absent keys, in the order of deletion. If there are more than
     /// `separate_max` revisions, those that follow each other in one directory share a group.
-    pub(super) fn all(keys: &mut Spool, separate_max: usize) -> Result<Vec<Self>, UndoError> {
+    pub(super) fn all(
+        keys: &mut Spool,
+        separate_max: usize,
+        unknown_until: Option<i64>,
+    ) -> Result<Vec<Self>, UndoError> {
         let mut by_revision: BTreeMap<i64, Self> = BTreeMap::new();
         for key in keys.read()? {
             let key = key?;
@@ -30,7 +34,10 @@ impl Group {
             }
             let group = Self {
                 first_revision: key.deleted_at,
-                last_revision: key.deleted_at,
+                last_revision: match key.deleted_at {
+                    0 => unknown_until.unwrap_or(0),
+                    known => known,
+                },
                 count: 1,
                 prefix: key.key.to_vec(),
             };
@@ -69,7 +76,11 @@ impl Group {
 impl fmt::Display for Group {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.first_revision, self.last_revision) {
-            (0, _) => write!(f, "Unknown revisions, perhaps deliberate ones, deleted ")?,
+            (0, 0) => write!(f, "Unknown revisions, perhaps deliberate ones, deleted ")?,
+            (0, last) => write!(
+                f,
+                "Unknown revisions up to {last}, perhaps deliberate ones, deleted "
+            )?,
             (first, last) if first == last => write!(f, "Revision {first} deleted ")?,
             (first, last) => write!(f, "Revisions {first}-{last} deleted ")?,
         }

@@ -31,13 +31,27 @@ pub(super) fn limit(
     deletions: &PastDeletions<'_>,
     extent: Extent,
 ) -> Result<(), UndoError> {
+    let unknown_count = count_unknown(plan, deletions)?;
+    plan.unknown_until = Some(deletions.compacted).filter(|it| *it > 0 && unknown_count > 0);
     match extent {
         Extent::EndsAt(end) => limit_to_named_end(plan, deletions, end),
         Extent::StartsNext | Extent::Unknown => {
-            let end = find_end(plan, filter, deletions, extent)?;
+            let end = find_end(plan, filter, deletions, extent, unknown_count)?;
             limit_to_found_end(plan, deletions, end)
         }
     }
+}
+
+/// Returns the number of absent keys whose deletion was not found.
+fn count_unknown(plan: &mut Plan, deletions: &PastDeletions<'_>) -> Result<u64, UndoError> {
+    let mut count = 0;
+    for keys in plan.keys.values_mut() {
+        for key in keys.read()? {
+            let key = key?;
+            count += u64::from(key.is_deleted() && deletions.of(&key.key).is_none());
+        }
+    }
+    Ok(count)
 }
 
 fn limit_to_named_end(
@@ -80,10 +94,21 @@ fn limit_to_found_end(
         }
     })?;
     let undecided = plan.count(Action::SkipDeletedLater);
-    if undecided > 0 {
-        plan.missed_count += undecided;
-        plan.assumed_end = Some(end.unwrap_or(plan.subject.revision));
+    if undecided == 0 {
+        return Ok(());
     }
+    // A plan that ends at a revision must not revert the later changes either.
+    let end = end.unwrap_or(plan.subject.revision);
+    let mut later = 0;
+    plan.revise(|key| {
+        let seen = key.seen.as_ref().filter(|_| key.action().is_write());
+        if seen.is_some_and(|it| it.mod_revision() > end) {
+            key.set_action(Action::SkipChanged);
+            later += 1;
+        }
+    })?;
+    plan.missed_count += undecided + later;
+    plan.assumed_end = Some(end);
     Ok(())
 }
 
@@ -93,17 +118,24 @@ fn find_end(
     filter: &KeyFilter,
     deletions: &PastDeletions<'_>,
     extent: Extent,
+    unknown_count: u64,
 ) -> Result<Option<i64>, UndoError> {
     let (unknown, namespace) = (latest_unknown(plan, deletions), filter.namespace_key());
-    let mut revisions = BTreeSet::new();
+    // Kubernetes deletes a namespace after all of its objects. It may have been created again.
+    if let Some(deleted) = namespace.as_ref().and_then(|key| deletions.of(key)) {
+        return Ok(Some(deleted.first));
+    }
+    let (mut revisions, mut first_reverted) = (BTreeSet::new(), i64::MAX);
     for (_, keys) in plan.writes() {
         for key in keys.read()? {
             let key = key?;
             let deleted = deletions.of(&key.key);
             let [first, last] = deleted.map_or([unknown; 2], |it| [it.first, it.last]);
             if is_restored(&key) && namespace.as_deref() == Some(&key.key[..]) {
-                // Kubernetes deletes a namespace after all of its objects.
                 return Ok(Some(first));
+            }
+            if let Some(seen) = &key.seen {
+                first_reverted = first_reverted.min(seen.mod_revision());
             }
             // Two revisions are enough to show that there are several.
             if is_restored(&key) && revisions.len() < 2 {
@@ -120,8 +152,15 @@ fn find_end(
     if extent == Extent::StartsNext && is_next_the_mistake {
         return Ok(Some(plan.subject.revision + 1));
     }
+    // Unlike a snapshot, an automatic backup is expected to tell the deletions apart.
+    let lacks_deletions = plan.subject.source() == Source::Backup && unknown_count > 1;
+    if lacks_deletions && plan.unknown_until.is_some() {
+        return Ok(None);
+    }
     let only = revisions.pop_first().filter(|_| revisions.is_empty());
-    Ok(only.filter(|revision| *revision != i64::MAX))
+    // If the plan reverts an earlier change, that may be the whole mistake.
+    let may_be_first = |revision: i64| unknown_count > 0 || revision <= first_reverted;
+    Ok(only.filter(|revision| *revision != i64::MAX && may_be_first(*revision)))
 }
 
 /// Returns the latest revision that may have deleted a key whose deletion was not found.

@@ -16,6 +16,7 @@ mod groups;
 mod kubernetes;
 mod leases;
 mod mistake;
+mod outcome;
 mod past_deletions;
 mod plan;
 mod plan_file;
@@ -30,7 +31,7 @@ mod spool;
 mod unfinished;
 
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use quorate_etcd_cli::internal::KeyFilter;
@@ -41,14 +42,15 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use self::apply::Applier;
 use self::backup::{BackupFlags, Export};
 use self::deletions::Deletions;
-use self::error::{NAME_THE_END, UndoError};
+use self::error::UndoError;
 use self::kubernetes::Survey;
 use self::mistake::Extent;
+use self::outcome::{check_complete, describe_saved, describe_stop, resume_command, space_remedy};
 use self::past_deletions::PastDeletions;
 use self::plan::{Action, Plan};
 use self::plan_file::{PlanFile, Saved};
 use self::planner::{Past, Planner, Policy};
-use self::report::{Question, Report, Totals};
+use self::report::{Question, Report};
 use self::scan::Scan;
 use self::signals::Signals;
 use self::space::Space;
@@ -151,10 +153,13 @@ impl Undo {
         if self.ignore_quotas {
             space.ignore_limits();
         }
-        if prepared.survey.splits_cascade {
-            return Err(unwritten(UndoError::PartialCascade));
+        if let Some(refusal) = prepared.survey.refusal.take() {
+            return Err(unwritten(refusal));
         }
         if let Some(path) = &self.save_plan {
+            if plan.write_count() == 0 {
+                check_complete(plan, 0)?;
+            }
             PlanFile::create(plan, path).map_err(unwritten)?;
             let fits = !matches!(space.check(), Err(UndoError::NoSpace(_)));
             print_stderr(describe_saved(path, fits));
@@ -199,7 +204,12 @@ impl Undo {
                 resume::remaining(client, filter, header, saved, self.restore_again).await?
             }
             None => {
+                // The snapshot may be replaced at any time after it has been opened.
+                let request = self.fingerprint();
                 let (mut plan, deletions) = self.make_plan(client, filter, header).await?;
+                if self.save_plan.is_none() {
+                    plan.subject.request = request;
+                }
                 if plan.has_deleted_keys {
                     let (subject, current) = (&plan.subject, header.revision);
                     let past = PastDeletions::find(client, filter, subject, &self.backup, current);
@@ -211,9 +221,11 @@ impl Undo {
         };
         let survey = match self.ignore_kubernetes {
             true => Survey::default(),
-            // A namespace may finish terminating before the saved plan is applied.
-            false if self.save_plan.is_some() => Survey::take(client, &mut plan).await?,
-            false => Survey::take(client, &mut plan).await?.adjust(&mut plan)?,
+            false => {
+                let selection = saved.is_none().then_some(filter);
+                let survey = Survey::take(client, &mut plan, selection).await?;
+                survey.adjust(&mut plan)?
+            }
         };
         Ok(Prepared {
             filter,
@@ -264,9 +276,11 @@ impl Undo {
         let mut file = match file {
             Some(file) => file,
             None => {
-                plan.subject.request = self.fingerprint();
                 let path = unfinished::path(plan.subject.cluster_id, filter);
-                let file = PlanFile::create(&mut plan, &path).map_err(unwritten)?;
+                let file = PlanFile::create(&mut plan, &path).map_err(|error| {
+                    let remedy = "Set TMPDIR to a writable directory with free space.";
+                    error.failure(&format!("{NOTHING_WRITTEN} {remedy}"))
+                })?;
                 if report.is_text() {
                     let resume = resume_command(&path);
                     print_stderr(format_args!("If this run stops, resume it with {resume}."));
@@ -311,8 +325,8 @@ impl Undo {
         let is_same_start = subject.request == self.fingerprint() && self.time.is_none();
         if !is_same_start || !is_same_end || self.save_plan.is_some() {
             return Err(UndoError::PlanFile(format!(
-                "an earlier undo of these keys has not finished. Resume it with {}, or delete \
-                 that file to make a new plan",
+                "an earlier undo of these keys has not finished, and its flags or its snapshot may \
+                 differ. Resume it with {}, or delete that file to make a new plan",
                 resume_command(&path)
             )));
         }
@@ -321,9 +335,10 @@ impl Undo {
         Ok(Some(saved))
     }
 
-    /// Identifies the flags that choose the earlier state and the actions.
+    /// Identifies the flags and the snapshot file that choose the earlier state and the actions.
     fn fingerprint(&self) -> String {
-        let flags = (self.rev, &self.time, &self.backup, self.policy);
+        let snapshot = self.backup.snapshot_version();
+        let flags = (self.rev, &self.time, &self.backup, snapshot, self.policy);
         unfinished::fingerprint(&format!("{flags:?}"))
     }
 
@@ -451,82 +466,6 @@ fn close(mut file: PlanFile, plan: &Plan, has_remainder: bool) -> Result<(), Und
         "The plan keeps the skipped values for {resume}. Delete it if you do not need them."
     ));
     Ok(())
-}
-
-/// Returns the failure of a run that has started to write.
-fn describe_stop(error: UndoError, totals: Totals, path: &Path, survey: &Survey) -> Failure {
-    let resume = resume_command(path);
-    let steps = match error {
-        UndoError::NoSpace(_) => space_remedy(Some(path)),
-        UndoError::DeletedAgain(..) => {
-            format!("Remove the cause, and run {resume} with --restore-again, or delete that file.")
-        }
-        _ if survey.needs_stopped_controllers() => {
-            format!("Keep kube-controller-manager stopped, and resume with {resume}.")
-        }
-        _ => format!("To resume, even after a compaction, run {resume}."),
-    };
-    let (written, planned) = (totals.written, totals.planned);
-    error.failure(&format!(
-        "At least {written} of {planned} keys were written. {steps}"
-    ))
-}
-
-fn resume_command(path: &Path) -> String {
-    format!("`quoratectl undo --plan {}`", path.display())
-}
-
-fn check_complete(plan: &Plan, skipped: u64) -> Result<(), Failure> {
-    if plan.assumed_end.is_some() {
-        let count = plan.count(Action::SkipDeletedLater);
-        return Err(Failure::general(format!(
-            "{count} deleted keys were skipped, because they may not be part of the mistake. \
-             {NAME_THE_END}"
-        )));
-    }
-    match plan.missed_count + skipped {
-        0 => Ok(()),
-        count => Err(Failure::general(format!(
-            "{count} of the planned writes were skipped; the output lists their keys"
-        ))),
-    }
-}
-
-fn describe_saved(path: &Path, fits: bool) -> String {
-    let saved = format!("The plan and its values are in {}.", path.display());
-    if fits {
-        format!(
-            "{saved} To apply it, run `quoratectl undo --plan {}`.",
-            path.display()
-        )
-    } else {
-        format!("{saved} It does not fit yet. {}", space_remedy(Some(path)))
-    }
-}
-
-/// Returns the steps that make space. A compaction destroys the source, so it must not come first.
-fn space_remedy(saved: Option<&Path>) -> String {
-    let (save, file) = match saved {
-        Some(path) => (format!("Keep {}.", path.display()), path),
-        None => {
-            let save =
-                "Save the plan: repeat this command with --save-plan FILE in place of --yes.";
-            (save.to_owned(), Path::new("FILE"))
-        }
-    };
-    let steps = [
-        save,
-        "Run `quoratectl snapshot save`, because a compaction removes the history of all keys."
-            .to_owned(),
-        "Raise the limit on every member. Or run `quoratectl compaction --physical` with the \
-         current revision, and `quoratectl defrag --cluster`."
-            .to_owned(),
-        "If NOSPACE is raised, run `quoratectl alarm disarm`.".to_owned(),
-        format!("Run `quoratectl undo --plan {}`.", file.display()),
-    ];
-    let lines = (1..).zip(steps);
-    let lines = lines.map(|(number, step): (u32, String)| format!("\n  {number}. {step}"));
-    format!("Make space in this order:{}", lines.collect::<String>())
 }
 
 /// Prompts on stderr, which keeps stdout valid JSON.

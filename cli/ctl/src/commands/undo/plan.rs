@@ -80,6 +80,9 @@ pub(super) struct Subject {
     /// A hash of the flags that made the plan. Empty in a file that the operator has named.
     #[prost(string, tag = "7")]
     pub(super) request: String,
+    /// The number of keys that the operator expected to be written, but that the file lacks.
+    #[prost(uint64, tag = "8")]
+    pub(super) left_out_count: u64,
 }
 
 impl Subject {
@@ -100,8 +103,8 @@ pub(super) struct PlannedKey {
     pub(super) action: i32,
     #[prost(bytes = "bytes", tag = "2")]
     pub(super) key: Bytes,
-    /// The earlier value. Of the skipped keys, only those that were deleted later keep it, because
-    /// it may name an owner.
+    /// The earlier value. A skipped key keeps it only if it has changed, because the value may name
+    /// an owner.
     #[prost(bytes = "bytes", tag = "3")]
     pub(super) value: Bytes,
     /// The earlier lease.
@@ -133,6 +136,10 @@ pub(super) struct Version {
 }
 
 impl Version {
+    pub(super) fn mod_revision(&self) -> i64 {
+        self.mod_revision
+    }
+
     pub(super) fn of(kv: &KeyValue) -> Self {
         Self {
             mod_revision: kv.mod_revision,
@@ -176,6 +183,8 @@ pub(super) struct Plan {
     pub(super) missed_count: u64,
     /// The revision after which deleted keys were skipped, although the operator has named none.
     pub(super) assumed_end: Option<i64>,
+    /// The compacted revision, if it hides which revision deleted one of the keys.
+    pub(super) unknown_until: Option<i64>,
     /// Whether an absent key is to be written, or would be if it had not changed.
     pub(super) has_deleted_keys: bool,
     /// The combinations of stage and action that the writes have.
@@ -189,6 +198,7 @@ impl Plan {
             keys: BTreeMap::new(),
             missed_count: 0,
             assumed_end: None,
+            unknown_until: None,
             has_deleted_keys: false,
             passes: BTreeSet::new(),
         }
@@ -251,7 +261,10 @@ impl Plan {
         self.has_deleted_keys |= key.is_deleted();
         if action.is_write() {
             self.passes.insert((key.stage, action));
-        } else if !key.is_deleted() && action != Action::SkipDeletedLater {
+        } else if !matches!(
+            action,
+            Action::SkipModified | Action::SkipChanged | Action::SkipDeletedLater
+        ) {
             key.value = Bytes::new();
         }
         match self.keys.entry(action) {

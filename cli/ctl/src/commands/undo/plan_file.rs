@@ -11,7 +11,7 @@ use std::fs::{File, TryLockError};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
-use aws_lc_rs::digest::{Context, SHA256};
+use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use prost::Message;
 use quorate_etcd_cli::go::os_error;
 
@@ -42,6 +42,7 @@ impl PlanFile {
     /// Durably saves `plan` in a new file that only its owner can read.
     pub(super) fn create(plan: &mut Plan, path: &Path) -> Result<Self, UndoError> {
         let failed = |error| file_error("save the plan in", path, &error);
+        plan.subject.left_out_count = plan.missed_count;
         let absolute = std::path::absolute(path).map_err(failed)?;
         let directory = absolute.parent().unwrap_or(&absolute);
         let file = tempfile::NamedTempFile::new_in(directory).map_err(failed)?;
@@ -66,15 +67,20 @@ impl PlanFile {
         };
         let mut file = File::open(path).map_err(failed)?;
         if !is_dry_run {
+            if !file.metadata().map_err(failed)?.is_file() {
+                return Err(unwritable(io::Error::other("it is not a regular file")));
+            }
             let writable = File::options().read(true).append(true).open(path);
             file = writable.map_err(unwritable)?;
             lock(&file, path)?;
         }
         let mut input = BufReader::new(&file);
         let plan = read(&mut input, failed)?;
+        // A dry run may read from a pipe, which has no position.
+        let start = (!is_dry_run).then(|| input.stream_position());
         let (progress, length) = read_progress(&mut input).map_err(failed)?;
-        if !is_dry_run {
-            file.set_len(length).map_err(unwritable)?;
+        if let Some(start) = start.transpose().map_err(failed)? {
+            file.set_len(start + length).map_err(unwritable)?;
         }
         Ok(Saved {
             file: Self::new(file, path, &plan.subject),
@@ -159,15 +165,17 @@ fn write_record(record: &Record, output: impl Write) -> io::Result<()> {
     output.finish()
 }
 
-/// Returns the progress, and the length of the file without a torn record.
-fn read_progress(input: &mut (impl BufRead + Seek)) -> io::Result<(Progress, u64)> {
-    let mut progress = Progress::default();
+/// Returns the progress, and the length of its records without a torn one.
+fn read_progress(input: &mut impl BufRead) -> io::Result<(Progress, u64)> {
+    let (mut progress, mut length) = (Progress::default(), 0);
     loop {
-        let length = input.stream_position()?;
         let mut record = Checksummed::new(&mut *input);
         let message = record.read_message_bytes();
         match message.and_then(|message| record.verify().map(|()| message)) {
-            Ok(message) => progress.add(Record::decode(&message[..])?),
+            Ok(message) => {
+                progress.add(Record::decode(&message[..])?);
+                length += (size_of::<u32>() + message.len() + SHA256_OUTPUT_LEN) as u64;
+            }
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 return Ok((progress, length));
             }

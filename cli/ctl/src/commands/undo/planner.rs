@@ -91,7 +91,7 @@ impl Planner<'_, '_> {
             revision,
             source: source.source().into(),
             unchanged_since: since,
-            request: String::new(),
+            ..Subject::default()
         });
         let mut scan = Scan::new(self.client, self.filter, 0);
         let mut leases = Leases::default();

@@ -170,7 +170,7 @@ impl<'p> Report<'p> {
                 self.text(&format!("  and {more} more (--list shows all)\n"))?;
             }
             if action.is_write() || *action == Action::SkipDeletedLater {
-                self.groups(keys)?;
+                self.groups(keys, plan.unknown_until)?;
             }
         }
         let (count, is_saved) = (plan.write_count(), self.question == Question::SavedPlan);
@@ -198,11 +198,11 @@ impl<'p> Report<'p> {
     }
 
     /// Shows the revisions that deleted the absent ones of `keys`.
-    fn groups(&self, keys: &mut Spool) -> Result<(), UndoError> {
+    fn groups(&self, keys: &mut Spool, unknown_until: Option<i64>) -> Result<(), UndoError> {
         if !self.is_text() {
             return Ok(());
         }
-        let groups = Group::all(keys, self.keys_max)?;
+        let groups = Group::all(keys, self.keys_max, unknown_until)?;
         let shown = self.keys_max.max(SHOWN_GROUPS);
         for (at, group) in groups.iter().enumerate() {
             // The last group shows where the deletions end.
@@ -261,7 +261,7 @@ fn heading(action: Action) -> &'static str {
             "Skip, a killed run may have written it before a deletion (--restore-again writes)"
         }
         Action::SkipDoomed => {
-            "Skip, Kubernetes would delete it: terminating object or namespace, or its owner is gone"
+            "Skip, Kubernetes would delete it: terminating, no live namespace, or its owner is gone"
         }
         Action::SkipTooLarge => {
             "Skip, too large (raise --max-request-bytes here and on the members)"

@@ -9,7 +9,7 @@ use quorate_backup::Moment;
 use quorate_testkit::{Member, assert_contains, quorate, wait_until};
 use tempfile::TempDir;
 
-use super::{compact, ctl, fill, quoratectl, state};
+use super::{compact, ctl, fill, quoratectl, revision, state};
 use crate::history::{backed_up, wait_for_backup};
 use crate::{quorateutl, restore_member, run_failing, run_ok};
 
@@ -46,6 +46,7 @@ async fn a_compacted_state_returns_by_revision_or_time() {
     let undo = format!("undo /app/ --prefix {backup}");
     let plan = ctl(member, &format!("{undo} --rev {good} --dry-run"), 0);
     assert_contains(&plan, "read from the cluster");
+    wait_for_backup(&target, revision(member).await).await;
     compact(member).await;
 
     let mut single = quoratectl(&member.client_url, &format!("undo {backup} --rev {good}"));
@@ -213,4 +214,24 @@ async fn an_export_that_fails_halfway_deletes_nothing() {
     let error = String::from_utf8(output.stderr).unwrap();
     assert_contains(&error, "failed: exit status: 1\nNothing was written.");
     assert!(member.has_key("/a").await);
+}
+
+#[tokio::test]
+async fn deletions_that_a_stopped_backup_lacks_return_only_on_request() {
+    let target = TempDir::new().unwrap();
+    let mut member = backed_up(Member::single(), &target);
+    let good = fill(&member, "/app/", 2).await;
+    wait_for_backup(&target, good).await;
+    member.terminate();
+    member.args.clear();
+    member.start();
+    ctl(&member, "del /app/00000", 0);
+    ctl(&member, "del /app/00001", 0);
+    compact(&member).await;
+    let path = target.path().display();
+    let undo = format!("undo /app/ --prefix --rev {good} --yes --backup {path}");
+    let flag = format!("--unchanged-since={}", good + 3);
+    assert_contains(&ctl(&member, &undo, 1), &flag);
+    assert!(state(&member).await.is_empty());
+    assert_contains(&ctl(&member, &format!("{undo} {flag}"), 0), "Wrote 2 of 2");
 }

@@ -145,3 +145,37 @@ async fn undo_outlasts_a_failover_and_stops_without_a_quorum() {
     assert!(rerun.output().unwrap().status.success());
     assert_eq!(state(&members[survivor]).await, expected);
 }
+
+#[tokio::test]
+async fn an_unfinished_plan_is_not_resumed_in_place_of_a_newer_snapshot() {
+    let (member, directory) = (&Member::single().started(), TempDir::new().unwrap());
+    let save = format!("snapshot save {}/db", directory.path().display());
+    fill(member, "/app/", INTERRUPTED_KEYS).await;
+    ctl(member, &save, 0);
+    ctl(member, "del /app/ --prefix", 0);
+    let undo = save.replace("snapshot save", "undo /app/ --prefix --yes --backup");
+    let path = interrupt(member, &undo, Signal::INT).await;
+    ctl(member, "del /app/ --prefix", 0);
+    member.put("/app/02999", "newer").await;
+    ctl(member, &save, 0);
+    ctl(member, "del /app/ --prefix", 0);
+    assert_contains(&ctl(member, &undo, 1), "has not finished");
+    assert!(state(member).await.is_empty());
+    std::fs::remove_file(path).unwrap();
+    ctl(member, &undo, 0);
+    assert_eq!(member.get("/app/02999").await.unwrap(), "newer");
+}
+
+#[tokio::test]
+async fn a_resumed_run_reports_the_keys_that_its_plan_left_out() {
+    let member = &Member::single().started();
+    member.put("/app/later", "").await;
+    let good = fill(member, "/app/", INTERRUPTED_KEYS).await;
+    ctl(member, "del /app/0 --prefix", 0);
+    ctl(member, "del /app/later", 0);
+    let undo = format!("undo /app/ --prefix --rev {good} --yes");
+    interrupt(member, &undo, Signal::HUP).await;
+    let output = ctl(member, &undo, 1);
+    assert_contains(&output, "1 keys were skipped when the plan was made");
+    assert_eq!(state(member).await.len(), INTERRUPTED_KEYS);
+}

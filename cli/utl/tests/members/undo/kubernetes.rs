@@ -6,7 +6,7 @@ use quorate_testkit::{Member, assert_contains, requests, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{Prompt, ctl, quoratectl, revision, saved_plan, state};
+use super::{Prompt, compact, ctl, quoratectl, revision, saved_plan, state};
 
 const ENCRYPTED: &str = "k8s:enc:aescbc:v1:key:ciphertext";
 const LEASE: &str = "/registry/leases/kube-system/kube-controller-manager";
@@ -200,4 +200,108 @@ async fn a_run_fails_and_keeps_its_plan_if_an_object_is_deleted_again() {
     let output = run.await.unwrap();
     assert_contains(&output, "were deleted again");
     std::fs::remove_file(saved_plan(&output)).unwrap();
+}
+
+const SET: &str = "/registry/statefulsets/shop/db";
+const CLAIM: &str = "/registry/persistentvolumeclaims/shop/data-db-0";
+
+/// Marks the object at `key` as terminating.
+async fn terminate(member: &Member, key: &str) -> i64 {
+    let mut object: Value =
+        serde_json::from_slice(member.get(key).await.unwrap().as_ref()).unwrap();
+    object["metadata"]["deletionTimestamp"] = "2026-01-31T13:45:00Z".into();
+    member.put(key, object.to_string()).await
+}
+
+/// Creates a StatefulSet with a claim, and returns the revision.
+async fn put_set(member: &Member) -> i64 {
+    put(member, "/registry/", "statefulsets/shop/db", None).await;
+    let claim = CLAIM.strip_prefix("/registry/").unwrap();
+    put(member, "/registry/", claim, Some("db")).await
+}
+
+#[tokio::test]
+async fn an_owner_does_not_return_without_its_terminating_claim() {
+    let (member, directory) = (&Member::single().started(), TempDir::new().unwrap());
+    let file = directory.path().join("plan").display().to_string();
+    let good = put_set(member).await;
+    ctl(member, &format!("del {SET}"), 0);
+    terminate(member, CLAIM).await;
+    let undo = format!("undo /registry/ --prefix --rev {good} --controllers-stopped");
+    for flag in ["--yes".to_owned(), format!("--save-plan {file}")] {
+        let output = ctl(member, &format!("{undo} {flag}"), 1);
+        assert_contains(&output, "Add --overwrite");
+    }
+
+    // The claim is gone by the time that the plan is applied.
+    ctl(member, &format!("{undo} --overwrite --save-plan {file}"), 0);
+    ctl(member, &format!("del {CLAIM}"), 0);
+    let apply = format!("undo --plan {file} --yes --controllers-stopped");
+    assert_contains(&ctl(member, &apply, 1), "Make a new plan");
+    assert!(state(member).await.is_empty());
+    let whole = format!("{undo} --yes --unchanged-since {}", good + 3);
+    assert_contains(&ctl(member, &whole, 0), "Wrote 2 of 2");
+}
+
+#[tokio::test]
+async fn an_owner_returns_alone_only_if_its_claim_has_stayed() {
+    for is_encrypted in [false, true] {
+        let (member, directory) = (&Member::single().started(), TempDir::new().unwrap());
+        let snapshot = directory.path().join("db").display().to_string();
+        let mut good = put_set(member).await;
+        if is_encrypted {
+            member.put(SET, ENCRYPTED).await;
+            good = member.put(CLAIM, ENCRYPTED).await;
+        }
+        ctl(member, &format!("snapshot save {snapshot}"), 0);
+        ctl(member, &format!("del {SET}"), 0);
+        let undo = format!("undo {SET} --rev {good} --controllers-stopped --yes");
+        ctl(member, &format!("{undo} --dry-run"), 0);
+
+        ctl(member, &format!("del {CLAIM}"), 0);
+        let selection = "/registry/ --prefix --kubernetes-namespace shop";
+        assert_contains(&ctl(member, &undo, 1), selection);
+        compact(member).await;
+        let undo = format!("{undo} --backup {snapshot}");
+        assert_contains(&ctl(member, &undo, 1), selection);
+        assert!(state(member).await.is_empty());
+        let whole = undo.replace(SET, selection);
+        assert_contains(&ctl(member, &whole, 0), "Wrote 2 of 2");
+    }
+}
+
+#[tokio::test]
+async fn objects_return_to_a_namespace_that_was_created_again() {
+    let member = &Member::single().started();
+    let undo = delete_shop(member, "/registry/").await;
+    let mut namespace = object("namespaces/shop", None);
+    namespace["metadata"]["uid"] = "new".into();
+    let key = "/registry/namespaces/shop";
+    member.put(key, namespace.to_string()).await;
+    let undo = format!("{undo} --yes --controllers-stopped");
+    assert_contains(&ctl(member, &undo, 0), "Wrote 3 of 3");
+}
+
+#[tokio::test]
+async fn no_plan_is_saved_for_a_terminating_namespace_or_applied_to_an_absent_one() {
+    let (member, directory) = (&Member::single().started(), TempDir::new().unwrap());
+    let file = directory.path().join("plan").display().to_string();
+    let (root, namespace) = ("/registry/", "/registry/namespaces/shop");
+    put(member, root, "namespaces/kube-system", None).await;
+    put(member, root, "namespaces/shop", None).await;
+    let good = put(member, root, "configmaps/shop/a", None).await;
+    terminate(member, namespace).await;
+    let save = format!("undo {root} --prefix --rev {good} --save-plan {file}");
+    let of_shop = format!("{save} --kubernetes-namespace shop");
+    assert_contains(&ctl(member, &of_shop, 1), "shop is still terminating");
+    ctl(member, "del /registry/configmaps/shop/a", 0);
+    let save = format!("{save} --unchanged-since {}", good + 2);
+    assert_contains(&ctl(member, &save, 1), "Kubernetes would delete it");
+    assert!(!std::fs::exists(&file).unwrap());
+
+    ctl(member, &format!("{save} --overwrite"), 0);
+    ctl(member, &format!("del {namespace}"), 0);
+    let output = ctl(member, &format!("undo --plan {file} --yes"), 1);
+    assert_contains(&output, "Kubernetes would delete it");
+    assert_eq!(state(member).await.len(), 1);
 }

@@ -119,3 +119,17 @@ async fn a_loop_of_deletes_returns_with_the_last_revision_that_its_plan_shows() 
     let output = ctl(member, &format!("{undo} --unchanged-since {end}"), 0);
     assert_contains(&output, "Wrote 12 of 12 keys.");
 }
+
+#[tokio::test]
+async fn a_plan_that_ends_at_a_revision_reverts_no_later_change() {
+    let member = &Member::single().started();
+    member.put("/one/role", "admin").await;
+    let good = delete_twice(member).await;
+    member.put("/one/role", "viewer").await;
+    member.put("/one/new", "").await;
+    let undo = format!("undo /one/ --prefix --rev {good} --overwrite --delete-new --dry-run");
+    let plan = ctl(member, &undo, 0);
+    assert_contains(&plan, "Keys to write: 50.");
+    let named = format!("{undo} --unchanged-since={}", good + 1);
+    assert_eq!(ctl(member, &named, 0).lines().count(), plan.lines().count());
+}

@@ -1,11 +1,13 @@
 //! Saves plans, and keeps them within the cluster's quotas.
 
+use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::Stdio;
 
 use quorate_testkit::{Cluster, Member, assert_contains};
 use tempfile::TempDir;
 
-use super::{Prompt, compact, ctl, etcd, fill, put_with_lease, revision, state};
+use super::{Prompt, compact, ctl, etcd, fill, put_with_lease, quoratectl, revision, state};
 
 const QUOTA: [&str; 1] = ["--quota-backend-bytes=4000000"];
 
@@ -169,4 +171,45 @@ async fn a_saved_plan_applies_after_a_recovery_on_request() {
     assert_contains(&ctl(survivor, &apply, 1), "add --allow-other-cluster");
     ctl(survivor, &format!("{apply} --allow-other-cluster"), 0);
     assert_eq!(state(survivor).await, expected);
+}
+
+#[tokio::test]
+async fn a_plan_from_a_pipe_is_shown_but_not_applied() {
+    let (member, directory) = (&Member::single().started(), TempDir::new().unwrap());
+    let file = directory.path().join("plan").display().to_string();
+    let good = member.put("/a", "").await;
+    ctl(member, "del /a", 0);
+    ctl(
+        member,
+        &format!("undo /a --rev {good} --save-plan {file}"),
+        0,
+    );
+    for (flag, expected) in [
+        ("--dry-run", "Keys to write: 1."),
+        ("--yes", "a writable copy"),
+    ] {
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        writer.write_all(&std::fs::read(&file).unwrap()).unwrap();
+        drop(writer);
+        let mut command = quoratectl(&member.client_url, "undo --plan /dev/stdin");
+        let output = command
+            .arg(flag)
+            .stdin(Stdio::from(reader))
+            .output()
+            .unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_contains(&text, expected);
+    }
+}
+
+#[tokio::test]
+async fn a_plan_that_cannot_be_kept_names_the_variable_for_its_directory() {
+    let (member, directory) = (&Member::single().started(), TempDir::new().unwrap());
+    let good = member.put("/a", "").await;
+    ctl(member, "del /a", 0);
+    let mut command = quoratectl(&member.client_url, &format!("undo /a --rev {good}"));
+    command.env("TMPDIR", directory.path());
+    let prompt = Prompt::of(command);
+    directory.close().unwrap();
+    assert_contains(&prompt.reply("yes", 1), "Nothing was written. Set TMPDIR");
 }

@@ -164,3 +164,37 @@ async fn the_backup_commands_accept_an_intact_snapshot() {
     let error = run_failing(".", &["backup", "verify", &file], 1);
     assert_contains(&error, "has no checksum");
 }
+
+#[tokio::test]
+async fn the_errors_name_the_flag_that_restores_a_compacted_deletion() {
+    let (member, directory) = (&Member::single().started(), TempDir::new().unwrap());
+    member.put("/job", "").await;
+    let mistake = fill(member, "/app/", 3).await + 1;
+    let file = save(member, &directory);
+    ctl(member, "del /app/ --prefix", 0);
+    compact(member).await;
+    let compacted = revision(member).await;
+    ctl(member, "del /job", 0);
+    let undo = format!("undo / --prefix --backup {file} --yes");
+    let flag = format!("--unchanged-since={compacted}");
+    let output = ctl(member, &undo, 1);
+    assert_contains(&output, &format!("Unknown revisions up to {compacted}"));
+    assert_contains(&output, &flag);
+    let too_early = format!("{undo} --unchanged-since {}", mistake - 1);
+    assert_contains(&ctl(member, &too_early, 1), &flag);
+    assert_contains(&ctl(member, &format!("{undo} {flag}"), 0), "Wrote 3 of 3");
+}
+
+#[tokio::test]
+async fn a_deletion_after_a_reverted_put_returns_only_on_request() {
+    let (member, directory) = (&Member::single().started(), TempDir::new().unwrap());
+    member.put("/grant", "admin").await;
+    member.put("/config", "good").await;
+    let file = save(member, &directory);
+    let mistake = member.put("/config", "wrong").await;
+    ctl(member, "del /grant", 0);
+    let undo = format!("undo / --prefix --backup {file} --overwrite --yes");
+    assert_contains(&ctl(member, &undo, 1), "Nothing to write.");
+    ctl(member, &format!("{undo} --unchanged-since {mistake}"), 0);
+    assert_eq!(ctl(member, "get / --prefix", 0), "/config\ngood\n");
+}

@@ -45,8 +45,8 @@ impl<'o> Graph<'o> {
     }
 
     /// Returns the planned objects that are terminating, are in a terminating namespace, or have
-    /// lost all their owners.
-    pub(super) fn doomed(&self) -> HashSet<Bytes> {
+    /// lost all their owners. Under `complete_roots`, an object also needs its namespace.
+    pub(super) fn doomed(&self, complete_roots: &HashSet<String>) -> HashSet<Bytes> {
         let mut doomed = HashSet::new();
         for _ in 0..ROUNDS_MAX {
             let before = doomed.len();
@@ -55,7 +55,11 @@ impl<'o> Graph<'o> {
                 let is_present = |owner| self.owner(object, owner).is_some_and(stays);
                 let owners = object.owners();
                 let is_orphan = !owners.is_empty() && !owners.iter().any(is_present);
-                if is_orphan || !stays(object) || !self.namespace(object).is_none_or(stays) {
+                let has_namespace = match self.namespace(object) {
+                    Some(namespace) => stays(namespace),
+                    None => object.namespace.is_empty() || !complete_roots.contains(&object.root),
+                };
+                if is_orphan || !stays(object) || !has_namespace {
                     doomed.insert(object.key.clone());
                 }
             }

@@ -3,8 +3,10 @@
 //! No order of writes is safe while the controllers run. The garbage collector deletes an object
 //! whose owner is absent, and remembers absent owners until it restarts. An owner's controller
 //! replaces the dependents that have not returned yet. Most plans therefore need stopped
-//! `controllers`. The `graph` of owners finds the objects that would be deleted even so.
+//! `controllers`. The `graph` of owners finds the objects that would be deleted even so, and
+//! `cascade` those that would be replaced.
 
+mod cascade;
 mod controllers;
 mod graph;
 mod object;
@@ -16,6 +18,7 @@ use bytes::Bytes;
 use quorate_etcd_cli::internal::KeyFilter;
 use quorate_net::client::Client;
 
+use self::cascade::Owners;
 use self::controllers::{Stopped, read};
 use self::graph::Graph;
 use self::object::Object;
@@ -59,27 +62,44 @@ pub(super) struct Survey {
     /// The objects that Kubernetes would delete, even after a restart of its controllers.
     doomed: HashSet<Bytes>,
     stages: HashMap<Bytes, u32>,
-    /// Whether the plan may end amid the deletions that one request has caused.
-    pub(super) splits_cascade: bool,
+    /// The reason why the plan must be neither saved nor applied.
+    pub(super) refusal: Option<UndoError>,
 }
 
 impl Survey {
-    pub(super) async fn take(client: &Client, plan: &mut Plan) -> Result<Self, UndoError> {
-        let (planned, updated) = planned_objects(client, plan).await?;
-        if planned.is_empty() {
-            return Ok(Self::default());
+    /// `selection` is `None` for a saved plan, whose selection was checked when it was made.
+    pub(super) async fn take(
+        client: &Client,
+        plan: &mut Plan,
+        selection: Option<&KeyFilter>,
+    ) -> Result<Self, UndoError> {
+        let (mut planned, updated) = planned_objects(client, plan).await?;
+        let mut survey = Self::default();
+        if let Some(filter) = selection
+            && let Some(key) = filter.namespace_key().filter(|key| filter.contains(key))
+            && !planned.iter().any(|it| it.key == key)
+            && let Some(namespace) = read_object(client, key.into()).await?
+            && namespace.is_terminating()
+        {
+            survey.refusal = Some(UndoError::NamespaceTerminating(namespace.name));
+            return Ok(survey);
         }
+        if planned.is_empty() {
+            return Ok(survey);
+        }
+        let has_several = planned.len() > 1;
         let existing = related_objects(client, &planned).await?;
         let graph = Graph::new(&planned, &existing);
-        let doomed = graph.doomed();
-        let mut survey = Self::default();
-        let is_created = |it: &&Object| !doomed.contains(&it.key) && !updated.contains(&it.key);
-        for object in planned.iter().filter(is_created) {
+        survey.doomed = graph.doomed(&complete_roots(client, &planned).await?);
+        survey.stages = graph.stages();
+        planned.retain(|it| !survey.doomed.contains(&it.key) && !updated.contains(&it.key));
+        let created = planned;
+        for object in &created {
             let is_readable = object.metadata.is_some();
             let is_passive = PASSIVE_RESOURCES.contains(&&*object.resource);
             // An unreadable object may have an owner, but stopping the controllers would save it
             // only if that owner returned too.
-            let may_have_owner = !object.owners().is_empty() || !is_readable && planned.len() > 1;
+            let may_have_owner = !object.owners().is_empty() || !is_readable && has_several;
             let needs_stop = may_have_owner || !is_passive;
             if needs_stop {
                 let root = survey.roots.entry(object.root.clone());
@@ -89,13 +109,31 @@ impl Survey {
                 survey.endangered.push(object.key.clone());
             }
         }
-        let has_unknown_end = plan.assumed_end.is_some() && survey.needs_stopped_controllers();
-        Ok(Self {
-            splits_cascade: has_unknown_end || leaves_dependent(plan, &planned, &updated)?,
-            doomed,
-            stages: graph.stages(),
-            ..survey
-        })
+        survey.refusal = survey.find_split(client, plan, selection, &created).await?;
+        Ok(survey)
+    }
+
+    /// Returns the reason to refuse a plan that restores only a part of a cascade of deletions.
+    async fn find_split(
+        &self,
+        client: &Client,
+        plan: &mut Plan,
+        selection: Option<&KeyFilter>,
+        created: &[Object],
+    ) -> Result<Option<UndoError>, UndoError> {
+        if plan.assumed_end.is_some() && self.needs_stopped_controllers() {
+            return Ok(Some(UndoError::PartialCascade));
+        }
+        let owners = Owners::new(created);
+        if let Some(filter) = selection {
+            for root in self.roots.keys() {
+                let found = owners.find_unselected(client, filter, &plan.subject, root);
+                if let Some(refusal) = found.await? {
+                    return Ok(Some(refusal));
+                }
+            }
+        }
+        owners.find_skipped(client, plan).await
     }
 
     /// Orders the plan's objects, and skips those that Kubernetes would delete again.
@@ -172,8 +210,7 @@ async fn planned_objects(
     let proofs = objects.iter().filter(is_proof);
     let mut roots: BTreeSet<_> = proofs.map(|it| it.root.clone()).collect();
     for root in BTreeSet::from_iter(objects.iter().map(|it| &it.root)) {
-        let namespace = format!("{root}namespaces/kube-system");
-        if root.starts_with("/registry/") || read(client, &namespace).await?.is_some() {
+        if root.starts_with("/registry/") || has_namespaces(client, root).await? {
             roots.insert(root.clone());
         }
     }
@@ -181,28 +218,21 @@ async fn planned_objects(
     Ok((objects, updated))
 }
 
-/// Returns whether the plan restores an object, but skips the later deletion of its dependent.
-fn leaves_dependent(
-    plan: &mut Plan,
-    planned: &[Object],
-    updated: &HashSet<Bytes>,
-) -> Result<bool, UndoError> {
-    let Some(later) = plan.keys.get_mut(&Action::SkipDeletedLater) else {
-        return Ok(false);
-    };
-    let graph = Graph::new(planned, &[]);
-    for key in later.read()? {
-        let key = key?;
-        let Some(object) = Object::parse(&key.key, &key.value) else {
-            continue;
-        };
-        let owners = object.owners().iter();
-        let mut owners = owners.filter_map(|owner| graph.owner(&object, owner));
-        if owners.any(|owner| !updated.contains(&owner.key)) {
-            return Ok(true);
+/// Returns the prefixes under which a namespace that was not found does not exist.
+async fn complete_roots(client: &Client, planned: &[Object]) -> Result<HashSet<String>, UndoError> {
+    let mut roots = HashSet::new();
+    for root in BTreeSet::from_iter(planned.iter().map(|it| &it.root)) {
+        if has_namespaces(client, root).await? {
+            roots.insert(root.clone());
         }
     }
-    Ok(false)
+    Ok(roots)
+}
+
+/// Returns `false` if another store holds the namespaces, or if the user may not read them.
+async fn has_namespaces(client: &Client, root: &str) -> Result<bool, UndoError> {
+    let key = format!("{root}namespaces/kube-system");
+    Ok(read(client, &key).await?.is_some())
 }
 
 /// Returns whether the same object still exists, so that writing it resembles `kubectl replace`.
