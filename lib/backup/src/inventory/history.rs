@@ -59,7 +59,6 @@ impl Beginning {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::head::{Head, Heads, Origin, Position};
     use crate::{Catalog, Inventory, Moment, RestoreError, RestorePoint, snapshot_path};
 
