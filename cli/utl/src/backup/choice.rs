@@ -4,11 +4,10 @@
 use quorate_backup::{Inventory, Plan, RestoreError, RestorePoint, Summary};
 use quorate_etcd_cli::cobra::Arguments;
 use quorate_etcd_cli::table::draw;
-use quorate_proto::etcdserverpb as pb;
 
 use super::identity::is_same_family;
 use super::rebuild::rebuild;
-use super::{BackupSource, coverage, encryption, named_timeline};
+use super::{BackupSource, count_keys, coverage, encryption, named_timeline};
 use crate::failure::Failure;
 
 const COLUMNS: [&str; 6] = ["CLUSTER", "TIMELINE", "FROM", "TO", "REVISIONS", "KEYS"];
@@ -96,7 +95,7 @@ impl BackupSource {
                 let (Some(first), Some(last)) = (timeline.earliest(), timeline.latest()) else {
                     continue;
                 };
-                let keys = self.count_keys(cluster, timeline).await;
+                let keys = self.count_last_keys(cluster, timeline).await;
                 rows.push(vec![
                     format!("{:x}", cluster.cluster()),
                     timeline.name().to_owned(),
@@ -112,17 +111,10 @@ impl BackupSource {
     }
 
     /// Counts the keys in the last state of `timeline`, which takes as long as restoring it.
-    async fn count_keys(&self, cluster: &Inventory, timeline: &Summary) -> Option<i64> {
+    async fn count_last_keys(&self, cluster: &Inventory, timeline: &Summary) -> Option<i64> {
         let plan = cluster.plan(RestorePoint::Newest, Some(timeline.name()));
         let rebuilt = rebuild(&self.storage, plan.ok()?, &std::env::temp_dir()).await;
-        let all_keys = pb::RangeRequest {
-            key: "\0".into(),
-            range_end: "\0".into(),
-            count_only: true,
-            ..pb::RangeRequest::default()
-        };
-        let found = rebuilt.ok()?.replay.view().read_range(&all_keys);
-        found.ok().map(|it| it.count)
+        count_keys(&rebuilt.ok()?.replay).ok()
     }
 }
 

@@ -26,6 +26,7 @@ use quorate_backup::{BackupTarget, Inventory, Moment, Plan, RestorePoint, Summar
 use quorate_core::offline::Replay;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_etcd_cli::units::parse_duration;
+use quorate_proto::etcdserverpb as pb;
 
 use crate::failure::{Failure, reject_flags};
 use crate::files;
@@ -109,6 +110,17 @@ fn load_snapshot_file(arguments: &Arguments, allows_stale: bool) -> Result<Repla
         wal: WalChoice::Adjacent,
         allows_stale,
     })
+}
+
+fn count_keys(state: &Replay) -> Result<i64, Failure> {
+    let all_keys = pb::RangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        count_only: true,
+        ..pb::RangeRequest::default()
+    };
+    let found = state.view().read_range(&all_keys);
+    Ok(found.map_err(Failure::general)?.count)
 }
 
 fn print_warnings(warnings: &[String]) {

@@ -19,8 +19,8 @@ use quorate_etcd_cli::units::parse_duration;
 use super::rebuild::{rebuild, verify_snapshot};
 use super::restore::{describe_state, read_snapshot, write_data_dir};
 use super::{
-    BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, coverage, print_warnings,
-    restore_point, timeline_of,
+    BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, count_keys, coverage,
+    print_warnings, restore_point, timeline_of,
 };
 use crate::destination::for_new_wal;
 use crate::failure::{Failure, integrity_error, reject_flags};
@@ -67,6 +67,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         false => format!(" --rev={}", revision.0),
     };
     let expected = expected.map_err(Failure::general)?;
+    // As in etcdutl, the file's status would count the placeholder of a revision bump as a key.
+    let keys = count_keys(&replay)?;
     let members = member_names(&replay.members());
     write_data_dir(replay, scratch.path(), &placeholder_cluster())?;
 
@@ -83,10 +85,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     output::write(&format!(
         "{heading}\n\
-         Contents: {} keys, {}, members {members}\n\
+         Contents: {keys} keys, {}, members {members}\n\
          HashKV:   {} (compare with: quoratectl endpoint hashkv{comparison})\n\
          Took:     {}\n",
-        status.keys,
         size(status.bytes),
         found.hash,
         duration::format(started.elapsed()),
