@@ -6,6 +6,7 @@ use std::process::Stdio;
 use quorate_testkit::{Cluster, Member, assert_contains, requests};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+use tokio::signal::unix::{self, SignalKind};
 
 use super::{Prompt, add_user, compact, ctl, fill, quoratectl, revision, saved_plan, state};
 
@@ -62,6 +63,8 @@ const INTERRUPTED_KEYS: usize = 3000;
 async fn interrupt(member: &Member, undo: &str, signal: Signal) -> String {
     let next = revision(member).await + 1;
     let mut watch = requests::open_watch(member.channel(), "/app/00200", next).await;
+    // If the tests run under `nohup`, a child inherits the ignored SIGHUP, unless it has a handler.
+    let _hangups = unix::signal(SignalKind::hangup()).unwrap();
     let mut command = quoratectl(&member.client_url, undo);
     let process = command.stdout(Stdio::null()).stderr(Stdio::piped());
     let process = process.spawn().unwrap();
