@@ -182,7 +182,7 @@ async fn promote_locally(
     promoted
 }
 
-/// Promotes a learner for a caller whom the leader cannot authorize. Like any other membership
+/// Promotes a learner if the leader cannot authorize the caller. Like any other membership
 /// change, the promotion is then authorized here and proposed through Raft, so the leader needs no
 /// proof of the caller's identity, and may run any version.
 async fn promote_as_follower(
