@@ -42,7 +42,6 @@ pub struct ClientUsage {
     pub agent: String,
     /// CPU seconds spent on this client.
     #[prost(double, tag = "4")]
-    #[serde(rename = "processor")]
     pub cpu: f64,
     #[prost(double, tag = "5")]
     pub requests: f64,

@@ -139,7 +139,7 @@ fn top_sorts_clients_by_cpu_usage() {
         2> m1: the server does not report prefixes; this needs a direct connection to Quorate 0.1.2 or later
         exit 0
         $ top -w json
-        [{"member":"m1","clients":[{"user":"","address":"10.0.0.7","agent":"\u001b[2J\"","processor":0.25,"requests":5000.04,"received_bytes":0.0,"sent_bytes":0.0,"rejected":0.0,"delayed":0.0},{"user":"root","address":"","agent":"","processor":0.01,"requests":0.0,"received_bytes":0.0,"sent_bytes":1500000.0,"rejected":0.0,"delayed":0.0}],"load":null}]
+        [{"member":"m1","clients":[{"user":"","address":"10.0.0.7","agent":"\u001b[2J\"","cpu":0.25,"requests":5000.04,"received_bytes":0.0,"sent_bytes":0.0,"rejected":0.0,"delayed":0.0},{"user":"root","address":"","agent":"","cpu":0.01,"requests":0.0,"received_bytes":0.0,"sent_bytes":1500000.0,"rejected":0.0,"delayed":0.0}],"load":null}]
         2> m1: the server does not report prefixes; this needs a direct connection to Quorate 0.1.2 or later
         exit 0
     "#]]);

@@ -7,10 +7,10 @@ import { addressOf, state } from "./state.js";
 import { cells, note, panel, table } from "./widgets.js";
 const CLIENTS_MAX = 8;
 const UNNAMED = "other clients (log in as root to see which)";
-const SUMMED_FIELDS = ["processor", "requests", "received_bytes", "sent_bytes", "rejected"];
+const SUMMED_FIELDS = ["cpu", "requests", "received_bytes", "sent_bytes", "rejected"];
 export function clientsPanel(members) {
     const rows = sumByClient(members)
-        .sort((a, b) => b.processor - a.processor)
+        .sort((a, b) => b.cpu - a.cpu)
         .slice(0, CLIENTS_MAX)
         .map((client) => {
         const name = [
@@ -19,7 +19,7 @@ export function clientsPanel(members) {
             note(client.agent && [quoted(client.agent), " · "], quoted(client.members.join(", "))),
         ];
         const traffic = [client.received_bytes, client.sent_bytes].map(shortSize);
-        return h("tr", {}, cells(name, `${(100 * client.processor).toFixed(1)}%`, compact(client.requests), ...traffic));
+        return h("tr", {}, cells(name, `${(100 * client.cpu).toFixed(1)}%`, compact(client.requests), ...traffic));
     });
     const empty = members.some((member) => member.isQuorate)
         ? "No recent requests."

@@ -180,7 +180,7 @@ export interface ClientUsage {
   user: string;
   address: string;
   agent: string;
-  processor: number;
+  cpu: number;
   requests: number;
   received_bytes: number;
   sent_bytes: number;

@@ -8,11 +8,11 @@ import { cells, note, panel, table } from "./widgets.js";
 
 const CLIENTS_MAX = 8;
 const UNNAMED = "other clients (log in as root to see which)";
-const SUMMED_FIELDS = ["processor", "requests", "received_bytes", "sent_bytes", "rejected"] as const;
+const SUMMED_FIELDS = ["cpu", "requests", "received_bytes", "sent_bytes", "rejected"] as const;
 
 export function clientsPanel(members: Member[]): HTMLElement {
   const rows = sumByClient(members)
-    .sort((a, b) => b.processor - a.processor)
+    .sort((a, b) => b.cpu - a.cpu)
     .slice(0, CLIENTS_MAX)
     .map((client) => {
       const name = [
@@ -24,7 +24,7 @@ export function clientsPanel(members: Member[]): HTMLElement {
       return h(
         "tr",
         {},
-        cells(name, `${(100 * client.processor).toFixed(1)}%`, compact(client.requests), ...traffic),
+        cells(name, `${(100 * client.cpu).toFixed(1)}%`, compact(client.requests), ...traffic),
       );
     });
   const empty = members.some((member) => member.isQuorate)
