@@ -12,7 +12,7 @@ RELEASES=(
 )
 
 # The version of etcd that Quorate implements.
-REFERENCE_ETCD=3.7.4
+REFERENCE_ETCD=3.7.5
 
 # Reports why part of a check cannot run. ci/all.sh decides whether that is a failure.
 report_skip() {

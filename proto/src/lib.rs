@@ -54,7 +54,7 @@ pub mod internal {
 }
 
 /// The etcd version that Quorate reports to clients, peers and tools.
-pub const ETCD_VERSION: &str = "3.7.4";
+pub const ETCD_VERSION: &str = "3.7.5";
 
 /// All messages and services with their comments, as an encoded
 /// `google.protobuf.FileDescriptorSet`.

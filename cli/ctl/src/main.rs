@@ -1,5 +1,5 @@
 //! quoratectl: a command-line client with the same arguments, output and exit codes as etcdctl
-//! 3.7.4.
+//! 3.7.5.
 //!
 //! `cli` parses the arguments and runs one of the `commands`. The command opens a
 //! `globals::Session`, sends its requests through the session's `quorate_net` client, and passes

@@ -1,5 +1,5 @@
 //! `quorateutl`: offline tools for data directories, snapshots and backups. Its arguments, output
-//! and exit codes match etcdutl 3.7.4.
+//! and exit codes match etcdutl 3.7.5.
 //!
 //! [`CLI`] defines the subcommands, most of which have their own module. They read and write data
 //! directories through `quorate_core::offline`, and print their results through [`output`].

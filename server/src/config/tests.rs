@@ -354,7 +354,7 @@ fn usage_errors_help_and_version_produce_their_output() {
         panic!()
     };
     assert!(
-        version.starts_with("quorate Version: ") && version.contains("\netcd Version: 3.7.4\n"),
+        version.starts_with("quorate Version: ") && version.contains("\netcd Version: 3.7.5\n"),
         "{version}"
     );
 }

@@ -1,4 +1,4 @@
-//! Compares the HTTP endpoints with the responses of etcd 3.7.4 to the same requests.
+//! Compares the HTTP endpoints with the responses of etcd 3.7.5 to the same requests.
 
 use std::cell::Cell;
 
@@ -211,10 +211,10 @@ fn livez_and_readyz_match_etcd() {
 fn version_reports_the_cluster_version() {
     let head = format!("200\n{CORS}content-type: application/json\n");
     let mut member = healthy();
-    let body = r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
+    let body = r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
     assert_eq!(get("/version", &member), format!("{head}\n{body}"));
     member.gauges.cluster_version = None;
-    let body = r#"{"etcdserver":"3.7.4","etcdcluster":"not_decided","storage":"unknown"}"#;
+    let body = r#"{"etcdserver":"3.7.5","etcdcluster":"not_decided","storage":"unknown"}"#;
     assert_eq!(get("/version", &member), format!("{head}\n{body}"));
 }
 

@@ -131,7 +131,7 @@ async fn one_port_serves_plain_text_and_tls() {
     let response = http::send_tls(&address, &ca.trust(), &request).await;
     let response = response.unwrap();
     assert_eq!(response.status, 200);
-    assert_contains(&response.text, r#""etcdserver":"3.7.4""#);
+    assert_contains(&response.text, r#""etcdserver":"3.7.5""#);
     // The same request is rejected without TLS, because `--host-whitelist` applies only to
     // plaintext connections.
     assert_eq!(http::send(&address, &request).unwrap().status, 421);

@@ -16,7 +16,7 @@ async fn health_version_and_metrics_share_the_port_with_grpc() {
         assert_eq!((response.status, response.text.as_str()), (200, text));
     }
     let version = http::get(&address, "/version").text;
-    assert_contains(&version, r#""etcdserver":"3.7.4""#);
+    assert_contains(&version, r#""etcdserver":"3.7.5""#);
 
     member.put("k", "").await;
     let metrics = Metrics::of(&member);

@@ -229,7 +229,7 @@ async fn the_member_lists_itself_and_its_status() {
     assert_eq!(members[0].client_urls, [member.client_url.as_str()]);
 
     let status = member.status().await;
-    assert_eq!(status.version, "3.7.4");
+    assert_eq!(status.version, "3.7.5");
     assert_eq!(status.leader, members[0].id);
     assert!(status.errors.is_empty(), "{:?}", status.errors);
 }

@@ -30,7 +30,7 @@ fn help_and_version_print_to_stdout_and_exit_with_0() {
     let lines: Vec<_> = text(&output.stdout).lines().collect();
     assert_eq!(
         (output.status.code(), lines[1]),
-        (Some(0), "etcd Version: 3.7.4")
+        (Some(0), "etcd Version: 3.7.5")
     );
     assert!(
         lines[0].starts_with("quorate Version: ") && lines[2].starts_with("Git SHA: "),
@@ -46,7 +46,7 @@ fn binary_named_etcd_prints_the_etcd_version_first() {
     let output = Command::new(etcd).arg("--version").output();
     let output = output.unwrap();
     let lines: Vec<_> = text(&output.stdout).lines().collect();
-    assert_eq!(lines[0], "etcd Version: 3.7.4");
+    assert_eq!(lines[0], "etcd Version: 3.7.5");
     assert!(
         lines
             .iter()

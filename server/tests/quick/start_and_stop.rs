@@ -49,7 +49,7 @@ fn http_endpoints_are_served_on_their_configured_ports() {
         body(&http, "/readyz?verbose"),
         "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n"
     );
-    assert!(body(&http, "/version").starts_with("{\"etcdserver\":\"3.7.4\",\"etcdcluster\":\""));
+    assert!(body(&http, "/version").starts_with("{\"etcdserver\":\"3.7.5\",\"etcdcluster\":\""));
     assert_eq!(body(&metrics, "/version"), "404 page not found\n");
     assert_eq!(
         body(&member.client_address(), "/health"),

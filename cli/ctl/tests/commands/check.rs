@@ -89,7 +89,7 @@ fn migration_plan_is_printed_as_text_and_json() {
     let text = run_at(&address, &["check", "migration"], b"", &[]);
     expect![[r#"
         1 member(s), cluster version unknown, auth on
-          m1 (ac7c97ef0ec193b0, leader, HERE): etcd 3.7.4, 16 kB
+          m1 (ac7c97ef0ec193b0, leader, HERE): etcd 3.7.5, 16 kB
 
         Notes:
           a copy of member/snap/db from a running member will lack recent writes, unlike on etcd

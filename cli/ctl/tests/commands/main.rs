@@ -408,7 +408,7 @@ fn missing_lease_gives_each_command_its_own_exit_code() {
 fn version_prints_the_compatible_etcdctl_version() {
     check(expect![[r#"
         $ version -w json
-        etcdctl version: 3.7.4
+        etcdctl version: 3.7.5
         API version: 3.7
         exit 0
     "#]]);

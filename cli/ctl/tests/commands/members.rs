@@ -1,4 +1,4 @@
-//! Tests of the `member` and `endpoint` commands. Each expected output is what etcdctl 3.7.4 prints
+//! Tests of the `member` and `endpoint` commands. Each expected output is what etcdctl 3.7.5 prints
 //! for the same server responses.
 
 use expect_test::expect;
@@ -55,7 +55,7 @@ fn endpoint_status_prints_the_term_once() {
         "MemberID" : ac7c97ef0ec193b0
         "Revision" : 6
         "RaftTerm" : 2
-        "Version" : "3.7.4"
+        "Version" : "3.7.5"
         "StorageVersion" : "3.7.0"
         "DBSize" : 20480
         "DBSizeInUse" : 16384

@@ -107,7 +107,7 @@ service! {
     ) -> Reply<pb::StatusResponse> {
         Ok(Response::new(pb::StatusResponse {
             header: header(6),
-            version: "3.7.4".to_owned(),
+            version: "3.7.5".to_owned(),
             db_size: 20480,
             leader: 12428976124636271536,
             raft_index: 9,

@@ -248,7 +248,7 @@ fn member_identity_is_exported_in_labels() {
     let text = metrics.render(&gauges);
     for line in [
         "etcd_server_id{server_id=\"2e1259d415f2a040\"} 1",
-        "etcd_server_version{server_version=\"3.7.4\"} 1",
+        "etcd_server_version{server_version=\"3.7.5\"} 1",
         "etcd_server_has_leader 1",
         "etcd_server_feature_enabled{name=\"AllAlpha\",stage=\"ALPHA\"} 0",
         "etcd_server_feature_enabled{name=\"FastLeaseKeepAlive\",stage=\"BETA\"} 1",

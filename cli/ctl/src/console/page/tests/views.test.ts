@@ -346,7 +346,7 @@ for (const setting of settings()) {
     test("the cluster shows its members, and is maintained after a question", async () => {
       await open("#cluster");
       const member = page.locator("table tr", { hasText: "leader" });
-      await member.filter({ hasText: "3.7.4" }).waitFor();
+      await member.filter({ hasText: "3.7.5" }).waitFor();
       // A steady rate is a flat line, which has no height to be seen by.
       await page.locator(".plot polyline").first().waitFor({ state: "attached" });
       const [download] = await Promise.all([
