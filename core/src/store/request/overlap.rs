@@ -1,17 +1,15 @@
 //! Detects transactions that write a key twice. The deleted ranges are tracked in an interval set.
 //!
 //! A transaction is rejected if it puts a key twice, or if it both puts a key and deletes a range
-//! that contains the key. Writes in nested transactions count too, with two exceptions:
+//! that contains the key. Writes in nested transactions count too, with three exceptions:
 //!
 //! - The two branches of a nested transaction are allowed to put the same key, because only one of
 //!   them runs.
 //! - As in etcd, no overlap is detected if one nested transaction puts a key and a later nested
 //!   transaction deletes it.
-//!
-//! A delete with no upper bound covers all keys from its start key onward, so Quorate rejects a
-//! transaction that then puts one of those keys. etcd 3.7 accepts that transaction, but cannot
-//! apply it correctly. If the put has `ignore_value` or `ignore_lease`, the etcd members crash.
-//! Otherwise the put is lost at the next compaction.
+//! - As in etcd, a delete with no upper bound overlaps nothing, so one transaction can replace all
+//!   keys. A later put must not keep the value or the lease of a key that it has deleted, because
+//!   that crashes etcd members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -23,7 +21,7 @@ use crate::primitives::error::RequestError;
 
 /// The keys that a list of operations puts and the ranges that it deletes.
 #[derive(Debug, Default)]
-pub(super) struct Changes<'a> {
+struct Changes<'a> {
     puts: BTreeSet<&'a [u8]>,
     deletes: Intervals<'a>,
 }
@@ -36,16 +34,49 @@ struct Intervals<'a>(BTreeMap<&'a [u8], End<'a>>);
 /// them in declaration order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct End<'a> {
-    /// Whether the interval has no upper bound.
-    unbounded: bool,
     key: &'a [u8],
     /// Whether `key` itself is part of the interval.
     inclusive: bool,
 }
 
 /// Checks that the writes in `operations`, including those in nested transactions, do not overlap.
-/// Returns all keys that the operations put and all ranges that they delete.
-pub(super) fn check(operations: &[pb::RequestOp]) -> Result<Changes<'_>, RequestError> {
+pub(super) fn check(operations: &[pb::RequestOp]) -> Result<(), RequestError> {
+    collect(operations)?;
+    check_open_ended_deletes(operations, None).map(drop)
+}
+
+/// Rejects a put that needs a key which an earlier open-ended delete may have removed.
+/// `deleted_from` is the lowest start key of those deletes. Returns its value after `operations`.
+fn check_open_ended_deletes<'a>(
+    operations: &'a [pb::RequestOp],
+    mut deleted_from: Option<&'a [u8]>,
+) -> Result<Option<&'a [u8]>, RequestError> {
+    let lowest = |a: Option<&'a [u8]>, b: Option<&'a [u8]>| a.into_iter().chain(b).min();
+    for request in operations.iter().flat_map(|it| &it.request) {
+        match request {
+            Request::RequestDeleteRange(delete) if delete.range_end[..] == [0] => {
+                deleted_from = lowest(deleted_from, Some(&delete.key));
+            }
+            Request::RequestPut(put) => {
+                let needs_key = put.ignore_value || put.ignore_lease;
+                if needs_key && deleted_from.is_some_and(|first| first <= &put.key[..]) {
+                    return Err(RequestError::DuplicateKey);
+                }
+            }
+            Request::RequestTxn(txn) => {
+                let after_success = check_open_ended_deletes(&txn.success, deleted_from)?;
+                let after_failure = check_open_ended_deletes(&txn.failure, deleted_from)?;
+                deleted_from = lowest(after_success, after_failure);
+            }
+            _ => {}
+        }
+    }
+    Ok(deleted_from)
+}
+
+/// Returns the keys that `operations` put and the bounded ranges that they delete, unless they
+/// overlap.
+fn collect(operations: &[pb::RequestOp]) -> Result<Changes<'_>, RequestError> {
     let mut changes = Changes::default();
     for operation in operations {
         if let Some(Request::RequestDeleteRange(delete)) = &operation.request {
@@ -54,7 +85,7 @@ pub(super) fn check(operations: &[pb::RequestOp]) -> Result<Changes<'_>, Request
     }
     for operation in operations {
         if let Some(Request::RequestTxn(txn)) = &operation.request {
-            changes.add_nested(check(&txn.success)?, check(&txn.failure)?)?;
+            changes.add_nested(collect(&txn.success)?, collect(&txn.failure)?)?;
         }
     }
     for operation in operations {
@@ -102,12 +133,11 @@ impl<'a> Intervals<'a> {
         let first = &request.key[..];
         let end = match &request.range_end[..] {
             [] => End {
-                unbounded: false,
                 key: first,
                 inclusive: true,
             },
+            [0] => return,
             end => End {
-                unbounded: end == [0],
                 key: end,
                 inclusive: false,
             },
@@ -141,14 +171,9 @@ impl<'a> Intervals<'a> {
 
     /// Returns the last interval that starts before `end`.
     fn last_before(&self, end: End<'_>) -> Option<(&'a [u8], End<'a>)> {
-        let bound = match end {
-            End {
-                unbounded: true, ..
-            } => Bound::Unbounded,
-            End {
-                inclusive: true, ..
-            } => Bound::Included(end.key),
-            End { .. } => Bound::Excluded(end.key),
+        let bound = match end.inclusive {
+            true => Bound::Included(end.key),
+            false => Bound::Excluded(end.key),
         };
         let mut before = self.0.range::<[u8], _>((Bound::Unbounded, bound));
         before.next_back().map(|(first, end)| (*first, *end))
@@ -156,7 +181,6 @@ impl<'a> Intervals<'a> {
 
     fn contains(&self, key: &[u8]) -> bool {
         let with_key = End {
-            unbounded: false,
             key,
             inclusive: true,
         };
@@ -179,6 +203,6 @@ impl<'a> Intervals<'a> {
 
 impl End<'_> {
     fn is_after(self, key: &[u8]) -> bool {
-        self.unbounded || key < self.key || (self.inclusive && key == self.key)
+        key < self.key || (self.inclusive && key == self.key)
     }
 }

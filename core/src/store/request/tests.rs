@@ -143,24 +143,23 @@ fn quirks_of_etcds_overlap_check_are_kept() {
 }
 
 #[test]
-fn unbounded_delete_overlaps_all_keys_from_its_start() {
-    let duplicate = Err(DuplicateKey);
+fn open_ended_delete_allows_puts_that_do_not_need_the_deleted_key() {
+    let (duplicate, touch) = (Err(DuplicateKey), || op::touch("b"));
     for first in ["a", "b", "\0"] {
-        assert_eq!(check(vec![delete(first, "\0"), put("b")]), duplicate);
-        assert_eq!(check(vec![put("b"), delete(first, "\0")]), duplicate);
-        assert_eq!(check(vec![inner(delete(first, "\0")), put("b")]), duplicate);
-        assert_eq!(
-            check(vec![delete(first, "\0"), nested(vec![], vec![put("b")])]),
-            duplicate
-        );
+        let delete = || delete(first, "\0");
+        assert_eq!(check(vec![delete(), put("b")]), Ok(()));
+        assert_eq!(check(vec![put("b"), inner(delete())]), Ok(()));
+        // `touch` is a put with `ignore_value`. After the delete, it would crash etcd members.
+        assert_eq!(check(vec![delete(), touch()]), duplicate);
+        assert_eq!(check(vec![inner(delete()), touch()]), duplicate);
+        let otherwise = nested(vec![], vec![touch()]);
+        assert_eq!(check(vec![delete(), otherwise]), duplicate);
+        assert_eq!(check(vec![touch(), delete()]), Ok(()));
+        assert_eq!(check(vec![nested(vec![delete()], vec![touch()])]), Ok(()));
     }
-    assert_eq!(check(vec![delete("c", "\0"), put("b")]), Ok(()));
-    // Only a `range_end` of exactly `\0` makes a range unbounded. This `range_end` is an ordinary
-    // key that sorts before the start key, so the delete covers nothing.
-    assert_eq!(check(vec![delete("a", "\0\u{1}"), put("b")]), Ok(()));
-    // `touch` is a put with `ignore_value`, which keeps the key's current value. Applying that put
-    // after the delete would crash etcd members, because the key no longer has a value.
-    assert_eq!(check(vec![delete("a", "\0"), op::touch("b")]), duplicate);
+    assert_eq!(check(vec![delete("c", "\0"), touch()]), Ok(()));
+    // This `range_end` is an ordinary key below the start key, so the delete covers nothing.
+    assert_eq!(check(vec![delete("a", "\0\u{1}"), touch()]), Ok(()));
 }
 
 #[test]
@@ -187,7 +186,9 @@ fn overlap_check_matches_a_naive_implementation() {
 fn naive_overlap_check(
     operations: &[pb::RequestOp],
 ) -> Option<(Vec<&[u8]>, Vec<&pb::DeleteRangeRequest>)> {
-    let covers = |it: &pb::DeleteRangeRequest, key: &[u8]| is_in_range(key, &it.key, &it.range_end);
+    let covers = |it: &pb::DeleteRangeRequest, key: &[u8]| {
+        it.range_end[..] != [0] && is_in_range(key, &it.key, &it.range_end)
+    };
     let requests = || operations.iter().flat_map(|operation| &operation.request);
     let mut puts = Vec::new();
     let mut deletes: Vec<&pb::DeleteRangeRequest> = Vec::new();

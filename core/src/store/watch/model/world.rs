@@ -97,11 +97,10 @@ impl World {
                 let mut txn = store.begin();
                 for (number, (key, value)) in writes.iter().enumerate() {
                     let key = vec![b'a' + key];
-                    if writes[..number]
-                        .iter()
-                        .any(|(earlier, _)| b'a' + earlier == key[0])
-                    {
-                        continue; // etcd rejects duplicate keys in a transaction.
+                    let mut earlier = writes[..number].iter().filter(|it| b'a' + it.0 == key[0]);
+                    // Only a put after an open-ended delete writes a key again.
+                    if earlier.any(|it| it.1.is_some() || value.is_none()) {
+                        continue;
                     }
                     let previous = txn.get(&key);
                     match value {

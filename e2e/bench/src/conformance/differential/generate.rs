@@ -269,9 +269,8 @@ impl Generator {
         }
     }
 
-    /// Generates a delete with a bounded range, for use in a transaction. etcd 3.7 has a bug with
-    /// unbounded ranges (a `range_end` of `\0`): it misses an overlap with a put in the same
-    /// transaction, and executes both instead of rejecting the transaction.
+    /// Generates a delete with a bounded range, for use in a transaction. After an open-ended delete
+    /// and a put, etcd 3.7 loses the key if it is compacted at that revision.
     fn delete_in_txn(&mut self) -> pb::DeleteRangeRequest {
         let mut delete = self.delete_range();
         if delete.range_end[..] == [0] {

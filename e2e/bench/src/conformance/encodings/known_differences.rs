@@ -54,11 +54,12 @@ const KNOWN_DIFFERENCES: [KnownDifference; 7] = [
         },
     },
     KnownDifference {
-        reason: "etcd accepts a put after an open-ended delete in one transaction, which can crash its members; \
+        reason: "etcd can crash on a put that keeps the value or the lease of a key after an open-ended delete; \
              Quorate rejects it",
         applies: |call, method, etcd, ours| {
-            let is_cause =
-                call.method == "KV/Txn" && contains_message(call, method, &is_open_ended_delete);
+            let is_cause = call.method == "KV/Txn"
+                && contains_message(call, method, &is_open_ended_delete)
+                && contains_message(call, method, &keeps_value_or_lease);
             is_cause && (exited_with(etcd, "panic") || rejected_with(ours, "duplicate key"))
         },
     },
@@ -162,6 +163,10 @@ fn is_open_ended_delete(message: &str, fields: &[Field]) -> bool {
     message == "DeleteRangeRequest" && has_bytes_field(fields, 2, &|range_end| range_end == b"\x00")
 }
 
+fn keeps_value_or_lease(message: &str, fields: &[Field]) -> bool {
+    message == "PutRequest" && (varint_field(fields, 5) != 0 || varint_field(fields, 6) != 0)
+}
+
 /// Whether field 1, which holds the name of a new user or role, is too long for etcd's database.
 fn is_long_name(_: &str, fields: &[Field]) -> bool {
     has_bytes_field(fields, 1, &|name| name.len() > 32_768)
@@ -214,14 +219,14 @@ mod tests {
         let duplicate = "etcdserver: duplicate key given in txn request".to_owned();
         let rejected = Outcome::Rejected(Code::InvalidArgument, duplicate);
         let exited = Outcome::Exited("panicked".to_owned());
-        // Both transactions delete a range and then put "a". `open_ended` deletes all keys from "a"
-        // onward. Quorate and etcd are known to respond differently to that, so `reason` must
-        // excuse the difference. `bounded` deletes only up to "b", so `reason` must not excuse the
-        // same difference.
-        let open_ended = "KV/Txn=12081a060a0161120100120512030a0161";
-        let bounded = "KV/Txn=12081a060a0161120162120512030a0161";
+        // Each transaction deletes a range from "a", and then puts "a". Only an open-ended delete
+        // with `ignore_value` in the put is excused.
+        let open_ended = "KV/Txn=12081a060a0161120100120712050a01612801";
+        let bounded = "KV/Txn=12081a060a0161120162120712050a01612801";
+        let plain_put = "KV/Txn=12081a060a0161120100120512030a0161";
         assert!(reason(open_ended, &succeeded, &rejected).is_some());
         assert!(reason(bounded, &succeeded, &rejected).is_none());
+        assert!(reason(plain_put, &succeeded, &rejected).is_none());
         // etcd and Quorate are known to respond differently to a range request that sorts by
         // version but sets no sort order.
         assert!(reason("KV/Range=0a01613001", &succeeded, &succeeded).is_some());

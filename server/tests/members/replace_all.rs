@@ -1,0 +1,35 @@
+//! Tests a transaction that deletes an open-ended range, and then puts keys in that range.
+
+use quorate_proto::etcdserverpb::request_op::Request::{RequestDeleteRange, RequestPut};
+use quorate_proto::mvccpb::event::EventType::{Delete, Put};
+use quorate_testkit::Member;
+use quorate_testkit::requests::{delete, get, open_watch, physical_compaction, put, txn};
+
+#[tokio::test]
+async fn replaced_keys_survive_a_compaction_and_a_restart() {
+    let mut member = Member::single().started();
+    member.put("dropped", "old").await;
+    let revision = member.put("kept", "old").await + 1;
+    let mut watch = open_watch(member.channel(), "kept", revision).await;
+    assert!(watch.message().await.unwrap().unwrap().created);
+    let replace = txn([
+        RequestDeleteRange(delete("\0", "\0")),
+        RequestPut(put("kept", "new")),
+    ]);
+    member.kv().txn(replace).await.unwrap();
+    let events = watch.message().await.unwrap().unwrap().events;
+    let types = Vec::from_iter(events.iter().map(|it| it.r#type()));
+    assert_eq!(types, [Delete, Put]);
+
+    for compacted in [revision, member.put("later", "").await] {
+        let compaction = physical_compaction(compacted);
+        member.kv().compact(compaction).await.unwrap();
+        member.defragment().await;
+        member.kill();
+        member.start();
+        let kv = member.range(get("kept")).await.kvs.remove(0);
+        assert_eq!((kv.create_revision, kv.version), (revision, 1));
+        assert_eq!(kv.value, "new");
+        assert!(!member.has_key("dropped").await);
+    }
+}
