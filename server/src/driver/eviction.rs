@@ -78,6 +78,9 @@ impl<D: SharedDisk> Worker for EvictionWorker<D> {
             if space.needs_replaced_files.swap(false, Ordering::Relaxed) {
                 self.offloader.release_replaced_files();
             }
+            if let Some(bytes) = self.offloader.replaced_bytes() {
+                space.replaced_bytes.store(bytes, Ordering::Relaxed);
+            }
             self.offloader.poll();
             memory.set_cache(budget, self.state.view.value_usage());
         }

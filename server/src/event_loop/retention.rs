@@ -1,6 +1,8 @@
 //! Bounds the history that slow watches retain. A watch that keeps falling behind would otherwise
 //! hold the history of all keys, up to the quota.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use tracing::warn;
 
 use crate::state::ServerState;
@@ -18,17 +20,23 @@ pub(super) struct Retention {
 impl Retention {
     /// Records that a compaction waits, and returns the revision up to which it must not.
     pub(super) fn needed_history(&mut self, state: &ServerState) -> i64 {
-        if !self.is_excessive(state.size_bytes()) {
+        let replaced_bytes = state.vitals.space.replaced_bytes.load(Relaxed);
+        if !self.is_excessive(state.size_bytes(), replaced_bytes) {
             return state.needed_history();
         }
-        warn!("the data has grown too much while a compaction waited for slow watchers");
+        warn!(
+            "the data or its files have grown too much while a compaction waited for slow watchers"
+        );
         self.initial_bytes = None;
         i64::MAX
     }
 
-    fn is_excessive(&mut self, size_bytes: u64) -> bool {
+    /// History that does not fit in the value cache keeps deleted files, whose `replaced_bytes` can
+    /// far exceed that history. The volume is sized for one extra copy of the data.
+    fn is_excessive(&mut self, size_bytes: u64, replaced_bytes: u64) -> bool {
         let initial = *self.initial_bytes.get_or_insert(size_bytes);
-        size_bytes.saturating_sub(initial) > GROWTH_BYTES_MIN.max(initial / 4)
+        let has_grown = size_bytes.saturating_sub(initial) > GROWTH_BYTES_MIN.max(initial / 4);
+        has_grown || replaced_bytes > size_bytes + GROWTH_BYTES_MIN
     }
 }
 
@@ -41,7 +49,7 @@ mod tests {
         for (initial, growth) in [(1 << 20, 128 << 20), (4 << 30, 1 << 30)] {
             let mut retention = Retention::default();
             let sizes = [initial, initial / 2, initial + growth, initial + growth + 1];
-            let excessive = sizes.map(|size| retention.is_excessive(size));
+            let excessive = sizes.map(|size| retention.is_excessive(size, 0));
             assert_eq!(excessive, [false, false, false, true]);
         }
     }

@@ -101,6 +101,19 @@ fn dropped_write_is_canceled_unless_it_was_detached() {
 }
 
 #[tokio::test]
+async fn retained_history_is_needed_once_it_keeps_too_many_deleted_files() {
+    let event_loop = event_loop();
+    let (state, mut retention) = (event_loop.state(), super::retention::Retention::default());
+    for (beyond_data, needed) in [(128 << 20, 0), (129 << 20, i64::MAX)] {
+        let (bytes, space) = (state.size_bytes() + beyond_data, &state.vitals.space);
+        space
+            .replaced_bytes
+            .store(bytes, std::sync::atomic::Ordering::Relaxed);
+        assert_eq!(retention.needed_history(state), needed);
+    }
+}
+
+#[tokio::test]
 async fn retained_history_is_needed_before_memory_is_full() {
     let event_loop = event_loop();
     let (state, memory) = (event_loop.state(), &event_loop.state().vitals.memory);

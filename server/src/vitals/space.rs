@@ -18,6 +18,8 @@ pub(crate) struct SharedSpace {
     pub(crate) drops_spare: AtomicBool,
     /// Passes `SpaceCommand::ReleaseReplacedFiles` to the eviction thread, which resets it.
     pub(crate) needs_replaced_files: AtomicBool,
+    /// The size of the deleted checkpoints and WAL segments that values are still read from.
+    pub(crate) replaced_bytes: AtomicU64,
     /// Counts `SpaceCommand::ReleaseHistory`, for the snapshot writers.
     pub(crate) history_requests: AtomicU64,
     pub(crate) wal_tail_bytes: AtomicU64,

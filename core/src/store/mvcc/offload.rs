@@ -102,29 +102,45 @@ impl OffloadHandle {
             return false;
         };
         self.rewrite(&chunk, |row, out| {
-            let value = FileValue::new(row.stored, row.file.filter(|_| is_in(class, row))?);
-            let read = value
-                .load(Access::Sequential)
-                .and_then(|()| value.append_loaded(out));
-            self.shared
-                .damage
-                .check(read)
-                .ok()
-                .map(|()| Moved::ToMemory)
+            is_in(class, row).then(|| self.load_row(row, out))?
         });
         true
     }
 
     /// Runs one step of a scan that points the values in outdated files at the checkpoint. Pass 0
     /// for the first step. Returns the `from` for the next step, or `None` at the end.
-    pub(crate) fn relocate(&self, from: usize, locator: &mut impl ValueLocator) -> Option<usize> {
+    ///
+    /// The checkpoint lacks the compacted values that a slow watch still needs. Up to `copy_bytes`
+    /// of them move to memory, because each could otherwise keep a whole replaced checkpoint.
+    pub(crate) fn relocate(
+        &self,
+        from: usize,
+        locator: &mut impl ValueLocator,
+        mut copy_bytes: usize,
+    ) -> Option<usize> {
         let is_outdated = |file: &Arc<BackingFile>| locator.is_outdated(file);
         let (chunk, next) = self.shared.read().arena.find_outdated(from, is_outdated)?;
         if let Some(chunk) = chunk {
             locator.select_entries(chunk.entries.0, chunk.entries.1);
-            self.rewrite(&chunk, |row, out| relocate_row(row, locator, out));
+            self.rewrite(&chunk, |row, out| {
+                row.file.filter(|file| locator.is_outdated(file))?;
+                relocate_row(row, locator, out).or_else(|| {
+                    copy_bytes = copy_bytes.checked_sub(value_len(row.stored))?;
+                    self.load_row(row, out)
+                })
+            });
         }
         Some(next)
+    }
+
+    /// Appends the whole record of a file-backed row.
+    fn load_row(&self, row: FrozenRow<'_>, out: &mut Vec<u8>) -> Option<Moved> {
+        let value = FileValue::new(row.stored, row.file?);
+        let read = value
+            .load(Access::Sequential)
+            .and_then(|()| value.append_loaded(out));
+        self.shared.damage.check(read).ok()?;
+        Some(Moved::ToMemory)
     }
 
     fn rewrite(
@@ -183,7 +199,6 @@ fn relocate_row(
     locator: &mut impl ValueLocator,
     out: &mut Vec<u8>,
 ) -> Option<Moved> {
-    row.file.filter(|file| locator.is_outdated(file))?;
     let (found, file) = locator.find_record(row.revision)?;
     // The revision identifies the record and the checksum verifies it, so the old file is not read.
     let stub = Stub::of_record(&found).filter(|it| *it == Stub::parse(row.stored))?;

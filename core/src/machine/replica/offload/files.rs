@@ -190,9 +190,20 @@ impl<D: Disk> BackingFiles<D> {
     /// the same index has replaced. A WAL segment or an older checkpoint is obsolete if the newest
     /// checkpoint covers all of its Raft entries.
     pub(super) fn has_outdated(&self) -> bool {
+        self.outdated().next().is_some()
+    }
+
+    /// Returns the total size of those files.
+    pub(super) fn outdated_bytes(&self) -> u64 {
+        self.outdated()
+            .map(|it| it.content.bytes().len() as u64)
+            .sum()
+    }
+
+    fn outdated(&self) -> impl Iterator<Item = &Arc<BackingFile>> {
         self.mapped
             .iter()
-            .any(|it| is_in_use(it) && self.is_outdated(it))
+            .filter(|it| is_in_use(it) && self.is_outdated(it))
     }
 
     /// Releases the resident pages of all mapped files.

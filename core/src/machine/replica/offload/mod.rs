@@ -6,6 +6,9 @@
 //! reference is redirected to that checkpoint, and later to each newer one. While the budget has
 //! space, as after a restart, the newest file-backed values are copied to the heap.
 //!
+//! A compacted value that a slow watch still needs is in no new checkpoint, so it returns to the
+//! heap if the budget allows.
+//!
 //! Offloading writes nothing to disk and never affects a response. A purged or replaced file still
 //! uses disk space until all references into it have been redirected to a newer file. If a file is
 //! unreadable, offloading skips it and leaves error handling to the code that needs the file.
@@ -132,9 +135,16 @@ impl<D: Disk> Offloader<D> {
     pub fn step(&mut self) -> bool {
         let usage = self.offloads.usage();
         // Eviction comes first, because only the other tasks can wait without using up memory.
-        let has_worked = self.evict(&usage) || self.admit(&usage) || self.relocate();
+        let has_worked = self.evict(&usage) || self.admit(&usage) || self.relocate(&usage);
         self.has_read |= has_worked;
         self.relocator.step() || has_worked
+    }
+
+    /// Returns the size of the replaced files that values are still read from, or `None` while a
+    /// scan is moving values out of them.
+    pub fn replaced_bytes(&self) -> Option<u64> {
+        let is_idle = self.scan_cursor.is_none();
+        is_idle.then(|| self.files.outdated_bytes())
     }
 
     fn refresh(&mut self, usage: &ValueUsage) {
@@ -168,11 +178,14 @@ impl<D: Disk> Offloader<D> {
         })
     }
 
-    fn relocate(&mut self) -> bool {
+    fn relocate(&mut self, usage: &ValueUsage) -> bool {
         let Some(from) = self.scan_cursor else {
             return false;
         };
-        self.scan_cursor = self.offloads.relocate(from, &mut self.files);
+        // A full cache can take a little more, and then evicts other values.
+        let bytes_max = self.budget.bytes().saturating_add(self.budget.bytes() / 8);
+        let copy_bytes = bytes_max.saturating_sub(usage.cached_bytes());
+        self.scan_cursor = self.offloads.relocate(from, &mut self.files, copy_bytes);
         if self.scan_cursor.is_none() {
             self.relocator.on_store_moved();
         }

@@ -150,6 +150,28 @@ fn no_reader_keeps_a_replaced_checkpoint_whose_space_is_needed() {
 }
 
 #[test]
+fn history_that_a_watch_retains_keeps_replaced_checkpoints_only_beyond_the_cache_budget() {
+    for (budget, keeps_checkpoints) in [(6 * VALUE_BYTES, false), (0, true)] {
+        let mut member = Member::with_file_backed_values();
+        member.offloader.set_budget(CacheBudget::new(budget));
+        let view = member.store.view();
+        let (_pin, retained) = (view.pin_current(), view.history((0, 0), usize::MAX));
+        for key in ["38", "39", "40"] {
+            member.put(key, b"");
+            member.store.compact(member.store.revision()).unwrap();
+            member.checkpoint();
+            member.run_until_idle();
+        }
+        let replaced_bytes = member.offloader.replaced_bytes().unwrap() as usize;
+        match keeps_checkpoints {
+            true => assert!(replaced_bytes > 3 * KEYS * VALUE_BYTES),
+            false => assert_eq!(replaced_bytes, 0),
+        }
+        assert!(view.history((0, 0), KEYS) == retained);
+    }
+}
+
+#[test]
 fn a_stalled_reader_of_keys_needs_no_file() {
     let mut member = Member::with_file_backed_values();
     let reader = Reader::begin(&member, true);
