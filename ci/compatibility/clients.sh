@@ -9,7 +9,7 @@ source ci/lib/tools.sh
 sources=e2e/chaos/programs
 programs=target/chaos-programs/bin
 page=docs/reference/clients.md
-jetcd=0.8.6
+jetcd=(0.8.5 0.8.6)
 
 if [ "${1:-}" != --isolated ]; then
     require_network_namespaces
@@ -19,7 +19,7 @@ if [ "${1:-}" != --isolated ]; then
     debian_tool ip iproute2
     debian_tool curl curl
     debian_tool openssl openssl
-    JETCD_VERSIONS=$jetcd "$sources/build.sh" go older_go etcdctl java node python rust
+    JETCD_VERSIONS=${jetcd[*]} "$sources/build.sh" go older_go etcdctl java node python rust
     # The PID namespace ends every server and client when this script exits.
     isolate=(unshare --net --pid --fork --kill-child --mount-proc)
     [ "$EUID" = 0 ] || isolate+=(--map-root-user)
@@ -59,7 +59,9 @@ etcdctl="Debian's etcdctl $("$programs/../etcdctl/usr/bin/etcdctl" version | sed
 client etcdctl-check "$etcdctl"
 client etcdctl-maintenance-check "$etcdctl, maintenance"
 client pyetcd-workload "Python \`grpcio\` $(pinned python/requirements.txt grpcio)"
-client "jetcd-$jetcd-workload" "Java jetcd $jetcd"
+for version in "${jetcd[@]}"; do
+    client "jetcd-$version-workload" "Java jetcd $version"
+done
 client node-workload "Node.js \`etcd3\` $(pinned node/package.json etcd3)"
 client rust-workload "Rust \`etcd-client\` $(pinned rust/Cargo.toml etcd-client)"
 client etcd3gw-workload "Python \`etcd3gw\` $(pinned python/requirements.txt etcd3gw) (JSON)"

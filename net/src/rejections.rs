@@ -71,7 +71,7 @@ impl RejectionLog {
 impl ConnectionLog {
     /// Logs that the connection is closed for `reason`, with etcd's message.
     pub fn reject_connection(&self, reason: impl Display) {
-        self.write("connection", &reason);
+        self.write("rejected connection", &reason);
     }
 
     /// Logs an error of an HTTP/1 connection if an invalid request has caused it.
@@ -88,7 +88,13 @@ impl ConnectionLog {
 
     /// Logs that one request failed for `reason`, while the connection stays open.
     pub(crate) fn reject_stream(&self, reason: impl Display) {
-        self.write("stream", &reason);
+        self.write("rejected stream", &reason);
+    }
+
+    /// Logs that the client must queue its further calls.
+    pub fn on_stream_limit(&self, limit: u32) {
+        let reason = format!("further calls wait, because --max-concurrent-streams is {limit}");
+        self.write("reached stream limit", &reason);
     }
 
     fn write(&self, what: &str, reason: &dyn Display) {
@@ -103,7 +109,7 @@ impl ConnectionLog {
             "remote-addr" = %self.remote,
             error = %reason,
             suppressed = (suppressed > 0).then_some(suppressed),
-            "rejected {what} on {endpoint} endpoint"
+            "{what} on {endpoint} endpoint"
         );
     }
 }

@@ -67,6 +67,12 @@ const LARGE_HEADERS_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Bytes that RFC 9113 adds to the size of each header field.
 const HEADER_OVERHEAD: usize = 32;
 
+/// Interprets `--max-concurrent-streams`. As in etcd, the default is no limit: jetcd needs a stream
+/// for each watcher, and a client at the limit waits forever, even with its other calls.
+pub fn streams_max(flag: u32) -> Option<u32> {
+    Some(flag).filter(|it| ![0, u32::MAX].contains(it))
+}
+
 /// Per-connection memory budget for calls with large headers.
 #[derive(Clone, Debug)]
 pub struct HeaderBudget(Arc<Semaphore>);

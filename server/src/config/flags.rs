@@ -168,7 +168,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     flag(Member, "backend-batch-limit", Signed, "0", NoEffect(NO_BOLT), "Maximum number of operations per backend commit."),
     flag(Member, "max-txn-ops", U64, "128", Works, "Maximum number of operations in a transaction."),
     flag(Member, "max-request-bytes", U64, "1572864", Works, "Maximum size of a client request, in bytes."),
-    flag(Member, "max-concurrent-streams", U32, "4294967295", Works, "Maximum number of concurrent streams per client connection. The default value means 16384; in etcd, it means unlimited."),
+    flag(Member, "max-concurrent-streams", U32, "4294967295", Works, "Maximum number of concurrent streams per client connection. The default value means unlimited."),
     flag(Member, "grpc-keepalive-min-time", Duration, "5s", NoEffect("client pings are not rate-limited"), "Minimum interval between keepalive pings from a client."),
     flag(Member, "grpc-keepalive-interval", Duration, "2h", Works, "Interval between keepalive pings to clients (0 to disable)."),
     flag(Member, "grpc-keepalive-timeout", Duration, "20s", Works, "Close a client connection that does not acknowledge a ping within this time (0 to disable)."),

@@ -80,6 +80,11 @@ impl Watches {
         self.hub.accepts(id)
     }
 
+    /// See [`Hub::is_exhausted`].
+    pub(crate) fn is_exhausted(&self, id: StreamId) -> bool {
+        self.hub.is_exhausted(id)
+    }
+
     /// Handles a client's request on stream `id`.
     pub(crate) fn handle(&mut self, id: StreamId, request: pb::WatchRequest) {
         // Subscribe to new revisions before handling the request, which reads the store, so that no

@@ -23,6 +23,7 @@ use tokio::time::{Instant, timeout};
 use tonic::body::Body;
 
 use super::exchange::{self, RequestBody, Unsent};
+use super::stream_limit::StreamLimit;
 use super::streams::Streams;
 use super::{ClientIdentity, Traffic, endpoints};
 use crate::admission::accounting;
@@ -51,6 +52,7 @@ pub(super) async fn serve(
     let limits = &event_loop.state().limits;
     let mut streams = Streams::new(event_loop.clone(), io.enable_teardown());
     let last_read = io.last_read();
+    let mut stream_limit = StreamLimit::new(event_loop.state(), log.clone());
     let io = Http2Stream::new(io, log);
     let mut connection = settings(limits).handshake(io).await?;
     let pings = connection
@@ -72,7 +74,7 @@ pub(super) async fn serve(
         if keepalive_failed.as_mut().poll(context).is_ready() {
             connection.abrupt_shutdown(Reason::NO_ERROR);
         }
-        streams.poll(context, |context: &mut Context<'_>| {
+        let polled = streams.poll(context, |context: &mut Context<'_>| {
             connection.poll_accept(context).map(|next| match next {
                 Some(Ok((request, respond))) => {
                     ControlFlow::Continue(router.route(request, respond))
@@ -80,7 +82,9 @@ pub(super) async fn serve(
                 Some(Err(error)) => ControlFlow::Break(Err(error)),
                 None => ControlFlow::Break(Ok(())),
             })
-        })
+        });
+        stream_limit.update(streams.len());
+        polled
     })
     .await;
     streams.drop_incrementally().await;
@@ -90,12 +94,14 @@ pub(super) async fn serve(
 fn settings(limits: &Limits) -> Builder {
     let mut builder = Builder::new();
     builder
-        .max_concurrent_streams(limits.streams_max())
         .max_pending_accept_reset_streams(http2::CANCELLED_CALLS_MAX)
         .max_local_error_reset_streams(Some(http2::STREAM_ERRORS_MAX))
         .max_header_list_size(http2::HEADER_BYTES_MAX)
         .initial_window_size(http2::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(http2::CONNECTION_WINDOW_BYTES);
+    if let Some(streams_max) = limits.streams_max() {
+        builder.max_concurrent_streams(streams_max);
+    }
     builder
 }
 

@@ -12,6 +12,7 @@ mod http2;
 pub mod listener;
 mod local_member;
 pub(crate) mod peer;
+mod stream_limit;
 mod streams;
 pub use crate::compat::io::*;
 #[cfg(test)]

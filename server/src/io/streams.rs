@@ -35,6 +35,10 @@ impl Streams {
         }
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.streams.len()
+    }
+
     /// Polls the HTTP/2 connection and its streams until they all block, or until the connection
     /// has used up its scheduling quantum and must yield to other connections. `accept` polls the
     /// connection, and returns either a new stream or the connection's final result.

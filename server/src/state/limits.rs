@@ -54,20 +54,9 @@ impl Limits {
     /// The allowance for gRPC overhead that etcd adds to `--max-request-bytes`.
     const RECEIVE_OVERHEAD: usize = 512 * 1024;
 
-    /// The maximum number of streams per connection if `--max-concurrent-streams` is left at its
-    /// default, which means unlimited in etcd. Without a limit, one connection can exhaust the
-    /// server's memory by opening streams that never send a request.
-    ///
-    /// The server advertises this limit to clients. A client that reaches the limit queues further
-    /// RPCs.
-    const STREAMS_MAX: u32 = 16_384;
-
-    /// Returns the maximum number of open streams per HTTP/2 connection.
-    pub fn streams_max(&self) -> u32 {
-        match self.concurrent_streams_max {
-            u32::MAX => Self::STREAMS_MAX,
-            limited => limited,
-        }
+    /// Returns the maximum number of open streams per HTTP/2 connection, if there is one.
+    pub fn streams_max(&self) -> Option<u32> {
+        quorate_net::http2::streams_max(self.concurrent_streams_max)
     }
 
     /// Returns Raft's election timeout, from which `leader_loss` is derived.

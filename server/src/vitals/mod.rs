@@ -17,6 +17,7 @@ mod tls;
 mod watchdog;
 
 use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
 
 pub(crate) use self::availability::SharedAvailability;
 pub use self::cpu::CpuWaits;
@@ -43,6 +44,7 @@ pub struct Vitals {
     /// The CPU scheduling delay of the latency-critical threads.
     pub waits: CpuWaits,
     pub(crate) availability: SharedAvailability,
+    pub(crate) connections_at_stream_limit: AtomicU64,
     pub(crate) crashes: crashes::Crashes,
     pub(crate) memory: memory::Memory,
     pub(crate) repair: Repair,

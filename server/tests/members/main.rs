@@ -6,6 +6,7 @@ mod auth_table;
 mod availability;
 mod client_metrics;
 mod client_security;
+mod closed_watches;
 mod concurrency;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod consensus_thread;
@@ -46,6 +47,7 @@ mod proxy;
 mod quota;
 mod raft_entries;
 mod rejoin;
+mod replace_all;
 mod required_auth;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod seccomp;

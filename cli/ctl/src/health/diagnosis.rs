@@ -172,6 +172,7 @@ pub(crate) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
         ));
     }
     findings.extend(check_connections(&metrics).or_else(|| check_open_files(&metrics)));
+    findings.extend(check_streams(&metrics));
     findings
 }
 
@@ -335,6 +336,20 @@ pub(super) fn check_connections(metrics: &Metrics<'_>) -> Option<Finding> {
         )
         .warning_if(share < 1.0)
     })
+}
+
+fn check_streams(metrics: &Metrics<'_>) -> Option<Finding> {
+    metrics
+        .is_set("quorate_connections_at_stream_limit")
+        .then(|| {
+            finding(
+            "too many streams: a connection has reached --max-concurrent-streams, so its further \
+             calls wait",
+            "search the member's log for `reached stream limit` to find the client, or remove the \
+             flag",
+        )
+        .warning()
+        })
 }
 
 fn check_open_files(metrics: &Metrics<'_>) -> Option<Finding> {

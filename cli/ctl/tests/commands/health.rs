@@ -546,6 +546,27 @@ async fn backup_keys_and_their_order_are_compared() {
 }
 
 #[tokio::test]
+async fn a_connection_at_the_stream_limit_is_logged_and_reported_until_it_closes() {
+    let member = Member::single()
+        .with_flag("--max-concurrent-streams", 20)
+        .started();
+    let (endpoint, cause) = (member.client_address(), "too many streams");
+    let (channel, mut watches) = (requests::channel(&endpoint), Vec::new());
+    for _ in 0..19 {
+        watches.push(requests::open_watch(channel.clone(), "k", 0).await);
+    }
+    assert!(!health(&endpoint, &[]).contains(cause));
+    watches.push(requests::open_watch(channel, "k", 0).await);
+    diagnosis(&endpoint, &["--strict"], cause).await;
+    member.wait_for_log("reached stream limit on client endpoint");
+    drop(watches);
+    wait_until("the warning ends", async || {
+        !health(&endpoint, &[]).contains(cause)
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn connections_are_reported_near_their_limit_and_at_it() {
     let mut cluster = Cluster::temporary(2).map(|it| it.with_shell_setup("ulimit -n 1024"));
     let metrics = format!("http://{}", free_address());

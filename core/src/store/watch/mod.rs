@@ -221,6 +221,14 @@ impl Hub {
             .is_some_and(|stream| stream.queued_responses() < QUEUED_RESPONSES_MAX)
     }
 
+    /// Returns whether the stream has sent everything, and will send no more without a new request.
+    pub fn is_exhausted(&self, id: StreamId) -> bool {
+        let has_ended =
+            |key: &WatcherKey| matches!(self.watchers[key].state, WatchState::Compacted);
+        let stream = self.streams.get(&id);
+        stream.is_none_or(|it| it.is_idle() && it.watches.values().all(has_ended))
+    }
+
     /// Handles a client's create, cancel or progress request. The request is ignored if its type is
     /// unknown or if the stream is closed.
     pub fn handle(&mut self, now: Time, id: StreamId, request: pb::WatchRequest, view: &View) {

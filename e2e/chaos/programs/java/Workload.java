@@ -37,6 +37,7 @@ public final class Workload {
     private static final long ERROR_PAUSE_MS = 500;
     private static final long LEASE_TTL_SECONDS = 3;
     private static final long CHECK_TTL_SECONDS = 60;
+    private static final int CHECK_WRITES_AFTER_CLOSE = 6;
 
     private final Client client;
     private final KV kv;
@@ -179,8 +180,10 @@ public final class Workload {
         Watch.Listener listener = Watch.listener(
             response -> response.getEvents().forEach(event ->
                 received.add(event.getEventType() + " " + event.getKeyValue().getValue().toString(UTF_8))),
-            error -> received.add(error.toString()));
-        client.getWatchClient().watch(key, WatchOption.builder().withRevision(revision).build(), listener);
+            error -> received.add(error.toString()),
+            () -> received.add("completed"));
+        Watch.Watcher watcher =
+            client.getWatchClient().watch(key, WatchOption.builder().withRevision(revision).build(), listener);
         long lease = client.getLeaseClient().grant(CHECK_TTL_SECONDS).get().getID();
         TxnResponse response = kv.txn()
             .If(new Cmp(key, Cmp.Op.EQUAL, CmpTarget.value(bytes("created"))))
@@ -199,6 +202,15 @@ public final class Workload {
             if (!event.equals(expected)) {
                 fail("The watch returned " + event + " instead of " + expected);
             }
+        }
+        // The server may end the closed watcher's stream, which must not reach the listener. The
+        // writes give it time to do so on each connection.
+        watcher.close();
+        for (int round = 0; round < CHECK_WRITES_AFTER_CLOSE; round++) {
+            kv.delete(key).get();
+        }
+        if (!List.copyOf(received).equals(List.of("completed"))) {
+            fail("The closed watcher reported " + received);
         }
     }
 

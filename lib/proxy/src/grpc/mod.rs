@@ -75,9 +75,6 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// A timeout long enough never to expire, used when the keepalive timeout is disabled.
 const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
-/// The maximum number of concurrent HTTP/2 streams per connection if `--max-concurrent-streams` is
-/// left at its default. A Quorate server has the same limit.
-const STREAMS_MAX: u32 = 16_384;
 
 /// Runs the gRPC proxy until the process is terminated.
 pub(super) fn run(values: &Arguments, arguments: &[String]) -> Result<(), String> {
@@ -254,10 +251,9 @@ fn build_services(
             next_member: AtomicUsize::new(0),
             fetches: Semaphore::new(http_endpoints::FETCHES_MAX),
         },
-        streams_max: match u32::try_from(values.uint("max-concurrent-streams")) {
-            Ok(u32::MAX) | Err(_) => STREAMS_MAX,
-            Ok(limit) => limit,
-        },
+        streams_max: u32::try_from(values.uint("max-concurrent-streams"))
+            .ok()
+            .and_then(quorate_net::http2::streams_max),
         keepalive_interval: Some(values.duration("grpc-keepalive-interval"))
             .filter(|interval| !interval.is_zero()),
         keepalive_timeout: match values.duration("grpc-keepalive-timeout") {

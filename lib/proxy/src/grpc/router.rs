@@ -63,7 +63,7 @@ pub(super) struct ProxyServices {
     /// The message logger, if `--experimental-enable-grpc-logging` is set.
     pub(super) logging: Option<MessageLogger>,
     pub(super) http: HttpEndpoints,
-    pub(super) streams_max: u32,
+    pub(super) streams_max: Option<u32>,
     pub(super) keepalive_interval: Option<Duration>,
     pub(super) keepalive_timeout: Duration,
 }

@@ -216,9 +216,9 @@ async fn setting(echo: &EchoServer, wanted: u16) -> Option<u32> {
 }
 
 #[tokio::test]
-async fn the_streams_of_a_connection_are_limited_without_a_flag() {
+async fn the_streams_of_a_connection_are_unlimited_without_a_flag() {
     let max_concurrent_streams = setting(&EchoServer::start(1), 3).await;
-    assert_eq!(max_concurrent_streams, Some(16_384));
+    assert_eq!(max_concurrent_streams, None);
 }
 
 #[tokio::test]

@@ -15,6 +15,7 @@ pub(super) mod snapshot_writer;
 mod watch;
 mod watch_body;
 mod watch_encoding;
+mod watch_end;
 mod watch_memory;
 
 use std::convert::Infallible;

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Instant;
 
 use futures_util::{Stream, stream};
@@ -26,6 +26,7 @@ use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
 use super::watch_body::{ChargedResponse, WatchBody};
 use super::watch_encoding::fill_header;
+use super::watch_end::StreamEnd;
 use super::watch_memory::WatchMemory;
 use super::{Api, kv};
 use crate::event_loop::EventLoop;
@@ -46,6 +47,7 @@ impl watch_server::Watch for Api {
         let caller = self.caller(&request);
         let is_compressed = kv::is_compressed(&request);
         let on_outage = OnOutage::RequireProgress.if_requested(request.metadata().as_ref());
+        let end = StreamEnd::for_client(request.metadata().as_ref());
         let spans = WatchSpans {
             trace: TraceContext::of(&request),
             pending: VecDeque::new(),
@@ -57,6 +59,7 @@ impl watch_server::Watch for Api {
             requests: Some(request.into_inner()),
             caller,
             pending_auth: None,
+            end,
             memory: WatchMemory::new(self.state().gates.events.clone()),
             spans,
             held: HeldWatches::new(&self.state().holdings),
@@ -77,12 +80,12 @@ impl watch_server::Watch for Api {
 /// stream.
 struct WatchSession {
     id: StreamId,
-    /// The client's requests, or `None` once the client has half-closed the stream. Responses
-    /// continue until the client disconnects.
+    /// The client's requests, or `None` once the client has half-closed the stream.
     requests: Option<Streaming<pb::WatchRequest>>,
     caller: Caller,
     /// The create request that is being authorized, if any.
     pending_auth: Option<AuthFuture>,
+    end: StreamEnd,
     memory: WatchMemory,
     spans: WatchSpans,
     held: HeldWatches,
@@ -151,6 +154,9 @@ impl WatchSession {
                     break;
                 };
                 self.pending_auth = None;
+                if permitted.is_err() {
+                    self.end.on_denial();
+                }
                 self.caller.event_loop().watches(|watches| match permitted {
                     Ok(()) => watches.handle(self.id, create_request(create)),
                     Err(error) => watches.reject(self.id, &create, &error),
@@ -177,6 +183,12 @@ impl WatchSession {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the stream can never carry another response.
+    fn is_exhausted(&self) -> bool {
+        let event_loop = self.caller.event_loop();
+        self.requests.is_none() && event_loop.watches(|watches| watches.is_exhausted(self.id))
     }
 
     fn handle_request(&mut self, request: pb::WatchRequest) {
@@ -240,7 +252,13 @@ impl Stream for WatchSession {
         let pull = |budget: ReplyBudget<'_>, context: &Context<'_>| {
             next_response(this.caller.event_loop(), this.id, budget, context)
         };
-        let (pulled, charge) = ready!(this.memory.poll_reply(context, pull))?;
+        let Poll::Ready(reply) = this.memory.poll_reply(context, pull) else {
+            return match self.is_exhausted().then(|| self.end.status()).flatten() {
+                Some(status) => Poll::Ready(status.err().map(Err)),
+                None => Poll::Pending,
+            };
+        };
+        let (pulled, charge) = reply?;
         if let Pulled::Reply(reply) = &pulled {
             // Clients resume the watches of a broken stream, but not a canceled watch.
             if reply.is_damaged && self.caller.state().status().members.len() > 1 {

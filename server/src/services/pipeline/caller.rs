@@ -31,7 +31,7 @@ const BEARER: &str = "Bearer ";
 
 /// The metadata key that marks a call as forwarded by a JSON gateway. For such a call, the
 /// connection's client certificate is not used to identify the user.
-const GATEWAY_KEY: &str = "grpcgateway-accept";
+pub(crate) const GATEWAY_KEY: &str = "grpcgateway-accept";
 
 /// A request extension that holds the common name of the client's certificate, which is used as the
 /// user name.

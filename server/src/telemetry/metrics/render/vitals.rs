@@ -57,6 +57,9 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
     out.metric("quorate_file_backed_value_bytes")
         .help("Size of the values that are read from the checkpoint or the WAL.")
         .gauge(vitals.memory.file_backed_bytes.load(Relaxed));
+    out.metric("quorate_connections_at_stream_limit")
+        .help("Client connections whose further calls wait for --max-concurrent-streams.")
+        .gauge(vitals.connections_at_stream_limit.load(Relaxed));
     out.metric("quorate_log_dropped_lines_total")
         .help("Log lines dropped because an output was stalled or failing.")
         .counter(quorate_daemon::log::dropped_lines());

@@ -164,7 +164,7 @@ fn dashboard_shows_every_quorate_only_metric() {
         .into_iter()
         .filter(|name| name.starts_with("quorate_"))
         .collect();
-    assert_eq!(quorate_only.len(), 65);
+    assert_eq!(quorate_only.len(), 66);
     assert!(quorate_only.is_subset(&queried), "{quorate_only:?}");
 }
 
