@@ -61,8 +61,12 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["Hub::finish_large", "LargeRevision::read_responses"],
     ),
     (
-        "It only ends a watch's retention sooner, as the simulator's stalled watchers do.",
-        &["Hub::release_history"],
+        "They only end a watch's retention sooner, as the simulator's stalled watchers do.",
+        &["Hub::release_history", "Offloader::replaced_bytes"],
+    ),
+    (
+        "It only decides when a gRPC stream without watches ends.",
+        &["Hub::is_exhausted"],
     ),
     (
         "It only guards against an operator's restore under a running member, on a real disk.",

@@ -151,7 +151,7 @@ fn no_reader_keeps_a_replaced_checkpoint_whose_space_is_needed() {
 
 #[test]
 fn history_that_a_watch_retains_keeps_replaced_checkpoints_only_beyond_the_cache_budget() {
-    for (budget, keeps_checkpoints) in [(6 * VALUE_BYTES, false), (0, true)] {
+    for (budget, keeps_checkpoints) in [(KEYS / 2 * VALUE_BYTES, false), (0, true)] {
         let mut member = Member::with_file_backed_values();
         member.offloader.set_budget(CacheBudget::new(budget));
         let view = member.store.view();
