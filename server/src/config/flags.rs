@@ -175,7 +175,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     flag(Member, "socket-reuse-port", Bool, "false", Works, "Set SO_REUSEPORT on listeners."),
     flag(Member, "socket-reuse-address", Bool, "false", NoEffect("listeners always set SO_REUSEADDR"), "Set SO_REUSEADDR on listeners."),
     flag(Member, "enable-grpc-gateway", Bool, "true", Works, "Serve the v3 API as JSON over HTTP under /v3/."),
-    flag(Member, "raft-read-timeout", Duration, "5s", Works, "Read timeout for peer connections (minimum 5s plus four election timeouts)."),
+    flag(Member, "raft-read-timeout", Duration, "5s", Works, "Read timeout for peer connections (minimum 5s)."),
     flag(Member, "raft-write-timeout", Duration, "5s", Works, "Write timeout for peer connections (minimum 5s)."),
     flag(Member, "feature-gates", Kind::Gates, "", Works, "Comma-separated feature gates to set, each as NAME=true|false."),
 

@@ -17,21 +17,11 @@ use crate::config::{MemberConfig, texts};
 pub(crate) fn transport_config(config: &MemberConfig) -> Result<TransportConfig, StartError> {
     Ok(TransportConfig {
         dial_timeout: Duration::from_secs(1) + config.election_timeout(),
-        read_timeout: stream_read_timeout(config),
+        read_timeout: config.raft_read_timeout,
         write_timeout: config.raft_write_timeout,
         local_address: local_address(config),
         tls: Some(tls(config).map_err(StartError::PeerSecurity)?),
     })
-}
-
-/// Returns the silence after which a Raft stream is closed.
-///
-/// Closing a stream loses the proposals that TCP would still retransmit. A follower forwards them
-/// for up to two election timeouts into an outage, and each then waits for the request timeout.
-/// etcd keeps them too: Go ignores the dialer on which etcd sets `--raft-read-timeout`.
-fn stream_read_timeout(config: &MemberConfig) -> Duration {
-    let last_proposal_expires = 2 * config.election_timeout() + config.request_timeout();
-    config.raft_read_timeout.max(last_proposal_expires)
 }
 
 /// Returns the source address for outgoing peer connections, if the `SetMemberLocalAddr` feature
@@ -95,10 +85,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silent_stream_outlasts_the_proposals_in_it() {
-        let mut config = crate::config::testing::config("");
-        assert_eq!(stream_read_timeout(&config), Duration::from_secs(9));
-        config.raft_read_timeout = Duration::from_secs(30);
-        assert_eq!(stream_read_timeout(&config), Duration::from_secs(30));
+    fn a_long_election_timeout_does_not_delay_replacing_a_silent_stream() {
+        let config = crate::config::testing::config("--election-timeout=5000");
+        let read_timeout = transport_config(&config).unwrap().read_timeout;
+        assert_eq!(read_timeout, Duration::from_secs(5));
     }
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use quorate_net::peer::limits::IO_TIMEOUT;
 use quorate_net::rt::simulated as network;
 use quorate_sim::check::Violation;
 use quorate_sim::check::client::Condition;
@@ -42,19 +43,18 @@ fn choose_black_holes(world: &mut World) -> Option<(Vec<Ends>, Duration)> {
         .filter(|it| *it != leader);
     let pair = [followers.next()?, followers.next()?];
     let ends = world.peer_streams.between(pair);
-    let read_timeout = liveness::request_timeout(world) + 2 * world.options.election();
     world.peer_streams.has_black_holes = true;
     world.count_fault("silent-peer-stream");
     world.hold(
         Condition::MessageLoss,
         world.link(pair[0], pair[1]),
-        read_timeout,
+        IO_TIMEOUT,
     );
     world.note(
         Location::Member(pair[0]),
         format!("its streams with m{} go silent", pair[1]),
     );
-    Some((ends, read_timeout))
+    Some((ends, IO_TIMEOUT))
 }
 
 async fn until_all_live(deadline: Instant) -> Result<(), Violation> {
