@@ -1,5 +1,6 @@
 //! Packet filters, for faults that affect only some of a link's traffic.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 const ETHERNET_HEADER_BYTES: usize = 14;
@@ -32,6 +33,17 @@ pub enum Filter {
     DropToPort(u16),
     /// Refuses new TCP connections to this port, as if nothing listened on it.
     RefusePort(u16),
+    /// Drops the segments of TCP connections that are older than the filter, as a stateful firewall
+    /// does after it has lost its table.
+    ForgetConnections,
+}
+
+/// A [`Filter`] that is in effect on a link.
+#[derive(Debug)]
+pub(super) struct ActiveFilter {
+    filter: Filter,
+    /// The source and destination ports of each connection whose SYN has passed.
+    opened: BTreeSet<Vec<u8>>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -40,20 +52,27 @@ pub(super) enum Verdict {
     Drop { reply: Option<Vec<u8>> },
 }
 
-impl Filter {
+impl ActiveFilter {
+    pub(super) fn new(filter: Filter) -> Self {
+        let opened = BTreeSet::new();
+        Self { filter, opened }
+    }
+
     /// Decides the fate of an Ethernet frame that holds an IPv4 packet.
-    pub(super) fn apply(self, frame: &[u8]) -> Verdict {
-        let is_to = |port: u16| {
-            frame.len() >= TCP_HEADER.end
-                && frame[IP_PROTOCOL] == TCP
-                && frame[TCP_DESTINATION_PORT] == port.to_be_bytes()
-        };
-        let reply = match self {
-            Self::DropLargerThan(bytes) if frame.len() > ETHERNET_HEADER_BYTES + bytes => None,
-            Self::DropToPort(port) if is_to(port) => None,
-            Self::RefusePort(port) if is_to(port) && frame[TCP_FLAGS] & (SYN | ACK) == SYN => {
+    pub(super) fn apply(&mut self, frame: &[u8]) -> Verdict {
+        let is_tcp = frame.len() >= TCP_HEADER.end && frame[IP_PROTOCOL] == TCP;
+        let is_to = |port: u16| is_tcp && frame[TCP_DESTINATION_PORT] == port.to_be_bytes();
+        let reply = match self.filter {
+            Filter::DropLargerThan(bytes) if frame.len() > ETHERNET_HEADER_BYTES + bytes => None,
+            Filter::DropToPort(port) if is_to(port) => None,
+            Filter::RefusePort(port) if is_to(port) && frame[TCP_FLAGS] & (SYN | ACK) == SYN => {
                 Some(refusal(frame))
             }
+            Filter::ForgetConnections if is_tcp && frame[TCP_FLAGS] & SYN != 0 => {
+                self.opened.insert(frame[TCP_PORTS].to_vec());
+                return Verdict::Pass;
+            }
+            Filter::ForgetConnections if is_tcp && !self.opened.contains(&frame[TCP_PORTS]) => None,
             _ => return Verdict::Pass,
         };
         Verdict::Drop { reply }
@@ -115,7 +134,8 @@ mod tests {
     #[test]
     fn refusal_matches_the_kernels() {
         let [syn, reset] = CAPTURE.map(bytes);
-        let Verdict::Drop { reply: Some(reply) } = Filter::RefusePort(2380).apply(&syn) else {
+        let mut filter = ActiveFilter::new(Filter::RefusePort(2380));
+        let Verdict::Drop { reply: Some(reply) } = filter.apply(&syn) else {
             panic!("the connection was not refused");
         };
         assert_eq!(reply[IP_CHECKSUM.end..], reset[IP_CHECKSUM.end..]);
@@ -128,14 +148,28 @@ mod tests {
         let syn = bytes(CAPTURE[0]);
         let length = syn.len() - ETHERNET_HEADER_BYTES;
         for filter in [Filter::DropToPort(2380), Filter::DropLargerThan(length - 1)] {
-            assert_eq!(filter.apply(&syn), Verdict::Drop { reply: None });
+            let verdict = ActiveFilter::new(filter).apply(&syn);
+            assert_eq!(verdict, Verdict::Drop { reply: None });
         }
         for filter in [
             Filter::DropToPort(2379),
             Filter::RefusePort(2379),
             Filter::DropLargerThan(length),
         ] {
-            assert_eq!(filter.apply(&syn), Verdict::Pass);
+            assert_eq!(ActiveFilter::new(filter).apply(&syn), Verdict::Pass);
         }
+    }
+
+    #[test]
+    fn only_connections_that_open_after_the_filter_are_not_forgotten() {
+        let [syn, other_connection] = CAPTURE.map(bytes);
+        let mut data = syn.clone();
+        data[TCP_FLAGS] = ACK;
+        let dropped = Verdict::Drop { reply: None };
+        let mut filter = ActiveFilter::new(Filter::ForgetConnections);
+        assert_eq!(filter.apply(&data), dropped);
+        assert_eq!(filter.apply(&syn), Verdict::Pass);
+        assert_eq!(filter.apply(&data), Verdict::Pass);
+        assert_eq!(filter.apply(&other_connection), dropped);
     }
 }

@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::filter::{Filter, Verdict};
+use super::filter::{ActiveFilter, Filter, Verdict};
 use super::tap::Tap;
 
 /// The receive buffer size, which fits one Ethernet frame including its header.
@@ -61,7 +61,7 @@ struct Links {
     fixed_delays: BTreeMap<(u8, u8), Duration>,
     /// The largest uniform delay that is added to a link's fixed one.
     jitters: BTreeMap<(u8, u8), Duration>,
-    filters: BTreeMap<(u8, u8), Filter>,
+    filters: BTreeMap<(u8, u8), ActiveFilter>,
     queues: BTreeMap<(u8, u8), LinkQueue>,
     delayed: BinaryHeap<Reverse<DelayedFrame>>,
     /// The number of frames delayed so far. It serves as a sequence number that breaks ties between
@@ -143,7 +143,7 @@ impl Switch {
     pub(super) fn set_filter(&self, from: u8, to: u8, filter: Option<Filter>) {
         let filters = &mut self.links().filters;
         match filter {
-            Some(filter) => filters.insert((from, to), filter),
+            Some(filter) => filters.insert((from, to), ActiveFilter::new(filter)),
             None => filters.remove(&(from, to)),
         };
     }
@@ -259,7 +259,7 @@ impl Links {
             if !is_arp && self.blocked.contains(&link) {
                 continue;
             }
-            let filter = self.filters.get(&link).filter(|_| !is_arp);
+            let filter = self.filters.get_mut(&link).filter(|_| !is_arp);
             if let Some(Verdict::Drop { reply }) = filter.map(|it| it.apply(frame)) {
                 forwarding.reply = reply;
                 continue;

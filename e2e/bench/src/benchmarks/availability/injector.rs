@@ -144,6 +144,9 @@ impl<'a> Injector<'a> {
             Fault::FollowerLosesLargePackets => lose_large(follower),
             Fault::LeaderPeerPortBlocked => self.filter_incoming(leader, block_port),
             Fault::FollowerPeerPortBlocked => self.filter_incoming(follower, block_port),
+            Fault::PeerConnectionsForgotten => {
+                all.for_each(|it| self.filter_incoming(it, Some(Filter::ForgetConnections)))
+            }
             Fault::LeaderCpuThrottled
             | Fault::OneLinkFlaps
             | Fault::PeerConnectionsReset
