@@ -2,7 +2,7 @@
 //!
 //! `h2` resets a request that has one of these fields, whereas etcd's gRPC server ignores them:
 //!
-//! - An `:authority` that is not a URI authority. Many clients send their target string there.
+//! - An `:authority` that is not a URI authority. Clients send their target string, or nothing.
 //! - `te` with a value other than `trailers`.
 //! - `keep-alive`, `proxy-connection`, `transfer-encoding` and `upgrade`.
 //!
@@ -120,7 +120,8 @@ impl FieldFilter {
             _ => self.name_at(index),
         };
         let is_kept = match prefix {
-            Prefix::INDEXED => name != Name::Removed,
+            // The static entry's value is empty, which is not a URI authority.
+            Prefix::INDEXED => name != Name::Removed && index != STATIC_AUTHORITY,
             _ => is_accepted(name, Text::read(unread)?),
         };
         let new_index = self.renumber(index);

@@ -1,7 +1,10 @@
-//! The main test sends requests from a model HPACK encoder through the filter to the real `h2`.
+//! The main tests send requests through the filter to the real `h2`. A model HPACK encoder covers
+//! the choices that an encoder has, and a recording covers those that Go's encoder makes.
 
 use std::collections::VecDeque;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use http::Request;
 use proptest::prelude::*;
 use proptest::sample::select;
 use tokio::io::AsyncWriteExt as _;
@@ -83,6 +86,9 @@ impl Encoder {
 
     fn field(&mut self, name: &[u8], value: &[u8], style: Style, block: &mut Vec<u8>) {
         let entry = (name.to_vec(), value.to_vec());
+        if name == b":authority" && value.is_empty() && style.uses_table {
+            return Prefix::INDEXED.write(1, block);
+        }
         let same_field = self.table.iter().position(|it| *it == entry);
         if let Some(position) = same_field.filter(|_| style.uses_table) {
             return Prefix::INDEXED.write(62 + position, block);
@@ -207,9 +213,10 @@ fn calls() -> impl Strategy<Value = Vec<Call>> {
     prop::collection::vec(call, 1..40)
 }
 
-async fn assert_served(calls: &[Call], read_bytes: usize) {
+/// Sends `wire` to `h2` through the filter, and returns the first `count` requests that arrive. In
+/// place of its body, each has whether its headers ended the stream.
+async fn serve(wire: Vec<u8>, count: usize, read_bytes: usize) -> Vec<Request<bool>> {
     let (mut client, server) = tokio::io::duplex(read_bytes);
-    let wire = encode(calls);
     tokio::spawn(async move {
         client.write_all(&wire).await.unwrap();
         std::future::pending::<()>().await;
@@ -218,20 +225,27 @@ async fn assert_served(calls: &[Call], read_bytes: usize) {
     let server = Http2Stream::new(tokio::io::join(server, tokio::io::sink()), log);
     let mut connection = h2::server::handshake(server).await.unwrap();
     let mut open = Vec::new();
-    for (call, stream) in calls.iter().zip((1..).step_by(2)) {
+    for stream in (1..).step_by(2).take(count) {
         let accepted = tokio::time::timeout(std::time::Duration::from_secs(1), connection.accept());
         let (request, respond) = accepted.await.unwrap().unwrap().unwrap();
         assert_eq!(respond.stream_id().as_u32(), stream);
         assert_eq!(request.uri().path(), "/etcdserverpb.KV/Put");
+        open.push((request.map(|body| body.is_end_stream()), respond));
+    }
+    open.into_iter().map(|(request, _)| request).collect()
+}
+
+async fn assert_served(calls: &[Call], read_bytes: usize) {
+    let requests = serve(encode(calls), calls.len(), read_bytes).await;
+    for (call, request) in calls.iter().zip(requests) {
         let authority = request.uri().authority().map(|it| it.as_str().as_bytes());
         let is_valid = VALID_AUTHORITIES.contains(&call.authority);
         assert_eq!(authority, is_valid.then_some(call.authority));
-        assert_eq!(request.body().is_end_stream(), call.flags & END_STREAM != 0);
+        assert_eq!(*request.body(), call.flags & END_STREAM != 0);
         for name in ["a", "b", "token"] {
             let sent = call.fields.iter().filter(|it| it.0 == name).map(|it| &it.1);
             assert!(request.headers().get_all(name).iter().eq(sent), "{name}");
         }
-        open.push((request, respond));
     }
 }
 
@@ -246,6 +260,23 @@ proptest! {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().start_paused(true).build().unwrap();
         runtime.block_on(assert_served(&calls, read_bytes));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_from_gos_encoder_reach_the_server_intact() {
+    for connection in include_str!("go/requests.txt").split("\n\n").skip(1) {
+        let mut wire = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
+        let mut tokens = Vec::new();
+        for (line, stream) in connection.lines().zip((1..).step_by(2)) {
+            let (token, block) = line.split_once(' ').unwrap();
+            let block = BASE64_STANDARD.decode(block).unwrap();
+            wire.extend(frame(HEADERS, END_HEADERS, stream, &block));
+            tokens.push(token);
+        }
+        let requests = serve(wire, tokens.len(), 1 << 16).await;
+        let received = requests.iter().map(|it| &it.headers()["token"]);
+        assert_eq!(Vec::from_iter(received), tokens);
     }
 }
 
@@ -315,7 +346,7 @@ fn error_frames_are_found_however_writes_are_split() {
 #[test]
 fn large_headers_share_a_budget_that_is_released_on_drop() {
     let call = |header_bytes| {
-        let request = http::Request::builder().header("authorization", "t".repeat(header_bytes));
+        let request = Request::builder().header("authorization", "t".repeat(header_bytes));
         request.body(()).unwrap()
     };
     let budget = HeaderBudget::default();
