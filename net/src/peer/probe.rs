@@ -157,6 +157,8 @@ pub(crate) async fn run(shared: Arc<Shared>, picker: Arc<EndpointPicker>, status
 
 /// Probes `peer` over new connections, at all of its URLs at once, and returns the time of its
 /// first response. One URL must lead to the peer, and none to another server.
+///
+/// No result aborts the other attempts, because a peer logs an aborted handshake as a rejection.
 async fn reconnect(
     shared: &Shared,
     picker: &EndpointPicker,
@@ -170,16 +172,19 @@ async fn reconnect(
         verify(shared, client, &endpoint, peer).await
     };
     let mut attempts: FuturesUnordered<_> = picker.all().into_iter().map(attempt).collect();
-    let mut responded = None;
+    let (mut responded, mut wrong_server) = (None, None);
     let mut last_error = ProbeError::Unavailable("timed out".to_owned());
     while let Ok(Some(result)) = timeout_at(deadline, attempts.next()).await {
         match result {
             Ok(()) => responded = responded.or(Some(Instant::now())),
-            Err(error @ ProbeError::WrongServer { .. }) => return Err(error),
+            Err(error @ ProbeError::WrongServer { .. }) => wrong_server = Some(error),
             Err(error @ ProbeError::Unavailable(_)) => last_error = error,
         }
     }
-    responded.ok_or(last_error)
+    match wrong_server {
+        Some(error) => Err(error),
+        None => responded.ok_or(last_error),
+    }
 }
 
 async fn fetch(client: &PeerClient, endpoint: &Endpoint) -> Result<Health, ProbeError> {

@@ -7,6 +7,7 @@ use quorate_core::{ClusterId, MemberId};
 use quorate_net::internal::ProbeSummary;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{interval, timeout};
 
 use super::member::{Member, TEST_TIMEOUT, config, heartbeat, next_request};
@@ -44,18 +45,27 @@ async fn listener() -> TcpListener {
 }
 
 /// Starts a server that responds to every request with `status`, and returns its URL.
-async fn http_server(status: &'static str) -> String {
+async fn http_server(status: &str) -> String {
+    recording_server(status, "").await.0
+}
+
+/// Like [`http_server`], with a response body. Also returns the method and path of each request.
+async fn recording_server(status: &str, body: &str) -> (String, UnboundedReceiver<String>) {
     let listener = listener().await;
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let response = format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
+    let length = body.len();
+    let response =
+        format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}");
+    let (sender, requests) = unbounded_channel();
     tokio::spawn(async move {
         loop {
-            let (_, mut stream) = next_request(&listener).await;
-            // The member may already have closed the connection.
+            let (request, mut stream) = next_request(&listener).await;
+            // The test may have dropped the receiver, and the member may have disconnected.
+            let _ = sender.send(request);
             let _ = stream.write_all(response.as_bytes()).await;
         }
     });
-    url
+    (url, requests)
 }
 
 fn url(member: &Member) -> String {
@@ -102,6 +112,18 @@ async fn an_unavailable_second_url_does_not_fail_the_probe() {
     ] {
         let summary = first_probe(&one, two.id, vec![url(&two), unavailable]).await;
         assert_eq!(summary.connect_error, None);
+    }
+}
+
+#[tokio::test]
+async fn the_result_at_one_url_does_not_abort_the_probe_of_a_slower_one() {
+    let (one, two) = (Member::start(1).await, Member::start(2).await);
+    for fast in [url(&two), http_server("404 Not Found").await] {
+        // This server is slower, because each of the probe's two requests needs a connection.
+        let (slow, mut requests) = recording_server("200 OK", r#"{"OK":true,"Now":""}"#).await;
+        first_probe(&one, two.id, vec![fast, slow]).await;
+        let requests = Vec::from_iter(std::iter::from_fn(|| requests.try_recv().ok()));
+        assert!(requests.contains(&"POST /raft".to_owned()), "{requests:?}");
     }
 }
 
