@@ -7,8 +7,8 @@
 //!   second Quorate process.
 //! - [`MmapDisk`] holds an `flock` on `member/snap/db`, and takes it again when that file is
 //!   replaced. This excludes etcd, which waits for this lock before it reads anything else.
-//! - Each open WAL segment holds an open file description (OFD) lock. etcd fails if it finds a
-//!   segment locked.
+//! - Each open WAL segment holds an open file description (OFD) lock, or an `flock` if the kernel
+//!   has no OFD locks. etcd makes the same choice, and fails if it finds a segment locked.
 //!
 //! Locks do not stop `mv`, `rm` or `cp`. A member therefore writes only to the directories that it
 //! opened (`handles`), and changes nothing once its data has been replaced (`ownership`).

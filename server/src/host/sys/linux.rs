@@ -103,22 +103,33 @@ fn page_size() -> usize {
 }
 
 /// Takes an exclusive open file description (OFD) lock without blocking. OFD locks are independent
-/// of `flock`.
+/// of `flock`. Where they are missing, as in older versions of gVisor, this function uses `flock`,
+/// as etcd does.
 pub(crate) fn lock_segment(file: &File) -> io::Result<()> {
-    set_description_lock(file, libc::F_WRLCK)
+    if has_description_locks(file) {
+        description_lock(file, libc::F_OFD_SETLK, libc::F_WRLCK)
+    } else {
+        Ok(file.try_lock()?)
+    }
 }
 
 pub(crate) fn unlock_segment(file: &File) -> io::Result<()> {
-    set_description_lock(file, libc::F_UNLCK)
+    description_lock(file, libc::F_OFD_SETLK, libc::F_UNLCK).or_else(|_| file.unlock())
 }
 
-fn set_description_lock(file: &File, kind: c_int) -> io::Result<()> {
+/// A query succeeds even if another process holds the lock, so a conflict is never mistaken for a
+/// missing feature, whichever error the kernel or a seccomp filter returns.
+fn has_description_locks(file: &File) -> bool {
+    description_lock(file, libc::F_OFD_GETLK, libc::F_RDLCK).is_ok()
+}
+
+fn description_lock(file: &File, command: c_int, kind: c_int) -> io::Result<()> {
     // SAFETY: `flock` contains only integers, so all zeros is a valid value.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     lock.l_type = kind as libc::c_short;
     lock.l_whence = libc::SEEK_SET as libc::c_short;
-    // SAFETY: The descriptor is open, and the call only reads `lock`.
-    check(unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) }.into())
+    // SAFETY: The descriptor is open, and the OFD commands access only `lock`.
+    check(unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut lock) }.into())
 }
 
 /// Takes a Linux write lease (`F_SETLEASE`) on `file` and releases it immediately. This tests

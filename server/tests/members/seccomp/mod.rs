@@ -6,6 +6,7 @@
 mod sys;
 
 use std::ffi::c_long;
+use std::fs::{File, TryLockError};
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
@@ -134,6 +135,28 @@ async fn cluster_replicates_under_a_filter_that_kills() {
     members[0].put("key", "value").await;
     assert!(members[1].has_key("key").await);
     members.iter_mut().for_each(Member::terminate);
+}
+
+#[tokio::test]
+async fn member_locks_its_wal_with_flock_if_the_kernel_has_no_ofd_locks() {
+    // The member inherits these filters from the test's thread.
+    for command in [libc::F_OFD_GETLK, libc::F_OFD_SETLK] {
+        sys::reject_fcntl(command);
+    }
+    let mut member = Member::single().started();
+    member.put("key", "value").await;
+    member.terminate();
+
+    // Without OFD locks, etcd takes this lock.
+    let first_segment = "member/wal/0000000000000000-0000000000000000.wal";
+    let etcd = File::open(member.data_dir.join(first_segment)).unwrap();
+    etcd.try_lock().unwrap();
+    member.assert_start_fails("another process holds the lock");
+    etcd.unlock().unwrap();
+
+    member.start();
+    assert!(member.has_key("key").await);
+    assert!(matches!(etcd.try_lock(), Err(TryLockError::WouldBlock)));
 }
 
 #[test]
