@@ -1,6 +1,9 @@
 //! Selects the HTTP proxy for an endpoint from `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
+//!
+//! HTTP clients and Go's gRPC client read these variables differently, so each has a constructor.
 
 use std::error::Error;
+use std::net::Ipv6Addr;
 
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, header};
@@ -12,6 +15,13 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use url::{Host, Url};
 
+const HTTPS_PROXY: [&str; 2] = ["HTTPS_PROXY", "https_proxy"];
+const HTTP_PROXY: [&str; 2] = ["HTTP_PROXY", "http_proxy"];
+const NO_PROXY: [&str; 2] = ["NO_PROXY", "no_proxy"];
+
+/// The port that Go's gRPC client uses if a proxy's URL has none, whatever its scheme.
+const GRPC_PROXY_PORT: u16 = 443;
+
 /// An HTTP proxy.
 #[derive(Debug)]
 pub struct ForwardProxy {
@@ -22,22 +32,22 @@ pub struct ForwardProxy {
 }
 
 impl ForwardProxy {
-    /// Returns the proxy for `endpoint`, or `None` for a direct connection. The callback `variable`
-    /// takes a list of environment variable names, and returns the value of the first variable that
-    /// is set.
+    /// Returns the proxy for HTTP requests to `endpoint`, or `None` for a direct connection. The
+    /// callback `variable` takes a list of environment variable names, and returns the value of the
+    /// first variable that is set.
     pub fn for_endpoint(
         endpoint: &Url,
         variable: impl Fn(&[&str]) -> Option<String>,
     ) -> Result<Option<Self>, String> {
         let names = match endpoint.scheme() {
-            "https" => ["HTTPS_PROXY", "https_proxy"],
-            _ => ["HTTP_PROXY", "http_proxy"],
+            "https" => HTTPS_PROXY,
+            _ => HTTP_PROXY,
         };
         let Some(mut value) = variable(&names) else {
             return Ok(None);
         };
-        let no_proxy = variable(&["NO_PROXY", "no_proxy"]).unwrap_or_default();
-        if is_excluded(endpoint, &no_proxy) {
+        let no_proxy = variable(&NO_PROXY).unwrap_or_default();
+        if is_excluded(endpoint, no_proxy.split([',', ' '])) {
             return Ok(None);
         }
         if !value.contains("://") {
@@ -50,15 +60,33 @@ impl ForwardProxy {
         if is_loopback(endpoint) && !url.as_ref().is_some_and(is_loopback) {
             return Ok(None);
         }
-        // The error message omits the proxy URL, because the URL may contain a password.
-        let proxy = url.and_then(|url| Self::new(&url)).ok_or_else(|| {
-            let host = endpoint.host_str().unwrap_or_default();
-            format!(
-                "{} is not the URL of an http or https proxy: correct it, or add {host} to NO_PROXY",
-                names[0]
-            )
-        })?;
-        Ok(Some(proxy))
+        let proxy = url.and_then(|url| Self::new(&url));
+        proxy.map(Some).ok_or_else(|| invalid(names[0], endpoint))
+    }
+
+    /// Like [`Self::for_endpoint`], for a gRPC connection to `address`, which is `host:port`.
+    ///
+    /// Go's gRPC client reads `HTTPS_PROXY` for plaintext endpoints too, and never uses it for a
+    /// local one. It ignores the scheme of the proxy's URL, and always speaks plain HTTP to it.
+    pub(crate) fn for_grpc(
+        address: &str,
+        variable: impl Fn(&[&str]) -> Option<String>,
+    ) -> Result<Option<Self>, String> {
+        let endpoint = Url::parse(&format!("https://{address}")).ok();
+        let endpoint = endpoint.filter(|it| !is_loopback(it));
+        let (Some(endpoint), Some(value)) = (endpoint, variable(&HTTPS_PROXY)) else {
+            return Ok(None);
+        };
+        let no_proxy = variable(&NO_PROXY).unwrap_or_default();
+        let entries = no_proxy.split([',', ' ']);
+        let entries = entries.filter(|it| !names_only_subdomains_of(&endpoint, it));
+        if is_excluded(&endpoint, entries) {
+            return Ok(None);
+        }
+        let proxy = plain_http_url(&value).and_then(|url| Self::new(&url));
+        proxy
+            .map(Some)
+            .ok_or_else(|| invalid(HTTPS_PROXY[0], &endpoint))
     }
 
     /// Sends `CONNECT address` over a connection to this proxy. A successful response can be
@@ -90,13 +118,41 @@ impl ForwardProxy {
     }
 }
 
-fn is_excluded(endpoint: &Url, no_proxy: &str) -> bool {
+/// Returns the error for an invalid proxy URL. It omits that URL, which may contain a password.
+fn invalid(variable: &str, endpoint: &Url) -> String {
+    let host = endpoint.host_str().unwrap_or_default();
+    format!(
+        "{variable} is not the URL of an http or https proxy: correct it, or add {host} to NO_PROXY"
+    )
+}
+
+/// Parses a proxy's URL as Go's gRPC client does, and replaces its scheme with `http`.
+fn plain_http_url(value: &str) -> Option<Url> {
+    let rest = value.split_once("://").map_or(value, |(_, rest)| rest);
+    // `Url` omits a scheme's default port, so only an unknown scheme shows whether one was given.
+    let given_port = Url::parse(&format!("unknown://{rest}")).ok()?.port();
+    let mut url = Url::parse(&format!("http://{rest}")).ok()?;
+    url.set_port(given_port.or(Some(GRPC_PROXY_PORT))).ok()?;
+    Some(url)
+}
+
+/// Returns whether a `NO_PROXY` entry is `.HOST` or `*.HOST`, which Go does not apply to `HOST`.
+fn names_only_subdomains_of(endpoint: &Url, entry: &str) -> bool {
+    let domain = entry.trim_start_matches('*').strip_prefix('.');
+    let domain = domain.and_then(|it| it.split(':').next());
+    domain.is_some_and(|it| Some(&*it.to_lowercase()) == endpoint.domain())
+}
+
+fn is_excluded<'a>(endpoint: &Url, no_proxy: impl Iterator<Item = &'a str>) -> bool {
     // hyper-util's `Matcher` supports domains, addresses and CIDR blocks, but not ports or
     // wildcards. Strip the endpoint's port and any leading `*.` from each `NO_PROXY` item first.
     let port = format!(":{}", endpoint.port_or_known_default().unwrap_or_default());
     let entries: Vec<_> = no_proxy
-        .split([',', ' '])
-        .map(|entry| entry.strip_suffix(&port).unwrap_or(entry))
+        .map(str::trim)
+        .map(|entry| match entry.parse::<Ipv6Addr>() {
+            Ok(_) => entry,
+            Err(_) => entry.strip_suffix(&port).unwrap_or(entry),
+        })
         .map(|entry| entry.strip_prefix("*.").unwrap_or(entry))
         .map(|entry| entry.trim_matches(['[', ']']))
         .collect();
@@ -119,12 +175,15 @@ pub fn is_loopback(url: &Url) -> bool {
 mod tests {
     use super::*;
 
-    fn select(endpoint: &str, variables: &[(&str, &str)]) -> Result<Option<String>, String> {
-        let variable = |names: &[&str]| {
+    fn environment(variables: &[(&str, &str)]) -> impl Fn(&[&str]) -> Option<String> {
+        move |names| {
             let value = |name: &&str| variables.iter().find(|(known, _)| known == name);
             names.iter().find_map(value).map(|(_, it)| (*it).to_owned())
-        };
-        let proxy = ForwardProxy::for_endpoint(&endpoint.parse().unwrap(), variable)?;
+        }
+    }
+
+    fn select(endpoint: &str, variables: &[(&str, &str)]) -> Result<Option<String>, String> {
+        let proxy = ForwardProxy::for_endpoint(&endpoint.parse().unwrap(), environment(variables))?;
         Ok(proxy.map(|proxy| proxy.url.to_string()))
     }
 
@@ -165,6 +224,7 @@ mod tests {
             ("http://192.0.2.7:9000", "192.0.2.8,", false),
             ("http://192.0.2.7:9000", "*", true),
             ("http://[fd00::1]:9000", "fd00::1", true),
+            ("http://[fd00::1:9000]:9000", "fd00::1:9000", true),
             ("http://[fd00::1]:9000", "[fd00::1]:9000", true),
         ] {
             for name in ["NO_PROXY", "no_proxy"] {
@@ -172,6 +232,39 @@ mod tests {
                 let selected = selected.expect(endpoint);
                 assert_eq!(selected.is_none(), is_direct, "{endpoint} {no_proxy}");
             }
+        }
+    }
+
+    #[test]
+    fn grpc_speaks_plain_http_to_a_proxy_with_any_scheme() {
+        for (value, url) in [
+            ("https://u:p@proxy:3128/", "http://proxy:3128/"),
+            ("socks5://[fd00::1]:7890", "http://[fd00::1]:7890/"),
+            ("https://proxy:443", "http://proxy:443/"),
+            ("http://proxy:80", "http://proxy/"),
+            ("http://proxy", "http://proxy:443/"),
+            ("u:p@proxy", "http://proxy:443/"),
+        ] {
+            let variables = [("https_proxy", value)];
+            let proxy = ForwardProxy::for_grpc("db.test:2379", environment(&variables));
+            let proxy = proxy.expect(value).expect(value);
+            assert_eq!(proxy.url.as_str(), url);
+            assert_eq!(proxy.authorization.is_some(), value.contains('@'));
+        }
+    }
+
+    #[test]
+    fn grpc_applies_a_leading_dot_in_no_proxy_only_to_subdomains() {
+        for (no_proxy, is_direct) in [
+            (".test", true),
+            ("db.test", true),
+            (".DB.test", false),
+            ("*.db.test:2379", false),
+            (".db.test, db.test:2379", true),
+        ] {
+            let variables = [("HTTPS_PROXY", "proxy:1"), ("NO_PROXY", no_proxy)];
+            let proxy = ForwardProxy::for_grpc("db.test:2379", environment(&variables));
+            assert_eq!(proxy.unwrap().is_none(), is_direct, "{no_proxy}");
         }
     }
 

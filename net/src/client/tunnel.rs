@@ -6,11 +6,9 @@ use std::io;
 
 use hyper_util::rt::TokioIo;
 use quorate_client::socket::{Target, root_cause};
-use url::Url;
 
-use crate::forward_proxy::{ForwardProxy, is_loopback};
-use crate::rt::{BoxedStream, dial};
-use crate::tls::{ClientTls, TlsInfo};
+use crate::forward_proxy::ForwardProxy;
+use crate::rt::{BoxedStream, Stream, dial};
 
 /// A forward proxy, and the endpoint to reach through it.
 pub(super) struct Tunnel {
@@ -26,16 +24,11 @@ impl Tunnel {
             Target::Tcp(address) if !cfg!(madsim) => address.clone(),
             _ => return Ok(None),
         };
-        // Go reads `HTTPS_PROXY` for plaintext endpoints too, and never uses it for a local one.
-        let url = Url::parse(&format!("https://{address}")).ok();
-        let Some(url) = url.filter(|url| !is_loopback(url)) else {
-            return Ok(None);
-        };
         let variable = |names: &[&str]| {
             let mut values = names.iter().filter_map(|name| std::env::var(name).ok());
-            values.find(|value| !value.is_empty())
+            values.find(|value| !value.trim().is_empty())
         };
-        let proxy = ForwardProxy::for_endpoint(&url, variable).map_err(io::Error::other)?;
+        let proxy = ForwardProxy::for_grpc(&address, variable).map_err(io::Error::other)?;
         Ok(proxy.map(|proxy| Self { proxy, address }))
     }
 
@@ -47,24 +40,24 @@ impl Tunnel {
 
     /// Returns an error that names the proxy, because the user may not know that it is used.
     pub(super) fn failure(&self, reason: impl Display) -> io::Error {
-        let proxy = self.proxy.url.authority();
+        let proxy = self.proxy_address();
         io::Error::other(format!(
             "proxy {proxy} in HTTPS_PROXY: {reason}; to connect directly, add the endpoint's host \
              to NO_PROXY"
         ))
     }
 
-    async fn connect(&self) -> Result<BoxedStream, Box<dyn Error + Send + Sync>> {
+    fn proxy_address(&self) -> String {
         let url = &self.proxy.url;
         let host = url.host_str().unwrap_or_default();
         let port = url.port_or_known_default().unwrap_or_default();
-        let stream = dial(&format!("{host}:{port}")).await?;
+        format!("{host}:{port}")
+    }
+
+    async fn connect(&self) -> Result<BoxedStream, Box<dyn Error + Send + Sync>> {
+        let stream = dial(&self.proxy_address()).await?;
         stream.set_nodelay(true)?;
-        let mut stream: BoxedStream = Box::new(crate::rt::Stream::from(stream));
-        if url.scheme() == "https" {
-            let tls = ClientTls::new(&TlsInfo::default())?.with_alpn_protocols(&["http/1.1"]);
-            stream = Box::new(tls.connect(host, stream).await?);
-        }
+        let stream = Stream::from(stream);
         let response = self.proxy.request_tunnel(stream, &self.address).await?;
         if !response.status().is_success() {
             return Err(format!("CONNECT failed with {}", response.status()).into());

@@ -38,12 +38,14 @@ fn only_a_remote_endpoint_is_reached_through_the_proxy() {
     let (target, _requests) = server::start();
     let proxy = start_proxy(target);
     let put = ["put", "a", "2"];
-    let through = |credentials| {
-        let url = format!("http://{credentials}@{proxy}");
+    let through = |prefix| {
+        let url = format!("{prefix}@{proxy}");
         let variables = [("HTTPS_PROXY", &*url), ("NO_PROXY", "other.invalid")];
         run_at(ENDPOINT, &put, b"", &variables)
     };
-    assert_eq!(through("u:p"), "OK\nexit 0\n");
+    for prefix in ["u:p", "http://u:p", "https://u:p"] {
+        assert_eq!(through(prefix), "OK\nexit 0\n", "{prefix}");
+    }
 
     let rejected = through("u:wrong");
     assert_contains(&rejected, "in HTTPS_PROXY: CONNECT failed with 407");
