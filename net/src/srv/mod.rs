@@ -5,6 +5,7 @@
 
 mod exchange;
 mod query;
+mod response;
 
 use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};

@@ -1,15 +1,15 @@
 //! DNS queries in the order of Go's resolver.
 //!
 //! The name servers are tried one at a time, so a fallback server counts only if the servers before
-//! it fail. hickory's own resolver queries several at once, gives up after a refusal, and waits for
-//! its whole timeout on a server that is not running.
+//! it fail. hickory's resolver cannot do that, even in its ordered mode: all servers share one
+//! timeout, a refusal ends the lookup, and a server's address cannot have a zone.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
 use hickory_resolver::proto::op::{Query, ResponseCode};
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use tokio::time::timeout;
 
 use super::exchange::exchange;
 
@@ -54,6 +54,8 @@ pub(super) enum Cause {
     Misbehaving,
     #[error("lame referral")]
     LameReferral,
+    #[error("cannot unmarshal DNS message")]
+    Malformed,
     #[error("{0}")]
     Other(String),
 }
@@ -62,10 +64,10 @@ impl StubResolver {
     /// Creates a resolver from the text of `/etc/resolv.conf`. Invalid settings are skipped.
     pub(super) fn new(resolv_conf: &[u8]) -> Self {
         let (config, _) = resolv_conf::Config::parse_with_errors(resolv_conf);
-        let mut servers: Vec<IpAddr> = config.nameservers.iter().map(Into::into).collect();
-        servers.truncate(SERVERS_MAX);
+        let text = String::from_utf8_lossy(resolv_conf);
+        let mut servers = Vec::from_iter(text.lines().filter_map(name_server).take(SERVERS_MAX));
         if servers.is_empty() {
-            servers = FALLBACK_SERVERS.to_vec();
+            servers.extend(FALLBACK_SERVERS.map(|ip| SocketAddr::new(ip, PORT)));
         }
         let mut search: Vec<String> = config.get_last_search_or_domain().cloned().collect();
         if search.is_empty() {
@@ -73,7 +75,7 @@ impl StubResolver {
         }
         let domains = search.iter().flat_map(Name::from_str_relaxed);
         Self {
-            servers: servers.into_iter().map(|ip| (ip, PORT).into()).collect(),
+            servers,
             search: domains.filter(|domain| !domain.is_root()).collect(),
             ndots: config.ndots as usize,
             attempts: config.attempts.max(1),
@@ -142,25 +144,39 @@ impl StubResolver {
         name: &Name,
         kind: RecordType,
     ) -> Result<Vec<RData>, Cause> {
-        let response = exchange(server, Query::query(name.clone(), kind), self.use_tcp);
-        let response = timeout(self.timeout, response).await;
-        let response = response.map_err(|_| Cause::Timeout)?;
-        let response = response.map_err(|error| Cause::Other(error.to_string()))?;
-        let records = response.answers.iter().map(|record| &record.data);
-        let records: Vec<RData> = records
-            .filter(|data| data.record_type() == kind)
-            .cloned()
-            .collect();
+        let query = Query::query(name.clone(), kind);
+        let response = exchange(server, query, self.use_tcp, self.timeout).await;
+        let response = response.map_err(|error| match error.kind() {
+            ErrorKind::TimedOut => Cause::Timeout,
+            _ => Cause::Other(error.to_string()),
+        })?;
         let header = response.metadata;
-        match header.response_code {
-            ResponseCode::NoError if !records.is_empty() => Ok(records),
-            ResponseCode::NoError if !header.authoritative && !header.recursion_available => {
+        match (header.response_code, response.answers) {
+            (ResponseCode::NoError, None) => Err(Cause::Malformed),
+            (ResponseCode::NoError, Some(records)) if !records.is_empty() => Ok(records),
+            (ResponseCode::NoError, _) if !header.authoritative && !header.recursion_available => {
                 Err(Cause::LameReferral)
             }
-            ResponseCode::NoError | ResponseCode::NXDomain => Err(Cause::NoSuchHost),
+            (ResponseCode::NoError | ResponseCode::NXDomain, _) => Err(Cause::NoSuchHost),
             _ => Err(Cause::Misbehaving),
         }
     }
+}
+
+/// Returns the address on a `nameserver` line. The `resolv_conf` crate skips an address whose zone
+/// has punctuation, as in `fe80::1%br-lan`.
+fn name_server(line: &str) -> Option<SocketAddr> {
+    let mut words = line.split(['#', ';']).next()?.split_whitespace();
+    let ("nameserver", address) = (words.next()?, words.next()?) else {
+        return None;
+    };
+    let Some((ip, _zone)) = address.split_once('%') else {
+        return Some(SocketAddr::new(address.parse().ok()?, PORT));
+    };
+    let without_zone = SocketAddr::from((ip.parse::<Ipv6Addr>().ok()?, PORT));
+    // The C library converts the zone to an interface index. As in Go, an unknown zone is ignored.
+    let mut with_zone = (address, PORT).to_socket_addrs().into_iter().flatten();
+    Some(with_zone.next().unwrap_or(without_zone))
 }
 
 impl Cause {

@@ -1,6 +1,6 @@
 use hickory_resolver::proto::op::Message;
-use hickory_resolver::proto::rr::Record;
 use hickory_resolver::proto::rr::rdata::PTR;
+use hickory_resolver::proto::rr::{DNSClass, Record};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UdpSocket};
 
@@ -11,10 +11,28 @@ enum Behavior {
     Knows,
     /// Cuts its UDP response short, and sends all of it over TCP.
     Truncates,
+    /// Knows the name, and changes the bytes of its response.
+    Edits(fn(&mut Vec<u8>)),
     Returns(ResponseCode),
     Silent,
 }
-use Behavior::{Knows, Returns, Silent, Truncates};
+use Behavior::{Edits, Knows, Returns, Silent, Truncates};
+
+// The offsets of the low bytes of the header's record counts.
+const ANSWERS: usize = 7;
+const AUTHORITIES: usize = 9;
+const ADDITIONALS: usize = 11;
+
+/// Appends a record for the root domain, and increments the record count at the offset `section`.
+fn append(bytes: &mut Vec<u8>, section: usize, kind: RecordType, ttl: u32, data: &[u8]) {
+    bytes[section] += 1;
+    bytes.push(0);
+    bytes.extend(u16::from(kind).to_be_bytes());
+    bytes.extend(u16::from(DNSClass::IN).to_be_bytes());
+    bytes.extend(ttl.to_be_bytes());
+    bytes.extend((data.len() as u16).to_be_bytes());
+    bytes.extend(data);
+}
 
 fn respond(request: &[u8], behavior: Behavior) -> Vec<u8> {
     let request = Message::from_vec(request).unwrap();
@@ -29,8 +47,10 @@ fn respond(request: &[u8], behavior: Behavior) -> Vec<u8> {
     response.metadata.truncation = matches!(behavior, Truncates);
     response.add_query(query);
     let mut bytes = response.to_vec().unwrap();
-    if matches!(behavior, Truncates) {
-        bytes.pop();
+    match behavior {
+        Truncates => _ = bytes.pop(),
+        Edits(edit) => edit(&mut bytes),
+        Knows | Returns(_) | Silent => {}
     }
     bytes
 }
@@ -85,6 +105,48 @@ async fn a_later_server_counts_only_if_the_earlier_ones_fail() {
     ] {
         let found = query(options, &[serve(first).await, serve(second).await]).await;
         assert_eq!(found.is_ok(), is_found, "{first:?}, {second:?}: {found:?}");
+    }
+}
+
+#[tokio::test]
+async fn invalid_records_that_were_not_requested_are_ignored() {
+    let edits: [fn(&mut Vec<u8>); 5] = [
+        |it| it[ADDITIONALS] = 2,
+        |it| append(it, ANSWERS, RecordType::TXT, 60, b""),
+        |it| append(it, AUTHORITIES, RecordType::SOA, 60, b"x"),
+        |it| append(it, ADDITIONALS, RecordType::AAAA, 60, &[127, 0, 0, 1]),
+        |it| (0..2).for_each(|_| append(it, ADDITIONALS, RecordType::OPT, 0, b"")),
+    ];
+    for (number, edit) in edits.into_iter().enumerate() {
+        let found = query("", &[serve(Edits(edit)).await]).await;
+        assert_eq!(found.unwrap().len(), 1, "edit {number}");
+    }
+}
+
+#[tokio::test]
+async fn an_unusable_response_fails_without_a_timeout() {
+    let missing_answer = Edits(|it| it[ANSWERS] = 2);
+    let error = query("", &[serve(missing_answer).await]).await.unwrap_err();
+    assert!(matches!(error.cause, Cause::Malformed), "{error:?}");
+
+    let bad_version = Edits(|it| append(it, ADDITIONALS, RecordType::OPT, 1 << 24, b""));
+    let error = query("", &[serve(bad_version).await]).await.unwrap_err();
+    assert!(matches!(error.cause, Cause::Misbehaving), "{error:?}");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_name_server_keeps_its_zone() {
+    for (line, expected) in [
+        ("nameserver fe80::53%lo # comment", Some("[fe80::53%1]:53")),
+        ("nameserver\tfe80::53%7", Some("[fe80::53%7]:53")),
+        ("nameserver fd00::53%br-lan.10", Some("[fd00::53]:53")),
+        ("nameserver 192.0.2.53;", Some("192.0.2.53:53")),
+        ("nameserver dns.test%lo", None),
+        ("# nameserver 192.0.2.53", None),
+    ] {
+        let found = name_server(line).map(|it| it.to_string());
+        assert_eq!(found.as_deref(), expected, "{line}");
     }
 }
 
