@@ -19,9 +19,6 @@ const HTTPS_PROXY: [&str; 2] = ["HTTPS_PROXY", "https_proxy"];
 const HTTP_PROXY: [&str; 2] = ["HTTP_PROXY", "http_proxy"];
 const NO_PROXY: [&str; 2] = ["NO_PROXY", "no_proxy"];
 
-/// The port that Go's gRPC client uses if a proxy's URL has none, whatever its scheme.
-const GRPC_PROXY_PORT: u16 = 443;
-
 /// An HTTP proxy.
 #[derive(Debug)]
 pub struct ForwardProxy {
@@ -126,13 +123,12 @@ fn invalid(variable: &str, endpoint: &Url) -> String {
     )
 }
 
-/// Parses a proxy's URL as Go's gRPC client does, and replaces its scheme with `http`.
+/// Parses a proxy's URL, and replaces its scheme with `http`. The old scheme implies the port.
 fn plain_http_url(value: &str) -> Option<Url> {
-    let rest = value.split_once("://").map_or(value, |(_, rest)| rest);
-    // `Url` omits a scheme's default port, so only an unknown scheme shows whether one was given.
-    let given_port = Url::parse(&format!("unknown://{rest}")).ok()?.port();
+    let (scheme, rest) = value.split_once("://").unwrap_or(("http", value));
+    let given = Url::parse(&format!("{scheme}://{rest}")).ok()?;
     let mut url = Url::parse(&format!("http://{rest}")).ok()?;
-    url.set_port(given_port.or(Some(GRPC_PROXY_PORT))).ok()?;
+    url.set_port(given.port_or_known_default()).ok()?;
     Some(url)
 }
 
@@ -242,8 +238,8 @@ mod tests {
             ("socks5://[fd00::1]:7890", "http://[fd00::1]:7890/"),
             ("https://proxy:443", "http://proxy:443/"),
             ("http://proxy:80", "http://proxy/"),
-            ("http://proxy", "http://proxy:443/"),
-            ("u:p@proxy", "http://proxy:443/"),
+            ("https://proxy", "http://proxy:443/"),
+            ("u:p@proxy", "http://proxy/"),
         ] {
             let variables = [("https_proxy", value)];
             let proxy = ForwardProxy::for_grpc("db.test:2379", environment(&variables));
