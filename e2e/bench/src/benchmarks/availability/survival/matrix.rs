@@ -108,7 +108,8 @@ pub(super) struct Losses {
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Verdict {
     Worse,
-    /// Quorate did worse, as the price of a leadership move. See [`Matrix::is_price_of_a_move`].
+    /// Quorate did worse, as the price of a gain. See [`Matrix::is_price_of_a_move`] and
+    /// [`Matrix::is_price_of_confirmed_renewals`].
     Exempt,
     /// Quorate did worse in some round, but too rarely or by too little to rule out chance.
     Unconfirmed,
@@ -173,7 +174,9 @@ impl Matrix {
             cell: cell.clone(),
             verdict: match cell.score(losses) {
                 score if score >= self.threshold() && !cell.is_within_spread(losses) => {
-                    match self.is_price_of_a_move(cell, &losses[0]) {
+                    let is_exempt = self.is_price_of_a_move(cell, &losses[0])
+                        || self.is_price_of_confirmed_renewals(cell);
+                    match is_exempt {
                         true => Verdict::Exempt,
                         false => Verdict::Worse,
                     }
@@ -204,6 +207,23 @@ impl Matrix {
         (cell.case.fault, cell.item) == (Fault::OneLinkCut, Item::LeaseExpiry)
             && quorate.largest <= LEASE_RESTART_SECONDS
             && self.cells.get(&behind_the_link).is_some_and(fails_less)
+    }
+
+    /// Returns whether `cell` is a short lease that an outage of the whole cluster has outlasted.
+    ///
+    /// etcd's leader renews without a quorum until it steps down, which saves some of those leases.
+    /// The exemption holds only if the outage is too long for that TTL on etcd too, in every round.
+    fn is_price_of_confirmed_renewals(&self, cell: &Cell) -> bool {
+        let mut lost_on_etcd = BTreeMap::<usize, usize>::new();
+        for (other, [_, etcd]) in &self.cells {
+            if (other.case, other.item) == (cell.case, cell.item) {
+                for (round, lost) in etcd.lost.iter().enumerate() {
+                    *lost_on_etcd.entry(round).or_default() += lost;
+                }
+            }
+        }
+        (cell.case.fault, cell.item) == (Fault::PeerConnectionsForgotten, Item::ShortLeases)
+            && lost_on_etcd.values().all(|lost| *lost > 0)
     }
 
     fn threshold(&self) -> isize {
@@ -402,6 +422,31 @@ mod tests {
         assert_eq!(verdict(Fault::OneLinkCut, 20, 6), Verdict::Worse);
         assert_eq!(verdict(Fault::OneLinkCut, 10, 14), Verdict::Worse);
         assert_eq!(verdict(Fault::OneLinkFlaps, 10, 6), Verdict::Worse);
+    }
+
+    #[test]
+    fn short_leases_are_exempt_only_if_forgotten_connections_cost_etcd_some_too() {
+        let verdict = |fault, lost_on_etcd| {
+            let outcome = |size| Outcome {
+                version: "3.7".to_owned(),
+                all_endpoints: false,
+                role: Role::FaultyFollower,
+                item: Item::ShortLeases,
+                error: (size > 0).then(String::new),
+                size,
+            };
+            let case = Case {
+                fault,
+                password: false,
+                mutual_tls: false,
+            };
+            let mut matrix = Matrix::new(1);
+            matrix.add_round(case, &[outcome(3)], &[outcome(lost_on_etcd)]);
+            matrix.rows().pop().unwrap().verdict
+        };
+        assert_eq!(verdict(Fault::PeerConnectionsForgotten, 1), Verdict::Exempt);
+        assert_eq!(verdict(Fault::PeerConnectionsForgotten, 0), Verdict::Worse);
+        assert_eq!(verdict(Fault::PeerConnectionsReset, 1), Verdict::Worse);
     }
 
     #[test]

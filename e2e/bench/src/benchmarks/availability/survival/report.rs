@@ -10,7 +10,7 @@ const SECTIONS: [(Verdict, &str); 4] = [
     (Verdict::Worse, "Worse on Quorate"),
     (
         Verdict::Exempt,
-        "Exempt: leases restart once when leadership leaves a cut link",
+        "Exempt: leases restart when leadership moves, and are renewed only with a quorum",
     ),
     (Verdict::Better, "Better on Quorate"),
     (
