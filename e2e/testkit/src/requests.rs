@@ -138,11 +138,19 @@ pub fn watch(key: &str, range_end: &str, start_revision: i64) -> pb::WatchReques
 /// An open watch stream. Dropping it closes the stream in both directions.
 #[derive(Debug)]
 pub struct WatchStream {
-    _requests: mpsc::Sender<pb::WatchRequest>,
+    requests: mpsc::Sender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
 }
 
 impl WatchStream {
+    /// Requests the cancellation of a watch.
+    pub async fn cancel(&self, watch_id: i64) {
+        let cancel = pb::WatchCancelRequest { watch_id };
+        let request_union = Some(RequestUnion::CancelRequest(cancel));
+        let request = pb::WatchRequest { request_union };
+        self.requests.send(request).await.unwrap();
+    }
+
     /// Returns the next response, or `None` once the server has closed the stream.
     pub async fn message(&mut self) -> Result<Option<pb::WatchResponse>, Status> {
         self.responses.message().await
@@ -156,7 +164,7 @@ pub async fn open_watch(channel: Channel, key: &str, start_revision: i64) -> Wat
     let mut client = WatchClient::new(channel);
     let responses = client.watch(ReceiverStream::new(receiver)).await;
     WatchStream {
-        _requests: sender,
+        requests: sender,
         responses: responses.unwrap().into_inner(),
     }
 }

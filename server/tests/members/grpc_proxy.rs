@@ -284,6 +284,25 @@ async fn unauthorized_watcher_cannot_join_a_coalesced_watch() {
 }
 
 #[tokio::test]
+async fn a_cancellation_repeats_the_header_of_the_watchers_last_response() {
+    let member = Member::single().started();
+    let proxy = proxy(&member, &[]);
+    for has_event in [false, true] {
+        let (mut watcher, mut last) = Watcher::request(proxy.channel(), "k", 0).await;
+        if has_event {
+            member.put("k", "v").await;
+            last = watcher.next().await;
+        }
+        // A client may resume after the header's revision, so this one must not show.
+        member.put("other", "v").await;
+        watcher.0.cancel(last.watch_id).await;
+        let canceled = watcher.next().await;
+        assert!(canceled.canceled && last.header.unwrap().cluster_id != 0);
+        assert_eq!(canceled.header, last.header);
+    }
+}
+
+#[tokio::test]
 async fn requests_fail_over_to_a_live_member() {
     let member = Member::single().started();
     let endpoints = format!("127.0.0.1:{},{}", free_port(), member.client_address());

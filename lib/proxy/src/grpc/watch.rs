@@ -13,7 +13,7 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::internal::errors;
 use quorate_proto::mvccpb::Event;
 use quorate_proto::mvccpb::event::EventType;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -52,7 +52,13 @@ struct ClientStream {
 
 /// The tasks of a stream's watchers, by watch ID. Dropping this aborts them.
 #[derive(Default)]
-struct Watchers(HashMap<i64, JoinHandle<()>>);
+struct Watchers(HashMap<i64, WatcherHandle>);
+
+struct WatcherHandle {
+    task: JoinHandle<()>,
+    /// The header of the watcher's latest response. As in etcd's proxy, a cancellation repeats it.
+    last_header: watch::Receiver<pb::ResponseHeader>,
+}
 
 /// One client watch, which runs as its own task.
 struct Watcher {
@@ -64,12 +70,13 @@ struct Watcher {
     next_revision: i64,
     history: History,
     responses: ResponseSender,
+    last_header: watch::Sender<pb::ResponseHeader>,
 }
 
 impl Drop for Watchers {
     fn drop(&mut self) {
         for watcher in self.0.values() {
-            watcher.abort();
+            watcher.task.abort();
         }
     }
 }
@@ -122,7 +129,7 @@ impl ClientStream {
     async fn create(&mut self, create_request: pb::WatchCreateRequest) -> Result<(), ()> {
         let is_taken = |id: &i64| {
             let known = self.watchers.0.get(id);
-            known.is_some_and(|watcher| !watcher.is_finished())
+            known.is_some_and(|watcher| !watcher.task.is_finished())
         };
         if create_request.watch_id != 0 && is_taken(&create_request.watch_id) {
             return self.reject(errors::DUPLICATE_WATCH_ID).await;
@@ -180,6 +187,7 @@ impl ClientStream {
         };
         let mut history = History::default();
         history.observe(&header);
+        let (header_sender, last_header) = watch::channel(header);
         let watcher = Watcher {
             proxy: self.proxy.clone(),
             topic,
@@ -188,10 +196,12 @@ impl ClientStream {
             next_revision: next,
             history,
             responses: self.responses.clone(),
+            last_header: header_sender,
         };
+        let task = tokio::spawn(watcher.run(subscription));
         self.watchers
             .0
-            .insert(id, tokio::spawn(watcher.run(subscription)));
+            .insert(id, WatcherHandle { task, last_header });
         Ok(())
     }
 
@@ -217,14 +227,15 @@ impl ClientStream {
         let Some(watcher) = self.watchers.0.remove(&id) else {
             return Ok(());
         };
-        watcher.abort();
+        watcher.task.abort();
         // Wait for the task to stop, so that no event follows the cancel response.
-        let had_finished = watcher.await.is_ok();
+        let had_finished = watcher.task.await.is_ok();
         if had_finished {
             return Ok(());
         }
+        let header = *watcher.last_header.borrow();
         self.send(pb::WatchResponse {
-            header: Some(pb::ResponseHeader::default()),
+            header: Some(header),
             watch_id: id,
             canceled: true,
             ..pb::WatchResponse::default()
@@ -309,7 +320,14 @@ impl Watcher {
             events,
             ..pb::WatchResponse::default()
         };
-        self.responses.send(Ok(response_out)).await.map_err(drop)
+        self.send(response_out).await
+    }
+
+    async fn send(&self, response: pb::WatchResponse) -> Result<(), ()> {
+        let header = response.header.unwrap_or_default();
+        self.responses.send(Ok(response)).await.map_err(drop)?;
+        self.last_header.send_replace(header);
+        Ok(())
     }
 
     fn matches(&self, event: &Event) -> bool {
@@ -337,7 +355,7 @@ impl Watcher {
             watch_id: self.id,
             ..pb::WatchResponse::default()
         };
-        self.responses.send(Ok(progress)).await.map_err(drop)
+        self.send(progress).await
     }
 
     /// Tells the client why the watch ended. If the member rejected or canceled the watch, only
