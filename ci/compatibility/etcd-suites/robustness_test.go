@@ -6,20 +6,13 @@
 package robustness
 
 import (
-	"context"
-	"fmt"
 	"testing"
 	"time"
 
-	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest"
-	health "google.golang.org/grpc/health/grpc_health_v1"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/tests/v3/framework/e2e"
 	"go.etcd.io/etcd/tests/v3/robustness/failpoint"
-	"go.etcd.io/etcd/tests/v3/robustness/identity"
-	"go.etcd.io/etcd/tests/v3/robustness/report"
 	"go.etcd.io/etcd/tests/v3/robustness/scenarios"
 	"go.etcd.io/etcd/tests/v3/robustness/traffic"
 )
@@ -81,60 +74,6 @@ func run(t *testing.T, scenario scenarios.TestScenario) {
 		if err := failpoint.Validate(cluster, scenario.Failpoint, scenario.Profile); err != nil {
 			t.Fatal(err)
 		}
-		if scenario.Failpoint == failpoint.BlackholePeerNetwork {
-			scenario.Failpoint = partition{scenario.Failpoint}
-		}
 		testRobustness(t.Context(), t, logger, scenario, cluster)
 	})
-}
-
-// partition is a fault that ends only when every member reports SERVING again. The suite checks
-// gRPC health as soon as a fault ends. etcd reports SERVING even without a quorum, whereas Quorate
-// must first hear from a leader.
-type partition struct{ failpoint.Failpoint }
-
-const (
-	// The partition lasts one election timeout, so a member may notice it only afterward.
-	detectionTime = 2 * time.Second
-	// A blackhole corrupts the peer streams, so a member may have to time out and reconnect.
-	recoveryTimeout = 30 * time.Second
-)
-
-func (fault partition) Inject(
-	ctx context.Context, t *testing.T, logger *zap.Logger, cluster *e2e.EtcdProcessCluster,
-	baseTime time.Time, ids identity.Provider,
-) ([]report.ClientReport, error) {
-	reports, err := fault.Failpoint.Inject(ctx, t, logger, cluster, baseTime, ids)
-	if err != nil {
-		return nil, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
-	defer cancel()
-	start := time.Now()
-	time.Sleep(detectionTime)
-	for _, endpoint := range cluster.EndpointsGRPC() {
-		if err := waitUntilServing(ctx, endpoint); err != nil {
-			return nil, fmt.Errorf("%s does not serve after the partition: %w", endpoint, err)
-		}
-	}
-	t.Logf("All members serve %v after the partition", time.Since(start))
-	return reports, nil
-}
-
-func waitUntilServing(ctx context.Context, endpoint string) error {
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop()})
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	updates, err := health.NewHealthClient(client.ActiveConnection()).Watch(ctx, &health.HealthCheckRequest{})
-	if err != nil {
-		return err
-	}
-	for {
-		update, err := updates.Recv()
-		if err != nil || update.Status == health.HealthCheckResponse_SERVING {
-			return err
-		}
-	}
 }

@@ -69,8 +69,8 @@ async fn isolated_member_diverts_clients_until_it_recovers() {
     let mut members = Cluster::temporary(2).started();
     members[1].pause(true);
     let member = &members[0];
-    let mut health = HealthClient::new(member.channel());
-    let health = health.watch(HealthCheckRequest::default()).await;
+    let mut health_client = HealthClient::new(member.channel());
+    let health = health_client.watch(HealthCheckRequest::default()).await;
     let mut health = health.unwrap().into_inner();
     while health.message().await.unwrap().unwrap().status() != HealthStatus::NotServing {}
     wait_until("there is no leader", async || {
@@ -81,6 +81,8 @@ async fn isolated_member_diverts_clients_until_it_recovers() {
     assert_eq!(readiness.status, 503);
     assert_contains(&readiness.text, "the member cannot reach");
     assert_eq!(http::get(&member.client_address(), "/livez").status, 200);
+    let liveness = health_client.check(HealthCheckRequest::default()).await;
+    assert_eq!(liveness.unwrap().get_ref().status(), HealthStatus::Serving);
 
     let mut kv = member.kv();
     assert_rejected(

@@ -1,5 +1,9 @@
 //! The standard `grpc.health.v1.Health` service. As in etcd, a client can query only the empty
-//! service name. Unlike in etcd, its status is `NOT_SERVING` while the member cannot serve.
+//! service name.
+//!
+//! Liveness probes call `Check`, so it always reports `SERVING`, as in etcd: a restart cannot bring
+//! back a quorum. Load balancers in gRPC clients call `Watch`, which reports `NOT_SERVING` while the
+//! member cannot serve.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -34,7 +38,7 @@ impl health_server::Health for Api {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         if request.into_inner().service.is_empty() {
-            Ok(Response::new(current_status(self.state())))
+            Ok(Response::new(response(true)))
         } else {
             Err(Status::not_found("unknown service"))
         }
@@ -68,15 +72,10 @@ impl health_server::Health for Api {
 
 /// Serves `List`, which the stubs of `tonic-health` lack.
 pub(crate) fn list(state: &ServerState, request: http::Request<Body>) -> HandlerFuture {
-    let status = current_status(state);
     serve_without_stub(state, request, move |_: Request<HealthListRequest>| {
-        let statuses = BTreeMap::from([(String::new(), status)]);
+        let statuses = BTreeMap::from([(String::new(), response(true))]);
         ready(Ok(Response::new(HealthListResponse { statuses })))
     })
-}
-
-fn current_status(state: &ServerState) -> HealthCheckResponse {
-    response(state.availability().can_serve())
 }
 
 fn response(can_serve: bool) -> HealthCheckResponse {
