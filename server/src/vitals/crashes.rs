@@ -13,8 +13,9 @@ use tracing::warn;
 use crate::host::lock;
 
 /// The Unix time of each start since the last requested shutdown, one per line, oldest first. It
-/// lies next to the checkpoint, so that emptying that directory for a restore also deletes it.
-const STARTS: &str = "member/snap/starts";
+/// lies next to the checkpoint, so that emptying that directory for a restore also deletes it. etcd
+/// deletes a file with this prefix at startup, and logs a warning for any other unknown name.
+const STARTS: &str = "member/snap/tmp.starts";
 
 /// Bounds the file. The threshold of `check health` is far lower.
 const STARTS_MAX: usize = 100;

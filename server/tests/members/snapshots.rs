@@ -47,7 +47,8 @@ async fn lagging_follower_installs_a_snapshot_despite_a_crash_during_transfer() 
         .map(|entry| entry.unwrap().file_name().into_string())
         .map(|name| name.unwrap())
         .collect();
-    let is_partial_snapshot = |name: &String| name.starts_with("tmp") || name.ends_with(".snap.db");
+    let is_temporary = |name: &String| name.starts_with("tmp") && name != "tmp.starts";
+    let is_partial_snapshot = |name: &String| is_temporary(name) || name.ends_with(".snap.db");
     assert!(!names.iter().any(is_partial_snapshot), "{names:?}");
 }
 
