@@ -244,6 +244,10 @@ impl SnapshotFile {
         let (index, path) = (stored.consistent_index, directory.display());
         let error = match wal_replay::replay(self.database.clone(), (index, stored.term), directory)
         {
+            Ok(None) if checkpoint::is_placeholder(&self.database) => {
+                let reason = "its member has not received any data from its cluster";
+                return Ok(LaterWrites::Unknown(reason.to_owned()));
+            }
             Ok(replayed) => {
                 let entries = replayed.as_ref().map_or(0, |replayed| replayed.entries);
                 let fields = [

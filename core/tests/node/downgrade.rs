@@ -1,6 +1,10 @@
 //! Tests cluster downgrades: from etcd 3.8 to 3.7 (this version), and from 3.7 to etcd 3.6.
 
-use quorate_core::internal::interface::Input;
+use std::time::Duration;
+
+use quorate_core::checkpoint::{self, DATABASE};
+use quorate_core::internal::PurgeDelay;
+use quorate_core::internal::interface::{Input, Request};
 use quorate_core::{Index, MemberId};
 use quorate_proto::membershippb::DowngradeInfoSetRequest;
 
@@ -11,6 +15,36 @@ impl Cluster {
         let ver = version.to_owned();
         let set = DowngradeInfoSetRequest { enabled: true, ver };
         self.apply(self.leader(), |it| it.downgrade_info_set = Some(set));
+    }
+
+    fn cancel_downgrade(&mut self) {
+        let cancel = DowngradeInfoSetRequest::default();
+        self.apply(self.leader(), |it| it.downgrade_info_set = Some(cancel));
+    }
+
+    fn wait_for_cluster_version(&mut self, version: &str) {
+        self.run_until("the cluster version", |it| {
+            it.status(it.leader()).cluster_version.as_deref() == Some(version)
+        });
+    }
+
+    /// Waits until member `id` reports storage version `3.minor`. Returns the version in its file.
+    fn wait_for_storage_version(&mut self, id: u64, minor: u64) -> Option<String> {
+        self.run_until("the storage version", |it| {
+            it.status(id).storage_version == Some((3, minor))
+        });
+        let file = self.disk(id).files.bytes(DATABASE);
+        let contents = checkpoint::load_membership(file.into());
+        contents.unwrap().storage_version
+    }
+
+    /// Returns a single member whose checkpoint has storage version 3.7.
+    fn with_current_storage_version() -> Self {
+        let mut cluster = Self::new(1);
+        assert_eq!(cluster.status(1).storage_version, None);
+        cluster.node(1).keep_storage_version_current();
+        assert_eq!(cluster.wait_for_storage_version(1, 7).unwrap(), "3.7.0");
+        cluster
     }
 
     fn is_downgrading(&self) -> bool {
@@ -89,4 +123,73 @@ fn a_required_checkpoint_that_fails_is_retried_with_backoff() {
     assert_eq!(cluster.checkpoints.len(), 4);
     cluster.failing_checkpoints = 0;
     cluster.run_until("the retry", |it| it.status(1).is_ready_for_downgrade);
+}
+
+#[test]
+fn storage_version_is_lowered_only_with_the_checkpoint_and_its_wal_record() {
+    let mut cluster = Cluster::with_current_storage_version();
+    cluster.failing_checkpoints = 100;
+    cluster.downgrade_to("3.6.0");
+    cluster.wait_for_cluster_version("3.6.0");
+    cluster.run_steps(20);
+    assert_eq!(cluster.status(1).storage_version, Some((3, 7)));
+
+    cluster.failing_checkpoints = 0;
+    cluster.stalled_disks = vec![1];
+    cluster.run_until("the snapshot record", |it| !it.pending_writes.is_empty());
+    assert_eq!(cluster.status(1).storage_version, Some((3, 7)));
+    assert!(!cluster.status(1).is_ready_for_downgrade);
+    cluster.resume_disks();
+    assert_eq!(cluster.wait_for_storage_version(1, 6).unwrap(), "3.6.0");
+    cluster.restart(1);
+    assert_eq!(cluster.status(1).storage_version, Some((3, 6)));
+}
+
+#[test]
+fn an_old_checkpoint_does_not_count_while_the_wal_has_entries_of_a_newer_version() {
+    let mut cluster = Cluster::with_current_storage_version();
+    cluster.downgrade_to("3.6.0");
+    cluster.wait_for_storage_version(1, 6);
+    cluster.failing_checkpoints = 100;
+    cluster.cancel_downgrade();
+    cluster.wait_for_cluster_version("3.7.0");
+    assert_eq!(cluster.status(1).storage_version, None);
+    cluster.downgrade_to("3.6.0");
+    cluster.wait_for_cluster_version("3.6.0");
+    assert_eq!(cluster.status(1).storage_version, None);
+
+    cluster.failing_checkpoints = 0;
+    cluster.wait_for_storage_version(1, 6);
+    cluster.cancel_downgrade();
+    cluster.wait_for_cluster_version("3.7.0");
+    cluster.run_steps(5);
+    assert_eq!(cluster.status(1).storage_version, Some((3, 7)));
+}
+
+#[test]
+fn a_downgrade_checkpoint_whose_wal_record_was_lost_is_written_again() {
+    let mut cluster = Cluster::with_current_storage_version();
+    let (time, bytes) = (Duration::from_secs(600), u64::MAX);
+    cluster.node(1).set_purge_delay(PurgeDelay { time, bytes });
+    let old_record = cluster.disk(1).snapshot_record.clone();
+    cluster.downgrade_to("3.6.0");
+    cluster.wait_for_storage_version(1, 6);
+    cluster.disk(1).snapshot_record = old_record.clone();
+    cluster.restart(1);
+    cluster.wait_for_storage_version(1, 6);
+    assert_ne!(cluster.disk(1).snapshot_record, old_record);
+}
+
+#[test]
+fn a_checkpoint_suits_etcd_3_6_while_the_cluster_version_is_undecided_or_older() {
+    let (mut cluster, leader) = Cluster::with_leader(3);
+    cluster.call(leader, Request::Checkpoint).unwrap();
+    assert_eq!(
+        cluster.wait_for_storage_version(leader, 6).unwrap(),
+        "3.6.0"
+    );
+    let (other, last) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.report_versions([(other, "3.5.0"), (last, "3.5.0")]);
+    cluster.node(leader).keep_storage_version_current();
+    assert_eq!(cluster.wait_for_storage_version(leader, 5), None);
 }

@@ -23,6 +23,7 @@ mod leader_moves;
 mod leases;
 mod members;
 mod migration;
+mod placeholder;
 mod policies;
 mod purges;
 mod quota;

@@ -6,7 +6,7 @@ use std::io::Read as _;
 
 use quorate_core::apply::Correction;
 use quorate_core::checkpoint::{
-    self, Contents, DATABASE, DIRECTORY, MemberRecord, SnapshotFileWriter,
+    self, Contents, DATABASE, DIRECTORY, Freshness, MemberRecord, SnapshotFileWriter,
 };
 use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::internal::interface::{Input, Write};
@@ -354,7 +354,9 @@ fn force_new_cluster_removes_the_real_members_and_the_result_is_checkpointed() {
         let stored = contents(&mut disk);
         let members = stored.members.iter().map(|member| member.id.0);
         assert_eq!(members.collect::<Vec<_>>(), stored.conf_state.voters);
-        assert!(stored.storage_version.is_some(), "{}", fixture.name);
+        // A file that etcd has written counts as complete.
+        let freshness = checkpoint::freshness(disk.bytes(DATABASE).into());
+        assert_eq!(freshness.unwrap(), Freshness::Unknown, "{}", fixture.name);
     }
 }
 

@@ -38,6 +38,7 @@ fn status() -> Status {
         members: Arc::default(),
         removed: Arc::default(),
         cluster_version: None,
+        storage_version: None,
         downgrade: None,
         is_ready_for_downgrade: false,
         size_bytes: 0,

@@ -328,11 +328,9 @@ pub(crate) fn reject_common_name() -> Response<Full<Bytes>> {
 }
 
 fn version(member: &impl Member) -> HttpResponse {
-    // Quorate has no separate storage version, so it reports the cluster version for both fields.
-    // Both are unknown until the cluster has agreed on a version.
-    let cluster_version = member.gauges().cluster_version;
-    let cluster = cluster_version.as_deref().unwrap_or("not_decided");
-    let storage = cluster_version.as_deref().unwrap_or("unknown");
+    let gauges = member.gauges();
+    let cluster = gauges.cluster_version.as_deref().unwrap_or("not_decided");
+    let storage = gauges.storage_version.as_deref().unwrap_or("unknown");
     let body = format!(
         "{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"{cluster}\",\"storage\":\"{storage}\"}}"
     );

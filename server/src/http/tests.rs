@@ -33,6 +33,7 @@ fn healthy() -> FakeMember {
     let gauges = Gauges {
         has_leader: true,
         cluster_version: Some("3.7.0".to_owned()),
+        storage_version: Some("3.6.0".to_owned()),
         ..Gauges::default()
     };
     FakeMember {
@@ -208,12 +209,13 @@ fn livez_and_readyz_match_etcd() {
 }
 
 #[test]
-fn version_reports_the_cluster_version() {
+fn version_reports_the_cluster_and_storage_versions() {
     let head = format!("200\n{CORS}content-type: application/json\n");
     let mut member = healthy();
-    let body = r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
+    let body = r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.6.0"}"#;
     assert_eq!(get("/version", &member), format!("{head}\n{body}"));
     member.gauges.cluster_version = None;
+    member.gauges.storage_version = None;
     let body = r#"{"etcdserver":"3.7.5","etcdcluster":"not_decided","storage":"unknown"}"#;
     assert_eq!(get("/version", &member), format!("{head}\n{body}"));
 }

@@ -41,6 +41,7 @@ impl Member for LocalMember<'_> {
             is_learner: status.is_learner,
             leader_changes: Some(status.leader_changes),
             cluster_version: status.cluster_version.clone(),
+            storage_version: state.storage_version(),
             committed: status.committed.0,
             applied: status.applied.0,
             last: status.last.0.0,

@@ -70,7 +70,7 @@ fn open_wal_directory(
                 disk.root().join(&default.directory).display()
             ));
         }
-        if !auto_rejoin && disk.root().join(checkpoint::DATABASE).exists() {
+        if !auto_rejoin && has_checkpoint(disk) {
             return Err(format!(
                 "the directory holds no WAL, but {} exists; check that the path is correct and \
                  that its volume is mounted",
@@ -95,6 +95,13 @@ fn open_wal_directory(
         }
         _ => error.message,
     })
+}
+
+fn has_checkpoint(disk: &mut MmapDisk) -> bool {
+    match disk.map(checkpoint::DATABASE) {
+        Ok(file) => !checkpoint::is_placeholder(file.bytes()),
+        Err(error) => error.kind != DiskErrorKind::NotFound,
+    }
 }
 
 /// Returns whether the `default` WAL directory holds a WAL that a restore has written, and that WAL

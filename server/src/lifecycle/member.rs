@@ -186,6 +186,7 @@ impl Member {
         let (recovered_index, _) = node.status().last;
         node.set_policies(config.policies);
         node.set_purge_delay(purge_delay(config));
+        node.keep_storage_version_current();
         if config.repair.adaptive_availability {
             node.enable_adaptive_availability();
         }

@@ -5,7 +5,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 use quorate_core::internal::interface::StopReason;
 use quorate_core::rejoin::Journal;
-use quorate_core::wal;
+use quorate_core::{checkpoint, wal};
 use quorate_net::peer::TransportConfig;
 use quorate_net::rt::Bound;
 use tracing::warn;
@@ -55,6 +55,10 @@ pub(super) async fn recover<'a, D: SharedDisk>(
         // Bootstrap might wait forever for the other initial members.
         () = control.stop_requested() => return Ok(Break(Exit::Requested)),
     };
+    // A rejoin or an older version leaves no `db` file. A full volume must not prevent the start.
+    if let Err(error) = checkpoint::create_placeholder(disk) {
+        warn!(%error, "cannot create member/snap/db; the first checkpoint will create it");
+    }
     let metadata = state.replica.metadata();
     lines::starting_member(metadata.member, metadata.cluster);
     if initialized && config.gates.enabled("InitialCorruptCheck") {

@@ -40,7 +40,8 @@ pub(super) async fn save_and_disconnect(member: &mut Member) -> bool {
     let saved = write_checkpoint(&event_loop, CHECKPOINT_TIMEOUT).await;
     let is_quick = started.elapsed() < QUICK_CHECKPOINT;
     member.disconnect_clients().await;
-    let Some(saved) = saved else {
+    // A joining member that has received nothing has only the placeholder.
+    let Some(saved) = saved.filter(|index| *index > Index(0)) else {
         return false;
     };
     // A follower needs its last writes too, because the other members may be stopping as well.

@@ -209,6 +209,12 @@ impl ServerState {
         Arc::clone(&self.status.borrow())
     }
 
+    /// Returns the storage version as `X.Y.0`, if the member has one.
+    pub(crate) fn storage_version(&self) -> Option<String> {
+        let (major, minor) = self.status().storage_version?;
+        Some(format!("{major}.{minor}.0"))
+    }
+
     /// Subscribes to status changes.
     pub fn watch_status(&self) -> watch::Receiver<Arc<Status>> {
         self.status.subscribe()

@@ -134,6 +134,8 @@ fn an_empty_wal_directory_does_not_hide_the_members_wal() {
 #[test]
 fn startup_removes_the_files_of_an_interrupted_checkpoint() {
     let mut member = Member::single().started();
+    // Otherwise, the next start would write the first checkpoint under one of these names.
+    member.wait_for_log("wrote a checkpoint");
     member.kill();
     let leftovers = ["snap/db.tmp", "snap/tmp.1", "wal/1.tmp"];
     let leftovers = leftovers.map(|name| member.data_dir.join("member").join(name));

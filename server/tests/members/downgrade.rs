@@ -3,7 +3,7 @@
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
-use quorate_testkit::{Cluster, Member, wait_until};
+use quorate_testkit::{Cluster, Member, assert_contains, http, wait_until};
 use tonic::{Code, Status};
 
 use crate::assert_rejected;
@@ -87,4 +87,23 @@ async fn downgrade_lowers_the_version_by_one_minor_and_cancel_restores_it() {
             Some(pb::DowngradeInfo::default())
         );
     }
+}
+
+#[tokio::test]
+async fn storage_version_stays_until_the_checkpoint_is_written() {
+    let member = Member::single().started();
+    wait_for_storage_version(&member, "3.7.0").await;
+    let obstacle = member.data_dir.join("member/snap/db.tmp");
+    std::fs::create_dir_all(obstacle.join("obstacle")).unwrap();
+    downgrade(&member, DowngradeAction::Enable, "3.6")
+        .await
+        .unwrap();
+    member.wait_for_log("cannot write a checkpoint");
+    assert_eq!(member.status().await.storage_version, "3.7.0");
+    for address in [member.client_address(), member.peer_address()] {
+        let versions = http::get(&address, "/version").text;
+        assert_contains(&versions, r#""etcdcluster":"3.6.0","storage":"3.7.0""#);
+    }
+    std::fs::remove_dir_all(obstacle).unwrap();
+    wait_for_storage_version(&member, "3.6.0").await;
 }

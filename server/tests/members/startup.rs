@@ -1,5 +1,6 @@
 //! Tests of startup failures and of graceful shutdown.
 
+use quorate_core::checkpoint::{self, DATABASE};
 use quorate_testkit::requests::open_watch;
 use quorate_testkit::{Cluster, Member, assert_contains};
 
@@ -12,6 +13,28 @@ fn data_directory_of_a_running_member_is_locked() {
     assert_contains(&log, directory);
 }
 
+/// Launches `member` without a quorum, and returns its `db` file once it has recovered.
+fn launch_alone(member: &mut Member) -> bytes::Bytes {
+    member.launch();
+    member.wait_for_log("starting local member");
+    std::fs::read(member.data_dir.join(DATABASE))
+        .unwrap()
+        .into()
+}
+
+#[test]
+fn a_member_has_a_db_file_before_its_first_checkpoint() {
+    let mut members = Cluster::temporary(2);
+    let member = &mut members[0];
+    assert!(checkpoint::is_placeholder(&launch_alone(member)));
+    member.kill();
+    // Version 0.1.4 leaves such a directory.
+    std::fs::remove_file(member.data_dir.join(DATABASE)).unwrap();
+    assert!(checkpoint::is_placeholder(&launch_alone(member)));
+    member.kill();
+    members.start();
+}
+
 #[test]
 fn checkpoint_without_a_wal_fails_startup() {
     let mut member = Member::single().started();
@@ -20,17 +43,21 @@ fn checkpoint_without_a_wal_fails_startup() {
     member.assert_start_fails("member/snap/db exists, but member/wal has no WAL");
 }
 
-#[test]
-fn corrupt_wal_is_reported_by_name_and_not_modified() {
+#[tokio::test]
+async fn corrupt_wal_is_reported_by_name_and_not_modified() {
     let mut member = Member::single().started();
-    // A graceful stop would write a checkpoint, which makes the damaged record obsolete.
+    // A later checkpoint, such as that of a graceful stop, would make the damaged record obsolete.
+    member.wait_for_log("wrote a checkpoint");
+    for key in ["damaged", "second", "third"] {
+        member.put(key, "").await;
+    }
     member.kill();
     let name = "member/wal/0000000000000000-0000000000000000.wal";
     let path = member.data_dir.join(name);
     let mut bytes = std::fs::read(&path).unwrap();
-    // Corrupt one of the first WAL records. Valid records follow it, so the damage is not a torn
-    // write.
-    bytes[70] ^= 0xff;
+    // Valid records follow this one, so the damage is not a torn write.
+    let offset = bytes.windows(7).position(|it| it == b"damaged");
+    bytes[offset.unwrap()] ^= 0xff;
     std::fs::write(&path, &bytes).unwrap();
     let log = member.assert_start_fails(name);
     assert_contains(&log, "damaged");

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_core::checkpoint::{self, Freshness};
 use quorate_testkit::{Member, Signal, free_address, http};
 
 /// The last message that a member logs during startup.
@@ -118,6 +119,7 @@ fn second_signal_does_not_interrupt_graceful_shutdown() {
     member.signal(Signal::TERM);
     member.wait_for_log("closed etcd server");
     assert_eq!(member.wait_exit().0.code(), Some(0));
-    let checkpoint = member.data_dir.join("member/snap/db");
-    assert!(checkpoint.exists(), "no checkpoint was written on shutdown");
+    let file = std::fs::read(member.data_dir.join("member/snap/db")).unwrap();
+    let freshness = checkpoint::freshness(file.into()).unwrap();
+    assert!(matches!(freshness, Freshness::Complete { .. }));
 }

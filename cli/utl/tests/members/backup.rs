@@ -232,10 +232,6 @@ async fn defrag_and_migrate_preserve_the_data() {
     member.put("key", "value").await;
     let data = member.data_dir.clone();
     let data = data.to_str().unwrap();
-    // Stop the member cleanly so that it writes `member/snap/db`, which `defrag` needs. Then start
-    // the member again so that it holds the data directory's lock.
-    member.terminate();
-    member.start();
     let defrag = ["--timeout", "100ms", "defrag", "--data-dir", data];
     let stderr = run_failing(".", &defrag, 1);
     assert!(

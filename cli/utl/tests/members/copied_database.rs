@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use quorate_backup::Moment;
 use quorate_proto::etcdserverpb::HashRequest;
 use quorate_testkit::requests;
-use quorate_testkit::{Cluster, Member, READY, Signal, assert_contains};
+use quorate_testkit::{Cluster, Member, READY, Signal, assert_contains, free_port};
 use tempfile::TempDir;
 
 use crate::recover::count_keys;
@@ -106,6 +106,25 @@ async fn the_wal_next_to_the_file_is_replayed_and_left_unchanged() {
 }
 
 #[tokio::test]
+async fn the_empty_file_of_a_member_that_has_received_nothing_is_refused() {
+    let mut running = Cluster::temporary(1).started();
+    let mut joining = Member::temporary(1).joining(&running);
+    running[0].add_member(&joining, true).await;
+    // The leader cannot reach this address.
+    let elsewhere = format!("http://127.0.0.1:{}", free_port());
+    joining = joining.with_flag("--listen-peer-urls", elsewhere);
+    joining.launch();
+    joining.wait_for_log("serving peer traffic");
+    running.kill();
+    joining.terminate();
+    assert_contains(
+        &assert_refused(&checkpoint(&joining)),
+        "has not received any data",
+    );
+    assert_refused(&copy_without_wal(&joining, &TempDir::new().unwrap()));
+}
+
+#[tokio::test]
 async fn a_copy_without_its_wal_is_restored_only_on_request() {
     let (member, directory) = (killed_member().await, TempDir::new().unwrap());
     let copy = copy_without_wal(&member, &directory);
@@ -123,6 +142,8 @@ async fn a_copy_without_its_wal_is_restored_only_on_request() {
 #[tokio::test]
 async fn a_running_members_file_is_refused_with_the_time_of_its_data() {
     let (mut member, directory) = (Member::single().started(), TempDir::new().unwrap());
+    member.wait_for_log("wrote a checkpoint");
+    member.put("k", "old").await;
     let before = Moment::now();
     member.defragment().await;
     let after = Moment::now();

@@ -113,6 +113,7 @@ async fn the_files_from_before_and_after_a_restore_do_not_start_together() {
 async fn a_member_writes_deleted_directories_again() {
     for name in ["member/snap", "member/wal", ""] {
         let mut member = Member::single().started();
+        member.wait_for_log("wrote a checkpoint");
         member.put("key", "").await;
         member.defragment().await;
         member.pause(true);
@@ -122,8 +123,9 @@ async fn a_member_writes_deleted_directories_again() {
             member.wait_for_log("unless a restore begins");
             assert!(member.try_put("held", "").await.is_err() && !member.data_dir.exists());
         }
+        // The first checkpoint stores the version, and the second is the defragmentation.
         wait_until("the repair", async || {
-            member.times_logged("wrote a checkpoint") > 1
+            member.times_logged("wrote a checkpoint") > 2
         })
         .await;
         member.put("later", "").await;

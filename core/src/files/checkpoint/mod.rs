@@ -8,7 +8,7 @@
 //! that stamp.
 //!
 //! ```text
-//! member/snap/db                    the current checkpoint
+//! member/snap/db                    the current checkpoint, or an empty placeholder
 //! member/snap/db.tmp                the next checkpoint, in progress; removed after a failure
 //! member/snap/<term>-<index>.snap   the membership at that index, for etcd's tools and etcd 3.6
 //! member/snap/tmp.<n>, *.snap.db    a snapshot received from the leader
@@ -19,6 +19,7 @@ mod error;
 mod install;
 mod job;
 mod json;
+mod placeholder;
 pub mod schema;
 pub mod snap;
 mod stream;
@@ -37,6 +38,7 @@ pub use install::{
 pub(crate) use job::write_checkpoint;
 pub use job::{CheckpointDone, CheckpointError, DATABASE, DIRECTORY, Job};
 pub use json::to_go_json;
+pub use placeholder::{create_placeholder, is_placeholder};
 pub use schema::{AuthContents, Contents, Downgrade, MemberRecord, Rows};
 pub(crate) use schema::{Lookup, row};
 pub use stream::{SharedJob, StreamHeader};

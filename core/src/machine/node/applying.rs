@@ -218,7 +218,7 @@ impl Node {
         if let Some(set) = &request.cluster_version_set {
             versions::check_supported(&cx.state, &set.ver)?;
             if major_minor(&set.ver) < versions::cluster_version(&cx.state) {
-                self.checkpoints.on_downgrade(cx.state.index);
+                self.checkpoints.version.on_downgrade(cx.state.index);
             }
         }
         let mut paused = match self.backlog.request.take() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::context::Context;
 use super::purges::Purges;
+use super::storage_version::StorageVersion;
 use crate::files::checkpoint::SharedJob;
 use crate::primitives::error::RequestError;
 use crate::primitives::repair::{DamagedData, FileDamage};
@@ -71,10 +72,7 @@ pub(super) struct Checkpoints {
     stale_since: Option<Time>,
     /// The checkpoint that is being written.
     in_flight: Option<SnapshotRecord>,
-    /// The index of the Raft entry that lowered the cluster version. The member must write a
-    /// checkpoint that includes this entry. An older binary can then start from that checkpoint
-    /// without encountering data from the newer version.
-    downgrade_index: Option<Index>,
+    pub(super) version: StorageVersion,
     /// The requests that wait for a checkpoint to start. One that is already being written can
     /// lack the writes that preceded them.
     waiting: Vec<Ticket>,
@@ -101,6 +99,7 @@ impl Checkpoints {
             recorded_index: cx.consensus.applied(),
             loaded: (cx.state.membership_index() == cx.state.index)
                 .then(|| snapshot_record(&cx.state)),
+            version: StorageVersion::new(cx),
             ..Self::default()
         };
         checkpoints.adopt(cx, can_send, is_stale);
@@ -118,6 +117,7 @@ impl Checkpoints {
             "a snapshot was installed while a checkpoint was being written"
         );
         self.adopt(cx, true, is_stale);
+        self.version.on_snapshot_installed(cx);
         self.recorded_index = cx.state.index;
         self.written_bytes = None;
         self.forget_repaired_damage();
@@ -256,12 +256,6 @@ impl Checkpoints {
         self.in_flight.as_ref().map(|record| record.index)
     }
 
-    /// Whether the cluster version was lowered after the latest durable checkpoint.
-    pub(super) fn is_behind_downgrade(&self) -> bool {
-        self.downgrade_index
-            .is_some_and(|index| index > self.durable_index)
-    }
-
     pub(super) fn request_checkpoint(&mut self, ticket: Ticket) {
         self.waiting.push(ticket);
     }
@@ -275,13 +269,6 @@ impl Checkpoints {
         self.bytes_since = self.bytes_since.saturating_add(bytes);
         self.purges.on_applied(bytes);
         self.entries_left = self.entries_left.saturating_sub(1);
-    }
-
-    /// Records that the entry at `index` lowered the cluster version. This forces a new checkpoint,
-    /// so that an older binary can start from that checkpoint without encountering data from the
-    /// newer version.
-    pub(super) fn on_downgrade(&mut self, index: Index) {
-        self.downgrade_index = Some(index);
     }
 
     /// Starts a checkpoint if one is due, and returns whether it did. `has_values` says whether the
@@ -316,6 +303,7 @@ impl Checkpoints {
         self.started_bytes = cx.state.size_bytes();
         self.entries_left = entries_max(cx.state.store.view().row_count());
         self.in_flight = Some(snapshot_record(&cx.state));
+        self.version.on_checkpoint_started(cx);
         self.serving = std::mem::take(&mut self.waiting);
         cx.consensus.offer_checkpoint(None);
         assert!(
@@ -351,7 +339,8 @@ impl Checkpoints {
         // store grows as fast as the Raft log, so the threshold might never be reached.
         let is_log_long = self.bytes_since >= self.data_bytes.max(cx.config.checkpoint_bytes_min)
             || self.entries_left == 0;
-        let is_needed = cx.consensus.wants_checkpoint() || self.is_behind_downgrade() || can_repair;
+        let is_needed =
+            cx.consensus.wants_checkpoint() || self.version.needs_checkpoint(cx) || can_repair;
         let is_due = is_requested || is_old || is_log_long || is_needed;
         match advice {
             Advice::Fits { is_needed } => is_due || is_needed,
@@ -396,6 +385,7 @@ impl Checkpoints {
         self.forget_repaired_damage();
         cx.consensus
             .write_snapshot_record(record, purge_before, &mut cx.out);
+        self.version.on_checkpoint_written(cx);
         cx.consensus.offer_checkpoint(self.record.as_ref());
         reply_to_all(cx, &mut self.serving, &Ok(Response::Checkpointed(index)));
     }

@@ -53,6 +53,7 @@ mod repair;
 mod snapshots;
 pub(crate) mod space;
 mod status;
+mod storage_version;
 mod upkeep;
 mod versions;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_proto::etcdserverpb as pb;
 
-use super::{Counts, Node, versions};
+use super::{Counts, Node};
 use crate::files::checkpoint::Downgrade;
 use crate::primitives::types::{Index, MemberId, Revision, Term};
 use crate::state::auth::AuthView;
@@ -38,6 +38,9 @@ pub struct Status {
     pub removed: Arc<Vec<MemberId>>,
     /// The cluster version (`X.Y.0`), once decided.
     pub cluster_version: Option<String>,
+    /// The major and minor storage version of the durable checkpoint. `None` before the first
+    /// checkpoint, and while the WAL has later entries that need a newer version.
+    pub storage_version: Option<(u64, u64)>,
     /// The most recent downgrade, whether in progress or finished.
     pub downgrade: Option<Downgrade>,
     /// Whether this member has written a checkpoint (its `db` file) for the downgrade's target
@@ -82,9 +85,9 @@ impl Node {
             members: Arc::clone(&lists.members),
             removed: Arc::clone(&lists.removed),
             cluster_version: cx.state.cluster_version.clone(),
+            storage_version: self.checkpoints.version.current(cx),
             downgrade: cx.state.downgrade.clone(),
-            is_ready_for_downgrade: versions::is_at_downgrade_target(&cx.state)
-                && !self.checkpoints.is_behind_downgrade(),
+            is_ready_for_downgrade: self.checkpoints.version.is_ready_for_downgrade(cx),
             size_bytes: cx.state.size_bytes(),
             size_in_use_bytes: cx.state.size_bytes(),
             proposals_pending: cx.proposals.open_count(),

@@ -233,6 +233,13 @@ pub fn open_directory_with<D: Disk + Clone>(
 }
 
 impl<D: Disk + Clone> EmptyDisk<D> {
+    /// Creates the empty `db` file first, so that no crash leaves a WAL without that file.
+    #[doc(hidden, alias = "unstable")]
+    pub fn with_placeholder(mut self) -> Result<Self, DiskError> {
+        checkpoint::create_placeholder(&mut self.disk)?;
+        Ok(self)
+    }
+
     /// Creates the WAL of a new member.
     pub fn begin(self, metadata: Metadata) -> Result<Replica<D>, WalError> {
         let wal = Wal::create(self.disk.clone(), self.log, metadata)?;
@@ -278,8 +285,9 @@ pub(super) fn take_log<D: Disk>(wal: &mut wal::Recovered<D>) -> (LogContents, Sn
     (log, record)
 }
 
-fn read_checkpoint<D: Disk>(disk: &mut D) -> Result<Option<Content>, DiskError> {
-    read_file(disk, DATABASE)
+/// Returns the `db` file, unless it is missing or only a placeholder.
+pub(super) fn read_checkpoint<D: Disk>(disk: &mut D) -> Result<Option<Content>, DiskError> {
+    Ok(read_file(disk, DATABASE)?.filter(|it| !checkpoint::is_placeholder(it.bytes())))
 }
 
 pub(crate) fn read_file<D: Disk>(disk: &mut D, path: &str) -> Result<Option<Content>, DiskError> {

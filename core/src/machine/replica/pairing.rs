@@ -4,7 +4,7 @@
 //! ID, so a pair is rejected if no crash and no copy of one member can have produced it. Histories
 //! that agree in member IDs, term and index cannot be told apart.
 
-use super::open::{OpenFailure, read_file};
+use super::open::{OpenFailure, read_checkpoint};
 use crate::files::checkpoint::{self, Contents, DATABASE, DIRECTORY, snap};
 use crate::files::wal::Recovered;
 use crate::machine::node::MissingEntries;
@@ -19,7 +19,7 @@ pub(super) fn pair(
     disk: &mut impl Disk,
     wal: &mut Recovered<impl Disk>,
 ) -> Result<(), OpenFailure> {
-    let file = read_file(disk, DATABASE)?;
+    let file = read_checkpoint(disk)?;
     let stored = match &file {
         Some(file) => checkpoint::load_membership(file.bytes().clone()),
         None => Ok(Contents::default()),

@@ -86,7 +86,8 @@ pub(crate) fn preflight<D: Disk + Clone>(
 }
 
 fn read_contents<D: Disk>(disk: &mut D, path: &str) -> Result<Option<Contents>, OpenError> {
-    let Some(mut file) = read_file(disk, path)? else {
+    let file = read_file(disk, path)?;
+    let Some(mut file) = file.filter(|it| !checkpoint::is_placeholder(it.bytes())) else {
         return Ok(None);
     };
     let bytes = file.bytes().clone();

@@ -355,6 +355,15 @@ impl Consensus {
         true
     }
 
+    /// Returns the number of the latest WAL write that was emitted.
+    pub(crate) fn last_write(&self) -> WriteNumber {
+        self.writes.last
+    }
+
+    pub(crate) fn is_write_durable(&self, number: WriteNumber) -> bool {
+        number <= self.writes.last_durable
+    }
+
     /// Returns the index of a checkpoint whose job waits for a WAL write.
     pub(crate) fn withheld_checkpoint(&self) -> Option<Index> {
         let mut outputs = self.writes.pending.iter().flat_map(|it| &it.outputs);

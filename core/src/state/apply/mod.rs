@@ -14,6 +14,7 @@ pub(crate) mod entry;
 pub(crate) mod kv;
 pub(crate) mod reconcile;
 mod restore;
+mod storage_version;
 pub(crate) mod v2;
 pub(crate) mod v2_data;
 
@@ -23,14 +24,14 @@ use std::task::{Poll, ready};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb;
 
-use crate::files::checkpoint::{Contents, Downgrade, Job, STORAGE_VERSION};
+use crate::files::checkpoint::{Contents, Downgrade, Job};
 use crate::primitives::error::RequestError;
 use crate::primitives::error::core_error::CoreError;
 use crate::primitives::types::{Index, LeaseId, MemberId, Term, Time};
 use crate::state::apply::kv::{Progress, ResponseMode, Step};
 use crate::state::auth::{self, Auth, Identity};
 use crate::state::member::Membership;
-use crate::state::member::version::major_minor;
+use crate::state::member::version::MajorMinor;
 use crate::state::response::Response;
 use crate::store::lease::Lessor;
 use crate::store::mvcc::{self, Budget, Store};
@@ -70,6 +71,8 @@ pub struct State {
     pub(crate) auth: Auth,
     /// The cluster version as `X.Y.0`, or `None` until the leader has set it.
     pub(crate) cluster_version: Option<String>,
+    /// The storage version of the file that this state was loaded from.
+    pub(crate) loaded_storage_version: Option<MajorMinor>,
     /// A downgrade in progress.
     pub(crate) downgrade: Option<Downgrade>,
     /// The index of the last applied entry.
@@ -120,6 +123,7 @@ impl State {
             alarms: BTreeSet::new(),
             auth: Auth::default(),
             cluster_version: None,
+            loaded_storage_version: None,
             downgrade: None,
             index: Index(0),
             term: Term(0),
@@ -138,7 +142,7 @@ impl State {
             consistent_index: self.index,
             term: self.term,
             conf_state: self.membership.conf_state(),
-            storage_version: Some(storage_version(self.cluster_version.as_deref()).to_string()),
+            storage_version: storage_version::encode(self.storage_version_to_write()),
             scheduled_compact,
             // The job omits the rows that a running compaction has yet to remove.
             finished_compact: scheduled_compact.max(self.store.finished_compaction()),
@@ -374,16 +378,6 @@ impl State {
             }
         }
         Ok(())
-    }
-}
-
-/// Returns the storage version to record in a checkpoint: 3.6.0 if the cluster version is 3.6, and
-/// the current storage version otherwise. etcd 3.6 can then read the file after a downgrade. The
-/// 3.6 and 3.7 formats are identical.
-fn storage_version(cluster_version: Option<&str>) -> &'static str {
-    match cluster_version.and_then(major_minor) {
-        Some((3, 6)) => "3.6.0",
-        _ => STORAGE_VERSION,
     }
 }
 

@@ -2,9 +2,9 @@
 
 use quorate_proto::{ETCD_VERSION, raftpb};
 
-use super::State;
 use super::reconcile::{BaseSnapshot, Reconciliation, UnverifiedMembership};
 use super::v2_data::V2DataError;
+use super::{State, storage_version};
 use crate::files::checkpoint::{self, Contents, DATABASE, Install, Loaded};
 use crate::primitives::disk::Content;
 use crate::primitives::types::{Index, MemberId};
@@ -155,6 +155,7 @@ fn restore(loaded: Loaded, mut file: Content, lease: lease::Config) -> Result<St
         )));
     }
     let unverified = UnverifiedMembership::from_contents(&contents).map(Box::new);
+    let loaded_storage_version = storage_version::decode(&contents);
     let source = BackingFile::new(
         DATABASE,
         file.clone(),
@@ -186,6 +187,7 @@ fn restore(loaded: Loaded, mut file: Content, lease: lease::Config) -> Result<St
             .collect(),
         auth: Auth::restore(contents.auth),
         cluster_version: contents.cluster_version,
+        loaded_storage_version,
         downgrade: contents.downgrade,
         index: contents.consistent_index,
         term: contents.term,

@@ -418,10 +418,11 @@ impl LocalNode for LocalPeerNode {
 
     fn versions(&self) -> Versions {
         let cluster = self.state().status().cluster_version.clone();
+        let storage = self.state().storage_version();
         Versions {
             server: ETCD_VERSION.to_owned(),
-            cluster: cluster.clone().unwrap_or_else(|| "not_decided".to_owned()),
-            storage: cluster.unwrap_or_else(|| "unknown".to_owned()),
+            cluster: cluster.unwrap_or_else(|| "not_decided".to_owned()),
+            storage: storage.unwrap_or_else(|| "unknown".to_owned()),
         }
     }
 

@@ -74,7 +74,7 @@ pub(super) async fn join<D: Disk + Clone>(
         cluster = %format_args!("{:x}", cluster.0),
         "joining a running cluster"
     );
-    let replica = empty.begin(metadata)?;
+    let replica = empty.with_placeholder()?.begin(metadata)?;
     let recovered = Recovered::joining(lease_config(config));
     Ok(BootstrapState {
         joined: JoinedCluster {

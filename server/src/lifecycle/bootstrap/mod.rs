@@ -376,7 +376,7 @@ pub(crate) async fn create_cluster<D: Disk + Clone>(
 ) -> Result<BootstrapState<D>, BootstrapError> {
     let (members, metadata) = initial_members(config).await?;
     peer_checks::check_not_bootstrapped(transport, &members, metadata, config).await?;
-    let replica = empty.begin(metadata)?;
+    let replica = empty.with_placeholder()?.begin(metadata)?;
     let recovered = Recovered::fresh(&members, lease_config(config));
     Ok(BootstrapState::new(recovered, replica))
 }

@@ -179,9 +179,7 @@ fn status_response(state: &ServerState) -> pb::StatusResponse {
         errors,
         db_size_in_use: saturating_i64(member_status.size_in_use_bytes),
         is_learner: member_status.is_learner,
-        // Quorate has no separate storage version, so it reports the cluster version. The field is
-        // empty until the cluster has agreed on a version.
-        storage_version: member_status.cluster_version.clone().unwrap_or_default(),
+        storage_version: state.storage_version().unwrap_or_default(),
         db_size_quota: state.limits.quota_bytes,
         downgrade_info: Some(downgrade_info),
     }

@@ -250,6 +250,8 @@ pub struct Gauges {
     pub leader_changes: Option<u64>,
     /// The cluster version, such as `3.7.0`, once it has been set.
     pub cluster_version: Option<String>,
+    /// The storage version of the durable checkpoint, such as `3.7.0`.
+    pub storage_version: Option<String>,
     /// The commit index.
     pub committed: u64,
     /// The applied index.

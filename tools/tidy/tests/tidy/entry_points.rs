@@ -88,6 +88,15 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["checkpoint::stamp_complete", "checkpoint::stamp_in_use"],
     ),
     (
+        "They keep the `db` file as other programs expect it. `sim/server` runs them with the server.",
+        &[
+            "EmptyDisk::with_placeholder",
+            "Node::keep_storage_version_current",
+            "checkpoint::create_placeholder",
+            "checkpoint::is_placeholder",
+        ],
+    ),
+    (
         "The simulator reaches it through `Url::parse_list`.",
         &["member::sort"],
     ),

@@ -32,7 +32,7 @@ pub(super) const PARENT: &str = "member";
 /// The path of the current checkpoint.
 pub const DATABASE: &str = "member/snap/db";
 
-const DATABASE_TEMPORARY: &str = "member/snap/db.tmp";
+pub(super) const DATABASE_TEMPORARY: &str = "member/snap/db.tmp";
 
 const SNAP_TEMPORARY: &str = "member/snap/db.tmp.membership";
 
