@@ -7,6 +7,7 @@
 //! | Allocate ports | [`free_port`] |
 //! | Provide certificates and DNS records | [`CertificateAuthority`], [`DnsServer`] |
 //! | Send requests | [`requests`], [`http`], [`auth_matrix`] |
+//! | Measure a function's peak memory | [`allocation`] |
 //! | Wait for a condition instead of sleeping | [`wait_until`], [`retry`] |
 //!
 //! Most functions panic on failure, which suits a test. Tools use the ones that return a `Result`,
@@ -29,8 +30,9 @@
 //! assert!(!status.success());
 //! # Ok::<(), String>(())
 //! ```
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
+pub mod allocation;
 pub mod auth_matrix;
 mod cluster;
 pub mod cpus;

@@ -238,3 +238,10 @@ pub async fn enable_auth(channel: Channel) {
     }
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
 }
+
+/// Encodes a length-delimited protobuf field, for requests that the message types cannot express.
+pub fn field(number: u32, content: &[u8]) -> Vec<u8> {
+    let mut encoded = Vec::new();
+    prost::encoding::bytes::encode(number, &content.to_vec(), &mut encoded);
+    encoded
+}
