@@ -5,7 +5,6 @@ pub use quorate_client::transport::BytesCodec;
 
 pub use quorate_core::RequestError;
 pub use quorate_core::internal::{migration_bytes_min, owner_of, volume_bytes_min};
-pub use quorate_core::request::is_read_only;
 
 pub use crate::export::ExportHeader;
 pub use crate::forward_proxy::{ForwardProxy, is_loopback};

@@ -10,6 +10,7 @@ pub mod compression;
 pub mod deadline;
 pub mod messages;
 pub mod metadata;
+pub mod txn;
 
 pub use self::codec::{MessageCodec, MessageDecoder};
 pub use self::generated::{etcdserverpb, v3electionpb, v3lockpb};

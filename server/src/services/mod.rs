@@ -6,6 +6,8 @@
 
 mod diverter;
 mod handlers;
+#[cfg(test)]
+mod memory_tests;
 mod pipeline;
 pub(crate) mod unary;
 
@@ -38,7 +40,7 @@ pub(crate) use self::handlers::snapshot::start_snapshot;
 pub(crate) use self::handlers::snapshot_writer::{
     SnapshotChunk, SnapshotReceiver, StreamedSnapshot,
 };
-use self::handlers::{Api, HandlerFuture, diagnostics, health, reject};
+use self::handlers::{Api, HandlerFuture, diagnostics, health, kv, reject};
 use self::pipeline::api_version::ClientProfile;
 use self::pipeline::call_metrics::CallTracker;
 pub(crate) use self::pipeline::caller::CertificateName;
@@ -153,6 +155,9 @@ impl Services {
     fn route(&self, request: Request<Body>) -> HandlerFuture {
         let path = request.uri().path().get(1..).unwrap_or_default();
         match path.split_once('/').map_or("", |(service, _)| service) {
+            "etcdserverpb.KV" if path == "etcdserverpb.KV/Txn" => {
+                kv::route_txn(&self.event_loop, request)
+            }
             "etcdserverpb.KV" => self.kv.clone().call(request),
             "etcdserverpb.Watch" => self.watch.clone().call(request),
             "etcdserverpb.Lease" => self.lease.clone().call(request),

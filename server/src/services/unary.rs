@@ -20,7 +20,7 @@ use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use prost::Message;
 use quorate_net::grpc::messages::{FRAME_HEADER_BYTES, frame_header};
 use quorate_net::grpc::{compression, metadata};
-use quorate_proto::read::{Fields, decode};
+use quorate_proto::read::Fields;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -28,8 +28,10 @@ use super::handlers::{HandlerFuture, kv, reject};
 use super::pipeline::budget::Form;
 use super::pipeline::caller::Caller;
 use super::pipeline::framing::{prefix, trailers};
+use super::pipeline::txn_decoding;
 use super::{ResponseFuture, Services};
 use crate::rpc::Rpc;
+use crate::state::Limits;
 
 /// The body of a gRPC request.
 pub(crate) trait RequestBody:
@@ -58,7 +60,7 @@ pub(crate) fn range(
     request: Box<Request<impl RequestBody>>,
 ) -> impl Future<Output = Reply> + Send {
     let serve = |caller, range| kv::range(caller, range, Form::Streamed);
-    serve_unary(services, Rpc::Range, request, serve)
+    serve_unary(services, Rpc::Range, request, decode_message, serve)
 }
 
 /// Handles `Put` on the fast path, which bypasses tonic's generated stubs.
@@ -66,7 +68,7 @@ pub(crate) fn put(
     services: Arc<Services>,
     request: Box<Request<impl RequestBody>>,
 ) -> impl Future<Output = Reply> + Send {
-    serve_unary(services, Rpc::Put, request, kv::put)
+    serve_unary(services, Rpc::Put, request, decode_message, kv::put)
 }
 
 /// Handles `Txn` on the fast path, which bypasses tonic's generated stubs.
@@ -75,7 +77,13 @@ pub(crate) fn txn(
     request: Box<Request<impl RequestBody>>,
 ) -> impl Future<Output = Reply> + Send {
     let serve = |caller, txn| kv::txn(caller, txn, Form::Streamed);
-    serve_unary(services, Rpc::Txn, request, serve)
+    let decode =
+        |message, limits: &Limits| txn_decoding::decode(message, limits.txn_operations_max).ok();
+    serve_unary(services, Rpc::Txn, request, decode, serve)
+}
+
+fn decode_message<Q: Fields>(message: Bytes, _: &Limits) -> Option<Q> {
+    quorate_proto::decode(message).ok()
 }
 
 /// Serves a unary KV RPC by calling `serve` directly. The RPC falls back to tonic's generated stubs
@@ -84,11 +92,11 @@ async fn serve_unary<B, Q, A, F>(
     services: Arc<Services>,
     rpc: Rpc,
     mut request: Box<Request<B>>,
+    decode: impl FnOnce(Bytes, &Limits) -> Option<Q>,
     serve: impl FnOnce(Caller, Q) -> F,
 ) -> Reply
 where
     B: RequestBody,
-    Q: Fields,
     A: Message + Unpin + 'static,
     F: Future<Output = Result<tonic::Response<A>, Status>>,
 {
@@ -103,8 +111,9 @@ where
         {
             break 'slow_path services.route(request.map(Body::new));
         }
-        let message = match read_message(request.body_mut(), state.limits.receive_bytes_max()).await
-        {
+        let bytes_max = state.limits.receive_bytes_max();
+        let decode = |message| decode(message, &state.limits);
+        let message = match read_with(request.body_mut(), bytes_max, decode).await {
             Ok(message) => message,
             Err(consumed) => {
                 break 'slow_path services.route(request.map(|rest| consumed.prepend_to(rest)));
@@ -161,16 +170,9 @@ impl ConsumedFrames {
     }
 }
 
-/// Reads and decodes a request body. The body must consist of exactly one uncompressed message of
-/// at most `bytes_max` bytes. Otherwise, returns `Err` with the frames that have already been read.
-fn read_message<Q: Fields>(
-    body: &mut impl RequestBody,
-    bytes_max: usize,
-) -> impl Future<Output = Result<Q, ConsumedFrames>> {
-    read_with(body, bytes_max, |message| decode(message).ok())
-}
-
-/// Like [`read_message`], but passes the encoded message to `take`, which may decline it.
+/// Reads a request body, and passes its encoded message to `take`, which may decline it. The body
+/// must consist of exactly one uncompressed message of at most `bytes_max` bytes. Otherwise, returns
+/// `Err` with the frames that have already been read.
 pub(super) async fn read_with<Q>(
     body: &mut impl RequestBody,
     bytes_max: usize,
@@ -296,7 +298,8 @@ mod tests {
         let framed = encode(&get("key")).unwrap();
         for frame_bytes in 1..=framed.len() {
             let mut body = body(&framed, frame_bytes, Some(Ok(Frame::data(Bytes::new()))));
-            assert_eq!(read_message(&mut body, 100).await.ok(), Some(get("key")));
+            let message = read_with(&mut body, 100, Some).await.ok();
+            assert_eq!(message, Some(framed.slice(FRAME_HEADER_BYTES..)));
         }
     }
 
@@ -305,7 +308,7 @@ mod tests {
         let prefix = Frame::data(Bytes::copy_from_slice(&prefix(101).unwrap()));
         let frames = stream::iter([Ok::<_, Status>(prefix)]).chain(stream::pending());
         let mut body = Body::new(StreamBody::new(frames));
-        let result = read_message::<pb::RangeRequest>(&mut body, 100);
+        let result = read_with(&mut body, 100, Some);
         let result = futures_util::FutureExt::now_or_never(result);
         assert!(matches!(result, Some(Err(_))));
     }

@@ -31,6 +31,7 @@ mod hash;
 mod headers;
 mod health;
 mod http_endpoints;
+mod large_requests;
 mod listeners;
 mod logs;
 mod membership_changes;

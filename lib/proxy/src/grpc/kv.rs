@@ -4,10 +4,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prost::Message as _;
 use quorate_net::grpc::etcdserverpb::kv_server::Kv;
-use quorate_net::internal::is_read_only;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::request_op::Request as TxnOp;
 use tokio_stream::Empty;
 use tonic::{Request, Response, Status};
 
@@ -15,6 +14,7 @@ use super::cache::Cache;
 use super::metrics::Metrics;
 use super::monotonic_reads::MonotonicReads;
 use super::namespace::Namespace;
+use super::txn::PrefixedTxn;
 use super::upstream::{Caller, Reply, Upstream};
 
 /// The proxy's implementation of etcd's KV service.
@@ -39,20 +39,27 @@ impl KvProxy {
         }
         Ok(())
     }
-}
 
-/// Appends every key range that `txn` may write to `ranges`, including those of nested
-/// transactions.
-fn collect_write_ranges(txn: &pb::TxnRequest, ranges: &mut Vec<(Bytes, Bytes)>) {
-    for operation in txn.success.iter().chain(&txn.failure) {
-        match &operation.request {
-            Some(TxnOp::RequestPut(put)) => ranges.push((put.key.clone(), Bytes::new())),
-            Some(TxnOp::RequestDeleteRange(delete)) => {
-                ranges.push((delete.key.clone(), delete.range_end.clone()));
-            }
-            Some(TxnOp::RequestTxn(txn)) => collect_write_ranges(txn, ranges),
-            Some(TxnOp::RequestRange(_)) | None => {}
-        }
+    /// Forwards an encoded `TxnRequest`.
+    pub(super) async fn forward_txn(&self, request: Request<Bytes>) -> Reply<pb::TxnResponse> {
+        let caller = Caller::from_metadata(request.metadata());
+        let txn = PrefixedTxn::new(&self.namespace, request.into_inner())?;
+        let _invalidation = match txn.writes {
+            Some(ranges) => self.cache.invalidate_on_drop(ranges),
+            None => self.cache.clear_on_drop(),
+        };
+        // Only a transaction that bypasses the Raft log is retried.
+        let read_only = txn.is_read_only;
+        let send = || self.upstream.txn(&caller, &txn.encoded, read_only);
+        let mut response = match &self.monotonic {
+            // `monotonic.read` resends a request if its response is stale, so use it only for a
+            // read-only transaction. A transaction with writes always sees the latest revision, and
+            // must not be sent twice.
+            Some(monotonic) if read_only => monotonic.read(|txn| txn.header.as_ref(), send).await?,
+            _ => send().await?,
+        };
+        self.namespace.strip_txn(response.get_mut());
+        Ok(response)
     }
 }
 
@@ -129,30 +136,10 @@ impl Kv for KvProxy {
         Ok(response)
     }
 
+    /// The router calls [`Self::forward_txn`] instead.
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
-        let caller = Caller::from_metadata(request.metadata());
-        let mut txn = request.into_inner();
-        self.namespace.prefix_txn(&mut txn);
-        let mut ranges = Vec::new();
-        collect_write_ranges(&txn, &mut ranges);
-        // Only a transaction that bypasses the Raft log is retried.
-        let read_only = is_read_only(&txn);
-        let _invalidation = self.cache.invalidate_on_drop(ranges);
-        let send = || {
-            self.upstream.call(read_only, |channel| {
-                let (mut kv, txn) = (self.upstream.kv(channel), caller.request(txn.clone()));
-                async move { kv.txn(txn).await }
-            })
-        };
-        let mut response = match &self.monotonic {
-            // `monotonic.read` resends a request if its response is stale, so use it only for a
-            // read-only transaction. A transaction with writes always sees the latest revision, and
-            // must not be sent twice.
-            Some(monotonic) if read_only => monotonic.read(|txn| txn.header.as_ref(), send).await?,
-            _ => send().await?,
-        };
-        self.namespace.strip_txn(response.get_mut());
-        Ok(response)
+        let request = request.map(|txn| txn.encode_to_vec().into());
+        self.forward_txn(request).await
     }
 
     async fn compact(

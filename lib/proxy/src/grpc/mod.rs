@@ -27,6 +27,7 @@ mod namespace;
 mod pool;
 mod preface;
 mod router;
+mod txn;
 mod upstream;
 mod watch;
 
@@ -205,6 +206,7 @@ fn build_services(
         renewals: KeepAliveCoalescer::new(upstream.clone()),
     };
     Ok(ProxyServices {
+        txn: Arc::new(kv.clone()),
         kv: KvServer::new(kv)
             .max_decoding_message_size(REQUEST_BYTES_MAX)
             .accept_compressed(Gzip)

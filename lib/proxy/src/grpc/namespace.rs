@@ -5,7 +5,6 @@
 
 use bytes::{Bytes, BytesMut};
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::request_op::Request as TxnOp;
 use quorate_proto::etcdserverpb::response_op::Response as TxnOpResponse;
 use quorate_proto::mvccpb::{Event, KeyValue};
 
@@ -63,30 +62,6 @@ impl Namespace {
         }
     }
 
-    /// Adds the prefix to every key in a transaction, including its comparisons and nested
-    /// transactions.
-    pub(super) fn prefix_txn(&self, request: &mut pb::TxnRequest) {
-        if self.is_root() {
-            return;
-        }
-        for compare in &mut request.compare {
-            self.prefix_range(&mut compare.key, &mut compare.range_end);
-        }
-        for operation in request.success.iter_mut().chain(&mut request.failure) {
-            match &mut operation.request {
-                Some(TxnOp::RequestRange(range)) => {
-                    self.prefix_range(&mut range.key, &mut range.range_end)
-                }
-                Some(TxnOp::RequestPut(put)) => self.prefix_put(put),
-                Some(TxnOp::RequestDeleteRange(delete)) => {
-                    self.prefix_range(&mut delete.key, &mut delete.range_end);
-                }
-                Some(TxnOp::RequestTxn(txn)) => self.prefix_txn(txn),
-                None => {}
-            }
-        }
-    }
-
     /// Removes the prefix from `key`, if present.
     pub(super) fn strip(&self, key: &mut Bytes) {
         if key.starts_with(&self.prefix) {
@@ -134,8 +109,6 @@ impl Namespace {
 
 #[cfg(test)]
 mod tests {
-    use quorate_testkit::requests::{operation, put, txn};
-
     use super::*;
 
     fn prefixed_range(prefix: &str, key: &str, end: &str) -> (Bytes, Bytes) {
@@ -161,27 +134,5 @@ mod tests {
         for (prefix, end) in [("a", "b"), ("a/", "a0"), ("", "\0")] {
             assert_eq!(Namespace::new(prefix).end, end);
         }
-    }
-
-    #[test]
-    fn nested_transactions_are_prefixed() {
-        let inner = txn([TxnOp::RequestPut(put("k", ""))]);
-        let mut outer = pb::TxnRequest {
-            compare: vec![pb::Compare {
-                key: "c".into(),
-                ..pb::Compare::default()
-            }],
-            failure: vec![operation(TxnOp::RequestTxn(inner))],
-            ..pb::TxnRequest::default()
-        };
-        Namespace::new("p/").prefix_txn(&mut outer);
-        assert_eq!(outer.compare[0].key, "p/c");
-        let Some(TxnOp::RequestTxn(inner)) = &outer.failure[0].request else {
-            panic!("expected a nested transaction");
-        };
-        let Some(TxnOp::RequestPut(put)) = &inner.success[0].request else {
-            panic!("expected a put");
-        };
-        assert_eq!(put.key, "p/k");
     }
 }

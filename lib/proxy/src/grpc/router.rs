@@ -20,7 +20,7 @@ use quorate_net::grpc::etcdserverpb::watch_server::WatchServer;
 use quorate_net::grpc::messages::FRAME_HEADER_BYTES;
 use quorate_net::grpc::v3electionpb::election_server::ElectionServer;
 use quorate_net::grpc::v3lockpb::lock_server::LockServer;
-use quorate_net::grpc::{MessageCodec, compression};
+use quorate_net::grpc::{MessageCodec, compression, txn};
 use quorate_net::half_close::HalfClose;
 use quorate_net::http2::{self, HeaderBudget};
 use quorate_net::internal::{ConnectionLog, HTTP1_HEADERS_MAX, RejectionLog};
@@ -42,9 +42,9 @@ use super::kv::KvProxy;
 use super::lease::LeaseProxy;
 use super::logging::MessageLogger;
 use super::monotonic_reads::MonotonicReads;
-use super::preface;
 use super::upstream::Upstream;
 use super::watch::WatchProxy;
+use super::{REQUEST_BYTES_MAX, preface};
 
 /// The forwarded methods of the Auth service that cannot change who may read a cached response.
 const AUTH_READS: [&str; 5] = ["AuthStatus", "UserGet", "UserList", "RoleGet", "RoleList"];
@@ -53,6 +53,7 @@ const AUTH_READS: [&str; 5] = ["AuthStatus", "UserGet", "UserList", "RoleGet", "
 #[derive(Debug)]
 pub(super) struct ProxyServices {
     pub(super) kv: KvServer<KvProxy>,
+    pub(super) txn: Arc<KvProxy>,
     pub(super) watch: WatchServer<WatchProxy>,
     pub(super) lease: LeaseServer<LeaseProxy>,
     pub(super) lock: LockServer<ConcurrencyProxy>,
@@ -207,6 +208,7 @@ impl ProxyServices {
         let path = request.uri().path();
         let service = path.get(1..).and_then(|path| path.split_once('/'));
         let result = match service {
+            Some(("etcdserverpb.KV", "Txn")) => return self.serve_txn(request).await,
             Some(("etcdserverpb.KV", _)) => self.kv.clone().call(request).await,
             Some(("etcdserverpb.Watch", _)) => self.watch.clone().call(request).await,
             Some(("etcdserverpb.Lease", _)) => self.lease.clone().call(request).await,
@@ -233,6 +235,14 @@ impl ProxyServices {
         };
         let Ok(response) = result;
         response
+    }
+
+    /// Serves a transaction without the generated stub, which would decode all of it at once.
+    async fn serve_txn(&self, request: Request<Body>) -> Response<Body> {
+        let forward = tower::service_fn(|request| self.txn.forward_txn(request));
+        let grpc = Grpc::new(txn::server_codec()).max_decoding_message_size(REQUEST_BYTES_MAX);
+        let mut grpc = grpc.accept_compressed(Gzip).send_compressed(Gzip);
+        grpc.unary(forward, request).await
     }
 
     /// Relays a login with failover, because all of its client's calls can be waiting for it.

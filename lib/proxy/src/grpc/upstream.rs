@@ -6,15 +6,19 @@
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, Request as HttpRequest, Response as HttpResponse, Uri};
 use quorate_net::client::{Client, ClientError, Endpoint, MemberChannel};
 use quorate_net::grpc::etcdserverpb::cluster_client::ClusterClient;
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::grpc::etcdserverpb::lease_client::LeaseClient;
+use quorate_net::grpc::txn;
 use quorate_net::grpc::v3electionpb::election_client::ElectionClient;
 use quorate_net::grpc::v3lockpb::lock_client::LockClient;
 use quorate_proto::etcdserverpb as pb;
 use tonic::body::Body;
+use tonic::client::Grpc;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 use tower::ServiceExt as _;
@@ -58,6 +62,10 @@ impl Caller {
             Some((*name, value.as_bytes().to_vec()))
         });
         Self(named.collect())
+    }
+
+    pub(super) fn size_bytes(&self) -> usize {
+        self.0.iter().map(|(_, value)| value.len()).sum()
     }
 
     /// Builds a request that carries this caller's metadata.
@@ -205,6 +213,30 @@ impl Upstream {
         let pending = self.call(true, |channel| {
             let (mut kv, range) = (self.kv(channel), caller.request(range.clone()));
             async move { kv.range(range).await }
+        });
+        pending.await
+    }
+
+    /// Sends an encoded transaction on behalf of `caller`, with failover if it is `read_only`.
+    pub(super) async fn txn(
+        &self,
+        caller: &Caller,
+        encoded: &Bytes,
+        read_only: bool,
+    ) -> Reply<pb::TxnResponse> {
+        let (bytes, bytes_max) = (encoded.len(), self.send_bytes_max);
+        if bytes > bytes_max {
+            return Err(Status::resource_exhausted(format!(
+                "trying to send message larger than max ({bytes} vs. {bytes_max})"
+            )));
+        }
+        let pending = self.call(read_only, |channel| async {
+            let mut grpc = Grpc::new(channel).max_decoding_message_size(self.receive_bytes_max);
+            let ready = grpc.ready().await;
+            ready.map_err(|error| Status::from_error(error.into()))?;
+            let path = PathAndQuery::from_static("/etcdserverpb.KV/Txn");
+            let request = caller.request(encoded.clone());
+            grpc.unary(request, path, txn::client_codec()).await
         });
         pending.await
     }

@@ -14,6 +14,9 @@ use super::responses::write_json;
 /// The input that one step converts. A single larger value is converted whole.
 pub(super) const STEP_BYTES: usize = 16 * 1024;
 
+/// A step of this size stays within prost's limit of 100 nested messages, as each takes two bytes.
+const SHALLOW_STEP_BYTES: usize = 192;
+
 #[derive(Debug)]
 pub(super) struct JsonStream {
     /// The messages that have been entered, outermost first.
@@ -95,12 +98,20 @@ impl JsonStream {
         {
             run += next.bytes;
         }
-        object.bytes_left -= run;
-        let run = input.split_to(run);
         // The descriptors lack the fields that etcd 3.7 does not have.
         if let Some(field) = field {
-            object.write_run(field, run, out)?;
+            match DynamicMessage::decode(object.descriptor.clone(), &available[..run]) {
+                Ok(message) => object.write_run(field, &message, out)?,
+                // The response to a nested transaction can be too deep for prost.
+                Err(_) if self.step_bytes > SHALLOW_STEP_BYTES => {
+                    self.step_bytes = SHALLOW_STEP_BYTES;
+                    return Ok(true);
+                }
+                Err(error) => return Err(Status::internal(error.to_string())),
+            }
         }
+        object.bytes_left -= run;
+        input.advance(run);
         Ok(true)
     }
 }
@@ -131,19 +142,15 @@ impl Object {
         out.extend(self.last.as_ref().filter(|it| it.is_list()).map(|_| b']'));
     }
 
-    /// Writes the values of `field` that are encoded in `run`.
+    /// Writes the values of `field` in `run`, which has no other field.
     fn write_run(
         &mut self,
         field: FieldDescriptor,
-        run: BytesMut,
+        run: &DynamicMessage,
         out: &mut Vec<u8>,
     ) -> Result<(), Status> {
-        let message = DynamicMessage::decode(self.descriptor.clone(), run);
         let mut text = Vec::new();
-        write_json(
-            &message.map_err(|error| Status::internal(error.to_string()))?,
-            &mut text,
-        )?;
+        write_json(run, &mut text)?;
         // The text is `{"name":value}` or `{"name":[values]}`, or `{}` for a default value.
         let bracket = usize::from(field.is_list());
         let (start, end) = (field.name().len() + 4 + bracket, text.len() - 1 - bracket);

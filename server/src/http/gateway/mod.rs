@@ -9,6 +9,7 @@
 //! line per message. The HTTP status waits for the first message or error, because clients such as
 //! Patroni take status 200 to mean that the call has succeeded.
 
+mod encode;
 mod json_stream;
 mod normalize;
 mod requests;

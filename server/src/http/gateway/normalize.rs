@@ -1,79 +1,15 @@
-//! Normalizes JSON values that Go's protobuf JSON parser accepts but prost-reflect rejects: base64
-//! with line breaks, which many tools produce, and integers written as `1.0` or `"1e3"`.
-
-use prost_reflect::{Kind, MessageDescriptor};
-use serde_json::Value;
+//! Normalizes unusual JSON strings that Go's protobuf JSON parser accepts: base64 with line breaks,
+//! which many tools produce, and integers written as `"1.0"` or `"1e3"`.
 
 /// The maximum number of decimal digits in a 64-bit integer.
 const DIGITS_MAX: usize = 20;
-
-/// Rewrites the `bytes`, enum and integer fields of a JSON message into the forms that
-/// prost-reflect accepts. For example, the integer `1.0` becomes `1`. Nested messages are rewritten
-/// too.
-pub(super) fn normalize(message: &MessageDescriptor, value: &mut Value) {
-    let Value::Object(fields) = value else {
-        return;
-    };
-    for (name, value) in fields {
-        let field = message
-            .get_field_by_json_name(name)
-            .or_else(|| message.get_field_by_name(name));
-        let Some(field) = field else {
-            continue;
-        };
-        match value {
-            Value::Array(items) => {
-                for item in items {
-                    normalize_value(&field.kind(), item);
-                }
-            }
-            single => normalize_value(&field.kind(), single),
-        }
-    }
-}
-
-fn normalize_value(kind: &Kind, value: &mut Value) {
-    match (kind, &mut *value) {
-        (Kind::Message(message), value) => normalize(message, value),
-        (Kind::Bytes, Value::String(text)) => {
-            if let Some(joined) = strip_line_breaks(text) {
-                *text = joined;
-            }
-        }
-        (Kind::Enum(_), Value::Number(number)) => {
-            if let Some(integer) = normalize_integer(&number.to_string())
-                && let Ok(integer) = integer.parse::<i32>()
-            {
-                *value = integer.into();
-            }
-        }
-        (
-            Kind::Int32
-            | Kind::Int64
-            | Kind::Uint32
-            | Kind::Uint64
-            | Kind::Sint32
-            | Kind::Sint64
-            | Kind::Fixed32
-            | Kind::Fixed64
-            | Kind::Sfixed32
-            | Kind::Sfixed64,
-            Value::String(text),
-        ) => {
-            if let Some(integer) = normalize_integer(text) {
-                *text = integer;
-            }
-        }
-        _ => {}
-    }
-}
 
 /// Removes line breaks from base64 text. Returns `None` if the text has no line breaks, or if Go
 /// would reject it.
 ///
 /// Go counts the line breaks in the text's length. If that length is a multiple of 4, Go decodes
 /// the text as padded base64. Otherwise, Go allows no padding.
-fn strip_line_breaks(text: &str) -> Option<String> {
+pub(super) fn strip_line_breaks(text: &str) -> Option<String> {
     if !text.contains(['\r', '\n']) {
         return None;
     }
@@ -90,7 +26,7 @@ fn strip_line_breaks(text: &str) -> Option<String> {
 /// Rewrites a JSON number that is written with a decimal point or an exponent, such as `1e3`, as a
 /// plain integer. Returns `None` if `text` is already a plain integer, or if its value is not an
 /// integer.
-fn normalize_integer(text: &str) -> Option<String> {
+pub(super) fn normalize_integer(text: &str) -> Option<String> {
     if !text.contains(['.', 'e', 'E']) || text.contains(char::is_whitespace) {
         return None;
     }

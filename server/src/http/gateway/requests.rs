@@ -4,18 +4,19 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use http_body::Frame;
 use http_body_util::BodyExt as _;
-use prost::Message as _;
-use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
+use prost_reflect::MessageDescriptor;
+use serde::de::IgnoredAny;
 use serde_json::Deserializer;
 use tonic::Status;
 use tonic::body::Body;
 use tracing::debug;
 
+use super::FRAME_HEADER_BYTES;
+use super::encode::encode;
 use super::scanner::Scanner;
-use super::{FRAME_HEADER_BYTES, normalize};
 
 /// A gRPC request body whose messages are transcoded from JSON.
 #[derive(Debug)]
@@ -63,9 +64,7 @@ impl RequestBody {
         let json = read_all(body, bytes_max).await?;
         let frame = match next_request(&descriptor, &json)? {
             Some((frame, _)) => frame,
-            None if json.iter().all(u8::is_ascii_whitespace) => {
-                frame(&DynamicMessage::new(descriptor.clone()))
-            }
+            None if json.iter().all(u8::is_ascii_whitespace) => frame(&descriptor, "{}")?,
             None => return Err(Status::invalid_argument("unexpected EOF")),
         };
         Ok(Self {
@@ -170,28 +169,29 @@ pub(super) fn next_request(
     descriptor: &MessageDescriptor,
     json: &[u8],
 ) -> Result<Option<(Bytes, usize)>, Status> {
-    // Ignore unknown fields, as etcd's gateway does.
-    let options = DeserializeOptions::new().deny_unknown_fields(false);
-    // Parse a generic JSON value first, to tell an incomplete request from an invalid one.
-    let mut values = Deserializer::from_slice(json).into_iter::<serde_json::Value>();
-    let mut value = match values.next() {
+    // When it skips a value, serde_json takes a truncated number, such as `-`, for a syntax error.
+    let last = json.iter().rposition(|byte| !b"+-.eE".contains(byte));
+    let json = &json[..last.map_or(json.len(), |last| last + 1)];
+    // As in etcd, the syntax of the whole request is checked before its fields.
+    let mut values = Deserializer::from_slice(json).into_iter::<IgnoredAny>();
+    match values.next() {
         None => return Ok(None),
-        Some(Ok(value)) => value,
+        Some(Ok(IgnoredAny)) => {}
         Some(Err(error)) if error.is_eof() => return Ok(None),
         Some(Err(error)) => return Err(Status::invalid_argument(error.to_string())),
-    };
-    normalize::normalize(descriptor, &mut value);
-    let message = DynamicMessage::deserialize_with_options(descriptor.clone(), value, &options)
+    }
+    let json = str::from_utf8(&json[..values.byte_offset()])
         .map_err(|error| Status::invalid_argument(format!("proto: {error}")))?;
-    Ok(Some((frame(&message), values.byte_offset())))
+    Ok(Some((frame(descriptor, json)?, json.len())))
 }
 
-fn frame(message: &DynamicMessage) -> Bytes {
-    let length = message.encoded_len();
-    let mut frame = BytesMut::with_capacity(FRAME_HEADER_BYTES + length);
-    frame.put_u8(0);
-    // The length fits, because the size limit on the JSON also bounds the encoded message.
-    frame.put_u32(u32::try_from(length).expect("a request is smaller than 4 GiB"));
-    message.encode_raw(&mut frame);
-    frame.freeze()
+fn frame(descriptor: &MessageDescriptor, json: &str) -> Result<Bytes, Status> {
+    // The encoding is nearly always smaller than the JSON.
+    let mut frame = Vec::with_capacity(FRAME_HEADER_BYTES + json.len());
+    frame.resize(FRAME_HEADER_BYTES, 0);
+    encode(descriptor, json, &mut frame)?;
+    let length = u32::try_from(frame.len() - FRAME_HEADER_BYTES)
+        .map_err(|_| Status::resource_exhausted("quorate: the request is larger than 4 GiB"))?;
+    frame[1..FRAME_HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
+    Ok(frame.into())
 }

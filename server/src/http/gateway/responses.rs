@@ -75,9 +75,20 @@ impl JsonLines {
     }
 
     fn convert_whole(mut self) -> Result<Body, Status> {
-        let message = self.take_message()?.ok_or_else(incomplete)?;
+        let (_, length) = frame_header(&self.buffer).ok_or_else(incomplete)?;
+        self.buffer.advance(FRAME_HEADER_BYTES);
+        let encoded = self.buffer.get(..length).ok_or_else(incomplete)?;
         let mut text = Vec::new();
-        write_json(&message, &mut text)?;
+        if let Ok(message) = DynamicMessage::decode(self.descriptor.clone(), encoded) {
+            write_json(&message, &mut text)?;
+        } else {
+            // Unlike prost, the conversion in steps has no limit on nesting.
+            let mut json = JsonStream::new(self.descriptor, length, STEP_BYTES, &mut text);
+            while json.step(&mut self.buffer, &mut text)? {}
+            if !json.is_finished() {
+                return Err(incomplete());
+            }
+        }
         Ok(Body::new(Full::new(Bytes::from(text))))
     }
 

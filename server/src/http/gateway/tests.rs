@@ -6,6 +6,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use prost_reflect::DynamicMessage;
 use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::allocation::peak_bytes;
 use tokio_stream::StreamExt as _;
 
 use super::json_stream::JsonStream;
@@ -118,6 +119,15 @@ fn malformed_json_is_an_invalid_argument() {
         r#"{"key":"@@@"}"#,
         r#"{"limit":"x"}"#,
         r#"{"key":["a"]}"#,
+        r#"{"key":{}}"#,
+        r#"{"key":7}"#,
+        r#"{"limit":1.5}"#,
+        r#"{"limit":true}"#,
+        r#"{"limit":9223372036854775808}"#,
+        r#"{"sort_order":2147483648}"#,
+        r#"{"keys_only":"true"}"#,
+        r#"{"keys_only":1}"#,
+        "null",
         "[]",
         "7",
         "}",
@@ -136,6 +146,134 @@ fn incomplete_request_is_not_an_error() {
     }
     let (_, used) = next_request(&descriptor, json).unwrap().unwrap();
     assert_eq!(used, 9);
+}
+
+#[test]
+fn a_request_can_be_cut_at_any_byte() {
+    let descriptor = transcoder("/v3/lease/keepalive").request;
+    let json = r#"{"x":[-1.5E+3,true,null,"\u00ee\"é"],"ID":-1.5e1}"#;
+    for end in 0..json.len() {
+        let result = next_request(&descriptor, &json.as_bytes()[..end]);
+        assert!(matches!(result, Ok(None)), "{end}: {result:?}");
+    }
+    let renewal: pb::LeaseKeepAliveRequest = request("/v3/lease/keepalive", json);
+    assert_eq!(renewal.id, -15);
+}
+
+#[test]
+fn lists_and_oneofs_reject_values_of_the_wrong_shape() {
+    let descriptor = transcoder("/v3/kv/txn").request;
+    for json in [
+        r#"{"success":{}}"#,
+        r#"{"success":[null]}"#,
+        r#"{"success":[[]]}"#,
+        r#"{"success":[{"request_put":{},"request_range":{}}]}"#,
+        r#"{"compare":[{"version":0,"value":""}]}"#,
+    ] {
+        let error = next_request(&descriptor, json.as_bytes()).unwrap_err();
+        assert_eq!(error.code(), Code::InvalidArgument, "{json}");
+    }
+}
+
+#[test]
+fn the_last_value_of_a_repeated_name_wins_and_null_is_no_value() {
+    let json = r#"{"success":[{},{}],"compare":[{"value":null,"version":0}],"failure":[{}],
+        "success":[{"request_put":{"lease":1},"request_put":{"key":"YQ=="}}],"failure":null}"#;
+    let put = pb::request_op::Request::RequestPut(quorate_testkit::requests::put("a", ""));
+    let compare = pb::Compare {
+        target_union: Some(pb::compare::TargetUnion::Version(0)),
+        ..pb::Compare::default()
+    };
+    let expected = pb::TxnRequest {
+        compare: vec![compare],
+        ..quorate_testkit::requests::txn([put])
+    };
+    assert_eq!(request::<pb::TxnRequest>("/v3/kv/txn", json), expected);
+}
+
+/// Returns a message in which every field is set, except for the later fields of a `oneof`.
+fn filled(descriptor: &MessageDescriptor, is_default: bool) -> DynamicMessage {
+    use prost_reflect::{Kind, Value};
+    let mut message = DynamicMessage::new(descriptor.clone());
+    for field in descriptor.fields().collect::<Vec<_>>().into_iter().rev() {
+        let value = match field.kind() {
+            Kind::Message(nested) if nested.name() == "TxnRequest" => continue,
+            Kind::Message(nested) => Value::Message(filled(&nested, is_default)),
+            kind if is_default => Value::default_value(&kind),
+            Kind::Bool => Value::Bool(true),
+            Kind::Int64 => Value::I64(i64::MIN),
+            Kind::Uint64 => Value::U64(u64::MAX),
+            Kind::Enum(_) => Value::EnumNumber(1),
+            Kind::String => Value::String("é\n".to_owned()),
+            Kind::Bytes => Value::Bytes(vec![0xff; 200].into()),
+            kind => panic!("check that the gateway encodes {kind:?}"),
+        };
+        match field.is_list() {
+            true => message.set_field(&field, Value::List(vec![value; 2])),
+            false => message.set_field(&field, value),
+        }
+    }
+    message
+}
+
+#[test]
+fn every_field_of_every_request_is_encoded_as_prost_encodes_it() {
+    for (path, transcoder) in Gateway::new().routes.iter() {
+        for is_default in [false, true] {
+            let message = filled(&transcoder.request, is_default);
+            let options = prost_reflect::SerializeOptions::new().skip_default_fields(false);
+            let mut json = serde_json::Serializer::new(Vec::new());
+            message.serialize_with_options(&mut json, &options).unwrap();
+            let transcoded = next_request(&transcoder.request, &json.into_inner());
+            let encoded = transcoded.unwrap().unwrap().0.slice(FRAME_HEADER_BYTES..);
+            let expected = prost::Message::encode_to_vec(&message);
+            assert_eq!(encoded.len(), expected.len(), "{path}");
+            let decoded = DynamicMessage::decode(transcoder.request.clone(), encoded).unwrap();
+            assert_eq!(prost::Message::encode_to_vec(&decoded), expected, "{path}");
+        }
+    }
+}
+
+#[test]
+fn memory_is_a_small_multiple_of_the_request() {
+    use futures_util::FutureExt as _;
+    let many = |element: &str| vec![element; 20_000].join(",");
+    let (puts, zeros) = (many(r#"{"request_put":{"key":"YQ=="}}"#), many("0"));
+    let deep = "[".repeat(20_000) + &"]".repeat(20_000);
+    let nested = format!(r#"[{{"request_txn":{{"compare":[{}]}}}}]"#, many("{}"));
+    let filters = format!(r#"{{"filters":[{zeros}]}}"#);
+    let unprintable = format!("\"{}\"", "\x7f".repeat(40_000));
+    for (path, name, value, is_valid) in [
+        ("kv/txn", "success", format!("[{puts}]"), true),
+        ("kv/txn", "failure", nested, true),
+        ("kv/txn", "success", unprintable, false),
+        ("kv/range", "unknown", format!("[{zeros}]"), true),
+        ("kv/range", "unknown", format!("[{puts}]"), true),
+        ("kv/range", "unknown", deep, true),
+        (
+            "cluster/member/add",
+            "peerURLs",
+            format!("[{}]", many("\"\"")),
+            true,
+        ),
+        ("watch", "create_request", filters, true),
+    ] {
+        let json = Bytes::from(format!(r#"{{"{name}":{value}}}"#));
+        let transcoder = transcoder(&format!("/v3/{path}"));
+        let (descriptor, body) = (transcoder.request, Body::new(Full::new(json.clone())));
+        let transcode = async {
+            let mut requests = match transcoder.streams_requests {
+                true => RequestBody::streaming(descriptor, body, usize::MAX),
+                false => RequestBody::unary(descriptor, body, usize::MAX)
+                    .await
+                    .ok()?,
+            };
+            requests.frame().await
+        };
+        let (frame, peak) = peak_bytes(|| transcode.now_or_never().unwrap());
+        assert_eq!(frame.is_some(), is_valid, "{path} {name}");
+        assert!(peak < 4 * json.len(), "{path} {name}: {peak} bytes");
+    }
 }
 
 #[test]

@@ -20,6 +20,7 @@ use super::Services;
 use super::pipeline::admission::requires_leader;
 use super::pipeline::caller::Caller;
 use super::pipeline::divert::{GO_CLIENT_RETRY, Library, library};
+use super::pipeline::txn_decoding::{self, DecodedTxn};
 use super::unary::{self, Reply, RequestBody};
 use crate::host::clock::stopwatch;
 use crate::rpc::{MethodType, Rpc};
@@ -61,8 +62,8 @@ impl Diverter {
             let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((rpc.name(), &message));
             let mut retries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             let call = Fingerprint { hash, deadline };
-            (needs_quorum(rpc, message, is_blocked) && retries.rejects(stopwatch(), library, call))
-                .then_some(())
+            let needs_quorum = needs_quorum(state, rpc, message, is_blocked);
+            (needs_quorum && retries.rejects(stopwatch(), library, call)).then_some(())
         };
         let bytes_max = state.limits.receive_bytes_max();
         if let Err(consumed) = unary::read_with(request.body_mut(), bytes_max, reject).await {
@@ -83,12 +84,14 @@ impl Diverter {
 
 /// Returns whether a unary call needs a quorum, and can be served by any member. Even a local read
 /// `is_blocked` if the member lacks a leader that the call requires, or the caller's login.
-fn needs_quorum(rpc: Rpc, message: Bytes, is_blocked: bool) -> bool {
+fn needs_quorum(state: &ServerState, rpc: Rpc, message: Bytes, is_blocked: bool) -> bool {
     match rpc {
         Rpc::Range | Rpc::Txn | Rpc::MemberList | Rpc::LeaseLeases if is_blocked => true,
         Rpc::Range => decode(message).is_ok_and(|it: pb::RangeRequest| !it.serializable),
-        Rpc::Txn => decode(message)
-            .is_ok_and(|it: pb::TxnRequest| !(is_read_only(&it) && is_serializable(&it))),
+        Rpc::Txn => match txn_decoding::decode(message, state.limits.txn_operations_max) {
+            Ok(DecodedTxn::Tree(txn)) => !(is_read_only(&txn) && is_serializable(&txn)),
+            Ok(DecodedTxn::Invalid { .. }) | Err(_) => false,
+        },
         Rpc::MemberList => decode(message).is_ok_and(|it: pb::MemberListRequest| it.linearizable),
         Rpc::Status
         | Rpc::Defragment

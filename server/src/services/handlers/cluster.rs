@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status, async_trait};
 use tracing::info;
 
 use super::Api;
-use crate::config::{Url, texts};
+use crate::config::Url;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 use crate::services::pipeline::caller::Caller;
@@ -121,9 +121,11 @@ impl cluster_server::Cluster for Api {
 
 /// Builds the record of a new member. Its ID is derived from its peer URLs and the current time.
 fn new_member(request: pb::MemberAddRequest) -> Result<MemberRecord, RequestError> {
-    let urls = request.peer_urls.iter().map(|url| Url::parse(url));
-    let urls = urls.collect::<Result<Vec<_>, _>>();
-    let mut peer_urls = texts(&urls.map_err(|_| RequestError::MemberBadURLs)?);
+    let mut peer_urls = request.peer_urls;
+    for url in &mut peer_urls {
+        let parsed = Url::parse(url).map_err(|_| RequestError::MemberBadURLs)?;
+        *url = parsed.to_string();
+    }
     if peer_urls.is_empty() {
         return Err(RequestError::MemberBadURLs);
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use prost::Message;
 use quorate_core::auth::{Identity, Rules, permit_read_txn};
@@ -15,12 +16,14 @@ use quorate_core::mvcc::{Listing, is_in_order};
 use quorate_core::request;
 use quorate_net::grpc::compression;
 use quorate_net::grpc::etcdserverpb::kv_server;
+use quorate_net::grpc::txn::server_codec;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::response_op::Response as Operation;
 use tokio::time::timeout;
+use tonic::body::Body;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, range_stream};
+use super::{Api, HandlerFuture, range_stream, serve_with_codec};
 use crate::admission::Permit;
 use crate::admission::accounting::current_source;
 use crate::event_loop::EventLoop;
@@ -33,6 +36,7 @@ use crate::services::pipeline::propose::{
     propose, propose_unless, read_index, read_index_for_stream,
 };
 use crate::services::pipeline::request_stats::{NO_KEY, note_request, note_response, note_txn};
+use crate::services::pipeline::txn_decoding::{self, DecodedTxn};
 use crate::services::pipeline::{OrStatus as _, large, quota, status, value_check};
 use crate::state::ServerState;
 use crate::telemetry::prefixes::ReadSize;
@@ -121,14 +125,12 @@ impl kv_server::Kv for Api {
         Ok(respond_to_write(self.state(), response, rows, deleted))
     }
 
+    /// `Services` calls [`route_txn`] instead, because the stub decodes without any check.
     async fn txn(
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
-        let _span = TraceContext::of(&request).begin(request.get_ref());
-        let caller = self.caller(&request);
-        let form = form(&request);
-        txn(caller, request.into_inner(), form).await
+        traced_txn(self.caller(&request), request.map(DecodedTxn::Tree)).await
     }
 
     async fn compact(
@@ -195,12 +197,46 @@ pub(crate) async fn put(
     })
 }
 
+/// Serves a `Txn` call that cannot take the fast path.
+pub(crate) fn route_txn(event_loop: &EventLoop, request: http::Request<Body>) -> HandlerFuture {
+    let caller = Caller::from_parts(event_loop, request.headers(), request.extensions());
+    let operations_max = event_loop.state().limits.txn_operations_max;
+    let handler = move |request: Request<Bytes>| {
+        let caller = caller.clone();
+        async move {
+            let (metadata, extensions, encoded) = request.into_parts();
+            let decoded = txn_decoding::decode(encoded, operations_max)?;
+            traced_txn(caller, Request::from_parts(metadata, extensions, decoded)).await
+        }
+    };
+    serve_with_codec(server_codec(), event_loop.state(), request, handler)
+}
+
+async fn traced_txn(
+    caller: Caller,
+    request: Request<DecodedTxn>,
+) -> Result<Response<pb::TxnResponse>, Status> {
+    let _span = match request.get_ref() {
+        DecodedTxn::Tree(txn) => Some(TraceContext::of(&request).begin(txn)),
+        DecodedTxn::Invalid { .. } => None,
+    };
+    let form = form(&request);
+    txn(caller, request.into_inner(), form).await
+}
+
 /// Handles `Txn`.
 pub(crate) async fn txn(
     caller: Caller,
-    txn: pb::TxnRequest,
+    decoded: DecodedTxn,
     form: Form,
 ) -> Result<Response<pb::TxnResponse>, Status> {
+    let txn = match decoded {
+        DecodedTxn::Tree(txn) => txn,
+        DecodedTxn::Invalid { cost_bytes, error } => {
+            quota::check(&caller, cost_bytes).await?;
+            return Err(status(&error));
+        }
+    };
     note_txn(&txn);
     check_txn(&caller, &txn).await?;
     if !request::is_read_only(&txn) {

@@ -27,6 +27,7 @@ use quorate_net::grpc::MessageCodec;
 use quorate_proto::read::Fields;
 use tonic::Status;
 use tonic::body::Body;
+use tonic::codec::Codec;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::server::Grpc;
 
@@ -79,8 +80,21 @@ where
     A: prost::Message + 'static,
     F: Future<Output = Result<tonic::Response<A>, Status>> + Send + 'static,
 {
+    serve_with_codec(MessageCodec::default(), state, request, handler)
+}
+
+fn serve_with_codec<C, F>(
+    codec: C,
+    state: &ServerState,
+    request: Request<Body>,
+    handler: impl FnMut(tonic::Request<C::Decode>) -> F + Send + 'static,
+) -> HandlerFuture
+where
+    C: Codec + Send + 'static,
+    F: Future<Output = Result<tonic::Response<C::Encode>, Status>> + Send + 'static,
+{
     let handler = tower::service_fn(handler);
-    let mut server = Grpc::new(MessageCodec::default())
+    let mut server = Grpc::new(codec)
         .max_decoding_message_size(state.limits.receive_bytes_max())
         .accept_compressed(Gzip)
         .send_compressed(Gzip);

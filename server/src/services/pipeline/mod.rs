@@ -16,6 +16,7 @@ pub(super) mod propose;
 pub(super) mod quota;
 pub(super) mod request_stats;
 pub(super) mod required_auth;
+pub(super) mod txn_decoding;
 pub(super) mod value_check;
 
 use quorate_core::error::RequestError;
