@@ -19,8 +19,8 @@ use super::upstream::Caller;
 
 /// The maximum number of cached responses, which is the same as in etcd's proxy.
 const ENTRIES_MAX: usize = 2048;
-/// The size limit for a cached response plus its request. Larger responses are not cached, because
-/// they are not worth the memory.
+/// The size limit for a cached response plus its request and metadata. Larger responses are not
+/// cached, because they are not worth the memory.
 const ENTRY_BYTES_MAX: usize = 64 * 1024;
 /// The lifetime of a cache entry. If data or permissions are changed without going through this
 /// proxy, the cache can serve stale responses for up to this long.
@@ -133,7 +133,7 @@ impl Cache {
         let mut entries = self.lock();
         let is_compacted = request.revision > 0 && request.revision < entries.compacted;
         let lookup_key = cache_key(caller, request);
-        let bytes = response.encoded_len() + lookup_key.1.len();
+        let bytes = response.encoded_len() + lookup_key.1.len() + caller.size_bytes();
         let revision_of = |response: &pb::RangeResponse| {
             response.header.as_ref().map_or(0, |header| header.revision)
         };
@@ -153,8 +153,9 @@ impl Cache {
         let used = entries.use_counter;
         let entry = Entry {
             response: response.clone(),
-            key: request.key.clone(),
-            range_end: request.range_end.clone(),
+            // A slice would keep the whole message in memory, including its unknown fields.
+            key: Bytes::copy_from_slice(&request.key),
+            range_end: Bytes::copy_from_slice(&request.range_end),
             revision: request.revision.max(0),
             last_used: used,
             requested_at: generation.looked_up_at,
@@ -300,6 +301,24 @@ mod tests {
         cache.invalidate(b"a", b"");
         cache.insert(&caller, &request, generation, &response_with_count(1));
         assert_eq!(cached_count(&cache, &request), None);
+    }
+
+    #[test]
+    fn an_entry_holds_neither_a_large_token_nor_the_buffer_of_its_request() {
+        let cache = Cache::default();
+        let buffer = Bytes::from(b"a and its unknown fields".to_vec());
+        let request = pb::RangeRequest {
+            key: buffer.slice(..1),
+            ..pb::RangeRequest::default()
+        };
+        let call = quorate_testkit::requests::with_token(&"t".repeat(ENTRY_BYTES_MAX), ());
+        let caller = Caller::from_metadata(call.metadata());
+        let (_, generation) = cache.look_up(&caller, &request);
+        cache.insert(&caller, &request, generation, &response_with_count(1));
+        assert_eq!(cache.len(), 0);
+        populate(&cache, &request, 1);
+        drop(request);
+        assert!(cache.len() == 1 && buffer.is_unique());
     }
 
     #[test]
