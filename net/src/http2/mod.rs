@@ -53,9 +53,9 @@ pub const CANCELLED_CALLS_MAX: usize = 16_384;
 /// for milliseconds.
 pub const STREAM_ERRORS_MAX: usize = 1 << 20;
 
-/// Maximum total size of the headers of one call, measured as RFC 9113 defines it. The limit is
-/// high because an auth token that lists a user's groups can be tens of kilobytes long.
-pub const HEADER_BYTES_MAX: u32 = 1024 * 1024;
+/// Maximum total size of the headers of one call, measured as RFC 9113 defines it. This is
+/// gRPC-Go's default.
+pub const HEADER_BYTES_MAX: u32 = 16 * 1024 * 1024;
 
 /// If a call's headers total more than this many bytes, they count against the connection's
 /// [`HeaderBudget`].

@@ -303,7 +303,7 @@ fn an_ordinary_request_is_not_copied() {
 #[test]
 fn a_broken_or_endless_header_block_is_a_violation() {
     let open = frame(HEADERS, 0, 1, &[0x83]);
-    let endless = frame(CONTINUATION, 0, 1, &[]).repeat(200_000);
+    let endless = frame(CONTINUATION, 0, 1, &[]).repeat(super::HEADER_BYTES_MAX as usize / 7);
     let complete = |flags, payload: &[u8]| frame(HEADERS, END_HEADERS | flags, 1, payload);
     for (frames, violation) in [
         ([&open[..], &endless].concat(), Violation::TooLarge),

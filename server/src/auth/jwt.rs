@@ -16,10 +16,6 @@ use serde::{Deserialize, Serialize};
 use super::IssueError;
 use super::keys::Keys;
 
-/// The maximum token length. Longer tokens are rejected without being parsed. The limit leaves
-/// space for the longest user name and for an external issuer's own claims.
-const TOKEN_BYTES_MAX: usize = 128 << 10;
-
 /// Signs and verifies tokens.
 #[derive(Debug)]
 pub struct Jwt {
@@ -80,9 +76,6 @@ impl Jwt {
     /// Returns the token's user, or `None` if the token is malformed, is not signed with the
     /// configured key, or is outside its validity period.
     pub(super) fn verify(&self, token: &str) -> Option<Identity> {
-        if token.len() > TOKEN_BYTES_MAX {
-            return None;
-        }
         let (signing_input, signature) = token.rsplit_once('.')?;
         let (header, claims) = signing_input.split_once('.')?;
         let header: Header = decode_segment(header)?;
@@ -188,8 +181,8 @@ mod tests {
     }
 
     #[test]
-    fn token_with_the_longest_user_name_is_accepted() {
-        let user = "a".repeat(32 << 10);
+    fn a_large_token_is_accepted() {
+        let user = "a".repeat(200_000);
         let identity = Identity { user, revision: 9 };
         let token = jwt(b"secret").sign(&identity).unwrap();
         assert_eq!(jwt(b"secret").verify(&token), Some(identity));

@@ -42,9 +42,9 @@ const SNIFF_BUFFER_BYTES: usize = 512;
 /// How long a client may take to send its first bytes or its HTTP/1 headers, as in etcd 3.7.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The maximum total size of HTTP/1 headers. It bounds the memory held by a client that never
-/// finishes them.
-const HTTP1_HEADER_BYTES_MAX: usize = 64 * 1024;
+/// The maximum total size of HTTP/1 headers, as in Go. It bounds the memory held by a client that
+/// never finishes them.
+const HTTP1_HEADER_BYTES_MAX: usize = (1 << 20) + 4096;
 
 /// Serves a client until it disconnects or `closing` becomes true.
 pub(super) async fn serve(

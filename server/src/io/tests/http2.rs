@@ -205,7 +205,7 @@ async fn a_long_token_is_read() {
     let echo = EchoServer::start(1);
     let mut client = echo.client().await;
     let mut call = tonic::Request::new(put(10));
-    let token = "t".repeat(200_000).parse().unwrap();
+    let token = "t".repeat(2_000_000).parse().unwrap();
     call.metadata_mut().insert("authorization", token);
     client.put(call).await.unwrap();
 }

@@ -256,12 +256,11 @@ async fn date_header_is_set_for_http_endpoints_but_not_grpc() {
 async fn http1_header_size_is_limited() {
     let echo = EchoServer::start(1);
     let start = "GET /nowhere HTTP/1.1\r\nhost: x\r\na: ";
-    // The second request is exactly 64 KiB long, which is the header size limit. It must not be
-    // longer: the server would then close the socket with data still unread, and the 431 response
-    // could be lost.
+    // The second request is exactly as long as the header size limit. If it were longer, the server
+    // would close the socket with data still unread, and the 431 response could be lost.
     for (bytes, end, expected) in [
-        (60_000, "\r\n\r\n", "HTTP/1.1 404"),
-        (64 * 1024, "", "HTTP/1.1 431"),
+        (1 << 20, "\r\n\r\n", "HTTP/1.1 404"),
+        ((1 << 20) + 4096, "", "HTTP/1.1 431"),
     ] {
         let mut stream = tokio::net::TcpStream::connect(echo.address).await.unwrap();
         let value = "a".repeat(bytes - start.len());
