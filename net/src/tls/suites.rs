@@ -80,9 +80,10 @@ const UNSUPPORTED: [&str; 16] = [
 ];
 
 /// Key exchange groups in Go's order of preference, with the post-quantum hybrids first.
-const KEY_EXCHANGES: [&dyn SupportedKxGroup; 5] = [
+const KEY_EXCHANGES: [&dyn SupportedKxGroup; 6] = [
     kx_group::X25519MLKEM768,
     kx_group::SECP256R1MLKEM768,
+    kx_group::SECP384R1MLKEM1024,
     kx_group::X25519,
     kx_group::SECP256R1,
     kx_group::SECP384R1,

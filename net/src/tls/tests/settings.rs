@@ -38,6 +38,14 @@ async fn handshake_uses_configured_version_suite_and_alpn() {
 }
 
 #[test]
+fn every_post_quantum_key_exchange_of_go_is_offered() {
+    let provider = suites::provider(&TlsInfo::default()).unwrap();
+    let offered = provider.kx_groups.iter().map(|it| u16::from(it.name()));
+    // X25519MLKEM768, SecP256r1MLKEM768 and SecP384r1MLKEM1024.
+    assert_eq!(Vec::from_iter(offered.take(3)), [4588, 4587, 4589]);
+}
+
+#[test]
 fn invalid_settings_fail_with_etcd_messages() {
     let error = |change: fn(&mut TlsInfo)| {
         let mut info = TlsInfo {
