@@ -120,6 +120,8 @@ impl ClientStream {
                 return;
             }
         }
+        // As in etcd's proxy. With OK, jetcd would complete a closed watcher's listener again.
+        let _ = self.fail(Status::cancelled("context canceled")).await;
     }
 
     async fn send(&self, response: pb::WatchResponse) -> Result<(), ()> {
