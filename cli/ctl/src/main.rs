@@ -18,6 +18,7 @@ mod failure;
 mod globals;
 mod health;
 mod json;
+mod leased;
 mod output;
 mod password;
 mod prefixes;

@@ -14,7 +14,6 @@ mod deletions;
 mod error;
 mod groups;
 mod kubernetes;
-mod leases;
 mod mistake;
 mod outcome;
 mod past_deletions;

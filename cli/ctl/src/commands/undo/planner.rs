@@ -10,9 +10,9 @@ use quorate_proto::mvccpb::KeyValue;
 use super::backup::Export;
 use super::deletions::Deletions;
 use super::error::UndoError;
-use super::leases::Leases;
 use super::plan::{Action, Plan, PlannedKey, Source, Subject, Version};
 use super::scan::Scan;
+use crate::leased::{LeaseChange, Leases};
 
 // The changes that are allowed besides restoring deleted keys. (A doc comment would replace the
 // help text of `undo`.)
@@ -111,15 +111,16 @@ impl Planner<'_, '_> {
                 let evidence = format!("the two disagree about {key}");
                 return Err(UndoError::OtherHistory(source.source(), evidence));
             }
-            let is_lease_gone = leases.is_gone(self.client, versions.detached_lease());
-            let is_lease_gone = is_lease_gone.await?;
+            let [past_lease, current_lease] = versions.leases();
+            let lease = leases.compare(self.client, past_lease, current_lease);
+            let lease = lease.await?;
             let later = match &versions.current {
                 Some(current) if current.create_revision > since => Later::Created,
                 Some(current) if current.mod_revision > since => Later::Changed,
                 None if self.deletions.contains(&versions.key) => Later::Changed,
                 _ => Later::Unchanged,
             };
-            if let Some(action) = versions.decide(self.policy, later, is_lease_gone) {
+            if let Some(action) = versions.decide(self.policy, later, lease) {
                 plan.missed_count += u64::from(action == Action::SkipChanged);
                 plan.add(action, versions.into_planned())?;
             }
@@ -159,10 +160,9 @@ impl Versions {
         })
     }
 
-    /// Returns the key's earlier lease, or 0 if it had none or still has the same one.
-    fn detached_lease(&self) -> i64 {
-        let [past, current] = [&self.past, &self.current].map(|it| it.as_ref().map(|kv| kv.lease));
-        past.filter(|_| past != current).unwrap_or(0)
+    /// Returns the key's earlier and current lease, where 0 means none.
+    fn leases(&self) -> [i64; 2] {
+        [&self.past, &self.current].map(|it| it.as_ref().map_or(0, |kv| kv.lease))
     }
 
     /// Returns whether the current version proves that `past` was not the state at `revision`.
@@ -179,12 +179,9 @@ impl Versions {
     }
 
     /// Returns `None` if the key needs no change, for example after an earlier run.
-    fn decide(&self, policy: Policy, later: Later, is_lease_gone: bool) -> Option<Action> {
+    fn decide(&self, policy: Policy, later: Later, lease: LeaseChange) -> Option<Action> {
         let wanted = match (&self.past, &self.current) {
-            (Some(past), Some(current))
-                if past.value == current.value
-                    && (past.lease == current.lease || is_lease_gone) =>
-            {
+            (Some(past), Some(current)) if past.value == current.value && lease.is_settled() => {
                 return None;
             }
             (Some(_), None) => Action::Restore,
@@ -195,20 +192,17 @@ impl Versions {
             (None, _) if policy.delete_new => Action::Delete,
             (None, _) => return Some(Action::SkipNew),
         };
-        let is_leased = |kv: &Option<KeyValue>| kv.as_ref().is_some_and(|kv| kv.lease != 0);
-        let restores_lease = is_leased(&self.past) && !is_lease_gone;
-        let involves_lease = restores_lease || is_leased(&self.current);
-        Some(if is_lease_gone && !policy.make_permanent {
+        Some(if lease.is_gone && !policy.make_permanent {
             Action::SkipLeaseGone
-        } else if restores_lease && !policy.with_leases {
+        } else if lease.restores_lease() && !policy.with_leases {
             Action::SkipLeased
         } else if later != Later::Unchanged {
             Action::SkipChanged
-        } else if involves_lease && !policy.with_leases {
+        } else if lease.involves_lease() && !policy.with_leases {
             Action::SkipLeased
-        } else if is_lease_gone {
+        } else if lease.is_gone {
             Action::MakePermanent
-        } else if !involves_lease {
+        } else if !lease.involves_lease() {
             wanted
         } else if wanted == Action::Delete {
             Action::DeleteLeased

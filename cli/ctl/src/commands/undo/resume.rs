@@ -7,11 +7,11 @@ use quorate_proto::etcdserverpb::ResponseHeader;
 
 use super::deletions::Deletions;
 use super::error::UndoError;
-use super::leases::Leases;
 use super::plan::{Action, Plan, Subject, Version};
 use super::plan_file::Saved;
 use super::progress::Progress;
 use crate::failure::print_stderr;
+use crate::leased::Leases;
 use crate::range::key_request;
 
 /// Returns the part of `saved` that remains to be written, and notes the other keys as settled.
