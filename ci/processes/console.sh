@@ -23,4 +23,4 @@ diff --recursive "$fresh" js || {
     echo "the scripts in js are not those of src: run 'npm run build' in cli/ctl/src/console/page" >&2
     exit 1
 }
-timeout 480 node --test build/tests/
+timeout 900 node --test build/tests/

@@ -5,6 +5,7 @@ use quorate_net::client::Client;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 use serde::Serialize;
+use tonic::Code;
 
 use super::octets::Octets;
 use super::response::ApiError;
@@ -44,7 +45,17 @@ struct Permission {
     end: Octets,
 }
 
-/// Reads all users and roles. If listing the users fails, reads only the user `caller` and that
+/// Returns whether the cluster denies the console's user the operations that need the root role.
+pub(crate) async fn lacks_root(client: &Client) -> Result<bool, ApiError> {
+    // Listing roles needs the root role. This also works for a user that a certificate names.
+    match client.role_list(pb::AuthRoleListRequest {}).await {
+        Ok(_) => Ok(false),
+        Err(error) if error.code() == Code::PermissionDenied => Ok(true),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Reads all users and roles. If listing the users is denied, reads only the user `caller` and that
 /// user's roles. `caller` is the user that the console is logged in as.
 pub(crate) async fn auth_overview(
     client: &Client,
@@ -58,14 +69,12 @@ pub(crate) async fn auth_overview(
             let roles = client.role_list(pb::AuthRoleListRequest {}).await?;
             (users.users, roles.roles)
         }
-        Err(error) => {
-            let Some(caller) = caller else {
-                return Err(error.into());
-            };
+        Err(error) if error.code() == Code::PermissionDenied => {
             overview.partial = true;
             overview.enabled = true;
-            (vec![caller.to_owned()], Vec::new())
+            (caller.map(str::to_owned).into_iter().collect(), Vec::new())
         }
+        Err(error) => return Err(error.into()),
     };
     let mut names = roles;
     for name in users {

@@ -300,7 +300,7 @@ pub(crate) async fn snapshot(client: Arc<Client>) -> Result<Body, ClientError> {
                     }
                 }
                 Ok(None) => return,
-                Err(status) => return sender.abort(status).await,
+                Err(status) => return sender.abort(status.message()).await,
             }
         }
     });

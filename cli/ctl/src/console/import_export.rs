@@ -5,6 +5,9 @@
 //!   value: "shop"
 //! - key: "/app/logo"
 //!   valueBase64: "iVBORw=="
+//! - key: "/app/session"
+//!   value: "ann"
+//!   lease: "694d7a3c5e0f1b02"
 //! ```
 //!
 //! Keys and values that are not valid UTF-8 are base64-encoded. An import also accepts a plain map
@@ -14,15 +17,19 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hyper::StatusCode;
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
-use saphyr::{LoadableYamlNode as _, Scalar, Yaml};
+use quorate_proto::mvccpb::KeyValue;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use tokio::time::timeout;
 
-use super::keys::{Change, ChangeResponse, KeyVersion, apply_changes};
-use super::octets::Octets;
+use super::API_TIMEOUT;
+use super::import_file::parse;
+use super::keys::{Change, ChangeResponse, apply_changes, format_lease_id};
 use super::response::{ApiError, Body, BodySender, StreamClosed, stream};
+use super::restore::{self, Action, Consent, PlannedKey};
+use crate::leased::Leases;
 use crate::range::{continue_after, key_request, prefix_request, read_batch};
 
 /// Number of keys per range request during an export.
@@ -80,7 +87,7 @@ async fn write_export(
         continue_after(&page, &mut request);
         let mut text = String::new();
         for kv in &page.kvs {
-            text += &entry_text(&kv.key, &kv.value, format, is_first);
+            text += &entry_text(kv, format, is_first);
             is_first = false;
         }
         if !page.more {
@@ -95,23 +102,26 @@ async fn write_export(
     }
 }
 
-fn entry_text(key: &[u8], value: &[u8], format: FileFormat, is_first: bool) -> String {
+fn entry_text(kv: &KeyValue, format: FileFormat, is_first: bool) -> String {
     let field = |name: &str, bytes: &[u8]| match std::str::from_utf8(bytes) {
         Ok(text) => (name.to_owned(), text.to_owned()),
         Err(_) => (format!("{name}Base64"), STANDARD.encode(bytes)),
     };
-    let (key_name, key) = field("key", key);
-    let (value_name, value) = field("value", value);
+    let (key_name, key) = field("key", &kv.key);
+    let (value_name, value) = field("value", &kv.value);
+    let lease = (kv.lease != 0).then(|| quoted(&format_lease_id(kv.lease)));
     match format {
         FileFormat::Json => {
             let opening = if is_first { "[\n" } else { ",\n" };
             let (key, value) = (quoted(&key), quoted(&value));
-            format!("{opening}  {{\"{key_name}\": {key}, \"{value_name}\": {value}}}")
+            let lease = lease.map_or(String::new(), |id| format!(", \"lease\": {id}"));
+            format!("{opening}  {{\"{key_name}\": {key}, \"{value_name}\": {value}{lease}}}")
         }
         FileFormat::Yaml => {
             let key = quoted(&key);
             let value = literal_block(&value).unwrap_or_else(|| quoted(&value));
-            format!("- {key_name}: {key}\n  {value_name}: {value}\n")
+            let lease = lease.map_or(String::new(), |id| format!("  lease: {id}\n"));
+            format!("- {key_name}: {key}\n  {value_name}: {value}\n{lease}")
         }
     }
 }
@@ -171,21 +181,15 @@ fn literal_block(text: &str) -> Option<String> {
 #[derive(Debug, Deserialize)]
 pub(crate) struct PreviewRequest {
     text: String,
+    consent: Consent,
 }
 
 /// The changes that an import would make.
 #[derive(Debug, Serialize)]
 pub(crate) struct Preview {
-    changes: Vec<PreviewedChange>,
+    changes: Vec<PlannedKey>,
     /// Number of transactions that the import needs.
     transactions: usize,
-}
-
-#[derive(Debug, Serialize)]
-struct PreviewedChange {
-    key: Octets,
-    value: Octets,
-    before: Option<KeyVersion>,
 }
 
 /// Parses the file to import, and looks up the cluster's current value of each key in the file.
@@ -193,26 +197,17 @@ struct PreviewedChange {
 pub(crate) async fn preview(client: &Client, file: &PreviewRequest) -> Result<Preview, ApiError> {
     let entries = parse(&file.text).map_err(ApiError::bad_request)?;
     let mut changes = Vec::with_capacity(entries.len());
+    let mut leases = Leases::default();
     for batch in entries.chunks(TXN_OPERATIONS_MAX) {
         let reads = batch.iter().map(|entry| key_request(entry.key.clone()));
         for (entry, response) in batch.iter().zip(read_batch(client, reads).await?) {
-            let before = response.kvs.into_iter().next();
-            changes.push(PreviewedChange {
-                key: Octets(entry.key.clone()),
-                value: Octets(entry.value.clone()),
-                before: before.map(KeyVersion::from),
-            });
+            let current = response.kvs.into_iter().next();
+            changes.push(restore::plan(client, &mut leases, entry, current, file.consent).await?);
         }
     }
-    let is_changed = |change: &&PreviewedChange| {
-        change
-            .before
-            .as_ref()
-            .is_none_or(|before| before.value != change.value)
-    };
     let sizes = changes
         .iter()
-        .filter(is_changed)
+        .filter(|change| change.action == Action::Write)
         .map(|change| change.key.0.len() + change.value.0.len());
     Ok(Preview {
         transactions: batch_lengths(sizes).len(),
@@ -232,7 +227,11 @@ pub(crate) async fn import(
     let mut written_count = 0;
     let mut response = ChangeResponse { revision: 0 };
     for length in batch_lengths(changes.iter().map(size)) {
-        let written = apply_changes(client, &changes[written_count..written_count + length]).await;
+        let writing = apply_changes(client, &changes[written_count..written_count + length]);
+        let written = timeout(API_TIMEOUT, writing).await.unwrap_or_else(|_| {
+            let message = "a transaction timed out, and may still have been applied";
+            Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, message))
+        });
         response = written.map_err(|error| ApiError {
             message: match written_count {
                 0 => error.message,
@@ -268,107 +267,10 @@ fn batch_lengths(sizes: impl Iterator<Item = usize>) -> Vec<usize> {
     lengths
 }
 
-/// A key-value pair from an imported file. Entries sort by key.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Entry {
-    key: Vec<u8>,
-    value: Vec<u8>,
-}
-
-/// Parses a JSON or YAML file into entries sorted by key, or returns an error message for the user.
-fn parse(text: &str) -> Result<Vec<Entry>, String> {
-    let value = match serde_json::from_str(text) {
-        Ok(value) => value,
-        Err(_) => {
-            let documents = Yaml::load_from_str(text).map_err(|error| error.to_string())?;
-            let [document] = &documents[..] else {
-                return Err("the file must contain exactly one YAML document".to_owned());
-            };
-            yaml_to_json(document)?
-        }
-    };
-    let mut entries = match value {
-        Value::Object(map) => {
-            let entry = |(key, value): (String, Value)| match value {
-                Value::String(value) => Ok(Entry {
-                    key: key.into_bytes(),
-                    value: value.into_bytes(),
-                }),
-                _ => Err(format!(
-                    "the value of {key:?} is not a string; put it in quotes"
-                )),
-            };
-            map.into_iter().map(entry).collect::<Result<Vec<_>, _>>()?
-        }
-        Value::Array(list) => list.iter().map(entry).collect::<Result<_, _>>()?,
-        _ => {
-            return Err(
-                "the file must contain a list of entries or a map of keys to values".to_owned(),
-            );
-        }
-    };
-    entries.sort();
-    if let Some(pair) = entries.windows(2).find(|pair| pair[0].key == pair[1].key) {
-        let key = String::from_utf8_lossy(&pair[0].key);
-        return Err(format!("duplicate key {key:?}"));
-    }
-    if entries.first().is_some_and(|entry| entry.key.is_empty()) {
-        return Err("the file contains an empty key".to_owned());
-    }
-    Ok(entries)
-}
-
-fn entry(entry: &Value) -> Result<Entry, String> {
-    let bytes = |name: &str| match (&entry[name], &entry[format!("{name}Base64")]) {
-        (Value::String(text), Value::Null) => Ok(text.clone().into_bytes()),
-        (Value::Null, Value::String(text)) => STANDARD
-            .decode(text)
-            .map_err(|error| format!("{name}Base64: {error}")),
-        _ => Err(format!(
-            "each entry needs exactly one of the string fields {name} and {name}Base64: {entry}"
-        )),
-    };
-    Ok(Entry {
-        key: bytes("key")?,
-        value: bytes("value")?,
-    })
-}
-
-/// Converts a YAML node to JSON. Only scalars, lists and maps with string keys are supported.
-fn yaml_to_json(node: &Yaml<'_>) -> Result<Value, String> {
-    Ok(match node {
-        Yaml::Value(Scalar::String(text)) => Value::String(text.to_string()),
-        Yaml::Value(Scalar::Integer(number)) => (*number).into(),
-        Yaml::Value(Scalar::Boolean(value)) => (*value).into(),
-        Yaml::Value(Scalar::FloatingPoint(number)) => number.into_inner().into(),
-        Yaml::Value(Scalar::Null) => Value::Null,
-        Yaml::Sequence(items) => {
-            Value::Array(items.iter().map(yaml_to_json).collect::<Result<_, _>>()?)
-        }
-        Yaml::Mapping(pairs) => {
-            let mut map = Map::new();
-            for (key, value) in pairs {
-                let Yaml::Value(Scalar::String(key)) = key else {
-                    return Err(
-                        "a map key in the file is not a string; put it in quotes".to_owned()
-                    );
-                };
-                map.insert(key.to_string(), yaml_to_json(value)?);
-            }
-            Value::Object(map)
-        }
-        _ => {
-            return Err(
-                "the file uses an unsupported YAML feature; use only strings, lists and maps"
-                    .to_owned(),
-            );
-        }
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::console::restore::Entry;
 
     #[test]
     fn export_and_import_round_trip() {
@@ -391,37 +293,21 @@ mod tests {
             let mut expected = Vec::new();
             for (number, text) in texts.iter().enumerate() {
                 let key = [&[b'a' + number as u8], *text].concat();
-                file += &entry_text(&key, text, format, number == 0);
+                let lease = [None, Some(16), Some(-2)][number % 3];
+                let kv = KeyValue {
+                    key: key.clone().into(),
+                    value: text.to_vec().into(),
+                    lease: lease.unwrap_or(0),
+                    ..KeyValue::default()
+                };
+                file += &entry_text(&kv, format, number == 0);
                 let value = text.to_vec();
-                expected.push(Entry { key, value });
+                expected.push(Entry { key, value, lease });
             }
             if format == FileFormat::Json {
                 file += "\n]\n";
             }
             assert_eq!(parse(&file).as_ref(), Ok(&expected), "{file}");
-        }
-    }
-
-    #[test]
-    fn maps_are_accepted_and_invalid_files_are_explained() {
-        let entries = parse("/b: two\n/a: \"1\"\n").unwrap();
-        let texts = entries
-            .iter()
-            .map(|entry| (&entry.key[..], &entry.value[..]));
-        assert!(texts.eq([(&b"/a"[..], &b"1"[..]), (b"/b", b"two")]));
-        for (text, expected) in [
-            ("/a: 1", "put it in quotes"),
-            ("- key: a", "string fields value and valueBase64"),
-            (
-                "[{\"key\":\"a\",\"value\":\"\"},{\"key\":\"a\",\"value\":\"\"}]",
-                "duplicate key \"a\"",
-            ),
-            ("text", "must contain a list"),
-            ("\"\": a", "empty"),
-            ("a: [", ""),
-        ] {
-            let error = parse(text).expect_err(text);
-            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 

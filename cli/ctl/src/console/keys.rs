@@ -117,19 +117,20 @@ pub(crate) struct Change {
     pub(crate) value: Option<Octets>,
     /// The key's `mod_revision` when the browser read it, or 0 if the key did not exist.
     pub(crate) seen: i64,
-    /// The hexadecimal lease ID for a new key. An existing key keeps its current lease.
-    #[serde(default)]
-    pub(crate) lease: String,
+    /// The hexadecimal ID of the key's new lease, or an empty string for no lease. With `None`, an
+    /// existing key keeps its lease.
+    pub(crate) lease: Option<String>,
 }
 
 impl Change {
     fn to_write(&self) -> Result<Write, ApiError> {
-        let is_new = self.seen == 0 && self.value.is_some();
+        let lease = self.lease.as_deref().map(parse_lease_id).transpose()?;
+        let is_new = self.seen == 0;
         Ok(Write {
             key: self.key.0.clone().into(),
             seen: self.seen,
             value: self.value.clone().map(|value| value.0.into()),
-            lease: is_new.then(|| parse_lease_id(&self.lease)).transpose()?,
+            lease: lease.or(is_new.then_some(0)),
         })
     }
 }
@@ -230,6 +231,8 @@ pub(crate) async fn history(client: &Client, request: HistoryRequest) -> Result<
         earlier.insert(0, kv.into());
     }
     history.versions.extend(earlier.into_iter().rev());
+    history.has_more = history.versions.len() > VERSIONS_MAX;
+    history.versions.truncate(VERSIONS_MAX);
     Ok(history)
 }
 
@@ -298,7 +301,7 @@ async fn replay_events(
 }
 
 /// Converts a watch event to the key version that it created.
-pub(crate) fn event_version(event: Event) -> KeyVersion {
+fn event_version(event: Event) -> KeyVersion {
     let deleted = event.r#type() == EventType::Delete;
     KeyVersion {
         deleted,

@@ -1,121 +1,100 @@
-//! The web console's API for leases, the keys attached to them, and the wait queues of locks and
-//! elections.
-//!
-//! In etcd's lock and election recipes, each candidate creates the key `<name>/<lease ID>` and
-//! attaches it to that lease. The candidate with the oldest key holds the lock or is the leader.
-//! This module recognizes candidates by that pattern: a key that ends with the ID of its own lease
-//! counts as a candidate in the queue `<name>`.
+//! The web console's API for leases and the keys attached to them.
 
-use std::collections::BTreeMap;
-
-use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use quorate_net::client::Client;
+use futures_util::stream::{self, StreamExt as _};
+use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use serde::{Deserialize, Serialize};
 
-use super::keys::{KeyVersion, format_lease_id, parse_lease_id};
+use super::keys::{format_lease_id, parse_lease_id};
+use super::locks::{CONCURRENT_REQUESTS, Locks, Names, if_permitted};
 use super::octets::Octets;
 use super::response::ApiError;
-use crate::range::key_request;
 
 /// Maximum number of leases whose details are fetched.
 const LEASES_MAX: usize = 2000;
-/// Maximum number of RPCs in flight.
-const CONCURRENT_REQUESTS: usize = 16;
 /// Maximum number of keys listed per lease.
 const KEYS_MAX: usize = 100;
 
-/// A request for one lease or for all leases.
+/// A request for the overview of leases.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct LeasesRequest {
-    /// The hexadecimal ID of the lease to return; empty for all leases.
-    id: String,
+    /// The hexadecimal ID of a lease to include even if the list is truncated; empty for none.
+    include: String,
 }
 
-/// The console's overview of leases. `leases` describes up to `LEASES_MAX` of them, and `total`
-/// counts them all. `queues` lists the locks and elections, each with its holder and waiting
-/// candidates.
+/// The console's overview of leases.
 #[derive(Debug, Serialize)]
 pub(crate) struct Leases {
+    /// Up to `LEASES_MAX` leases, sorted by time left.
     leases: Vec<Lease>,
-    total: usize,
-    queues: Vec<Queue>,
+    /// The number of leases, or `None` if the user may not list them.
+    total: Option<usize>,
+    locks: Locks,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Lease {
+pub(crate) struct Lease {
     id: String,
     /// Remaining TTL in seconds.
     left: i64,
     granted: i64,
     key_count: usize,
+    /// The first `KEYS_MAX` keys.
     keys: Vec<Octets>,
 }
 
-/// The holder of a lock or the leader of an election, and the candidates waiting behind it.
-#[derive(Debug, Serialize)]
-struct Queue {
-    name: Octets,
-    /// The keys of the clients that hold or wait for this lock or election, in order of creation.
-    /// The first key belongs to the current holder.
-    places: Vec<KeyVersion>,
-}
+/// Fetches the TTL and keys of each lease, and the queues of the locks and elections.
+pub(crate) async fn leases(client: &Client, request: &LeasesRequest) -> Result<Leases, ApiError> {
+    let included = parse_lease_id(&request.include)?;
+    let all = if_permitted(client.lease_leases().await)?.map(|all| all.leases);
+    let mut ids: Vec<i64> = all.iter().flatten().map(|lease| lease.id).collect();
+    ids.extend((included != 0).then_some(included));
+    // The order of IDs keeps the same leases on the page from one poll to the next.
+    ids.sort_by_key(|id| (*id != included, *id));
+    ids.dedup();
+    let (listed, omitted) = ids.split_at(ids.len().min(LEASES_MAX));
 
-/// Fetches the TTL and keys of the requested leases. Keys that belong to a lock or an election are
-/// also grouped into one queue per lock or election, which lists the holder and then the waiters.
-pub(crate) async fn leases(client: &Client, filter: &LeasesRequest) -> Result<Leases, ApiError> {
-    let ids: Vec<i64> = if filter.id.is_empty() {
-        let all = client.lease_leases().await?.leases;
-        all.iter().map(|lease| lease.id).collect()
-    } else {
-        vec![parse_lease_id(&filter.id)?]
-    };
-    let fetch_ttl = |id| client.lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: true });
-    let responses = stream::iter(ids.iter().copied().take(LEASES_MAX)).map(fetch_ttl);
-    let mut responses: Vec<_> = responses
-        .buffered(CONCURRENT_REQUESTS)
-        .try_collect()
-        .await?;
-    // Drop leases that expired between the list request and the TTL request. The server reports a
-    // negative TTL for them.
-    responses.retain(|lease| lease.ttl >= 0);
-    responses.sort_by_key(|lease| (lease.ttl, lease.id));
-
-    let candidates = responses.iter().flat_map(|lease| {
-        let keys = lease.keys.iter();
-        keys.filter(|key| queue_name(key, lease.id).is_some())
-            .cloned()
-    });
-    let candidates: Vec<_> = candidates.collect();
-    let read = async |key| client.range(key_request(key)).await.map(|found| found.kvs);
-    let candidates = stream::iter(candidates)
-        .map(read)
+    let mut names = Names::default();
+    names.is_partial = all.is_none();
+    let mut leases = Vec::new();
+    let mut responses = stream::iter(listed.to_vec())
+        .map(|id| read_with_keys(client, id))
         .buffered(CONCURRENT_REQUESTS);
-    let candidates: Vec<_> = candidates.try_collect().await?;
-    let mut queues: BTreeMap<Vec<u8>, Vec<KeyVersion>> = BTreeMap::new();
-    for kv in candidates.into_iter().flatten() {
-        if let Some(name) = queue_name(&kv.key, kv.lease) {
-            queues.entry(name.to_vec()).or_default().push(kv.into());
+    while let Some(response) = responses.next().await {
+        match if_permitted(response)? {
+            // The lease has expired since it was listed.
+            Some(lease) if lease.ttl < 0 => {}
+            Some(lease) => {
+                lease.keys.iter().for_each(|key| names.add(key, lease.id));
+                leases.push(Lease::from(lease));
+            }
+            None => names.is_partial = true,
         }
     }
-    let queues = queues.into_iter().map(|(name, mut candidates)| {
-        candidates.sort_by_key(|candidate| candidate.created);
-        Queue {
-            name: Octets(name),
-            places: candidates,
-        }
-    });
+    leases.sort_by_key(|lease| lease.left);
+    if !omitted.is_empty() {
+        names.scan(client, omitted).await?;
+    }
     Ok(Leases {
-        total: ids.len(),
-        queues: queues.collect(),
-        leases: responses.into_iter().map(Lease::from).collect(),
+        leases,
+        total: all.map(|all| all.len()),
+        locks: names.read_queues(client).await?,
     })
 }
 
+async fn read_with_keys(
+    client: &Client,
+    id: i64,
+) -> Result<pb::LeaseTimeToLiveResponse, ClientError> {
+    let request = pb::LeaseTimeToLiveRequest { id, keys: true };
+    client.lease_time_to_live(request).await
+}
+
 impl From<pb::LeaseTimeToLiveResponse> for Lease {
-    fn from(lease: pb::LeaseTimeToLiveResponse) -> Self {
+    fn from(mut lease: pb::LeaseTimeToLiveResponse) -> Self {
+        lease.keys.sort_unstable();
         Self {
             id: format_lease_id(lease.id),
             left: lease.ttl,
@@ -131,37 +110,45 @@ impl From<pb::LeaseTimeToLiveResponse> for Lease {
     }
 }
 
-/// Returns the lock or election name if `key` has the form `<name>/<lease ID>`.
-fn queue_name(key: &[u8], lease: i64) -> Option<&[u8]> {
-    let suffix = format!("/{lease:x}");
-    key.strip_suffix(suffix.as_bytes())
-        .filter(|name| !name.is_empty())
-}
-
-/// A request to revoke the lease with this hexadecimal ID.
+/// A request for the TTL of the lease with this hexadecimal ID.
 #[derive(Debug, Deserialize)]
-pub(crate) struct RevokeRequest {
+pub(crate) struct TimeLeftRequest {
     id: String,
 }
 
-/// Revokes a lease, which deletes its keys.
-pub(crate) async fn revoke(client: &Client, request: &RevokeRequest) -> Result<(), ApiError> {
-    let id = parse_lease_id(&request.id)?;
-    client.lease_revoke(pb::LeaseRevokeRequest { id }).await?;
-    Ok(())
+/// A lease's remaining and granted TTL in seconds. `left` is negative if the lease is gone.
+#[derive(Debug, Serialize)]
+pub(crate) struct TimeLeft {
+    left: i64,
+    granted: i64,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Reads a lease without its keys, which needs no permission.
+pub(crate) async fn time_left(
+    client: &Client,
+    request: &TimeLeftRequest,
+) -> Result<TimeLeft, ApiError> {
+    let id = parse_lease_id(&request.id)?;
+    let request = pb::LeaseTimeToLiveRequest { id, keys: false };
+    let lease = client.lease_time_to_live(request).await?;
+    Ok(TimeLeft {
+        left: lease.ttl,
+        granted: lease.granted_ttl,
+    })
+}
 
-    #[test]
-    fn candidate_keys_end_with_their_lease_id() {
-        assert_eq!(
-            queue_name(b"jobs/nightly/1f", 0x1f),
-            Some(&b"jobs/nightly"[..])
-        );
-        assert_eq!(queue_name(b"jobs/nightly/1f", 0x2f), None);
-        assert_eq!(queue_name(b"/1f", 0x1f), None);
+/// Revokes a lease, which deletes its keys, unless they differ from the keys that the user saw.
+/// etcd's API has no conditional revocation, so the check is a separate read.
+pub(crate) async fn revoke(client: &Client, shown: &Lease) -> Result<(), ApiError> {
+    let id = parse_lease_id(&shown.id)?;
+    let current = Lease::from(read_with_keys(client, id).await?);
+    let has_same_keys = current.key_count == shown.key_count && current.keys == shown.keys;
+    if current.left >= 0 && !has_same_keys {
+        return Err(ApiError::conflict(
+            "the lease was not revoked, because its keys have changed; review them again, or run \
+             `quoratectl lease revoke`",
+        ));
     }
+    client.lease_revoke(pb::LeaseRevokeRequest { id }).await?;
+    Ok(())
 }

@@ -12,11 +12,15 @@
 mod access;
 mod assets;
 mod cluster;
+mod delete_prefix;
 pub(crate) mod directory;
+mod downloads;
 mod guard;
 mod import_export;
+mod import_file;
 pub(crate) mod keys;
 mod leases;
+mod locks;
 mod members;
 #[cfg(test)]
 mod mock_kv;
@@ -24,7 +28,9 @@ mod octets;
 mod overview;
 mod recording;
 mod response;
-mod streams;
+mod restore;
+mod search;
+mod watch;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -34,7 +40,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode, header};
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_net::client::Client;
 use quorate_net::half_close::HalfClose;
@@ -46,8 +52,8 @@ use tokio::net::TcpListener;
 
 use crate::globals::CertificateFile;
 use cluster::Maintenance;
+use downloads::Downloads;
 use guard::Guard;
-use import_export::FileFormat;
 use members::MemberClients;
 use octets::Octets;
 use response::{ApiError, Body, error_response, json, with_content_type};
@@ -77,6 +83,7 @@ pub(crate) struct Console {
     client: Arc<Client>,
     certificates: Vec<CertificateFile>,
     members: MemberClients,
+    downloads: Downloads,
     guard: Guard,
     about: About,
 }
@@ -133,6 +140,7 @@ impl Console {
             client: Arc::new(client),
             certificates,
             members: MemberClients::default(),
+            downloads: Downloads::default(),
             guard,
             about,
         }
@@ -209,7 +217,11 @@ impl Console {
     ) -> Result<Response<Body>, ApiError> {
         if request.method() == Method::GET {
             return match path.split_once('/') {
-                Some(("file", file)) => self.download(file).await,
+                Some(("file", file)) => {
+                    let id = request.uri().query().unwrap_or_default();
+                    let download = self.downloads.serve(&self.client, &self.members, file, id);
+                    download.await
+                }
                 _ => assets::find(path).ok_or_else(not_found),
             };
         }
@@ -219,8 +231,8 @@ impl Console {
             .await
             .map_err(|error| ApiError::bad_request(error.to_string()))?;
         let body = body.to_bytes();
-        // Maintenance operations, such as defragmentation, can be slow, so they have no timeout.
-        if name == "maintain" {
+        // These calls take longer with more data. An import limits each of its transactions instead.
+        if matches!(name, "maintain" | "downloadError" | "import") {
             return self.call_api(name, &body).await;
         }
         let result = tokio::time::timeout(API_TIMEOUT, Arc::clone(&self).call_api(name, &body));
@@ -250,7 +262,10 @@ impl Console {
         body: &[u8],
     ) -> Result<Response<Body>, ApiError> {
         let client = &self.client;
-        let is_write = matches!(name, "change" | "import" | "revoke" | "maintain");
+        let is_write = matches!(
+            name,
+            "change" | "import" | "deletePrefix" | "revoke" | "maintain"
+        );
         if is_write && self.about.is_read_only {
             let message = "the console was started with --read-only";
             return Err(ApiError::new(StatusCode::FORBIDDEN, message));
@@ -271,16 +286,22 @@ impl Console {
             "key" => json(&keys::get(client, parse_json(body)?).await?),
             "history" => json(&keys::history(client, parse_json(body)?).await?),
             "change" => json(&keys::apply_changes(client, &[parse_json(body)?]).await?),
-            "search" => lines(streams::search(Arc::clone(client), parse_json(body)?)),
-            "watch" => lines(streams::watch(Arc::clone(client), parse_json(body)?)),
-            "preview" => json(&import_export::preview(client, &parse_json(body)?).await?),
+            "search" => lines(search::search(Arc::clone(client), parse_json(body)?)),
+            "watch" => lines(watch::watch(Arc::clone(client), parse_json(body)?)),
+            "previewRestore" => json(&restore::preview_key(client, parse_json(body)?).await?),
+            "previewImport" => json(&import_export::preview(client, &parse_json(body)?).await?),
             "import" => json(&import_export::import(client, &parse_json::<Vec<_>>(body)?).await?),
+            "previewDelete" => json(&delete_prefix::preview(client, parse_json(body)?).await?),
+            "deletePrefix" => json(&delete_prefix::delete(client, parse_json(body)?).await?),
+            "downloadError" => json(&self.downloads.wait(parse_json(body)?).await),
+            "lease" => json(&leases::time_left(client, &parse_json(body)?).await?),
             "leases" => json(&leases::leases(client, &parse_json(body)?).await?),
             "revoke" => json(&leases::revoke(client, &parse_json(body)?).await?),
             "access" => {
                 let user = Some(self.about.user.as_str()).filter(|user| !user.is_empty());
                 json(&access::auth_overview(client, user).await?)
             }
+            "lacksRoot" => json(&access::lacks_root(client).await?),
             "cluster" => json(&cluster::status(client, &self.members, &self.certificates).await?),
             "recordings" => {
                 json(&recording::fetch_all(client, &self.members, &parse_json(body)?).await)
@@ -317,43 +338,6 @@ impl Console {
             first: listing.first.map(Octets),
         })
     }
-
-    /// Serves a file download: `snapshot/MEMBER.db`, or `export/REVISION/PREFIX.yaml` (or `.json`)
-    /// with a hex-encoded prefix.
-    async fn download(&self, path: &str) -> Result<Response<Body>, ApiError> {
-        let parts: Vec<&str> = path.split('/').collect();
-        let (name, body) = match parts[..] {
-            ["snapshot", file] => {
-                let member = file.strip_suffix(".db").ok_or_else(not_found)?;
-                let client = self.members.client(member)?;
-                (
-                    format!("snapshot-{member}.db"),
-                    cluster::snapshot(client).await?,
-                )
-            }
-            ["export", revision, file] => {
-                let revision = revision.parse().map_err(|_| not_found())?;
-                let (prefix, extension) = file.split_once('.').ok_or_else(not_found)?;
-                let format = match extension {
-                    "json" => FileFormat::Json,
-                    "yaml" => FileFormat::Yaml,
-                    _ => return Err(not_found()),
-                };
-                let prefix = from_hex(prefix).ok_or_else(not_found)?;
-                let client = Arc::clone(&self.client);
-                let body = import_export::export(client, prefix, revision, format);
-                (format!("keys.{extension}"), body)
-            }
-            _ => return Err(not_found()),
-        };
-        let mut response = with_content_type("application/octet-stream", body);
-        let name = format!("attachment; filename=\"{name}\"");
-        let name = name.parse().map_err(|_| not_found())?;
-        response
-            .headers_mut()
-            .insert(header::CONTENT_DISPOSITION, name);
-        Ok(response)
-    }
 }
 
 fn not_found() -> ApiError {
@@ -362,13 +346,4 @@ fn not_found() -> ApiError {
 
 fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(body).map_err(|error| ApiError::bad_request(error.to_string()))
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let byte = |pair: &[u8]| match pair {
-        [high, low] => u8::try_from(digit(*high)? * 16 + digit(*low)?).ok(),
-        _ => None,
-    };
-    text.as_bytes().chunks(2).map(byte).collect()
 }

@@ -50,6 +50,12 @@ impl From<ClientError> for ApiError {
     }
 }
 
+impl From<StreamClosed> for ApiError {
+    fn from(_: StreamClosed) -> Self {
+        Self::bad_request("the browser closed the connection")
+    }
+}
+
 /// Returns a body that consists of `bytes`.
 pub(crate) fn full_body(bytes: impl Into<Bytes>) -> Body {
     let never = |never: Infallible| match never {};
@@ -111,11 +117,6 @@ impl BodySender {
             .send(Err(std::io::Error::other(error.to_string())))
             .await;
     }
-
-    /// Waits until the browser disconnects.
-    pub(crate) async fn closed(&self) {
-        self.0.closed().await;
-    }
 }
 
 /// Creates a streamed body and the sender that a task uses to fill it.
@@ -123,4 +124,26 @@ pub(crate) fn stream() -> (BodySender, Body) {
     let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS_MAX);
     let body = StreamBody::new(ReceiverStream::new(receiver));
     (BodySender(sender), BodyExt::boxed(body))
+}
+
+/// Returns a body of the lines that `write` sends. If `write` fails, the last line is
+/// `{"error": message}`. `write` is canceled when the browser disconnects.
+pub(crate) fn stream_lines<F>(write: impl FnOnce(BodySender) -> F) -> Body
+where
+    F: Future<Output = Result<(), ApiError>> + Send + 'static,
+{
+    let (sender, body) = stream();
+    let writing = write(sender.clone());
+    tokio::spawn(async move {
+        tokio::select! {
+            () = sender.0.closed() => {}
+            result = writing => {
+                if let Err(error) = result {
+                    // Sending fails only if the browser has already disconnected.
+                    let _ = sender.send_line(&serde_json::json!({ "error": error.message })).await;
+                }
+            }
+        }
+    });
+    body
 }

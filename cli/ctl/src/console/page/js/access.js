@@ -2,16 +2,22 @@
 import { ask } from "./api.js";
 import { bytesOf } from "./bytes.js";
 import { trouble } from "./dialog.js";
-import { h, keyText, quoted, quotedBytes } from "./dom.js";
+import { button, h, keyText, quoted, quotedBytes } from "./dom.js";
+import { clock } from "./format.js";
 import { prefixOf, verdict } from "./permit.js";
-import { state } from "./state.js";
+import { redraw, state } from "./state.js";
 export async function accessView() {
     try {
         return draw(await ask("access", {}));
     }
     catch (error) {
-        return h("main", { class: "page" }, h("h2", {}, "Access"), trouble(error));
+        return h("main", { class: "page" }, title(), trouble(error));
     }
+}
+/** No watch reports changes to users and roles, so the title gives the time of the read. */
+function title() {
+    const time = h("span", { class: "muted" }, `as of ${clock(Date.now())}`);
+    return h("div", { class: "bar" }, h("h2", {}, "Access"), h("span", { class: "gap" }), time, button("Refresh", redraw));
 }
 function draw(access) {
     const words = access.enabled
@@ -22,7 +28,7 @@ function draw(access) {
     const users = access.users.map((user) => row(user.name, user.roles.length ? names(user.roles) : "no roles"));
     const roles = access.roles.map((role) => row(role.name, permissions(role.name, role.permissions)));
     const table = (head, rows) => h("div", { class: "wide" }, h("table", {}, h("tr", {}, head.map((name) => h("th", {}, name))), rows));
-    return h("main", { class: "page" }, h("h2", {}, "Access"), h("p", { class: `notice ${access.enabled ? "" : "warn"}` }, words), access.partial &&
+    return h("main", { class: "page" }, title(), h("p", { class: `notice ${access.enabled ? "" : "warn"}` }, words), access.partial &&
         h("p", { class: "muted" }, "Only your own user is shown. Listing other users requires the root role."), access.users.length > 0 && asker(access), h("h2", {}, "Users"), users.length ? table(["User", "Roles"], users) : h("p", { class: "muted" }, "No users."), h("h2", {}, "Roles"), roles.length ? table(["Role", "Permissions"], roles) : h("p", { class: "muted" }, "No roles."));
 }
 function permissions(role, permissions) {

@@ -1,5 +1,6 @@
 /** Exceeds quoratectl's own limit of 15 s for a call. */
 const POLL_TIMEOUT_MS = 20_000;
+const NO_RESPONSE = "The page gets no response from quoratectl ui";
 /** What was refused, in the server's words. */
 export class Refused extends Error {
     status;
@@ -7,10 +8,10 @@ export class Refused extends Error {
         super(words);
         this.status = status;
     }
-    /** Somebody else was faster. */
-    get isConflict() {
-        return this.status === 409;
-    }
+}
+/** Returns whether a write failed because another client had changed its keys. */
+export function isConflict(error) {
+    return error instanceof Refused && error.status === 409;
 }
 async function post(name, body, signal) {
     let response;
@@ -37,25 +38,40 @@ export async function poll(name, body) {
         return (await (await post(name, body, signal)).json());
     }
     catch (error) {
-        throw signal.aborted ? new Refused(0, "The page gets no response from quoratectl ui") : error;
+        throw signal.aborted ? new Refused(0, NO_RESPONSE) : error;
     }
 }
-/** Gives every line to `take` until there are no more, or until the signal. */
-export async function follow(name, body, signal, take) {
-    const response = await post(name, body, signal);
-    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-    let rest = "";
-    for (;;) {
-        const { value, done } = await reader.read();
-        if (done)
-            return;
-        const lines = (rest + value).split("\n");
-        rest = lines.pop();
-        for (const line of lines) {
-            const object = JSON.parse(line);
-            if ("error" in object)
-                throw new Refused(502, object.error);
-            take(object);
+/** Passes each line of a stream to `take`, until it ends or `signal` aborts. Fails if the stream stays silent. */
+export async function follow(name, body, signal, take, silenceMs = POLL_TIMEOUT_MS) {
+    const silence = new AbortController();
+    let timer = setTimeout(() => silence.abort(), silenceMs);
+    try {
+        const response = await post(name, body, AbortSignal.any([signal, silence.signal]));
+        const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+        let rest = "";
+        for (;;) {
+            const { value, done } = await reader.read().catch(() => {
+                throw new Refused(0, "The connection to quoratectl ui was lost.");
+            });
+            if (done || signal.aborted)
+                return;
+            clearTimeout(timer);
+            timer = setTimeout(() => silence.abort(), silenceMs);
+            const lines = value.split("\n");
+            lines[0] = rest + lines[0];
+            rest = lines.pop();
+            for (const line of lines) {
+                const object = JSON.parse(line);
+                if ("error" in object)
+                    throw new Refused(502, object.error);
+                take(object);
+            }
         }
+    }
+    catch (error) {
+        throw silence.signal.aborted ? new Refused(0, NO_RESPONSE) : error;
+    }
+    finally {
+        clearTimeout(timer);
     }
 }

@@ -1,6 +1,7 @@
 // Keys and values are bytes. Here and in the API they are texts with one character for each byte, U+0000 to U+00FF:
 // compact, in byte order, and nothing is lost.
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const lenientDecoder = new TextDecoder();
 const encoder = new TextEncoder();
 export function toArray(bytes) {
     return Uint8Array.from(bytes, (byte) => byte.charCodeAt(0));
@@ -26,6 +27,20 @@ export function textOf(bytes) {
 }
 export function bytesOf(text) {
     return /^[\0-\x7f]*$/.test(text) ? text : fromArray(encoder.encode(text));
+}
+/** Maps keys that differ only in case to the same text, as `fold_case` in search.rs does. */
+export function foldCase(bytes) {
+    const text = textOf(bytes) ?? lenientDecoder.decode(toArray(bytes));
+    return text.toLowerCase().replaceAll("i\u0307", "i").toUpperCase();
+}
+/** Quotes an argument for bash or zsh. */
+export function shellWord(bytes) {
+    if (/^[\w/.,:=@-]+$/.test(bytes))
+        return bytes;
+    const text = textOf(bytes);
+    if (text !== undefined && !HIDDEN_IN_LINE.test(text))
+        return `'${text.replaceAll("'", "'\\''")}'`;
+    return `$'${bytes.replaceAll(/[^\w/.-]/g, (byte) => `\\x${hexOf(byte)}`)}'`;
 }
 export function hexOf(bytes) {
     return Array.from(bytes, (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0")).join("");

@@ -1,6 +1,6 @@
 // The cluster page: polls the cluster and lays out the panels.
-import { poll } from "./api.js";
-import { button, h, quoted } from "./dom.js";
+import { ask, poll } from "./api.js";
+import { button, h, quoted, update } from "./dom.js";
 import { eventsOf, eventsPanel } from "./events.js";
 import { capitalized, clock, compact, milliseconds } from "./format.js";
 import { linksPanel } from "./links.js";
@@ -26,11 +26,26 @@ export function clusterView() {
     let render = () => [];
     const redraw = () => update(content, render());
     const space = new SpacePanel(redraw);
+    let lacksRoot = false;
+    let isRoleChecked = false;
+    // The check needs a quorum, so the page does not wait for it.
+    const checkRole = async () => {
+        isRoleChecked = true;
+        try {
+            lacksRoot = await ask("lacksRoot", {});
+            redraw();
+        }
+        catch {
+            isRoleChecked = false;
+        }
+    };
     const pollCluster = async (at) => {
         try {
             const cluster = await poll("cluster", {});
             timeline.addPoll(cluster.members, at);
-            render = () => draw(cluster, at, space, redraw);
+            render = () => draw(cluster, at, space, lacksRoot, redraw);
+            if (!isRoleChecked)
+                void checkRole();
             space.observe(cluster.members);
         }
         catch (error) {
@@ -66,18 +81,18 @@ export function clusterView() {
     })();
     return view;
 }
-function draw(cluster, at, space, redraw) {
+function draw(cluster, at, space, lacksRoot, redraw) {
     const { members } = cluster;
     return [
         title(cluster.id, at),
         summary(cluster),
         actions(cluster, space.summary),
-        membersPanel(members, timeline),
+        membersPanel(members, timeline, lacksRoot),
         history(redraw),
         h("div", { class: "cards pair" }, clientsPanel(members), loadPanel(cluster)),
         space.draw(members),
         h("h2", {}, "Maintenance"),
-        maintenance(cluster),
+        maintenance(cluster, lacksRoot),
     ];
 }
 /** Draws the panels that need only samples, and so neither a quorum nor a login. */
@@ -121,24 +136,4 @@ function nextStep() {
 }
 function title(id, at) {
     return h("div", { class: "bar" }, h("h2", {}, "Cluster"), h("span", { class: "muted mono" }, id), h("span", { class: "gap" }), note(`Quorate console ${state.about.version} · updated ${clock(at)}`));
-}
-/** Changes only the nodes that differ, so that focus, selection and scroll positions survive a poll. */
-function update(parent, children) {
-    while (parent.childNodes.length > children.length)
-        parent.lastChild.remove();
-    children.forEach((child, index) => {
-        const old = parent.childNodes[index];
-        if (!old)
-            parent.appendChild(child);
-        else if (old.cloneNode().isEqualNode(child.cloneNode()) && !(child instanceof HTMLButtonElement)) {
-            update(old, [...child.childNodes]);
-        }
-        else {
-            // A button is always replaced, because its listener refers to the latest poll.
-            const keepsFocus = old === document.activeElement && old.isEqualNode(child);
-            old.replaceWith(child);
-            if (keepsFocus)
-                child.focus({ preventScroll: true });
-        }
-    });
 }

@@ -1,41 +1,60 @@
-// Questions that wait for an answer, and what went wrong.
+// Dialogs, the buttons that confirm a write, and error notices.
 import { button, h } from "./dom.js";
-/** A window over the page. It closes by Escape, by `close`, and with the view that opened it. */
+/** Opens a modal dialog. Escape closes it, and navigation removes it without a `close` event. */
 export function openDialog(title, ...children) {
-    const dialog = h("dialog", { onclose: () => dialog.remove() }, h("div", { class: "dialog-head" }, h("h2", {}, title), closer(() => dialog.close())), children);
+    const closer = button("✕", () => dialog.close(), { class: "plain", "aria-label": "Close" });
+    const dialog = h("dialog", { onclose: () => dialog.remove() }, h("div", { class: "dialog-head" }, h("h2", {}, title), closer), children);
     document.body.append(dialog);
     dialog.showModal();
     return dialog;
 }
-function closer(close) {
-    return button("✕", close, { class: "plain", "aria-label": "Close" });
+/**
+ * A button that acts on what is shown above it. It ignores the second click of a double-click and a held key, because
+ * the user began those before the button appeared. It is disabled while `act` runs.
+ */
+export function confirmButton(label, kind, act) {
+    const onclick = async (event) => {
+        if (event.detail > 1)
+            return;
+        element.disabled = true;
+        element.textContent = "Working…";
+        await act();
+        element.disabled = false;
+        element.textContent = label;
+    };
+    const onkeydown = (event) => {
+        if (event.repeat && event.key !== "Tab")
+            event.preventDefault();
+    };
+    const element = h("button", { type: "button", class: kind, onclick, onkeydown }, label);
+    return element;
 }
-/** Says what will happen, and does it if that is wanted. */
+/**
+ * Lays out the buttons of a dialog after a conflict. The button that failed stays disabled in its place, and `retry` is
+ * on the other side, so that an impatient click cannot confirm what the user has not read.
+ */
+export function conflictButtons(retry, cancel, failedLabel) {
+    return [retry, h("span", { class: "gap" }), cancel, h("button", { type: "button", disabled: true }, failedLabel)];
+}
+/** Describes an operation, and runs it if the user confirms. */
 export function confirm(title, what, label, act) {
-    const trouble = h("p", { class: "notice bad", hidden: true, role: "alert" });
-    const yes = button(label, run, { class: "main" });
-    const dialog = openDialog(title, h("div", { class: "dialog-body" }, what), trouble, h("div", { class: "actions" }, button("Cancel", () => dialog.close()), yes));
-    async function run() {
-        yes.disabled = true;
-        yes.textContent = "Working…";
-        try {
-            await act();
-            dialog.close();
-        }
-        catch (error) {
-            yes.disabled = false;
-            yes.textContent = label;
-            show(trouble, error);
-        }
-    }
+    const notice = errorNotice();
+    const run = () => act().then(() => dialog.close(), (error) => show(notice, error));
+    const cancel = button("Cancel", () => dialog.close());
+    const actions = h("div", { class: "actions" }, cancel, confirmButton(label, "main", run));
+    const dialog = openDialog(title, h("div", { class: "dialog-body" }, what), notice, actions);
 }
-/** Words about an error, in the place for them. */
-export function show(place, error) {
-    place.textContent = error instanceof Error ? error.message : String(error);
-    place.hidden = false;
+export function messageOf(error) {
+    return error instanceof Error ? error.message : String(error);
+}
+/** A notice that stays hidden until `show` fills it. */
+export function errorNotice() {
+    return h("p", { class: "notice bad", role: "alert", hidden: true });
+}
+export function show(notice, error) {
+    notice.textContent = messageOf(error);
+    notice.hidden = false;
 }
 export function trouble(error) {
-    const place = h("p", { class: "notice bad", role: "alert" });
-    show(place, error);
-    return place;
+    return h("p", { class: "notice bad", role: "alert" }, messageOf(error));
 }

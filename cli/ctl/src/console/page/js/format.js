@@ -1,5 +1,5 @@
-// Formats times and rates for the cluster page.
-import { size } from "./bytes.js";
+// Formats times, rates and words.
+import { grouped, size } from "./bytes.js";
 export function clock(timeMs) {
     return new Date(timeMs).toLocaleTimeString("en-GB");
 }
@@ -21,7 +21,11 @@ export function shortSize(bytes) {
     return size(bytes).replace(/bytes?/, "B");
 }
 export function plural(count, noun) {
-    return `${count} ${noun}${count === 1 ? "" : "s"}`;
+    return `${grouped(count)} ${noun}${count === 1 ? "" : "s"}`;
+}
+/** Turns an error message into a sentence. */
+export function sentence(text) {
+    return `${capitalized(text.replace(/\.$/, ""))}.`;
 }
 export function capitalized(text) {
     return text.charAt(0).toUpperCase() + text.slice(1);

@@ -1,191 +1,69 @@
-// The keys: a search and a moment above, the tree at the side, and what was picked.
-import { ask, follow } from "./api.js";
-import { bytesOf, grouped, textOf } from "./bytes.js";
-import { trouble } from "./dialog.js";
-import { button, fill, h, keyText } from "./dom.js";
-import { importFile } from "./exchange.js";
-import { keyView } from "./keyview.js";
-import { followChanges, live } from "./live.js";
-import { addressOf, canChange, go, state } from "./state.js";
+// The Keys page: a sidebar with the search and the tree, and the selected key or folder.
+import { bytesOf, textOf } from "./bytes.js";
+import { h, keyText, update } from "./dom.js";
+import { keyView, prefixActions } from "./keyview.js";
+import { revisionPicker } from "./revision.js";
+import { Search } from "./search.js";
+import { canChange, go, state } from "./state.js";
+import { setFilter } from "./status.js";
 import { TreeView } from "./treeview.js";
-/** Results of a search that are shown. */
-const FOUND_MAX = 500;
-const TYPING_PAUSE_MS = 200;
+const SHORTCUTS = [
+    [["/"], "find keys"],
+    [["↑", "↓", "←", "→"], "navigate the tree; Enter opens the selection"],
+    [["*"], "expand all folders at this level"],
+    [["e"], "edit the current key"],
+    [["1", "…", "5"], "switch to Keys, Changes, Leases, Access or Cluster"],
+];
 export class KeysView {
     element;
-    tree = new TreeView((key) => go({ view: "keys", key }));
+    introduction = h("div", { class: "introduction" });
+    tree = new TreeView((key) => go({ view: "keys", key }), (isEmpty) => update(this.introduction, isEmpty ? explainEmptiness() : explainNavigation()));
+    search = new Search(this.tree);
     detail = h("div", { class: "detail" });
-    found = h("div", { class: "found", hidden: true });
-    moment = h("div", { class: "moment" });
-    from = h("input", {
-        type: "search",
-        placeholder: "Find keys",
-        "aria-label": "Find keys",
-        "data-key": "/",
-        spellcheck: "false",
-        oninput: () => this.searchSoon(),
-        onkeydown: (event) => this.leave(event),
-    });
-    to = h("input", {
-        placeholder: "up to, exclusive",
-        "aria-label": "End of the range",
-        hidden: true,
-        oninput: () => this.searchSoon(),
-    });
-    way = h("select", { "aria-label": "Search mode", onchange: () => this.searchSoon() }, h("option", { value: "text" }, "containing"), h("option", { value: "prefix" }, "beginning with"), h("option", { value: "range" }, "from … to"));
-    timer;
-    searching = new AbortController();
-    shown = 0;
+    /** The revision and the prefix filter that the sidebar shows. */
+    sidebar;
     constructor() {
-        this.element = h("main", { class: "keys" }, h("div", { class: "side" }, h("div", { class: "bar search" }, this.way, this.from, this.to), this.moment, this.found, this.tree.element), this.detail);
-        this.drawMoment();
-        void this.tree.reload();
+        const { search, tree } = this;
+        const side = h("div", { class: "side" }, search.bar, revisionPicker(), search.results, tree.element);
+        this.element = h("main", { class: "keys" }, side, this.detail);
     }
-    /** Shows a key or a folder; nothing for none. */
-    async show(key) {
-        const number = ++this.shown;
+    /** Shows a key or a folder until `signal` aborts. The empty key shows the top level. */
+    async show(key, signal) {
+        const { revision, start } = state;
+        if (this.sidebar?.revision !== revision || this.sidebar.start !== start) {
+            this.sidebar = { revision, start };
+            this.tree.reload();
+            this.search.restart();
+        }
         this.element.classList.toggle("has-detail", key !== "");
-        const view = key ? await keyView(key) : this.welcome();
-        // Something else may have been picked meanwhile.
-        if (number !== this.shown)
-            return;
-        this.detail.replaceChildren(view);
+        this.detail.replaceChildren(key ? keyView(key, signal) : this.topLevel());
         this.detail.scrollTop = 0;
         if (key && !this.tree.hasFocus)
             await this.tree.reveal(key);
     }
-    welcome() {
-        const keys = (names, what) => h("tr", {}, h("td", {}, names.map((name) => [h("kbd", {}, name), " "])), h("td", {}, what));
-        const start = h("input", {
+    topLevel() {
+        const filter = h("input", {
             class: "mono",
             value: textOf(state.start) ?? "",
             placeholder: "all keys",
             "aria-label": "Key prefix to show",
-            onchange: () => {
-                state.start = bytesOf(start.value);
-                void followChanges(state.start);
-                void this.tree.reload();
-            },
+            spellcheck: "false",
+            onchange: () => setFilter(bytesOf(filter.value)),
         });
-        return h("section", { class: "welcome" }, h("h2", {}, "Select a key in the sidebar"), h("table", { class: "shortcuts" }, keys(["/"], "find keys"), keys(["↑", "↓", "←", "→"], "navigate the tree; Enter opens the selection"), keys(["*"], "expand all folders at this level"), keys(["e"], "edit the current key"), keys(["1", "…", "5"], "switch to Keys, Changes, Leases, Access or Cluster")), h("label", { class: "field" }, "Show only keys with this prefix", start), h("p", { class: "muted" }, "Set a prefix if your user does not have permission to read all keys."), canChange() &&
-            h("p", {}, button("Import keys…", () => importFile(() => void this.tree.reload()))));
-    }
-    searchSoon() {
-        clearTimeout(this.timer);
-        this.to.hidden = this.way.value !== "range";
-        this.timer = setTimeout(() => void this.search(), TYPING_PAUSE_MS);
-    }
-    leave(event) {
-        if (event.key === "Escape") {
-            this.from.value = "";
-            void this.search();
-            this.tree.element.focus();
-        }
-        else if (event.key === "ArrowDown") {
-            (this.found.querySelector("a") ?? this.tree.element).focus();
-            event.preventDefault();
-        }
-    }
-    async search() {
-        this.searching.abort();
-        this.searching = new AbortController();
-        const { signal } = this.searching;
-        const text = bytesOf(this.from.value);
-        const isOn = text !== "";
-        this.found.hidden = !isOn;
-        this.tree.element.hidden = isOn;
-        if (!isOn)
-            return this.tree.draw();
-        const status = h("p", { class: "muted", role: "status" }, "Searching…");
-        const list = h("ul", { onkeydown: (event) => walk(event) });
-        this.found.replaceChildren(status, list);
-        const way = this.way.value;
-        const asked = {
-            from: way === "text" ? state.start : text,
-            text: way === "text" ? text : "",
-            revision: state.revision,
-            limit: FOUND_MAX,
-            ...(way === "range" ? { to: bytesOf(this.to.value) } : {}),
-        };
-        try {
-            await follow("search", asked, signal, (found) => {
-                const item = (key) => h("li", {}, h("a", { href: addressOf({ view: "keys", key }) }, keyText(key, state.separator)));
-                list.append(...found.keys.map(item));
-                const count = list.childElementCount;
-                const isAll = found.done && count < FOUND_MAX;
-                status.textContent = isAll
-                    ? `${grouped(count)} found`
-                    : found.done
-                        ? `Showing the first ${count} matches`
-                        : `${grouped(count)} found in ${grouped(found.searched)} of ${grouped(found.total)} keys…`;
-            });
-        }
-        catch (error) {
-            if (!signal.aborted)
-                this.found.replaceChildren(trouble(error));
-        }
-    }
-    /** The revision whose keys are shown. */
-    drawMoment() {
-        if (state.revision === 0) {
-            fill(this.moment, button("View a past revision…", () => this.openMoment(), { class: "plain" }));
-            return;
-        }
-        const words = h("p", { class: "notice warn" }, "Keys as they were at revision ", h("b", {}, state.revision), ". ");
-        words.append(button("Back to latest", () => this.goTo(0)));
-        fill(this.moment, words, this.slider());
-    }
-    async openMoment() {
-        try {
-            const { revision } = await ask("key", { key: state.start || "\0", revision: 0 });
-            live.revision = Math.max(live.revision, revision);
-            this.oldest = (await ask("history", { key: state.start || "\0", before: 1, deep: false })).oldest;
-            fill(this.moment, this.slider());
-            this.moment.querySelector("input")?.focus();
-        }
-        catch (error) {
-            fill(this.moment, trouble(error));
-        }
-    }
-    oldest = 1;
-    slider() {
-        const now = state.revision || live.revision;
-        const bounds = { min: this.oldest, max: live.revision, value: now };
-        const pick = (input) => this.goTo(Number(input.value));
-        const range = h("input", {
-            type: "range",
-            ...bounds,
-            "aria-label": "Revision",
-            onchange: () => pick(range),
-        });
-        const number = h("input", {
-            type: "number",
-            ...bounds,
-            "aria-label": "Revision number",
-            onchange: () => pick(number),
-        });
-        range.addEventListener("input", () => {
-            number.value = range.value;
-        });
-        return h("div", { class: "bar" }, range, number);
-    }
-    goTo(revision) {
-        state.revision = revision >= live.revision ? 0 : revision;
-        this.drawMoment();
-        void this.tree.reload();
-        window.dispatchEvent(new HashChangeEvent("hashchange"));
+        return h("section", { class: "welcome" }, this.introduction, h("div", { class: "bar" }, prefixActions(state.start)), h("label", { class: "field" }, "Show only keys with this prefix", filter), h("p", { class: "muted hint" }, "Set a prefix if your user does not have permission to read all keys."));
     }
 }
-/** Up and down through the results. */
-function walk(event) {
-    const item = event.target.closest("li");
-    const next = event.key === "ArrowDown"
-        ? item?.nextElementSibling
-        : event.key === "ArrowUp"
-            ? item?.previousElementSibling
-            : null;
-    if (!next)
-        return;
-    next.querySelector("a").focus();
-    event.preventDefault();
+function explainNavigation() {
+    const rows = SHORTCUTS.map(([keys, effect]) => {
+        const names = keys.map((name) => [h("kbd", {}, name), " "]);
+        return h("tr", {}, h("td", {}, names), h("td", {}, effect));
+    });
+    return h("div", { class: "hint" }, h("h2", {}, "Select a key in the sidebar"), h("table", { class: "shortcuts" }, rows));
+}
+function explainEmptiness() {
+    if (state.revision)
+        return h("h2", {}, `No keys to show at revision ${state.revision}`);
+    const { separator } = state.about;
+    const example = `quoratectl put ${["", "app", "name"].join(separator)} shop`;
+    return h("div", {}, h("h2", {}, state.start ? ["No key has the prefix ", keyText(state.start, state.separator)] : "This store is empty"), h("p", {}, "Keys appear here as soon as a client writes them, and ", h("code", {}, separator), " groups them into folders. ", canChange() && "Create a key, or import a file."), !state.start && h("p", { class: "muted" }, "From a terminal: ", h("code", {}, example)));
 }

@@ -1,14 +1,23 @@
-// One key or folder: what it holds, what it held, and what can be done with it.
-import { ask } from "./api.js";
-import { grouped, hexOf, textOf } from "./bytes.js";
-import { absent, create, edit, review } from "./change.js";
-import { trouble } from "./dialog.js";
-import { button, h, partText, quotedBytes } from "./dom.js";
+// One key or folder, kept current while it is shown.
+import { poll } from "./api.js";
+import { hexOf, textOf } from "./bytes.js";
+import { create, edit } from "./change.js";
+import { timeOf } from "./changes.js";
+import { deletePrefix } from "./deletion.js";
+import { errorNotice } from "./dialog.js";
+import { button, fill, h, partText, quotedBytes, update } from "./dom.js";
 import { exportLinks, importFile } from "./exchange.js";
-import { live } from "./live.js";
-import { addressOf, canChange, go, state } from "./state.js";
-import { differenceView, valueView } from "./value.js";
-/** The parts of a key, each a way to its folder. */
+import { plural } from "./format.js";
+import { HistoryView } from "./history.js";
+import { leaseLink } from "./leases.js";
+import { keepCurrent } from "./live.js";
+import { review } from "./review.js";
+import { addressOf, canChange, state } from "./state.js";
+import { formsOf, ValueView } from "./value.js";
+export function keyView(key, signal) {
+    return h("section", {}, h("a", { class: "back", href: addressOf({ view: "keys", key: "" }) }, "‹ All keys"), trail(key), key.endsWith(state.separator) ? folderPanel(key, signal) : keyPanel(key, signal));
+}
+/** The segments of a key, each a link to its folder. */
 function trail(key) {
     const parts = key.split(state.separator);
     const isFolder = key.endsWith(state.separator);
@@ -26,131 +35,95 @@ function trail(key) {
     });
     return h("h2", { class: "key trail" }, steps);
 }
-function back() {
-    return h("a", { class: "back", href: addressOf({ view: "keys", key: "" }) }, "‹ All keys");
+function folderPanel(prefix, signal) {
+    const notice = errorNotice();
+    const summary = h("p", {}, "Loading…");
+    const remove = button("Delete folder…", () => deletePrefix(prefix), { class: "danger" });
+    // A key can have the name of a folder. Its panel stays after a delete, because its history can restore it.
+    const openOwnKey = () => fill(ownKey, h("h3", {}, "The key with exactly this name"), keyPanel(prefix, signal));
+    const opener = button("Show the history of a key with exactly this name", openOwnKey, { class: "plain" });
+    const ownKey = h("div", { class: "own-key" }, opener);
+    const load = async () => {
+        const [[count = 0], { version }] = await Promise.all([
+            poll("counts", { prefixes: [prefix], revision: state.revision }),
+            poll("key", { key: prefix, revision: state.revision }),
+        ]);
+        summary.textContent = `This folder contains ${plural(count, "key")}, including subfolders.`;
+        remove.disabled = count === 0;
+        if (version && ownKey.contains(opener))
+            openOwnKey();
+    };
+    void keepCurrent(load, notice, signal, {
+        prefix,
+        isAffectedBy: ({ key, kind }) => kind !== "changed" && key.startsWith(prefix),
+    });
+    const watch = h("a", { class: "button", href: addressOf({ view: "changes", key: prefix }) }, "Watch changes");
+    return [notice, summary, h("div", { class: "bar" }, prefixActions(prefix), watch, canChange() && remove), ownKey];
 }
-export async function keyView(key) {
-    try {
-        return key.endsWith(state.separator) ? await folderView(key) : await oneKey(key);
-    }
-    catch (error) {
-        return h("section", {}, back(), trail(key), trouble(error));
-    }
-}
-async function folderView(prefix) {
-    const [count = 0] = await ask("counts", { prefixes: [prefix], revision: state.revision });
-    const { version } = await ask("key", { key: prefix, revision: state.revision });
-    const reload = () => go({ view: "keys", key: prefix });
-    return h("section", {}, back(), trail(prefix), h("p", {}, `This folder contains ${grouped(count)} ${count === 1 ? "key" : "keys"}, including subfolders.`), h("div", { class: "bar" }, canChange() && button("New key…", () => create(prefix, "", (key) => go({ view: "keys", key }))), canChange() && button("Import…", () => importFile(reload)), exportLinks(prefix), h("a", { class: "button", href: addressOf({ view: "changes", key: prefix }) }, "Watch changes")), version && h("p", {}, "There is also a key with exactly this name."), version && (await valueView(version.value)));
-}
-async function oneKey(key) {
-    const { version } = await ask("key", { key, revision: state.revision });
-    const past = h("div", { class: "history" }, h("p", { class: "muted" }, "Loading…"));
-    const reload = () => window.dispatchEvent(new HashChangeEvent("hashchange"));
-    void history(key, version, reload)
-        .then((view) => past.replaceChildren(view))
-        .catch((error) => past.replaceChildren(trouble(error)));
-    const head = [back(), trail(key)];
-    const after = [h("h3", {}, "History"), past];
-    if (!version) {
-        const words = state.revision
-            ? `This key did not exist at revision ${state.revision}.`
-            : "This key does not exist.";
-        return h("section", {}, head, h("p", { class: "notice" }, words), after);
-    }
-    const actions = canChange() && [
-        button("Edit", () => edit(version, reload), { class: "main", "data-key": "e" }),
-        button("Delete", () => review(version, undefined, "Delete", reload), { class: "danger" }),
+/** The actions that a folder and the top level have in common. */
+export function prefixActions(prefix) {
+    return [
+        canChange() && [button("New key…", () => create(prefix), { class: "main" }), button("Import…", importFile)],
+        exportLinks(prefix),
     ];
+}
+function keyPanel(key, signal) {
+    /** The version on the screen, which the buttons act on. */
+    let shown = null;
+    const notice = errorNotice();
+    const facts = h("div");
+    let timeLeft = "";
     const copy = button("Copy", async () => {
-        await navigator.clipboard.writeText(textOf(version.value) ?? hexOf(version.value));
+        await navigator.clipboard.writeText(textOf(shown.value) ?? hexOf(shown.value));
         copy.textContent = "Copied";
     });
-    return h("section", {}, head, facts(version), await valueView(version.value, copy, actions), after);
+    const value = new ValueView(copy, canChange() && [
+        button("Edit", () => shown && edit(shown), { class: "main", "data-key": "e" }),
+        button("Delete", () => review({ label: "Delete", key, base: shown, value: undefined }), { class: "danger" }),
+    ]);
+    const load = async () => {
+        const { version } = await poll("key", { key, revision: state.revision });
+        const forms = version && (await formsOf(version.value));
+        if (version?.value !== shown?.value) {
+            value.show(version?.value, forms ?? []);
+            copy.textContent = "Copy";
+        }
+        if (version?.lease !== shown?.lease)
+            timeLeft = "";
+        shown = version;
+        drawFacts();
+        if (!timeLeft)
+            await loadTimeLeft();
+    };
+    const loadTimeLeft = async () => {
+        const id = shown?.lease;
+        if (!id)
+            return;
+        const lease = await poll("lease", { id }).catch(() => undefined);
+        if (id !== shown?.lease)
+            return;
+        timeLeft = lease ? describeTimeLeft(lease) : "";
+        drawFacts();
+    };
+    const drawFacts = () => {
+        const absent = state.revision
+            ? `This key did not exist at revision ${state.revision}.`
+            : "This key does not exist.";
+        update(facts, shown ? factsOf(shown, timeLeft) : h("p", { class: "notice" }, absent));
+    };
+    void keepCurrent(load, notice, signal, { prefix: key, isAffectedBy: (event) => event.key === key });
+    // The watch does not report the renewals of a lease.
+    void keepCurrent(loadTimeLeft, errorNotice(), signal);
+    return [notice, facts, value.element, new HistoryView(key, signal).element];
 }
-/** When a key was written, how often, and what it will end with. */
-function facts(version) {
-    const seen = live.kept.find((change) => change.now.key === version.key && change.now.modified === version.modified);
-    const when = seen && `, at ${seen.at.toLocaleTimeString()}`;
-    const lease = h("dd", {}, version.lease ? leaseLink(version.lease) : "none (the key does not expire)");
-    if (version.lease)
-        void timeLeft(version.lease).then((left) => lease.append(left));
+function describeTimeLeft({ left, granted }) {
+    return left < 0 ? ", which has ended" : `, ${left} of ${granted} s left`;
+}
+function factsOf({ key, modified, created, version, lease }, timeLeft) {
+    const time = timeOf(key, modified);
     const revision = (name, at, more) => [
         h("dt", {}, name),
         h("dd", {}, "revision ", h("b", {}, at), more),
     ];
-    return h("dl", { class: "facts" }, revision("Last modified", version.modified, when), revision("Created", version.created, version.version === 1 ? ", not modified since" : `, written ${version.version} times`), h("dt", {}, "Lease"), lease);
-}
-export function leaseLink(id) {
-    return h("a", { class: "mono", href: addressOf({ view: "leases", key: id }) }, id);
-}
-async function timeLeft(id) {
-    const { leases } = await ask("leases", { id });
-    const lease = leases.find((lease) => lease.id === id);
-    return lease ? `, ${lease.left} of ${lease.granted} s left` : "";
-}
-/** All versions, two of which are compared. */
-async function history(key, now, reload) {
-    let past = await ask("history", { key, before: state.revision && state.revision + 1, deep: false });
-    const versions = past.versions;
-    const list = h("div", { class: "versions" });
-    const place = h("div");
-    // The older and the newer one.
-    const chosen = [versions[1], versions[0]];
-    draw();
-    await compare();
-    return h("div", {}, list, place);
-    function draw() {
-        const rows = versions.map((version, place) => h("tr", { class: version.deleted ? "muted" : "" }, ["Compare", "With"].map((label, side) => h("td", {}, h("input", {
-            type: "radio",
-            name: `side-${side}`,
-            checked: chosen[side] === version,
-            "aria-label": `${label} revision ${version.modified}`,
-            onchange: () => {
-                chosen[side] = version;
-                void compare();
-            },
-        }))), h("td", { class: "number" }, version.modified), h("td", {}, version.deleted ? h("span", { class: "badge bad" }, "deleted") : what(version, place)), h("td", {}, version.lease && leaseLink(version.lease)), h("td", {}, canChange() &&
-            !version.deleted &&
-            version.value !== now?.value &&
-            button("Restore", () => review(now ?? absent(key), version.value, "Restore", reload)))));
-        const names = ["", "", "Revision", "", "Lease", ""];
-        const end = past.oldest > 1
-            ? `The history before revision ${past.oldest} has been compacted.`
-            : "This is the full history; nothing has been compacted.";
-        list.replaceChildren(h("div", { class: "wide" }, h("table", {}, h("tr", {}, names.map((name) => h("th", {}, name))), rows)), more() ?? h("p", { class: "muted" }, end));
-    }
-    function what(version, place) {
-        if (version.version === 1)
-            return h("span", { class: "badge good" }, "created");
-        return `version ${version.version}${place === 0 && now ? " (current)" : ""}`;
-    }
-    function more() {
-        const before = versions.at(-1)?.modified ?? 0;
-        if (past.hasMore)
-            return button("Older versions", () => extend({ key, before, deep: false }));
-        if (!past.unsearched)
-            return undefined;
-        const words = `Search ${grouped(past.unsearched)} earlier revisions for a deleted key of this name`;
-        return button(words, () => extend({ key, before, deep: true }));
-    }
-    async function extend(asked) {
-        list.append(h("p", { class: "muted" }, "Loading…"));
-        try {
-            past = (await ask("history", asked));
-            versions.push(...past.versions);
-            draw();
-        }
-        catch (error) {
-            list.append(trouble(error));
-        }
-    }
-    async function compare() {
-        const [old, newer] = chosen;
-        if (!old || !newer)
-            return place.replaceChildren();
-        const value = (version) => (version.deleted ? undefined : version.value);
-        const title = h("p", { class: "muted" }, `From revision ${old.modified} to revision ${newer.modified}`);
-        place.replaceChildren(title, await differenceView(value(old), value(newer)));
-    }
+    return h("dl", { class: "facts" }, revision("Last modified", modified, time && `, at ${time.toLocaleTimeString()}`), revision("Created", created, version === 1 ? ", not modified since" : `, written ${version} times`), h("dt", {}, "Lease"), h("dd", {}, lease ? [leaseLink(lease), timeLeft] : "none (the key does not expire)"));
 }

@@ -1,14 +1,15 @@
 // The page: a head, and the view that the address names.
 import { accessView } from "./access.js";
 import { ask, poll } from "./api.js";
-import { changesView } from "./changes.js";
+import { changesView, recordChanges } from "./changes.js";
 import { clusterView } from "./cluster.js";
 import { trouble } from "./dialog.js";
 import { button, h, quoted } from "./dom.js";
 import { KeysView } from "./keys.js";
 import { leasesView } from "./leases.js";
-import { followChanges, live, onChanges } from "./live.js";
-import { addressOf, begin, go, placeOf, state } from "./state.js";
+import { live, startWatch } from "./live.js";
+import { addressOf, begin, go, placeOf, recall, remember, state } from "./state.js";
+import { statusDot, statusNotices } from "./status.js";
 const VIEWS = [
     ["keys", "Keys"],
     ["changes", "Changes"],
@@ -18,12 +19,16 @@ const VIEWS = [
 ];
 /** It keeps what was opened while other views are shown. */
 let keys;
-let shown = 0;
+/** Aborts when the current view is replaced. */
+let showing = new AbortController();
 async function show() {
     const { view, key } = placeOf(location.hash);
-    const number = ++shown;
+    showing.abort();
+    showing = new AbortController();
+    const { signal } = showing;
+    document.body.dataset.view = view;
     for (const dialog of document.querySelectorAll("dialog"))
-        dialog.close();
+        dialog.remove();
     for (const link of document.querySelectorAll("nav a")) {
         const isHere = link.getAttribute("href") === addressOf({ view, key: "" });
         if (isHere)
@@ -34,16 +39,16 @@ async function show() {
     if (view === "keys") {
         keys ??= new KeysView();
         put(keys.element);
-        return keys.show(key);
+        return keys.show(key, signal);
     }
-    const element = view === "changes"
-        ? changesView(key)
-        : view === "leases"
-            ? leasesView(key)
-            : view === "access"
-                ? await accessView()
-                : clusterView();
-    if (number === shown)
+    if (view === "changes")
+        return put(changesView(key, signal));
+    if (view === "leases")
+        return put(leasesView(key, signal));
+    if (view === "cluster")
+        return put(clusterView());
+    const element = await accessView();
+    if (!signal.aborted)
         put(element);
 }
 function put(element) {
@@ -58,15 +63,7 @@ function put(element) {
 function head() {
     const { endpoints, user, isReadOnly } = state.about;
     const link = ([view, name]) => h("a", { href: addressOf({ view, key: "" }) }, name);
-    const dot = h("span", { class: "dot", role: "status" });
-    const tell = () => {
-        dot.classList.toggle("bad", live.trouble !== "");
-        dot.title = live.trouble || `live: revision ${live.revision}`;
-        dot.setAttribute("aria-label", dot.title);
-    };
-    onChanges(tell);
-    tell();
-    return h("header", {}, h("h1", {}, "Quorate"), h("nav", { "aria-label": "Views" }, VIEWS.map(link)), h("span", { class: "gap" }), isReadOnly && h("span", { class: "badge warn" }, "read-only"), user && h("span", { class: "badge" }, quoted(user)), h("span", { class: "muted mono endpoints" }, endpoints.join(", ")), dot, button("◐", changeLight, { class: "plain", title: "Toggle dark mode", "aria-label": "Toggle dark mode" }));
+    return h("header", {}, h("h1", {}, "Quorate"), h("nav", { "aria-label": "Views" }, VIEWS.map(link)), h("span", { class: "gap" }), isReadOnly && h("span", { class: "badge warn" }, "read-only"), user && h("span", { class: "badge" }, quoted(user)), h("span", { class: "muted mono endpoints" }, endpoints.join(", ")), statusDot(), button("◐", changeLight, { class: "plain", title: "Toggle dark mode", "aria-label": "Toggle dark mode" }));
 }
 function changeLight() {
     const root = document.documentElement;
@@ -74,6 +71,7 @@ function changeLight() {
         ? root.style.colorScheme === "dark"
         : matchMedia("(prefers-color-scheme: dark)").matches;
     root.style.colorScheme = isDark ? "light" : "dark";
+    remember("localStorage", "theme", root.style.colorScheme);
 }
 /** Keys that mean the same everywhere, unless somebody writes. */
 function press(event) {
@@ -99,11 +97,12 @@ async function showClusterIfUnavailable() {
         return;
     const isUnavailable = await poll("cluster", {}).then(({ overview }) => overview.service === "noQuorum", 
     // Listing the members fails if it needs a login, which needs a quorum.
-    () => live.trouble !== "");
+    () => !live.isConnected);
     if (isUnavailable && location.hash === opened)
         go({ view: "cluster", key: "" });
 }
 async function start() {
+    document.documentElement.style.colorScheme = recall("localStorage", "theme");
     try {
         begin(await ask("about", {}));
     }
@@ -111,10 +110,11 @@ async function start() {
         document.body.append(trouble(error));
         return;
     }
-    document.body.append(head());
+    document.body.append(head(), statusNotices());
     addEventListener("hashchange", () => void show());
     addEventListener("keydown", press);
-    void followChanges(state.start);
+    recordChanges();
+    startWatch();
     void showClusterIfUnavailable();
     await show();
 }

@@ -9,11 +9,11 @@ export function transferLeadership(member) {
 function maintain(title, what, label, work) {
     confirm(title, what, label, () => ask("maintain", work));
 }
-export function maintenance({ members, alarms }) {
+export function maintenance({ members, alarms }, lacksRoot) {
     if (!canChange())
         return h("p", { class: "muted" }, "Maintenance is unavailable while the console is read-only or shows a past revision.");
     const revision = Math.max(0, ...members.map((member) => member.status?.revision ?? 0));
-    const task = (title, what, ...buttons) => h("div", { class: "card" }, h("h3", {}, title), h("p", { class: "muted" }, what), h("div", { class: "bar" }, buttons));
+    const task = (title, what, ...buttons) => h("div", { class: "card" }, h("h3", {}, title, lacksRoot && [" ", h("span", { class: "badge warn" }, "needs the root role")]), h("p", { class: "muted" }, what), h("div", { class: "bar" }, buttons));
     const compact = () => maintain(`Compact up to revision ${revision}`, `Compaction permanently discards the key history before revision ${revision}. Current values are kept. ` +
         "Watches that have not reached this revision are canceled.", "Compact", { do: "compact", revision });
     const defragment = (member) => maintain(["Defragment ", quoted(member.name)], "An etcd member blocks all requests while it defragments, for about one second per 100 MB. Defragment one " +

@@ -1,5 +1,6 @@
 import { grouped, size } from "./bytes.js";
 import { button, h, quoted } from "./dom.js";
+import { downloadLink } from "./download.js";
 import { faultOf } from "./events.js";
 import { capitalized, duration, milliseconds, plural } from "./format.js";
 import { transferLeadership } from "./maintenance.js";
@@ -7,11 +8,11 @@ import { canChange } from "./state.js";
 import { syncMs } from "./timeline.js";
 import { cells, meter, note, panel, table } from "./widgets.js";
 const COLUMNS = ["Member", "Condition", "Version", "Database", "Disk room", "Raft lag", "WAL fsync", "Memory", ""];
-export function membersPanel(members, timeline) {
+export function membersPanel(members, timeline, lacksRoot) {
     const committed = Math.max(0, ...members.map((member) => member.status?.index ?? 0));
     const term = members.find((member) => member.isLeader)?.status?.term;
     const rows = members.map((member) => row(member, committed, timeline));
-    return panel("Members", term && `Term ${term}`, table("members", COLUMNS, rows));
+    return panel("Members", term && `Term ${term}`, table("members", COLUMNS, rows), lacksRoot && note("Snapshots and leadership transfers need the root role, which your user does not have."));
 }
 function row(member, committed, timeline) {
     const { status, memory, diskRoom, uptimeSeconds } = member;
@@ -37,11 +38,11 @@ function row(member, committed, timeline) {
         h("span", { class: "muted" }, ` of ${size(status.quota)}`),
         fullness(status.size / status.quota),
     ];
-    return h("tr", {}, cells(name, condition, member.isQuorate
+    return h("tr", { "data-id": member.id }, cells(name, condition, member.isQuorate
         ? [`Quorate ${member.quorateVersion ?? ""}`, note(`etcd API ${status.version}`)]
         : `etcd ${memory === null ? "API " : ""}${status.version}`, [size(status.size), quota, status.sizeInUse < 0.9 * status.size && note(`${size(status.sizeInUse)} in use`)], diskRoom === null ? "–" : [size(diskRoom), fullness(status.size / (status.size + diskRoom))], [grouped(Math.max(0, committed - status.applied)), note(`index ${grouped(status.applied)}`)], !sync ? "–" : sync < 1000 ? milliseconds(sync) : h("span", { class: "badge bad" }, duration(sync / 1000)), memory ? size(memory) : "–", [
         canLead && button("Make leader…", () => transferLeadership(member)),
-        h("a", { class: "button", href: `file/snapshot/${member.id}.db`, download: true }, "Snapshot"),
+        downloadLink("Snapshot", `file/snapshot/${member.id}.db`),
     ]));
 }
 function conditionOf(member) {

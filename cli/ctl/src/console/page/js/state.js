@@ -10,6 +10,28 @@ export const state = {
 export function begin(about) {
     state.about = about;
     state.separator = bytesOf(about.separator);
+    state.start = recall("sessionStorage", "prefix");
+}
+/** Sets the prefix filter. Each tab has its own, which survives a reload. */
+export function saveStart(prefix) {
+    state.start = prefix;
+    remember("sessionStorage", "prefix", prefix);
+}
+export function recall(storage, name) {
+    try {
+        return window[storage].getItem(name) ?? "";
+    }
+    catch {
+        return "";
+    }
+}
+export function remember(storage, name, value) {
+    try {
+        window[storage].setItem(name, value);
+    }
+    catch {
+        // The browser blocks storage, so the setting lasts until the next reload.
+    }
 }
 /** Whether anything may be changed here and now. */
 export function canChange() {
@@ -27,6 +49,10 @@ export function placeOf(hash) {
     catch {
         return { view: view, key: "" };
     }
+}
+/** Builds the current view again, after a change of `state`. */
+export function redraw() {
+    dispatchEvent(new HashChangeEvent("hashchange"));
 }
 export function go(place) {
     location.hash = addressOf(place);

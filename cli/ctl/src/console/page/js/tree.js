@@ -5,6 +5,10 @@ export class Folder {
     entries = [];
     /** Entries that end with the separator, as far as they were counted. */
     counts = new Map();
+    /** The entries whose count is current, or is being read. */
+    counted = new Set();
+    /** The entries that changed while the folder was loading, and whether each one exists now. */
+    missed = new Map();
     opened = new Map();
     isLoading = false;
     /** Why it could not be read. */
@@ -75,6 +79,24 @@ export class Folder {
         this.entries.splice(place, 1);
         this.opened.delete(entry);
         this.counts.delete(entry);
+        this.counted.delete(entry);
+        this.changed();
+    }
+    /** Records that an entry exists or is gone. A listing in progress may predate that, so it is applied afterward. */
+    record(entry, exists) {
+        if (this.isLoading)
+            this.missed.set(entry, exists);
+        else if (exists)
+            this.insert(entry);
+        else
+            this.remove(entry);
+    }
+    finishLoading() {
+        this.isLoading = false;
+        if (!this.error)
+            for (const [entry, exists] of this.missed)
+                this.record(entry, exists);
+        this.missed.clear();
         this.changed();
     }
     /** Some rows from a number on. */

@@ -9,7 +9,8 @@ const CLIENTS_MAX = 8;
 const UNNAMED = "other clients (log in as root to see which)";
 const SUMMED_FIELDS = ["cpu", "requests", "received_bytes", "sent_bytes", "rejected"];
 export function clientsPanel(members) {
-    const rows = sumByClient(members)
+    const clients = sumByClient(members);
+    const rows = clients
         .sort((a, b) => b.cpu - a.cpu)
         .slice(0, CLIENTS_MAX)
         .map((client) => {
@@ -25,7 +26,7 @@ export function clientsPanel(members) {
         ? "No recent requests."
         : "Only Quorate's metrics report clients.";
     const columns = ["Client", "CPU", "Requests", "Received", "Sent"];
-    return panel("Top clients", "per second, last minute", rows.length ? table("ranking", columns, rows) : muted(empty));
+    return panel("Top clients", "per second, last minute", rows.length ? table("ranking", columns, rows) : muted(empty), clients.length > rows.length && note(`Only the ${rows.length} clients that use the most CPU are listed.`));
 }
 function sumByClient(members) {
     const sums = new Map();

@@ -1,7 +1,8 @@
 // A value as people read it: coloured and foldable, or in hexadecimal digits; and what differs between two.
 import { hexLines, size, textOf } from "./bytes.js";
 import { difference } from "./diff.js";
-import { h, lineOf } from "./dom.js";
+import { fill, h, lineOf, update } from "./dom.js";
+import { plural } from "./format.js";
 import { decode, isKubernetes, yaml } from "./kubernetes.js";
 import { colours, folds, laidOut, languageOf, readable } from "./text.js";
 /** Lines that are shown at first; more on demand. */
@@ -36,13 +37,38 @@ export function encodingOf(value) {
         return "ASCII";
     return textOf(value) === undefined ? "not UTF-8" : "UTF-8";
 }
-/** A value with its size and encoding, and a choice of forms. */
-export async function valueView(value, ...actions) {
-    const forms = await formsOf(value);
-    const place = h("div", {}, linesOf(forms[0]));
-    const choice = h("select", { "aria-label": "Display format", onchange: () => place.replaceChildren(linesOf(forms[choice.selectedIndex])) }, forms.map((form) => h("option", {}, form.name)));
-    const facts = h("span", { class: "muted" }, `${size(value.length)}, ${encodingOf(value)}`);
-    return h("div", { class: "value" }, h("div", { class: "bar" }, choice, facts, h("span", { class: "gap" }), actions), place);
+/** A value with its size and encoding, and a choice of forms. A new value keeps the choice and the scroll position. */
+export class ValueView {
+    element;
+    choice = h("select", { "aria-label": "Display format", onchange: () => this.choose() });
+    facts = h("span", { class: "muted" });
+    lines = h("div", { class: "lines", tabindex: 0, role: "region", "aria-label": "Value" });
+    forms = [];
+    chosen = "";
+    constructor(...actions) {
+        const bar = h("div", { class: "bar" }, this.choice, this.facts, h("span", { class: "gap" }), actions);
+        this.element = h("div", { class: "value", hidden: true }, bar, this.lines);
+    }
+    /** Shows `value` in one of its `forms`, or hides the view if there is no value. */
+    show(value, forms) {
+        this.element.hidden = value === undefined;
+        if (value === undefined)
+            return;
+        this.forms = forms;
+        this.facts.textContent = `${size(value.length)}, ${encodingOf(value)}`;
+        update(this.choice, forms.map((form) => h("option", {}, form.name)));
+        this.choice.selectedIndex = Math.max(0, forms.findIndex((form) => form.name === this.chosen));
+        this.drawLines();
+    }
+    choose() {
+        this.chosen = this.choice.value;
+        this.drawLines();
+    }
+    drawLines() {
+        const { scrollLeft, scrollTop } = this.lines;
+        fill(this.lines, linesOf(this.forms[this.choice.selectedIndex]));
+        this.lines.scrollTo(scrollLeft, scrollTop);
+    }
 }
 function linesOf(form) {
     const lines = form.text.split("\n");
@@ -59,7 +85,7 @@ function linesOf(form) {
     });
     const more = lines.length - rows.length;
     const rest = more > 0 && h("div", { class: "muted" }, `… ${more} more lines: copy the value to see them all`);
-    return h("div", { class: "lines", tabindex: 0, role: "region", "aria-label": "Value" }, rows, rest);
+    return [rows, rest];
 }
 function toggle(rows, fold, place, ends) {
     const isOpen = fold.getAttribute("aria-expanded") === "true";
@@ -73,25 +99,33 @@ function toggle(rows, fold, place, ends) {
         next = !isOpen && inner?.getAttribute("aria-expanded") === "false" ? ends[next] + 1 : next + 1;
     }
 }
-/** What differs between two values; none of them may be there. */
+/** Returns both values in the most readable form that they share, and that shows a difference. */
+async function comparableTexts(before, after) {
+    const [olds, news] = [await formsOf(before), await formsOf(after)];
+    for (const old of olds) {
+        const text = news.find((form) => form.name === old.name)?.text;
+        if (text !== undefined && text !== old.text)
+            return [old.text, text];
+    }
+    return [olds[0].text, news[0].text];
+}
+/** The diff of two values, where `undefined` is an absent key. */
 export async function differenceView(before, after) {
-    const text = async (value) => value === undefined ? undefined : (await formsOf(value))[0].text;
-    const [old, now] = [await text(before), await text(after)];
-    if (before !== undefined && before === after)
-        return h("p", { class: "muted" }, "The values are identical.");
-    if (old === now)
-        return h("p", { class: "muted" }, "The values differ only in formatting.");
+    if (before === after) {
+        return h("p", { class: "muted" }, before === undefined ? "The key does not exist." : "The values are identical.");
+    }
     const mark = (mark) => (text) => ({ mark, text });
-    const lines = old === undefined || now === undefined
-        ? (old ?? now ?? "").split("\n").map(mark(old === undefined ? "+" : "-"))
-        : difference(old, now);
+    const lines = before === undefined || after === undefined
+        ? (await formsOf(before ?? after))[0].text.split("\n").map(mark(before === undefined ? "+" : "-"))
+        : difference(...(await comparableTexts(before, after)));
     const near = lines.map(() => false);
     lines.forEach((line, place) => {
         if (line.mark !== " ")
             near.fill(true, Math.max(0, place - CONTEXT), place + CONTEXT + 1);
     });
     const rows = [];
-    for (let place = 0; place < lines.length && rows.length < LINES_MAX; place++) {
+    let place = 0;
+    for (; place < lines.length && rows.length < LINES_MAX; place++) {
         const { mark, text } = lines[place];
         if (near[place]) {
             const kind = mark === "+" ? "added" : mark === "-" ? "removed" : "";
@@ -103,5 +137,7 @@ export async function differenceView(before, after) {
             rows.push(h("div", { class: "muted" }, `… ${count} unchanged ${count === 1 ? "line" : "lines"}`));
         }
     }
-    return h("div", { class: "lines difference", tabindex: 0, role: "region", "aria-label": "Difference" }, rows);
+    const omitted = lines.slice(place).filter((line) => line.mark !== " ").length;
+    return h("div", { class: "stack" }, omitted > 0 &&
+        h("p", { class: "notice warn" }, `This diff is too long, and omits its last ${plural(omitted, "changed line")}.`), h("div", { class: "lines difference", tabindex: 0, role: "region", "aria-label": "Difference" }, rows));
 }

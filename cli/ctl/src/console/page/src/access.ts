@@ -2,16 +2,30 @@
 import { type Access, ask, type Permission } from "./api.js";
 import { bytesOf } from "./bytes.js";
 import { trouble } from "./dialog.js";
-import { type Child, h, keyText, quoted, quotedBytes } from "./dom.js";
+import { button, type Child, h, keyText, quoted, quotedBytes } from "./dom.js";
+import { clock } from "./format.js";
 import { prefixOf, verdict } from "./permit.js";
-import { state } from "./state.js";
+import { redraw, state } from "./state.js";
 
 export async function accessView(): Promise<HTMLElement> {
   try {
     return draw(await ask("access", {}));
   } catch (error) {
-    return h("main", { class: "page" }, h("h2", {}, "Access"), trouble(error));
+    return h("main", { class: "page" }, title(), trouble(error));
   }
+}
+
+/** No watch reports changes to users and roles, so the title gives the time of the read. */
+function title(): HTMLElement {
+  const time = h("span", { class: "muted" }, `as of ${clock(Date.now())}`);
+  return h(
+    "div",
+    { class: "bar" },
+    h("h2", {}, "Access"),
+    h("span", { class: "gap" }),
+    time,
+    button("Refresh", redraw),
+  );
 }
 
 function draw(access: Access): HTMLElement {
@@ -40,7 +54,7 @@ function draw(access: Access): HTMLElement {
   return h(
     "main",
     { class: "page" },
-    h("h2", {}, "Access"),
+    title(),
     h("p", { class: `notice ${access.enabled ? "" : "warn"}` }, words),
     access.partial &&
       h("p", { class: "muted" }, "Only your own user is shown. Listing other users requires the root role."),

@@ -39,23 +39,30 @@ export interface History {
 
 export interface Change {
   key: Bytes;
-  /** None deletes the key. */
-  value?: Bytes;
+  /** Null deletes the key. */
+  value: Bytes | null;
   /** The revision of the last change that was seen; 0 for a key that was not there. */
   seen: number;
-  lease?: string;
+  /** Empty for no lease. Null keeps the lease of an existing key. */
+  lease: string | null;
 }
 
-export interface Seen {
-  now: Version;
-  size: number;
-  before: Version | null;
-}
-
-/** A line of the stream of changes. */
-export interface Changes {
+/** A change that the watch reports. */
+export interface Event {
+  key: Bytes;
   revision: number;
-  changes: Seen[];
+  kind: "new" | "changed" | "deleted";
+  lease: string;
+  size: number;
+  /** Null if the values are large, and must be read separately. */
+  values: { before: Bytes | null; after: Bytes | null } | null;
+}
+
+export interface WatchLine {
+  /** The revision to resume after. */
+  revision: number;
+  isRestart: boolean;
+  changes: Event[];
 }
 
 /** A line of a search. */
@@ -66,23 +73,69 @@ export interface Found {
   done: boolean;
 }
 
+/** The counterparts of the `undo` flags of the same names. */
+export interface Consent {
+  withLeases: boolean;
+  makePermanent: boolean;
+}
+
+/** The plan to restore or import one key. */
+export interface PlannedKey {
+  key: Bytes;
+  value: Bytes;
+  /** The lease after the write; empty for none. */
+  lease: string;
+  before: Version | null;
+  needs: Consent;
+  action: "write" | "unchanged" | "skip";
+}
+
 export interface Preview {
-  changes: { key: Bytes; value: Bytes; before: Version | null }[];
+  changes: PlannedKey[];
   transactions: number;
 }
 
-export interface Lease {
-  id: string;
+export interface DeletePreview {
+  prefix: Bytes;
+  revision: number;
+  count: number;
+  /** The first few keys. */
+  keys: Bytes[];
+}
+
+export interface Deleted {
+  revision: number;
+  count: number;
+}
+
+/** In seconds. `left` is negative if the lease is gone. */
+export interface TimeLeft {
   left: number;
   granted: number;
+}
+
+export interface Lease extends TimeLeft {
+  id: string;
   keyCount: number;
   keys: Bytes[];
 }
 
+export interface Place extends Version {
+  isCandidate: boolean;
+}
+
+export interface Queue {
+  name: Bytes;
+  /** The oldest of the `count` keys. */
+  places: Place[];
+  count: number;
+}
+
 export interface Leases {
   leases: Lease[];
-  total: number;
-  queues: { name: Bytes; places: Version[] }[];
+  /** Null if the user may not list the leases. */
+  total: number | null;
+  locks: { queues: Queue[]; isPartial: boolean };
 }
 
 export interface Permission {
@@ -237,10 +290,16 @@ interface Calls {
   key: [{ key: Bytes; revision: number }, { revision: number; version: Version | null }];
   history: [{ key: Bytes; before: number; deep: boolean }, History];
   change: [Change, { revision: number }];
-  preview: [{ text: string }, Preview];
+  previewRestore: [{ key: Bytes; value: Bytes; lease: string; consent: Consent }, PlannedKey];
+  previewImport: [{ text: string; consent: Consent }, Preview];
   import: [Change[], { revision: number }];
-  leases: [{ id?: string }, Leases];
-  revoke: [{ id: string }, null];
+  previewDelete: [{ prefix: Bytes }, DeletePreview];
+  deletePrefix: [DeletePreview, Deleted];
+  downloadError: [{ id: string }, string | null];
+  lease: [{ id: string }, TimeLeft];
+  leases: [{ include: string }, Leases];
+  revoke: [Lease, null];
+  lacksRoot: [object, boolean];
   access: [object, Access];
   cluster: [object, Cluster];
   recordings: [{ after: Record<string, number> }, Recording[]];
@@ -249,12 +308,13 @@ interface Calls {
 }
 
 interface Streams {
-  watch: [{ prefix: Bytes }, Changes];
-  search: [{ from: Bytes; to?: Bytes; text: Bytes; revision: number; limit: number }, Found];
+  watch: [{ prefix: Bytes; after: number | null }, WatchLine];
+  search: [{ within: Bytes; from: Bytes; to: Bytes | null; text: string; revision: number; limit: number }, Found];
 }
 
 /** Exceeds quoratectl's own limit of 15 s for a call. */
 const POLL_TIMEOUT_MS = 20_000;
+const NO_RESPONSE = "The page gets no response from quoratectl ui";
 
 /** What was refused, in the server's words. */
 export class Refused extends Error {
@@ -264,11 +324,11 @@ export class Refused extends Error {
   ) {
     super(words);
   }
+}
 
-  /** Somebody else was faster. */
-  get isConflict(): boolean {
-    return this.status === 409;
-  }
+/** Returns whether a write failed because another client had changed its keys. */
+export function isConflict(error: unknown): boolean {
+  return error instanceof Refused && error.status === 409;
 }
 
 async function post(name: string, body: unknown, signal?: AbortSignal): Promise<Response> {
@@ -294,29 +354,43 @@ export async function poll<K extends keyof Calls>(name: K, body: Calls[K][0]): P
   try {
     return (await (await post(name, body, signal)).json()) as Calls[K][1];
   } catch (error) {
-    throw signal.aborted ? new Refused(0, "The page gets no response from quoratectl ui") : error;
+    throw signal.aborted ? new Refused(0, NO_RESPONSE) : error;
   }
 }
 
-/** Gives every line to `take` until there are no more, or until the signal. */
+/** Passes each line of a stream to `take`, until it ends or `signal` aborts. Fails if the stream stays silent. */
 export async function follow<K extends keyof Streams>(
   name: K,
   body: Streams[K][0],
   signal: AbortSignal,
   take: (line: Streams[K][1]) => void,
+  silenceMs = POLL_TIMEOUT_MS,
 ): Promise<void> {
-  const response = await post(name, body, signal);
-  const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = "";
-  for (;;) {
-    const { value, done } = await reader.read();
-    if (done) return;
-    const lines = (rest + value).split("\n");
-    rest = lines.pop()!;
-    for (const line of lines) {
-      const object = JSON.parse(line) as Streams[K][1] | { error: string };
-      if ("error" in object) throw new Refused(502, object.error);
-      take(object);
+  const silence = new AbortController();
+  let timer = setTimeout(() => silence.abort(), silenceMs);
+  try {
+    const response = await post(name, body, AbortSignal.any([signal, silence.signal]));
+    const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
+    let rest = "";
+    for (;;) {
+      const { value, done } = await reader.read().catch(() => {
+        throw new Refused(0, "The connection to quoratectl ui was lost.");
+      });
+      if (done || signal.aborted) return;
+      clearTimeout(timer);
+      timer = setTimeout(() => silence.abort(), silenceMs);
+      const lines = value.split("\n");
+      lines[0] = rest + lines[0];
+      rest = lines.pop()!;
+      for (const line of lines) {
+        const object = JSON.parse(line) as Streams[K][1] | { error: string };
+        if ("error" in object) throw new Refused(502, object.error);
+        take(object);
+      }
     }
+  } catch (error) {
+    throw silence.signal.aborted ? new Refused(0, NO_RESPONSE) : error;
+  } finally {
+    clearTimeout(timer);
   }
 }

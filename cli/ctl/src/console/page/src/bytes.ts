@@ -4,6 +4,7 @@
 export type Bytes = string;
 
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const lenientDecoder = new TextDecoder();
 const encoder = new TextEncoder();
 
 export function toArray(bytes: Bytes): Uint8Array {
@@ -30,6 +31,20 @@ export function textOf(bytes: Bytes): string | undefined {
 
 export function bytesOf(text: string): Bytes {
   return /^[\0-\x7f]*$/.test(text) ? text : fromArray(encoder.encode(text));
+}
+
+/** Maps keys that differ only in case to the same text, as `fold_case` in search.rs does. */
+export function foldCase(bytes: Bytes): string {
+  const text = textOf(bytes) ?? lenientDecoder.decode(toArray(bytes));
+  return text.toLowerCase().replaceAll("i\u0307", "i").toUpperCase();
+}
+
+/** Quotes an argument for bash or zsh. */
+export function shellWord(bytes: Bytes): string {
+  if (/^[\w/.,:=@-]+$/.test(bytes)) return bytes;
+  const text = textOf(bytes);
+  if (text !== undefined && !HIDDEN_IN_LINE.test(text)) return `'${text.replaceAll("'", "'\\''")}'`;
+  return `$'${bytes.replaceAll(/[^\w/.-]/g, (byte) => `\\x${hexOf(byte)}`)}'`;
 }
 
 export function hexOf(bytes: Bytes): string {

@@ -1,42 +1,32 @@
-// Changing a key: written, compared with what is there, and saved only if nobody was faster.
-import { ask, Refused, type Version } from "./api.js";
+// The editors for an existing key and for a new one.
+import type { Version } from "./api.js";
 import { type Bytes, bytesOf, bytesOfHex, hexOf, textOf } from "./bytes.js";
-import { openDialog, show } from "./dialog.js";
+import { confirmButton, errorNotice, openDialog, show } from "./dialog.js";
 import { button, type Child, h, keyText } from "./dom.js";
-import { state } from "./state.js";
-import { laidOut, languageOf, readable } from "./text.js";
-import { differenceView } from "./value.js";
+import { type Intent, review } from "./review.js";
+import { go, state } from "./state.js";
+import { laidOut, languageOf } from "./text.js";
 
-type Done = (key: Bytes) => void;
-
-/** Asks for a new value of a key. */
-export function edit(seen: Version, done: Done): void {
-  const text = editable(seen.value);
-  const area = areaOf(text?.lines ?? hexOf(seen.value).replaceAll(/(..)/g, "$1 ").trimEnd());
-  const isHex = text === undefined;
-  const dialog = openDialog(
-    ["Edit ", keyText(seen.key, state.separator)],
-    isHex && h("p", { class: "muted" }, "This value cannot be edited as text, so it is shown in hexadecimal."),
-    area,
-    text && languageOf(text.lines) === "JSON" && h("div", {}, button("Format JSON", layOut)),
-    actions(close, "Review the change", () => {
-      const value = isHex
-        ? bytesOfHex(area.value)
-        : bytesOf(text.end === "\n" ? area.value : area.value.replaceAll("\n", text.end));
-      if (value === undefined) throw new Error("Invalid hexadecimal: enter two digits per byte.");
-      review(seen, value, "Save", done);
-      dialog.close();
-    }),
-  );
-  function close() {
-    dialog.close();
-  }
-  function layOut() {
+/** Opens an editor for the value of a key. */
+export function edit(base: Version): void {
+  const text = editable(base.value);
+  const area = areaOf(text?.lines ?? hexOf(base.value).replaceAll(/(..)/g, "$1 ").trimEnd());
+  const format = () => {
     if (languageOf(area.value) === "JSON") area.value = laidOut(area.value);
-  }
+  };
+  const fields = [
+    !text && h("p", { class: "muted" }, "This value cannot be edited as text, so it is shown in hexadecimal."),
+    area,
+    text && languageOf(text.lines) === "JSON" && h("div", {}, button("Format JSON", format)),
+  ];
+  openEditor(["Edit ", keyText(base.key, state.separator)], fields, area, () => {
+    const value = text ? bytesOf(area.value.replaceAll("\n", text.end)) : bytesOfHex(area.value);
+    if (value === undefined) throw new Error("Invalid hexadecimal: enter two digits per byte.");
+    return { label: "Save", key: base.key, base, value };
+  });
 }
 
-/** The text as a field can hold it, which knows one kind of line end and no control characters. */
+/** Converts a value for a text area, which has one kind of line end and no control characters. */
 function editable(value: Bytes): { lines: string; end: string } | undefined {
   const text = textOf(value);
   const end = text?.includes("\r\n") ? "\r\n" : "\n";
@@ -45,112 +35,58 @@ function editable(value: Bytes): { lines: string; end: string } | undefined {
   return isWhole ? { lines, end } : undefined;
 }
 
-/** Asks for a key that is not there yet. */
-export function create(prefix: Bytes, start: string, done: Done): void {
-  const name = h("input", { value: start, class: "mono", "aria-label": "Key", spellcheck: "false" });
+/** Opens an editor for a new key that starts with `prefix`. */
+export function create(prefix: Bytes): void {
+  const placeholder = prefix ? "" : ["", "app", "name"].join(state.about.separator);
+  const name = h("input", { class: "mono", placeholder, "aria-label": "Key", spellcheck: "false" });
   const lease = h("input", { class: "mono", placeholder: "none", "aria-label": "Lease", spellcheck: "false" });
   const area = areaOf("");
-  const dialog = openDialog(
-    ["New key under ", keyText(prefix, state.separator)],
-    h("label", { class: "field" }, "Key name, relative to this folder", name),
+  const fields = [
+    h("label", { class: "field" }, prefix ? "Key name, without this prefix" : "Key name", name),
     h("label", { class: "field" }, "Value", area),
     h("label", { class: "field" }, "Lease ID (optional)", lease),
-    actions(close, "Review the change", () => {
-      const key = prefix + bytesOf(name.value);
-      if (!key) throw new Error("The key must not be empty.");
-      review({ ...absent(key), lease: lease.value.trim() }, bytesOf(area.value), "Create", done);
-      dialog.close();
-    }),
-  );
-  function close() {
-    dialog.close();
-  }
-  name.focus();
+  ];
+  openEditor(["New key", prefix && [" under ", keyText(prefix, state.separator)]], fields, name, () => {
+    const key = prefix + bytesOf(name.value);
+    if (!key) throw new Error("The key must not be empty.");
+    return { label: "Create", key, base: null, value: bytesOf(area.value), lease: leaseOf(lease.value.trim()) };
+  });
 }
 
-export function absent(key: Bytes): Version {
-  return { key, value: "", created: 0, modified: 0, version: 0, lease: "", deleted: true };
+/** Formats a lease ID as the API does. */
+function leaseOf(text: string): string | undefined {
+  if (!/^[0-9a-f]{0,16}$/i.test(text)) throw new Error("The lease ID must have up to 16 hexadecimal digits.");
+  return /^0*$/.test(text) ? undefined : text.toLowerCase().padStart(16, "0");
 }
 
-/** Shows what a change will do, and does it. Without a value the key is deleted. */
-export function review(seen: Version, value: Bytes | undefined, label: string, done: Done): void {
-  const place = h("div", { class: "dialog-body" });
-  const trouble = h("p", { class: "notice bad", hidden: true, role: "alert" });
-  const save = button(label, run, { class: value === undefined ? "danger" : "main" });
-  const dialog = openDialog(
-    [`${label} `, keyText(seen.key, state.separator)],
-    place,
-    trouble,
-    h(
-      "div",
-      { class: "actions" },
-      button("Cancel", () => dialog.close()),
-      save,
-    ),
-  );
-  void compare();
-  save.focus();
-
-  async function compare() {
-    const before = seen.deleted ? undefined : seen.value;
-    const notes = [spoiled(seen, value), value !== undefined && before === value && "The value is unchanged."];
-    place.replaceChildren(
-      ...notes.filter((note) => note !== false).map((note) => h("p", { class: "notice warn" }, note)),
-      await differenceView(before, value),
-    );
-  }
-
-  async function run() {
-    save.disabled = true;
-    trouble.hidden = true;
-    const change = { key: seen.key, seen: seen.deleted ? 0 : seen.modified, lease: seen.lease };
+/** Shows `fields`, and then a review of what `read` returns. The same fields return if the review writes nothing. */
+function openEditor(title: Child, fields: Child, first: HTMLElement, read: () => Intent): void {
+  const notice = errorNotice();
+  const next = () => {
     try {
-      await ask("change", value === undefined ? change : { ...change, value });
+      const intent = read();
       dialog.close();
-      done(seen.key);
+      review(intent, (isWritten) => {
+        if (isWritten) go({ view: "keys", key: intent.key });
+        else openEditor(title, fields, first, read);
+      });
     } catch (error) {
-      show(trouble, error);
-      if (error instanceof Refused && error.isConflict) await renew();
+      show(notice, error);
     }
-    save.disabled = false;
-  }
-
-  /** After somebody else's change the question is another one: theirs is what would be lost. */
-  async function renew() {
-    const { version } = await ask("key", { key: seen.key, revision: 0 });
-    const now = version ?? absent(seen.key);
-    trouble.textContent = now.deleted
-      ? "Another client deleted this key, so nothing was written. Your change is shown below."
-      : `Another client changed this key at revision ${now.modified}, so nothing was written. ` +
-        "The diff below compares the current value with yours.";
-    save.textContent = `${label} anyway`;
-    seen = now;
-    await compare();
-  }
-}
-
-/** What a value was, and would be no more. */
-function spoiled(seen: Version, value: Bytes | undefined): string | false {
-  const [before, after] = [readable(seen.value), value === undefined ? undefined : readable(value)];
-  if (before === undefined || after === undefined || seen.deleted) return false;
-  const isSpoiled = languageOf(before) === "JSON" && languageOf(after) !== "JSON";
-  return isSpoiled && "The old value is valid JSON, but the new value is not.";
+  };
+  const actions = h(
+    "div",
+    { class: "actions" },
+    // A double-click on the review's Cancel button must not also discard the draft.
+    confirmButton("Cancel", "", () => dialog.close()),
+    button("Review the change", next, { class: "main" }),
+  );
+  const dialog = openDialog(title, fields, notice, actions);
+  first.focus();
 }
 
 function areaOf(text: string): HTMLTextAreaElement {
   const area = h("textarea", { class: "mono", rows: 18, spellcheck: "false", "aria-label": "Value", dir: "ltr" });
   area.value = text;
   return area;
-}
-
-function actions(close: () => void, label: string, next: () => void): Child {
-  const trouble = h("p", { class: "notice bad", hidden: true, role: "alert" });
-  const go = () => {
-    try {
-      next();
-    } catch (error) {
-      show(trouble, error);
-    }
-  };
-  return [trouble, h("div", { class: "actions" }, button("Cancel", close), button(label, go, { class: "main" }))];
 }

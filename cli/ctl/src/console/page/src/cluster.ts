@@ -1,6 +1,6 @@
 // The cluster page: polls the cluster and lays out the panels.
-import { type Cluster, poll } from "./api.js";
-import { button, type Child, h, quoted } from "./dom.js";
+import { ask, type Cluster, poll } from "./api.js";
+import { button, type Child, h, quoted, update } from "./dom.js";
 import { eventsOf, eventsPanel } from "./events.js";
 import { capitalized, clock, compact, milliseconds } from "./format.js";
 import { linksPanel } from "./links.js";
@@ -38,11 +38,24 @@ export function clusterView(): HTMLElement {
   let render = (): HTMLElement[] => [];
   const redraw = () => update(content, render());
   const space = new SpacePanel(redraw);
+  let lacksRoot = false;
+  let isRoleChecked = false;
+  // The check needs a quorum, so the page does not wait for it.
+  const checkRole = async () => {
+    isRoleChecked = true;
+    try {
+      lacksRoot = await ask("lacksRoot", {});
+      redraw();
+    } catch {
+      isRoleChecked = false;
+    }
+  };
   const pollCluster = async (at: number) => {
     try {
       const cluster = await poll("cluster", {});
       timeline.addPoll(cluster.members, at);
-      render = () => draw(cluster, at, space, redraw);
+      render = () => draw(cluster, at, space, lacksRoot, redraw);
+      if (!isRoleChecked) void checkRole();
       space.observe(cluster.members);
     } catch (error) {
       const reason = quoted(capitalized((error as Error).message.replace(/\.$/, "")));
@@ -77,18 +90,24 @@ export function clusterView(): HTMLElement {
   return view;
 }
 
-function draw(cluster: Cluster, at: number, space: SpacePanel, redraw: () => void): HTMLElement[] {
+function draw(
+  cluster: Cluster,
+  at: number,
+  space: SpacePanel,
+  lacksRoot: boolean,
+  redraw: () => void,
+): HTMLElement[] {
   const { members } = cluster;
   return [
     title(cluster.id, at),
     summary(cluster),
     actions(cluster, space.summary),
-    membersPanel(members, timeline),
+    membersPanel(members, timeline, lacksRoot),
     history(redraw),
     h("div", { class: "cards pair" }, clientsPanel(members), loadPanel(cluster)),
     space.draw(members),
     h("h2", {}, "Maintenance"),
-    maintenance(cluster),
+    maintenance(cluster, lacksRoot),
   ];
 }
 
@@ -159,21 +178,4 @@ function title(id: string, at: number): HTMLElement {
     h("span", { class: "gap" }),
     note(`Quorate console ${state.about.version} · updated ${clock(at)}`),
   );
-}
-
-/** Changes only the nodes that differ, so that focus, selection and scroll positions survive a poll. */
-function update(parent: Node, children: Node[]): void {
-  while (parent.childNodes.length > children.length) parent.lastChild!.remove();
-  children.forEach((child, index) => {
-    const old = parent.childNodes[index];
-    if (!old) parent.appendChild(child);
-    else if (old.cloneNode().isEqualNode(child.cloneNode()) && !(child instanceof HTMLButtonElement)) {
-      update(old, [...child.childNodes]);
-    } else {
-      // A button is always replaced, because its listener refers to the latest poll.
-      const keepsFocus = old === document.activeElement && old.isEqualNode(child);
-      old.replaceWith(child);
-      if (keepsFocus) (child as HTMLElement).focus({ preventScroll: true });
-    }
-  });
 }

@@ -1,95 +1,156 @@
-// Keys to a file and back.
-import { ask } from "./api.js";
-import { type Bytes, hexOf } from "./bytes.js";
-import { openDialog, show } from "./dialog.js";
-import { button, h, keyText } from "./dom.js";
+// Export and import of keys.
+import { ask, type PlannedKey, type Preview } from "./api.js";
+import { type Bytes, grouped, hexOf } from "./bytes.js";
+import { consentBoxes, NO_CONSENT } from "./consent.js";
+import { confirmButton, errorNotice, openDialog, show } from "./dialog.js";
+import { button, type Child, fill, h, keyText } from "./dom.js";
+import { downloadLink } from "./download.js";
+import { plural } from "./format.js";
+import { changeOf, describeLease } from "./review.js";
 import { state } from "./state.js";
 import { differenceView } from "./value.js";
 
-/** Links that store all keys below a prefix. */
+const LISTED_MAX = 200;
+
+/** Links that download all keys under a prefix. */
 export function exportLinks(prefix: Bytes): HTMLElement[] {
-  return ["JSON", "YAML"].map((form) => {
-    const href = `file/export/${state.revision}/${hexOf(prefix)}.${form.toLowerCase()}`;
-    return h("a", { class: "button", href, download: true }, `Export ${form}`);
-  });
+  return ["JSON", "YAML"].map((format) =>
+    downloadLink(`Export ${format}`, `file/export/${state.revision}/${hexOf(prefix)}.${format.toLowerCase()}`),
+  );
 }
 
-/** Reads a file, shows what it would change, and writes that. */
-export function importFile(done: () => void): void {
-  const area = h("textarea", { class: "mono", rows: 10, spellcheck: "false", "aria-label": "Keys" });
+/** Reads a file, previews its changes, and writes them. The Write button exists only as long as its preview. */
+export function importFile(): void {
+  let consent = NO_CONSENT;
+  let reading = Promise.resolve();
+  /** Increases with every change of the input, which makes a preview in flight obsolete. */
+  let inputs = 0;
+  const area = h("textarea", { class: "mono", rows: 10, spellcheck: "false", "aria-label": "Keys", oninput: reset });
   area.placeholder = '- key: "/app/name"\n  value: "shop"';
-  const file = h("input", { type: "file", accept: ".json,.yaml,.yml", "aria-label": "File", onchange: read });
-  const trouble = h("p", { class: "notice bad", hidden: true, role: "alert" });
-  const place = h("div", { class: "dialog-body" });
-  const next = button("Preview", preview, { class: "main" });
+  const onchange = () => {
+    reading = read();
+  };
+  const file = h("input", { type: "file", accept: ".json,.yaml,.yml", "aria-label": "File", onchange });
+  const notice = errorNotice();
+  const body = h("div", { class: "dialog-body" });
+  const cancel = button("Cancel", () => dialog.close());
+  // Write appears on the right, so it never takes a click that was meant for Preview.
+  const actions = h("div", { class: "actions" }, button("Preview", preview), h("span", { class: "gap" }), cancel);
   const dialog = openDialog(
     "Import keys",
     h("p", { class: "muted" }, "Choose or paste JSON or YAML: an exported file, or a map of keys to string values."),
     h("div", { class: "bar" }, file),
     area,
-    place,
-    trouble,
-    h(
-      "div",
-      { class: "actions" },
-      button("Cancel", () => dialog.close()),
-      next,
-    ),
+    body,
+    notice,
+    actions,
   );
 
+  function withdrawWrite() {
+    inputs++;
+    notice.hidden = true;
+    actions.querySelector(".main")?.remove();
+  }
+
+  function reset() {
+    withdrawWrite();
+    consent = NO_CONSENT;
+    body.replaceChildren();
+  }
+
   async function read() {
-    const text = await file.files?.[0]?.text();
-    if (text !== undefined) area.value = text;
+    const chosen = file.files?.[0];
+    area.value = "";
+    reset();
+    if (!chosen) return;
+    try {
+      const text = new TextDecoder("utf-8", { fatal: true }).decode(await chosen.arrayBuffer());
+      if (chosen !== file.files?.[0]) return;
+      area.value = text;
+      reset();
+    } catch {
+      show(notice, `Cannot read ${chosen.name} as UTF-8 text. Save it in that encoding, and choose it again.`);
+    }
   }
 
   async function preview() {
-    trouble.hidden = true;
+    await reading;
+    withdrawWrite();
+    const number = inputs;
     try {
-      const { changes, transactions } = await ask("preview", { text: area.value });
-      const wanted = changes.filter((change) => change.before?.value !== change.value);
-      const same = changes.length - wanted.length;
-      const created = wanted.filter((change) => !change.before).length;
-      const way = transactions === 1 ? "in one transaction" : `in ${transactions} separate transactions`;
-      const rows = wanted.slice(0, 200).map((change) => {
-        const body = h("div");
-        const open = async () => body.replaceChildren(await differenceView(change.before?.value, change.value));
-        const badge = h(
-          "span",
-          { class: `badge ${change.before ? "accent" : "good"}` },
-          change.before ? "changed" : "new",
-        );
-        return h(
-          "details",
-          { ontoggle: () => void open() },
-          h("summary", {}, badge, " ", keyText(change.key, state.separator)),
-          body,
-        );
-      });
-      place.replaceChildren(
-        h("p", {}, `${created} new, ${wanted.length - created} changed, ${same} unchanged; will be written ${way}.`),
-        ...rows,
-      );
-      if (wanted.length > rows.length)
-        place.append(h("p", { class: "muted" }, `… ${wanted.length - rows.length} more`));
-      if (!wanted.length) return;
-      const write = button(`Write ${wanted.length} ${wanted.length === 1 ? "key" : "keys"}`, async () => {
-        write.disabled = true;
-        const changes = wanted.map(({ key, value, before }) => ({ key, value, seen: before?.modified ?? 0 }));
-        try {
-          await ask("import", changes);
-          dialog.close();
-          done();
-        } catch (error) {
-          show(trouble, error);
-        }
-      });
-      write.className = "main";
-      next.className = "";
-      next.parentElement!.querySelector(".write")?.remove();
-      write.classList.add("write");
-      next.after(write);
+      const previewed = await ask("previewImport", { text: area.value, consent });
+      if (number === inputs) draw(previewed);
     } catch (error) {
-      show(trouble, error);
+      if (number !== inputs) return;
+      reset();
+      show(notice, error);
     }
   }
+
+  function draw(previewed: Preview) {
+    const differing = previewed.changes.filter((change) => change.action !== "unchanged");
+    const needs = {
+      withLeases: differing.some((change) => change.needs.withLeases),
+      makePermanent: differing.some((change) => change.needs.makePermanent),
+    };
+    const boxes = consentBoxes(needs, consent, (given) => {
+      consent = given;
+      void preview();
+    });
+    const omitted = differing.length - LISTED_MAX;
+    fill(
+      body,
+      h("p", {}, summaryOf(previewed)),
+      boxes,
+      differing.slice(0, LISTED_MAX).map(rowOf),
+      omitted > 0 && h("p", { class: "muted" }, `… ${grouped(omitted)} more`),
+    );
+    const writes = differing.filter((change) => change.action === "write");
+    if (writes.length)
+      actions.append(confirmButton(`Write ${plural(writes.length, "key")}`, "main", () => write(writes)));
+  }
+
+  async function write(writes: PlannedKey[]) {
+    const changes = writes.map(({ key, value, lease, before }) => changeOf(key, value, lease, before));
+    try {
+      await ask("import", changes);
+      dialog.close();
+    } catch (error) {
+      // Some of the keys may have been written, so the preview no longer holds.
+      reset();
+      show(notice, error);
+    }
+  }
+}
+
+function summaryOf({ changes, transactions }: Preview): string {
+  const count = (matches: (change: PlannedKey) => boolean) => changes.filter(matches).length;
+  const skipped = count(({ action }) => action === "skip");
+  const counts = [
+    `${count(({ action, before }) => action === "write" && !before)} new`,
+    `${count(({ action, before }) => action === "write" && before !== null)} changed`,
+    `${count(({ action }) => action === "unchanged")} unchanged`,
+  ];
+  if (skipped) counts.push(`${skipped} skipped because of a lease`);
+  const way = transactions === 1 ? "in one transaction" : `in ${transactions} separate transactions`;
+  return `${counts.join(", ")}; ${transactions ? `will be written ${way}` : "nothing will be written"}.`;
+}
+
+function rowOf({ key, value, lease, before, needs, action }: PlannedKey): Child {
+  const body = h("div");
+  const open = async () => fill(body, await differenceView(before?.value, value));
+  const [tone, label] = action === "skip" ? ["warn", "skipped"] : before ? ["accent", "changed"] : ["good", "new"];
+  const leaseNote = needs.makePermanent
+    ? `Its lease is gone${action === "write" ? ", so it becomes permanent" : ""}.`
+    : action === "skip"
+      ? "It has a lease."
+      : describeLease(before, lease);
+  const summary = h(
+    "summary",
+    {},
+    h("span", { class: `badge ${tone}` }, label),
+    keyText(key, state.separator),
+    h("span", { class: "muted" }, leaseNote),
+  );
+  return h("details", { ontoggle: () => void open() }, summary, body);
 }

@@ -1,5 +1,5 @@
-// Formats times and rates for the cluster page.
-import { size } from "./bytes.js";
+// Formats times, rates and words.
+import { grouped, size } from "./bytes.js";
 
 export function clock(timeMs: number): string {
   return new Date(timeMs).toLocaleTimeString("en-GB");
@@ -26,7 +26,12 @@ export function shortSize(bytes: number): string {
 }
 
 export function plural(count: number, noun: string): string {
-  return `${count} ${noun}${count === 1 ? "" : "s"}`;
+  return `${grouped(count)} ${noun}${count === 1 ? "" : "s"}`;
+}
+
+/** Turns an error message into a sentence. */
+export function sentence(text: string): string {
+  return `${capitalized(text.replace(/\.$/, ""))}.`;
 }
 
 export function capitalized(text: string): string {

@@ -1,122 +1,143 @@
-// Leases with what is left of them, and the locks and elections that are made of leases.
-import { ask, type Lease, type Leases, type Version } from "./api.js";
-import { type Bytes, textOf } from "./bytes.js";
-import { confirm, trouble } from "./dialog.js";
-import { button, type Child, h, keyText, quotedBytes } from "./dom.js";
-import { leaseLink } from "./keyview.js";
+// The Leases page: leases with their keys, and the locks and elections that use them.
+import { ask, type Lease, type Leases, type Place, poll, type Queue } from "./api.js";
+import { type Bytes, grouped, textOf } from "./bytes.js";
+import { confirm, errorNotice } from "./dialog.js";
+import { button, type Child, h, keyText, quotedBytes, update } from "./dom.js";
+import { plural } from "./format.js";
+import { keepCurrent } from "./live.js";
 import { addressOf, canChange, state } from "./state.js";
+import { cells, meter, table } from "./widgets.js";
 
-const PAUSE_MS = 2000;
+const VALUE_BYTES_MAX = 200;
 
-/** The view; one lease is marked if somebody came for it. */
-export function leasesView(marked: string): HTMLElement {
-  const place = h("div", {}, h("p", { class: "muted" }, "Loading…"));
-  const view = h("main", { class: "page" }, place);
-  void (async () => {
-    do {
-      try {
-        const leases = await ask("leases", {});
-        const isFirst = !place.querySelector("table");
-        place.replaceChildren(...draw(leases, marked, view));
-        if (isFirst) place.querySelector(".marked")?.scrollIntoView({ block: "center" });
-      } catch (error) {
-        place.replaceChildren(trouble(error));
-      }
-      await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
-    } while (view.isConnected);
-  })();
-  return view;
+/** Shows all leases, and highlights the one with the ID `marked`. */
+export function leasesView(marked: string, signal: AbortSignal): HTMLElement {
+  const notice = errorNotice();
+  const content = h("div", { class: "stack" }, h("p", { class: "muted" }, "Loading…"));
+  const load = async () => {
+    const leases = await poll("leases", { include: marked });
+    const isFirst = !content.querySelector("h2");
+    update(content, drawLocks(leases), drawLeases(leases, marked));
+    if (isFirst) content.querySelector(".marked")?.scrollIntoView({ block: "center" });
+  };
+  void keepCurrent(load, notice, signal);
+  return h("main", { class: "page" }, notice, content);
 }
 
-function draw({ leases, total, queues }: Leases, marked: string, view: HTMLElement): HTMLElement[] {
-  const names = ["Lease", "Time left", "", "Keys", ""];
-  const rows = leases.map((lease) => row(lease, lease.id === marked, view));
-  const queue = ({ name, places }: Leases["queues"][number]) => queueCard(name, places, leases);
-  return [
-    h("h2", {}, "Locks and elections"),
-    queues.length
-      ? h("div", { class: "cards" }, queues.map(queue))
-      : h("p", { class: "muted" }, "No active locks or elections."),
-    h("h2", {}, `${total} ${total === 1 ? "lease" : "leases"}`),
+export function leaseLink(id: string): HTMLElement {
+  return h("a", { class: "mono", href: addressOf({ view: "leases", key: id }) }, id);
+}
+
+function drawLeases({ leases, total }: Leases, marked: string): Child {
+  const notes = [
+    total === null && "Your user may not list the leases, because some have keys that it may not read.",
+    total !== null &&
+      leases.length < total &&
+      `Only ${grouped(leases.length)} of ${grouped(total)} leases are shown.`,
+    marked && !leases.some(({ id }) => id === marked) && `Lease ${marked} has ended, or your user may not read it.`,
+  ];
+  const rows = leases.map((lease) => row(lease, lease.id === marked));
+  return h(
+    "div",
+    { class: "stack", "data-id": "leases" },
+    h("h2", {}, total === null ? "Leases" : plural(total, "lease")),
     h(
       "p",
       { class: "muted" },
       "A lease expires unless it is renewed, and its keys are then deleted. Sorted by time left.",
     ),
-    leases.length < total && h("p", { class: "notice" }, `Only the first ${leases.length} leases are shown.`),
+    notes.map((words) => words && h("p", { class: "notice" }, words)),
     h(
       "div",
-      { class: "wide" },
-      h(
-        "table",
-        {},
-        h(
-          "tr",
-          {},
-          names.map((name) => h("th", {}, name)),
-        ),
-        rows,
-      ),
+      { "data-id": "table" },
+      rows.length > 0 && table("leases", ["Lease", "Time left", "", "Keys", ""], rows),
     ),
-  ].filter((child) => child instanceof HTMLElement);
+  );
 }
 
-function row(lease: Lease, isMarked: boolean, view: HTMLElement): HTMLElement {
-  const bar = h("div");
-  bar.style.width = `${Math.min(100, (100 * lease.left) / Math.max(1, lease.granted))}%`;
-  const key = (key: Bytes) => h("li", {}, keyLink(key));
-  const more = lease.keyCount - lease.keys.length;
+function row(lease: Lease, isMarked: boolean): HTMLElement {
+  const { id, left, granted, keyCount } = lease;
   const revoke = () =>
     confirm(
-      `Revoke lease ${lease.id}`,
-      `Revoking the lease immediately deletes its ${lease.keyCount} key(s). Further keep-alives for it will fail.`,
+      `Revoke lease ${id}`,
+      [
+        `Revoking the lease immediately deletes its ${keyCount} key(s). Further keep-alives for it will fail.`,
+        keyCount > 0 && keysOf(lease),
+      ],
       "Revoke the lease",
-      () => ask("revoke", { id: lease.id }).then(() => view.querySelector(`[data-lease="${lease.id}"]`)?.remove()),
+      () => ask("revoke", lease),
     );
   return h(
     "tr",
-    { class: isMarked ? "marked" : "", "data-lease": lease.id },
-    h("td", { class: "mono" }, lease.id),
-    h("td", {}, `${lease.left} of ${lease.granted} s`),
-    h("td", {}, h("div", { class: "meter" }, bar)),
-    h(
-      "td",
-      {},
-      lease.keyCount ? h("ul", { class: "plain-list" }, lease.keys.map(key)) : "none",
-      more > 0 && `… ${more} more`,
+    { class: isMarked ? "marked" : "", "data-id": id },
+    cells(
+      h("span", { class: "mono" }, id),
+      `${left} of ${granted} s`,
+      meter(left / Math.max(1, granted)),
+      keyCount ? keysOf(lease) : "none",
+      canChange() && button("Revoke…", revoke),
     ),
-    h("td", {}, canChange() && button("Revoke…", revoke)),
   );
 }
 
-function keyLink(key: Bytes): HTMLElement {
-  return h("a", { href: addressOf({ view: "keys", key }) }, keyText(key, state.separator));
+function keysOf({ keys, keyCount }: Lease): HTMLElement {
+  return h(
+    "ul",
+    { class: "plain-list" },
+    keys.map((key) => h("li", { "data-id": key }, keyLink(key))),
+    keyCount > keys.length && h("li", { class: "muted" }, `… ${grouped(keyCount - keys.length)} more`),
+  );
 }
 
-function queueCard(name: Bytes, places: Version[], leases: Lease[]): HTMLElement {
-  const isElection = places.some((place) => place.value !== "");
-  const one = (place: Version): Child => {
-    const left = leases.find((lease) => lease.id === place.lease)?.left;
-    const value = place.value && [
-      textOf(place.value) === undefined ? "binary" : quotedBytes(place.value.slice(0, 200)),
-      " ",
-    ];
-    return [value, "lease ", leaseLink(place.lease), left !== undefined && ` (${left} s left)`];
-  };
-  const [holder, ...waiting] = places;
+function keyLink(key: Bytes, text = key): HTMLElement {
+  return h("a", { href: addressOf({ view: "keys", key }) }, keyText(text, state.separator));
+}
+
+function drawLocks({ locks, leases }: Leases): Child {
+  const cards = locks.queues.map((queue) => queueCard(queue, leases));
+  const partial =
+    "This list may be incomplete: there are too many locks or keys, or your user may not read them all.";
   return h(
     "div",
-    { class: "card" },
-    h(
-      "h3",
-      {},
-      h("a", { href: addressOf({ view: "keys", key: name + state.separator }) }, keyText(name, state.separator)),
-    ),
-    h("p", {}, h("span", { class: "badge good" }, isElection ? "leader" : "holder"), " ", one(holder!)),
+    { class: "stack" },
+    h("h2", {}, "Locks and elections"),
+    cards.length > 0 && h("div", { class: "cards" }, cards),
+    !cards.length && !locks.isPartial && h("p", { class: "muted" }, "No active locks or elections."),
+    locks.isPartial && h("p", { class: "notice" }, partial),
+  );
+}
+
+function queueCard({ name, places, count }: Queue, leases: Lease[]): HTMLElement {
+  const isElection = places.some((place) => place.isCandidate && place.value !== "");
+  const describe = (place: Place, index: number): Child => {
+    if (!place.isCandidate) return [h("span", { class: "badge warn" }, "other key"), " ", keyLink(place.key)];
+    const [tone, label] = index > 0 ? ["", "waiting"] : ["good", isElection ? "leader" : "holder"];
+    const left = leases.find((lease) => lease.id === place.lease)?.left;
+    return [
+      h("span", { class: `badge ${tone}` }, label),
+      [" ", place.value && [shortValue(place.value), " "]],
+      [
+        "lease ",
+        leaseLink(place.lease),
+        left !== undefined && [" ", h("span", { class: "time-left" }, `(${left} s left)`)],
+      ],
+    ];
+  };
+  return h(
+    "div",
+    { class: "card", "data-id": name },
+    h("h3", {}, keyLink(`${name}/`, name)),
     h(
       "ol",
-      { class: "plain-list" },
-      waiting.map((place) => h("li", {}, h("span", { class: "badge" }, "waiting"), " ", one(place))),
+      { class: "plain-list queue" },
+      places.map((place, index) => h("li", { "data-id": place.key }, describe(place, index))),
+      count > places.length && h("li", { class: "muted" }, `… ${grouped(count - places.length)} more`),
     ),
+    !places[0]!.isCandidate && h("p", { class: "muted" }, "The oldest key under this name blocks all candidates."),
   );
+}
+
+function shortValue(value: Bytes): Child {
+  if (textOf(value) === undefined) return "binary";
+  return [quotedBytes(value.slice(0, VALUE_BYTES_MAX)), value.length > VALUE_BYTES_MAX && "…"];
 }

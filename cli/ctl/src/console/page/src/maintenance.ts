@@ -17,7 +17,7 @@ function maintain(title: Child, what: Child, label: string, work: Maintenance): 
   confirm(title, what, label, () => ask("maintain", work));
 }
 
-export function maintenance({ members, alarms }: Cluster): HTMLElement {
+export function maintenance({ members, alarms }: Cluster, lacksRoot: boolean): HTMLElement {
   if (!canChange())
     return h(
       "p",
@@ -29,7 +29,7 @@ export function maintenance({ members, alarms }: Cluster): HTMLElement {
     h(
       "div",
       { class: "card" },
-      h("h3", {}, title),
+      h("h3", {}, title, lacksRoot && [" ", h("span", { class: "badge warn" }, "needs the root role")]),
       h("p", { class: "muted" }, what),
       h("div", { class: "bar" }, buttons),
     );

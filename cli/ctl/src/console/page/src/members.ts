@@ -2,6 +2,7 @@
 import type { Member } from "./api.js";
 import { grouped, size } from "./bytes.js";
 import { button, type Child, h, quoted } from "./dom.js";
+import { downloadLink } from "./download.js";
 import { faultOf } from "./events.js";
 import { capitalized, duration, milliseconds, plural } from "./format.js";
 import { transferLeadership } from "./maintenance.js";
@@ -11,11 +12,16 @@ import { cells, meter, note, panel, type Tone, table } from "./widgets.js";
 
 const COLUMNS = ["Member", "Condition", "Version", "Database", "Disk room", "Raft lag", "WAL fsync", "Memory", ""];
 
-export function membersPanel(members: Member[], timeline: Timeline): HTMLElement {
+export function membersPanel(members: Member[], timeline: Timeline, lacksRoot: boolean): HTMLElement {
   const committed = Math.max(0, ...members.map((member) => member.status?.index ?? 0));
   const term = members.find((member) => member.isLeader)?.status?.term;
   const rows = members.map((member) => row(member, committed, timeline));
-  return panel("Members", term && `Term ${term}`, table("members", COLUMNS, rows));
+  return panel(
+    "Members",
+    term && `Term ${term}`,
+    table("members", COLUMNS, rows),
+    lacksRoot && note("Snapshots and leadership transfers need the root role, which your user does not have."),
+  );
 }
 
 function row(member: Member, committed: number, timeline: Timeline): HTMLElement {
@@ -44,7 +50,7 @@ function row(member: Member, committed: number, timeline: Timeline): HTMLElement
   ];
   return h(
     "tr",
-    {},
+    { "data-id": member.id },
     cells(
       name,
       condition,
@@ -58,7 +64,7 @@ function row(member: Member, committed: number, timeline: Timeline): HTMLElement
       memory ? size(memory) : "–",
       [
         canLead && button("Make leader…", () => transferLeadership(member)),
-        h("a", { class: "button", href: `file/snapshot/${member.id}.db`, download: true }, "Snapshot"),
+        downloadLink("Snapshot", `file/snapshot/${member.id}.db`),
       ],
     ),
   );

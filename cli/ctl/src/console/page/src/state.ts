@@ -22,6 +22,31 @@ export const state = {
 export function begin(about: About): void {
   state.about = about;
   state.separator = bytesOf(about.separator);
+  state.start = recall("sessionStorage", "prefix");
+}
+
+/** Sets the prefix filter. Each tab has its own, which survives a reload. */
+export function saveStart(prefix: Bytes): void {
+  state.start = prefix;
+  remember("sessionStorage", "prefix", prefix);
+}
+
+type StorageName = "localStorage" | "sessionStorage";
+
+export function recall(storage: StorageName, name: string): string {
+  try {
+    return window[storage].getItem(name) ?? "";
+  } catch {
+    return "";
+  }
+}
+
+export function remember(storage: StorageName, name: string, value: string): void {
+  try {
+    window[storage].setItem(name, value);
+  } catch {
+    // The browser blocks storage, so the setting lasts until the next reload.
+  }
 }
 
 /** Whether anything may be changed here and now. */
@@ -41,6 +66,11 @@ export function placeOf(hash: string): Place {
   } catch {
     return { view: view as View, key: "" };
   }
+}
+
+/** Builds the current view again, after a change of `state`. */
+export function redraw(): void {
+  dispatchEvent(new HashChangeEvent("hashchange"));
 }
 
 export function go(place: Place): void {

@@ -15,6 +15,10 @@ export class Folder {
   entries: Bytes[] = [];
   /** Entries that end with the separator, as far as they were counted. */
   readonly counts = new Map<Bytes, number>();
+  /** The entries whose count is current, or is being read. */
+  readonly counted = new Set<Bytes>();
+  /** The entries that changed while the folder was loading, and whether each one exists now. */
+  private readonly missed = new Map<Bytes, boolean>();
   readonly opened = new Map<Bytes, Folder>();
   isLoading = false;
   /** Why it could not be read. */
@@ -87,6 +91,21 @@ export class Folder {
     this.entries.splice(place, 1);
     this.opened.delete(entry);
     this.counts.delete(entry);
+    this.counted.delete(entry);
+    this.changed();
+  }
+
+  /** Records that an entry exists or is gone. A listing in progress may predate that, so it is applied afterward. */
+  record(entry: Bytes, exists: boolean): void {
+    if (this.isLoading) this.missed.set(entry, exists);
+    else if (exists) this.insert(entry);
+    else this.remove(entry);
+  }
+
+  finishLoading(): void {
+    this.isLoading = false;
+    if (!this.error) for (const [entry, exists] of this.missed) this.record(entry, exists);
+    this.missed.clear();
     this.changed();
   }
 

@@ -1,9 +1,10 @@
 // The tree on the screen: only the rows that can be seen are there, and folders are read when they are opened.
-import { ask, type Entries, Refused } from "./api.js";
+import { type Entries, type Event, poll } from "./api.js";
 import { type Bytes, grouped } from "./bytes.js";
+import { messageOf } from "./dialog.js";
 import { h, partText } from "./dom.js";
-import { type Happened, live, onChanges } from "./live.js";
-import { state } from "./state.js";
+import { live, onUpdate, POLL_INTERVAL_MS, restAfter, type Update } from "./live.js";
+import { placeOf, state } from "./state.js";
 import { entryOf, Folder, type Row } from "./tree.js";
 
 const ROW_PX = 26;
@@ -11,7 +12,6 @@ const ROW_PX = 26;
 const HEIGHT_MAX_PX = 15_000_000;
 /** Rows above and below the ones that are seen. */
 const SPARE = 6;
-const COUNT_PAUSE_MS = 40;
 /** How long a changed key is lit. */
 const LIT_MS = 4000;
 /** Folders that `*` reads at once. */
@@ -27,14 +27,18 @@ export class TreeView {
   /** Grows when somebody goes elsewhere: a way to a key that waits for folders ends there. */
   private moves = 0;
   private isDue = false;
-  private countTimer: ReturnType<typeof setTimeout> | undefined;
+  private isCounting = false;
+  /** Whether the tree has read anything, which a restart of the watch then outdates. */
+  private hasRead = false;
   /** When each folder has been read. */
   private readonly loads = new WeakMap<Folder, Promise<void>>();
   private readonly lit = new Map<Bytes, number>();
-  private readonly stop: () => void;
 
-  /** `choose` is told of the key or folder that somebody picked. */
-  constructor(private readonly choose: (key: Bytes) => void) {
+  /** `choose` receives the key or folder that the user picks. `onDraw` learns whether there are no keys. */
+  constructor(
+    private readonly choose: (key: Bytes) => void,
+    private readonly onDraw: (isEmpty: boolean) => void,
+  ) {
     this.element = h(
       "div",
       {
@@ -48,19 +52,16 @@ export class TreeView {
       this.space,
     );
     new ResizeObserver(() => this.draw()).observe(this.element);
-    this.stop = onChanges((changes) => this.apply(changes));
+    onUpdate((update) => this.apply(update));
   }
 
-  close(): void {
-    this.stop();
-  }
-
-  /** Reads everything anew. */
-  async reload(): Promise<void> {
+  /** Discards the tree, and reads its top level again. */
+  reload(): void {
     this.root = new Folder(state.start);
+    this.hasRead = false;
     this.cursor = undefined;
     this.element.scrollTop = 0;
-    await this.load(this.root);
+    void this.load(this.root);
   }
 
   /** Opens the folders on the way to a key, or to a folder, and shows it. */
@@ -76,9 +77,8 @@ export class TreeView {
       if (folder.entries[folder.placeOf(entry)] !== entry) break;
       cursor = { folder, entry };
       if (!isFolder) break;
-      const isKnown = folder.opened.has(entry);
       folder = folder.open(entry);
-      if (!isKnown) void this.load(folder);
+      void this.load(folder);
     }
     this.cursor = cursor;
     this.showCursor();
@@ -88,57 +88,57 @@ export class TreeView {
     return this.element.contains(document.activeElement);
   }
 
-  /** `known` is what the listing of the folder around it has told of this one. */
+  /** Reads a folder once. `known` is the listing of its parent, which can speed that up. */
   private load(folder: Folder, known?: Entries): Promise<void> {
-    const loading = this.read(folder, known);
-    this.loads.set(folder, loading);
-    return loading;
+    if (!this.loads.has(folder)) this.loads.set(folder, this.read(folder, known));
+    return this.loads.get(folder)!;
   }
 
   private async read(folder: Folder, known?: Entries): Promise<void> {
     folder.isLoading = true;
-    folder.error = "";
     folder.changed();
     this.draw();
+    await live.started;
+    if (!this.contains(folder)) return;
+    this.hasRead = true;
     const { separator, revision } = state;
     const hint = known?.first ? { first: known.first, revision: known.revision } : { revision };
     const asked = { prefix: folder.prefix, separator, ...hint };
     let told: Entries | undefined;
     try {
-      told = await ask("folder", asked);
-      let listed = told;
-      let entries = listed.entries;
-      for (;;) {
-        folder.entries = entries;
+      told = await poll("folder", asked);
+      folder.error = "";
+      for (let page = told; this.contains(folder); ) {
+        folder.entries = folder.entries.concat(page.entries);
         folder.changed();
         this.draw();
-        const after = entries.at(-1);
-        if (!listed.hasMore || after === undefined) break;
-        // What follows is of the same moment.
-        listed = await ask("folder", { ...asked, after, revision: listed.revision });
-        entries = entries.concat(listed.entries);
+        const after = page.entries.at(-1);
+        if (!page.hasMore || after === undefined) break;
+        // All pages are read at one revision.
+        page = await poll("folder", { ...asked, after, revision: page.revision });
       }
-      if (revision === 0) this.catchUp(folder, listed.revision);
     } catch (error) {
-      folder.error = error instanceof Refused ? error.message : String(error);
+      folder.error = messageOf(error);
+      folder.entries = [];
+      folder.opened.clear();
+      setTimeout(() => this.loads.set(folder, this.read(folder)), POLL_INTERVAL_MS);
     }
-    folder.isLoading = false;
-    folder.changed();
-    this.cursor ??= folder.entries.length ? { folder, entry: folder.entries[0]! } : undefined;
+    folder.finishLoading();
+    if (!this.contains(folder)) return;
     this.draw();
-    // Where there is no choice, the way goes on.
+    // A folder's only subfolder opens by itself.
     const [only] = folder.entries;
-    if (folder.entries.length === 1 && only!.endsWith(state.separator)) await this.load(folder.open(only!), told);
+    if (folder.entries.length !== 1 || !this.isFolder(only!)) return;
+    // The subfolder has missed the changes since this listing, so it must not be read at the same revision.
+    const isOutdated = revision === 0 && told !== undefined && live.revision > told.revision;
+    await this.load(folder.open(only!), isOutdated ? undefined : told);
   }
 
-  /** Adds what has happened in a folder while it was read. */
-  private catchUp(folder: Folder, revision: number): void {
-    for (const { now } of live.kept.toReversed()) {
-      if (now.modified <= revision || !now.key.startsWith(folder.prefix)) continue;
-      const { entry, isFolder } = entryOf(folder.prefix, now.key, state.separator);
-      if (!now.deleted) folder.insert(entry);
-      else if (!isFolder) folder.remove(entry);
-    }
+  /** Returns false for a folder that was closed or discarded. */
+  private contains(folder: Folder): boolean {
+    const { parent, prefix } = folder;
+    if (!parent) return folder === this.root;
+    return parent.opened.get(prefix.slice(parent.prefix.length)) === folder && this.contains(parent);
   }
 
   private isFolder(entry: Bytes): boolean {
@@ -179,6 +179,7 @@ export class TreeView {
   }
 
   private drawNow(): void {
+    if (!this.cursor) this.move(0);
     this.space.style.height = `${this.height}px`;
     this.element.dataset.rows = String(this.root.rows);
     const { scrollTop, clientHeight } = this.element;
@@ -190,7 +191,8 @@ export class TreeView {
       this.rows,
       rows.map((row, place) => this.draw1(row, first + place)),
     );
-    this.count(rows);
+    void this.count(rows);
+    this.onDraw(this.root.rows === 0);
   }
 
   private draw1(row: Row, number: number): HTMLElement {
@@ -233,27 +235,31 @@ export class TreeView {
     return element;
   }
 
-  /** Counts the folders that are seen, when the scrolling rests. */
-  private count(rows: Row[]): void {
-    const missing = rows.filter(({ folder, place }) => {
+  /** Counts the keys in the visible folders, and removes the folders that have become empty. */
+  private async count(rows: Row[]): Promise<void> {
+    const outdated = rows.flatMap(({ folder, place }) => {
       const entry = folder.entries[place];
-      return entry !== undefined && this.isFolder(entry) && !folder.counts.has(entry);
+      return entry !== undefined && this.isFolder(entry) && !folder.counted.has(entry) ? [{ folder, entry }] : [];
     });
-    clearTimeout(this.countTimer);
     // A server that counts very many keys is slow to list those that somebody waits for.
     const isAwaited = rows.some(({ folder }) => folder.isLoading && !folder.entries.length);
-    if (!missing.length || isAwaited) return;
-    this.countTimer = setTimeout(async () => {
-      const entries = missing.map(({ folder, place }) => ({ folder, entry: folder.entries[place]! }));
-      const prefixes = entries.map(({ folder, entry }) => folder.prefix + entry);
-      try {
-        const counts = await ask("counts", { prefixes, revision: state.revision });
-        for (const [place, { folder, entry }] of entries.entries()) folder.counts.set(entry, counts[place]!);
-        this.draw();
-      } catch {
-        // Without counts the tree is still a tree; they are asked for again when it moves.
-      }
-    }, COUNT_PAUSE_MS);
+    if (this.isCounting || !outdated.length || isAwaited) return;
+    this.isCounting = true;
+    const start = performance.now();
+    for (const { folder, entry } of outdated) folder.counted.add(entry);
+    const prefixes = outdated.map(({ folder, entry }) => folder.prefix + entry);
+    const counts = await poll("counts", { prefixes, revision: state.revision }).catch(() => undefined);
+    for (const [index, { folder, entry }] of outdated.entries()) {
+      if (!counts) {
+        folder.counts.delete(entry);
+        folder.counted.delete(entry);
+      } else if (counts[index] === 0 && folder.counted.has(entry)) folder.record(entry, false);
+      else folder.counts.set(entry, counts[index]!);
+    }
+    this.draw();
+    await restAfter(start);
+    this.isCounting = false;
+    this.draw();
   }
 
   private pick(folder: Folder, entry: Bytes): void {
@@ -329,32 +335,29 @@ export class TreeView {
   }
 
   /** Puts changes where they belong, as far as their folders are open, and lights them up. */
-  private apply(changes: Happened[]): void {
-    if (state.revision !== 0 || !changes.length) return;
-    const until = Date.now() + LIT_MS;
-    for (const { now, before } of changes) this.apply1(now.key, now.deleted, before === null, until);
-    for (const [key, until] of this.lit) if (until < Date.now()) this.lit.delete(key);
+  private apply({ events, isRestart }: Update): void {
+    if (state.revision !== 0) return;
+    if (isRestart && this.hasRead) {
+      const { view, key } = placeOf(location.hash);
+      this.reload();
+      if (view === "keys") void this.reveal(key);
+    }
+    if (!events.length) return;
+    const now = Date.now();
+    for (const event of events) this.applyEvent(event, now + LIT_MS);
+    for (const [key, until] of this.lit) if (until < now) this.lit.delete(key);
     setTimeout(() => this.draw(), LIT_MS + 50);
     this.draw();
   }
 
-  private apply1(key: Bytes, isDeleted: boolean, isNew: boolean, until: number): void {
+  private applyEvent({ key, kind }: Event, litUntil: number): void {
     let folder: Folder | undefined = this.root;
     while (folder && key.startsWith(folder.prefix)) {
       const { entry, isFolder } = entryOf(folder.prefix, key, state.separator);
-      this.lit.set(folder.prefix + entry, until);
-      const count = folder.counts.get(entry);
-      if (!isFolder) {
-        if (isDeleted) folder.remove(entry);
-        else folder.insert(entry);
-        return;
-      }
-      if (isDeleted && count === 1) {
-        folder.remove(entry);
-        return;
-      }
-      if (!isDeleted) folder.insert(entry);
-      if (count !== undefined) folder.counts.set(entry, count + (isDeleted ? -1 : isNew ? 1 : 0));
+      this.lit.set(folder.prefix + entry, litUntil);
+      // Only its count shows whether a delete has emptied a folder.
+      if (kind !== "deleted" || !isFolder) folder.record(entry, kind !== "deleted");
+      if (kind !== "changed") folder.counted.delete(entry);
       folder = folder.opened.get(entry);
     }
   }

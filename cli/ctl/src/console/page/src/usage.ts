@@ -11,7 +11,8 @@ const UNNAMED = "other clients (log in as root to see which)";
 const SUMMED_FIELDS = ["cpu", "requests", "received_bytes", "sent_bytes", "rejected"] as const;
 
 export function clientsPanel(members: Member[]): HTMLElement {
-  const rows = sumByClient(members)
+  const clients = sumByClient(members);
+  const rows = clients
     .sort((a, b) => b.cpu - a.cpu)
     .slice(0, CLIENTS_MAX)
     .map((client) => {
@@ -21,11 +22,7 @@ export function clientsPanel(members: Member[]): HTMLElement {
         note(client.agent && [quoted(client.agent), " · "], quoted(client.members.join(", "))),
       ];
       const traffic = [client.received_bytes, client.sent_bytes].map(shortSize);
-      return h(
-        "tr",
-        {},
-        cells(name, `${(100 * client.cpu).toFixed(1)}%`, compact(client.requests), ...traffic),
-      );
+      return h("tr", {}, cells(name, `${(100 * client.cpu).toFixed(1)}%`, compact(client.requests), ...traffic));
     });
   const empty = members.some((member) => member.isQuorate)
     ? "No recent requests."
@@ -35,6 +32,7 @@ export function clientsPanel(members: Member[]): HTMLElement {
     "Top clients",
     "per second, last minute",
     rows.length ? table("ranking", columns, rows) : muted(empty),
+    clients.length > rows.length && note(`Only the ${rows.length} clients that use the most CPU are listed.`),
   );
 }
 

@@ -1,7 +1,8 @@
 // A value as people read it: coloured and foldable, or in hexadecimal digits; and what differs between two.
 import { type Bytes, hexLines, size, textOf } from "./bytes.js";
 import { difference } from "./diff.js";
-import { type Child, h, lineOf } from "./dom.js";
+import { type Child, fill, h, lineOf, update } from "./dom.js";
+import { plural } from "./format.js";
 import { decode, isKubernetes, type Schema, yaml } from "./kubernetes.js";
 import { colours, folds, type Language, laidOut, languageOf, readable } from "./text.js";
 
@@ -10,7 +11,7 @@ const LINES_MAX = 2000;
 /** Unchanged lines around a change. */
 const CONTEXT = 3;
 
-interface Form {
+export interface Form {
   /** What the bytes are. */
   name: string;
   text: string;
@@ -46,25 +47,50 @@ export function encodingOf(value: Bytes): string {
   return textOf(value) === undefined ? "not UTF-8" : "UTF-8";
 }
 
-/** A value with its size and encoding, and a choice of forms. */
-export async function valueView(value: Bytes, ...actions: Child[]): Promise<HTMLElement> {
-  const forms = await formsOf(value);
-  const place = h("div", {}, linesOf(forms[0]!));
-  const choice: HTMLSelectElement = h(
-    "select",
-    { "aria-label": "Display format", onchange: () => place.replaceChildren(linesOf(forms[choice.selectedIndex]!)) },
-    forms.map((form) => h("option", {}, form.name)),
-  );
-  const facts = h("span", { class: "muted" }, `${size(value.length)}, ${encodingOf(value)}`);
-  return h(
-    "div",
-    { class: "value" },
-    h("div", { class: "bar" }, choice, facts, h("span", { class: "gap" }), actions),
-    place,
-  );
+/** A value with its size and encoding, and a choice of forms. A new value keeps the choice and the scroll position. */
+export class ValueView {
+  readonly element: HTMLElement;
+  private readonly choice = h("select", { "aria-label": "Display format", onchange: () => this.choose() });
+  private readonly facts = h("span", { class: "muted" });
+  private readonly lines = h("div", { class: "lines", tabindex: 0, role: "region", "aria-label": "Value" });
+  private forms: Form[] = [];
+  private chosen = "";
+
+  constructor(...actions: Child[]) {
+    const bar = h("div", { class: "bar" }, this.choice, this.facts, h("span", { class: "gap" }), actions);
+    this.element = h("div", { class: "value", hidden: true }, bar, this.lines);
+  }
+
+  /** Shows `value` in one of its `forms`, or hides the view if there is no value. */
+  show(value: Bytes | undefined, forms: Form[]): void {
+    this.element.hidden = value === undefined;
+    if (value === undefined) return;
+    this.forms = forms;
+    this.facts.textContent = `${size(value.length)}, ${encodingOf(value)}`;
+    update(
+      this.choice,
+      forms.map((form) => h("option", {}, form.name)),
+    );
+    this.choice.selectedIndex = Math.max(
+      0,
+      forms.findIndex((form) => form.name === this.chosen),
+    );
+    this.drawLines();
+  }
+
+  private choose(): void {
+    this.chosen = this.choice.value;
+    this.drawLines();
+  }
+
+  private drawLines(): void {
+    const { scrollLeft, scrollTop } = this.lines;
+    fill(this.lines, linesOf(this.forms[this.choice.selectedIndex]!));
+    this.lines.scrollTo(scrollLeft, scrollTop);
+  }
 }
 
-function linesOf(form: Form): HTMLElement {
+function linesOf(form: Form): Child {
   const lines = form.text.split("\n");
   const ends = folds(lines, form.language);
   const rows = lines.slice(0, LINES_MAX).map((line, place) => {
@@ -81,7 +107,7 @@ function linesOf(form: Form): HTMLElement {
   });
   const more = lines.length - rows.length;
   const rest = more > 0 && h("div", { class: "muted" }, `… ${more} more lines: copy the value to see them all`);
-  return h("div", { class: "lines", tabindex: 0, role: "region", "aria-label": "Value" }, rows, rest);
+  return [rows, rest];
 }
 
 function toggle(rows: HTMLElement[], fold: HTMLElement, place: number, ends: number[]): void {
@@ -97,24 +123,33 @@ function toggle(rows: HTMLElement[], fold: HTMLElement, place: number, ends: num
   }
 }
 
-/** What differs between two values; none of them may be there. */
+/** Returns both values in the most readable form that they share, and that shows a difference. */
+async function comparableTexts(before: Bytes, after: Bytes): Promise<[string, string]> {
+  const [olds, news] = [await formsOf(before), await formsOf(after)];
+  for (const old of olds) {
+    const text = news.find((form) => form.name === old.name)?.text;
+    if (text !== undefined && text !== old.text) return [old.text, text];
+  }
+  return [olds[0]!.text, news[0]!.text];
+}
+
+/** The diff of two values, where `undefined` is an absent key. */
 export async function differenceView(before: Bytes | undefined, after: Bytes | undefined): Promise<HTMLElement> {
-  const text = async (value: Bytes | undefined) =>
-    value === undefined ? undefined : (await formsOf(value))[0]!.text;
-  const [old, now] = [await text(before), await text(after)];
-  if (before !== undefined && before === after) return h("p", { class: "muted" }, "The values are identical.");
-  if (old === now) return h("p", { class: "muted" }, "The values differ only in formatting.");
+  if (before === after) {
+    return h("p", { class: "muted" }, before === undefined ? "The key does not exist." : "The values are identical.");
+  }
   const mark = (mark: "-" | "+") => (text: string) => ({ mark, text });
   const lines =
-    old === undefined || now === undefined
-      ? (old ?? now ?? "").split("\n").map(mark(old === undefined ? "+" : "-"))
-      : difference(old, now);
+    before === undefined || after === undefined
+      ? (await formsOf(before ?? after!))[0]!.text.split("\n").map(mark(before === undefined ? "+" : "-"))
+      : difference(...(await comparableTexts(before, after)));
   const near = lines.map(() => false);
   lines.forEach((line, place) => {
     if (line.mark !== " ") near.fill(true, Math.max(0, place - CONTEXT), place + CONTEXT + 1);
   });
   const rows: HTMLElement[] = [];
-  for (let place = 0; place < lines.length && rows.length < LINES_MAX; place++) {
+  let place = 0;
+  for (; place < lines.length && rows.length < LINES_MAX; place++) {
     const { mark, text } = lines[place]!;
     if (near[place]) {
       const kind = mark === "+" ? "added" : mark === "-" ? "removed" : "";
@@ -125,5 +160,16 @@ export async function differenceView(before: Bytes | undefined, after: Bytes | u
       rows.push(h("div", { class: "muted" }, `… ${count} unchanged ${count === 1 ? "line" : "lines"}`));
     }
   }
-  return h("div", { class: "lines difference", tabindex: 0, role: "region", "aria-label": "Difference" }, rows);
+  const omitted = lines.slice(place).filter((line) => line.mark !== " ").length;
+  return h(
+    "div",
+    { class: "stack" },
+    omitted > 0 &&
+      h(
+        "p",
+        { class: "notice warn" },
+        `This diff is too long, and omits its last ${plural(omitted, "changed line")}.`,
+      ),
+    h("div", { class: "lines difference", tabindex: 0, role: "region", "aria-label": "Difference" }, rows),
+  );
 }

@@ -83,7 +83,7 @@ interface Relay {
   setBlocked: (isBlocked: boolean) => void;
 }
 
-async function startRelay(target: number): Promise<Relay> {
+export async function startRelay(target: number): Promise<Relay> {
   const sockets = new Set<Socket>();
   let isBlocked = false;
   const server = createServer((client) => {
@@ -104,11 +104,14 @@ async function startRelay(target: number): Promise<Relay> {
     }
   });
   await new Promise<void>((done) => server.listen(0, "127.0.0.1", done));
-  running.push(() => server.close());
   const setBlocked = (value: boolean) => {
     isBlocked = value;
     if (isBlocked) for (const socket of sockets) socket.destroy();
   };
+  running.push(() => {
+    setBlocked(true);
+    server.close();
+  });
   return { port: (server.address() as { port: number }).port, setBlocked };
 }
 

@@ -1,7 +1,18 @@
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { bytesOf, bytesOfHex, fromArray, hexOf, textOf, toArray, visible, visibleBytes } from "../src/bytes.js";
+import {
+  bytesOf,
+  bytesOfHex,
+  fromArray,
+  hexOf,
+  shellWord,
+  textOf,
+  toArray,
+  visible,
+  visibleBytes,
+} from "../src/bytes.js";
 import { difference } from "../src/diff.js";
 import { decode, type Schema, yaml } from "../src/kubernetes.js";
 import { colours, folds, laidOut, languageOf } from "../src/text.js";
@@ -24,6 +35,12 @@ test("what cannot be seen is an escape", () => {
   assert.equal(shown(visible("a\tb\n", true)), "a\\tb\\n");
   assert.equal(shown(visibleBytes("a\xff\x00<b>")), "a\\xff\\x00<b>");
   assert.equal(shown(visibleBytes(bytesOf("🦀é"))), "🦀é");
+});
+
+test("a shell reads a quoted word as the same bytes", () => {
+  for (const word of ["/a/b", "", "it's $(x) `y` *", bytesOf("é!"), "a\nb\\", "\xff'1", bytesOf("\u202e")]) {
+    assert.equal(execFileSync("bash", ["-c", `printf %s ${shellWord(word)}`], { encoding: "latin1" }), word);
+  }
 });
 
 test("languages are told apart", () => {

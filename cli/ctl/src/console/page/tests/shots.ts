@@ -2,11 +2,28 @@
 import { readFileSync } from "node:fs";
 import { closeBrowser, endAll, openPage, settings, startCluster, startConsole } from "./harness.js";
 
+const DESKTOP = { width: 1280, height: 820 };
+const PHONE = { width: 390, height: 780 };
+
 const out = process.argv[2] ?? ".";
 const setting = settings()[Number(process.argv[3] ?? 1)]!;
 const cluster = await startCluster(setting);
 const { ctl } = cluster;
 const put = (key: string, value: string, ...more: string[]) => ctl("put", ...more, "--", key, value);
+const address = await startConsole(cluster);
+const { page, check } = await openPage(address, { viewport: DESKTOP });
+const shot = async (name: string) => {
+  await page.waitForTimeout(500);
+  await page.screenshot({ path: `${out}/${name}.png` });
+};
+const shotAtBothWidths = async (name: string) => {
+  await shot(name);
+  await page.setViewportSize(PHONE);
+  await shot(`narrow-${name}`);
+  await page.setViewportSize(DESKTOP);
+};
+await page.getByText("This store is empty").waitFor();
+await shotAtBothWidths("empty");
 const lease = /lease (\w+)/.exec(ctl("lease", "grant", "3600"))![1]!;
 put(
   "/shop/settings.yaml",
@@ -32,17 +49,12 @@ for (const holder of ["node-a", "node-b", "node-c"]) {
   const id = /lease (\w+)/.exec(ctl("lease", "grant", holder === "node-a" ? "60" : "90"))![1]!;
   put(`/jobs/nightly/${id.replace(/^0+/, "")}`, holder, `--lease=${id}`);
 }
-const address = await startConsole(cluster);
 const pod = readFileSync("tests/kubernetes/pod.bin");
 await fetch(`${address}api/change`, {
   method: "POST",
   body: JSON.stringify({ key: "/registry/pods/shop/web-1", value: pod.toString("latin1"), seen: 0 }),
 });
-const { page, check } = await openPage(address, { viewport: { width: 1280, height: 820 } });
-const shot = async (name: string) => {
-  await page.waitForTimeout(250);
-  await page.screenshot({ path: `${out}/${name}.png` });
-};
+await page.reload();
 const open = async (hash: string, name: string, wait: string) => {
   await page.evaluate((hash) => {
     location.hash = hash;
@@ -56,6 +68,21 @@ await open(`#keys=${encodeURIComponent("/shop/prices/tea")}`, "key", ".differenc
 await open(`#keys=${encodeURIComponent("/shop/settings.yaml")}`, "yaml", ".versions");
 await open(`#keys=${encodeURIComponent("/registry/pods/shop/web-1")}`, "pod", ".versions");
 await open(`#keys=${encodeURIComponent("/shop/")}`, "folder", "text=This folder contains");
+await shotAtBothWidths("folder");
+await page.getByRole("button", { name: "Delete folder" }).click();
+await page.getByText("This deletes").waitFor();
+await shotAtBothWidths("delete");
+put("/shop/late", "");
+await page.getByRole("button", { name: /Delete \d+ keys/ }).click();
+await page.getByRole("button", { name: "Count again" }).waitFor();
+await shotAtBothWidths("delete-conflict");
+await page.keyboard.press("Escape");
+put("/old/key", "");
+await open(`#keys=${encodeURIComponent("/old/")}`, "old", "text=This folder contains 1 key");
+await page.getByRole("button", { name: "Delete folder" }).click();
+await page.getByRole("button", { name: "Delete 1 key" }).click();
+await page.getByText("To undo this").waitFor();
+await shotAtBothWidths("deleted");
 await page.evaluate(() => {
   location.hash = `#keys=${encodeURIComponent("/shop/prices/tea")}`;
 });
@@ -67,13 +94,18 @@ await shot("edit");
 await page.getByRole("button", { name: "Review" }).click();
 await page.locator("dialog .difference").waitFor();
 await shot("review");
+put("/shop/prices/tea", '{"price":6}');
 await page.getByRole("button", { name: "Save" }).click();
+await page.getByRole("button", { name: "Save anyway" }).waitFor();
+await shotAtBothWidths("conflict");
+await page.getByRole("button", { name: "Save anyway" }).click();
 await page.locator("dialog").waitFor({ state: "detached" });
 put("/shop/prices/coffee", '{"price":3}');
 await open("#changes", "changes", "details");
 await page.locator("details").nth(1).locator("time").click();
 await shot("changes");
 await open("#leases", "leases", "table");
+await shotAtBothWidths("leases");
 await open("#access", "access", "table");
 await page.getByLabel("User").selectOption("ann");
 await page.getByLabel("Key to check").fill("/shop/prices/tea");
@@ -82,11 +114,11 @@ await open("#cluster", "cluster", "table");
 for (let i = 0; i < 30; i++) put(`/load/${i}`, "x");
 await page.waitForTimeout(5000);
 await shot("cluster");
-await page.setViewportSize({ width: 390, height: 780 });
+await page.setViewportSize(PHONE);
 await shot("narrow-cluster");
 await open("#keys", "narrow-tree", ".row");
 await open(`#keys=${encodeURIComponent("/shop/prices/tea")}`, "narrow-key", ".difference");
-await page.setViewportSize({ width: 1280, height: 820 });
+await page.setViewportSize(DESKTOP);
 await page.emulateMedia({ colorScheme: "dark" });
 await open(`#keys=${encodeURIComponent("/shop/prices/tea")}`, "dark-key", ".difference");
 await open("#cluster", "dark-cluster", ".plot");

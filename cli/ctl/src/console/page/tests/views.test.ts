@@ -482,13 +482,19 @@ describe("who may ask", () => {
     for (const name of ["Edit", "Delete", "Restore"])
       assert.equal(await page.getByRole("button", { name }).count(), 0);
     const refused = await page.evaluate(async () => {
-      const works = { change: { key: "/a", seen: 0 }, import: [], revoke: { id: "1" }, maintain: { do: "disarm" } };
+      const works = {
+        change: { key: "/a", seen: 0 },
+        import: [],
+        deletePrefix: { prefix: "/", revision: 9, count: 1, keys: [] },
+        revoke: { id: "1" },
+        maintain: { do: "disarm" },
+      };
       const asked = Object.entries(works).map(([name, body]) =>
         fetch(`api/${name}`, { method: "POST", body: JSON.stringify(body) }),
       );
       return (await Promise.all(asked)).map((answer) => answer.status);
     });
-    assert.deepEqual(refused, [403, 403, 403, 403]);
+    assert.deepEqual(refused, [403, 403, 403, 403, 403]);
     assert.equal(cluster.ctl("get", "/a", "--print-value-only"), "1\n");
     check();
   });
