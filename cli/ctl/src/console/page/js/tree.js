@@ -7,8 +7,8 @@ export class Folder {
     counts = new Map();
     /** The entries whose count is current, or is being read. */
     counted = new Set();
-    /** The entries that changed while the folder was loading, and whether each one exists now. */
-    missed = new Map();
+    /** The changes that `applyRecorded` has yet to apply: whether each entry exists now. */
+    recorded = new Map();
     opened = new Map();
     isLoading = false;
     /** Why it could not be read. */
@@ -82,22 +82,22 @@ export class Folder {
         this.counted.delete(entry);
         this.changed();
     }
-    /** Records that an entry exists or is gone. A listing in progress may predate that, so it is applied afterward. */
     record(entry, exists) {
-        if (this.isLoading)
-            this.missed.set(entry, exists);
-        else if (exists)
-            this.insert(entry);
-        else
-            this.remove(entry);
+        this.recorded.set(entry, exists);
     }
-    finishLoading() {
-        this.isLoading = false;
-        if (!this.error)
-            for (const [entry, exists] of this.missed)
-                this.record(entry, exists);
-        this.missed.clear();
-        this.changed();
+    /** Applies the recorded changes. They wait for a listing in progress, which may predate them. */
+    applyRecorded() {
+        if (this.isLoading)
+            return;
+        const changes = this.error ? [] : [...this.recorded];
+        this.recorded.clear();
+        // A range delete arrives in key order. Removing its last key first avoids moving the others.
+        for (const [entry, exists] of changes.reverse()) {
+            if (exists)
+                this.insert(entry);
+            else
+                this.remove(entry);
+        }
     }
     /** Some rows from a number on. */
     window(first, count) {

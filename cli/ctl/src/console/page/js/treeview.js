@@ -120,7 +120,9 @@ export class TreeView {
             folder.opened.clear();
             setTimeout(() => this.loads.set(folder, this.read(folder)), POLL_INTERVAL_MS);
         }
-        folder.finishLoading();
+        folder.isLoading = false;
+        folder.applyRecorded();
+        folder.changed();
         if (!this.contains(folder))
             return;
         this.draw();
@@ -236,8 +238,10 @@ export class TreeView {
                 folder.counts.delete(entry);
                 folder.counted.delete(entry);
             }
-            else if (counts[index] === 0 && folder.counted.has(entry))
+            else if (counts[index] === 0 && folder.counted.has(entry)) {
                 folder.record(entry, false);
+                folder.applyRecorded();
+            }
             else
                 folder.counts.set(entry, counts[index]);
         }
@@ -343,15 +347,18 @@ export class TreeView {
         if (!events.length)
             return;
         const now = Date.now();
-        for (const event of events)
-            this.applyEvent(event, now + LIT_MS);
+        const changed = new Set(events.flatMap((event) => this.record(event, now + LIT_MS)));
+        for (const folder of changed)
+            folder.applyRecorded();
         for (const [key, until] of this.lit)
             if (until < now)
                 this.lit.delete(key);
         setTimeout(() => this.draw(), LIT_MS + 50);
         this.draw();
     }
-    applyEvent({ key, kind }, litUntil) {
+    /** Records a change in the open folders that contain its key, and returns them. */
+    record({ key, kind }, litUntil) {
+        const folders = [];
         let folder = this.root;
         while (folder && key.startsWith(folder.prefix)) {
             const { entry, isFolder } = entryOf(folder.prefix, key, state.separator);
@@ -361,8 +368,10 @@ export class TreeView {
                 folder.record(entry, kind !== "deleted");
             if (kind !== "changed")
                 folder.counted.delete(entry);
+            folders.push(folder);
             folder = folder.opened.get(entry);
         }
+        return folders;
     }
 }
 /** Makes the rows of `parent` like the fresh ones. The elements stay: a click on one that is replaced between press and

@@ -17,8 +17,8 @@ export class Folder {
   readonly counts = new Map<Bytes, number>();
   /** The entries whose count is current, or is being read. */
   readonly counted = new Set<Bytes>();
-  /** The entries that changed while the folder was loading, and whether each one exists now. */
-  private readonly missed = new Map<Bytes, boolean>();
+  /** The changes that `applyRecorded` has yet to apply: whether each entry exists now. */
+  private readonly recorded = new Map<Bytes, boolean>();
   readonly opened = new Map<Bytes, Folder>();
   isLoading = false;
   /** Why it could not be read. */
@@ -95,18 +95,20 @@ export class Folder {
     this.changed();
   }
 
-  /** Records that an entry exists or is gone. A listing in progress may predate that, so it is applied afterward. */
   record(entry: Bytes, exists: boolean): void {
-    if (this.isLoading) this.missed.set(entry, exists);
-    else if (exists) this.insert(entry);
-    else this.remove(entry);
+    this.recorded.set(entry, exists);
   }
 
-  finishLoading(): void {
-    this.isLoading = false;
-    if (!this.error) for (const [entry, exists] of this.missed) this.record(entry, exists);
-    this.missed.clear();
-    this.changed();
+  /** Applies the recorded changes. They wait for a listing in progress, which may predate them. */
+  applyRecorded(): void {
+    if (this.isLoading) return;
+    const changes = this.error ? [] : [...this.recorded];
+    this.recorded.clear();
+    // A range delete arrives in key order. Removing its last key first avoids moving the others.
+    for (const [entry, exists] of changes.reverse()) {
+      if (exists) this.insert(entry);
+      else this.remove(entry);
+    }
   }
 
   /** Some rows from a number on. */

@@ -123,7 +123,9 @@ export class TreeView {
       folder.opened.clear();
       setTimeout(() => this.loads.set(folder, this.read(folder)), POLL_INTERVAL_MS);
     }
-    folder.finishLoading();
+    folder.isLoading = false;
+    folder.applyRecorded();
+    folder.changed();
     if (!this.contains(folder)) return;
     this.draw();
     // A folder's only subfolder opens by itself.
@@ -253,8 +255,10 @@ export class TreeView {
       if (!counts) {
         folder.counts.delete(entry);
         folder.counted.delete(entry);
-      } else if (counts[index] === 0 && folder.counted.has(entry)) folder.record(entry, false);
-      else folder.counts.set(entry, counts[index]!);
+      } else if (counts[index] === 0 && folder.counted.has(entry)) {
+        folder.record(entry, false);
+        folder.applyRecorded();
+      } else folder.counts.set(entry, counts[index]!);
     }
     this.draw();
     await restAfter(start);
@@ -344,13 +348,16 @@ export class TreeView {
     }
     if (!events.length) return;
     const now = Date.now();
-    for (const event of events) this.applyEvent(event, now + LIT_MS);
+    const changed = new Set(events.flatMap((event) => this.record(event, now + LIT_MS)));
+    for (const folder of changed) folder.applyRecorded();
     for (const [key, until] of this.lit) if (until < now) this.lit.delete(key);
     setTimeout(() => this.draw(), LIT_MS + 50);
     this.draw();
   }
 
-  private applyEvent({ key, kind }: Event, litUntil: number): void {
+  /** Records a change in the open folders that contain its key, and returns them. */
+  private record({ key, kind }: Event, litUntil: number): Folder[] {
+    const folders: Folder[] = [];
     let folder: Folder | undefined = this.root;
     while (folder && key.startsWith(folder.prefix)) {
       const { entry, isFolder } = entryOf(folder.prefix, key, state.separator);
@@ -358,8 +365,10 @@ export class TreeView {
       // Only its count shows whether a delete has emptied a folder.
       if (kind !== "deleted" || !isFolder) folder.record(entry, kind !== "deleted");
       if (kind !== "changed") folder.counted.delete(entry);
+      folders.push(folder);
       folder = folder.opened.get(entry);
     }
+    return folders;
   }
 }
 
