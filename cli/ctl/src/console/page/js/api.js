@@ -13,6 +13,10 @@ export class Refused extends Error {
 export function isConflict(error) {
     return error instanceof Refused && error.status === 409;
 }
+/** Returns whether quoratectl reported the error, as opposed to a failure to reach quoratectl. */
+export function isFromQuoratectl(error) {
+    return error instanceof Refused && error.status !== 0;
+}
 async function post(name, body, signal) {
     let response;
     try {

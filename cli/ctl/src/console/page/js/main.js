@@ -1,6 +1,6 @@
 // The page: a head, and the view that the address names.
 import { accessView } from "./access.js";
-import { ask, poll } from "./api.js";
+import { ask, isFromQuoratectl, poll } from "./api.js";
 import { changesView, recordChanges } from "./changes.js";
 import { clusterView } from "./cluster.js";
 import { trouble } from "./dialog.js";
@@ -97,7 +97,7 @@ async function showClusterIfUnavailable() {
         return;
     const isUnavailable = await poll("cluster", {}).then(({ overview }) => overview.service === "noQuorum", 
     // Listing the members fails if it needs a login, which needs a quorum.
-    () => !live.isConnected);
+    (error) => isFromQuoratectl(error) && !live.isConnected);
     if (isUnavailable && location.hash === opened)
         go({ view: "cluster", key: "" });
 }

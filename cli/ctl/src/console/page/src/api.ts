@@ -331,6 +331,11 @@ export function isConflict(error: unknown): boolean {
   return error instanceof Refused && error.status === 409;
 }
 
+/** Returns whether quoratectl reported the error, as opposed to a failure to reach quoratectl. */
+export function isFromQuoratectl(error: unknown): boolean {
+  return error instanceof Refused && error.status !== 0;
+}
+
 async function post(name: string, body: unknown, signal?: AbortSignal): Promise<Response> {
   let response: Response;
   try {

@@ -318,6 +318,16 @@ for (const setting of settings().filter(({ isTls }) => isTls)) {
       await sees(/Some changes before revision \d+ are missing/);
     });
 
+    test("a request that is lost while the page opens does not lead to the cluster page", async () => {
+      await open("#changes");
+      await page.route(/api\/(watch|cluster)$/, (route) => route.abort());
+      await Promise.all([page.waitForEvent("requestfailed", (it) => it.url().endsWith("/cluster")), page.reload()]);
+      await sees("Not live.");
+      await page.unrouteAll();
+      await page.locator(".dot:not(.bad)").waitFor();
+      assert.equal(new URL(page.url()).hash, "#changes");
+    });
+
     test("the diff of a large change shows its end, and a long diff says what it omits", async () => {
       put("/large", `${"line\n".repeat(1000)}old`);
       await openLive("#changes");
