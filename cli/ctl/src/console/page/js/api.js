@@ -32,8 +32,8 @@ async function post(name, body, signal) {
     const { error } = (await response.json());
     throw new Refused(response.status, error);
 }
-export async function ask(name, body) {
-    return (await post(name, body)).json();
+export async function ask(name, body, signal) {
+    return (await post(name, body, signal)).json();
 }
 /** Like `ask`, but fails if quoratectl or the connection to it stalls, so that no outdated state stays on the page. */
 export async function poll(name, body) {

@@ -105,6 +105,6 @@ export async function keepCurrent(load, notice, signal, subject) {
 export function restAfter(start) {
     return sleep(Math.min(Math.max(4 * (performance.now() - start), REST_MS_MIN), REST_MS_MAX));
 }
-function sleep(ms) {
+export function sleep(ms) {
     return new Promise((resolve) => setTimeout(resolve, ms));
 }

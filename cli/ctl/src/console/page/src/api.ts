@@ -349,8 +349,12 @@ async function post(name: string, body: unknown, signal?: AbortSignal): Promise<
   throw new Refused(response.status, error);
 }
 
-export async function ask<K extends keyof Calls>(name: K, body: Calls[K][0]): Promise<Calls[K][1]> {
-  return (await post(name, body)).json() as Promise<Calls[K][1]>;
+export async function ask<K extends keyof Calls>(
+  name: K,
+  body: Calls[K][0],
+  signal?: AbortSignal,
+): Promise<Calls[K][1]> {
+  return (await post(name, body, signal)).json() as Promise<Calls[K][1]>;
 }
 
 /** Like `ask`, but fails if quoratectl or the connection to it stalls, so that no outdated state stays on the page. */

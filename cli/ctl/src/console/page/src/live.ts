@@ -130,6 +130,6 @@ export function restAfter(start: number): Promise<void> {
   return sleep(Math.min(Math.max(4 * (performance.now() - start), REST_MS_MIN), REST_MS_MAX));
 }
 
-function sleep(ms: number): Promise<void> {
+export function sleep(ms: number): Promise<void> {
   return new Promise((resolve) => setTimeout(resolve, ms));
 }
