@@ -217,6 +217,8 @@ export async function openBrowser(): Promise<Browser> {
   if (browser) return browser;
   const executablePath = process.env.CHROMIUM ?? execFileSync("which", ["chromium"], { encoding: "utf8" }).trim();
   const args = ["--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
+  // `ignoreHTTPSErrors` does not cover a download that opens a new connection.
+  args.push("--ignore-certificate-errors");
   browser = await chromium.launch({ executablePath, args });
   return browser;
 }
