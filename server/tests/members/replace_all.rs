@@ -33,3 +33,20 @@ async fn replaced_keys_survive_a_compaction_and_a_restart() {
         assert!(!member.has_key("dropped").await);
     }
 }
+
+/// The hash is the one that etcd 3.7.5 returns. Another would raise CORRUPT during a migration.
+#[tokio::test]
+async fn hash_after_replacing_every_key_is_etcds() {
+    let member = Member::single().started();
+    member.put("a", "1").await;
+    member.put("b", "1").await;
+    let compaction = physical_compaction(member.put("a", "2").await);
+    member.kv().compact(compaction).await.unwrap();
+    let replace = txn([
+        RequestDeleteRange(delete("\0", "\0")),
+        RequestPut(put("a", "3")),
+        RequestPut(put("b", "3")),
+    ]);
+    member.kv().txn(replace).await.unwrap();
+    assert_eq!(member.hash_kv(0).await, 1_569_057_041);
+}

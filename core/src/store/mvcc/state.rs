@@ -364,6 +364,17 @@ impl State {
         resume
     }
 
+    /// Returns whether `revision` has deleted the key of `row`, before it wrote that row.
+    pub(super) fn was_deleted_in(&self, mut row: Location, revision: i64) -> bool {
+        while !row.is_none() && self.arena.main(row) == revision {
+            if row.is_tombstone() {
+                return true;
+            }
+            row = self.arena.previous(row);
+        }
+        false
+    }
+
     /// Returns the number of live keys in `keys` at `revision`, using the counts cached in the key
     /// index. Those counts are valid only for the newest state, so this returns `None` if the store
     /// has a write above `revision`.

@@ -167,6 +167,7 @@ impl View {
     }
 
     /// Returns whether any key exists at `revision`, or `None` once `is_readable` returns `false`.
+    /// As in etcd's hash, a key does not count if `revision` has deleted it and put it again.
     pub(super) fn has_keys_at(
         &self,
         revision: i64,
@@ -181,9 +182,9 @@ impl View {
             if !is_readable(&state) {
                 return None;
             }
-            resume = state.walk(all, resume.as_ref(), revision, &mut budget, |_| {
-                any = true;
-                false
+            resume = state.walk(all, resume.as_ref(), revision, &mut budget, |row| {
+                any = !state.was_deleted_in(row, revision);
+                !any
             });
             if any || resume.is_none() {
                 return Some(any);

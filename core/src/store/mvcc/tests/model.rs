@@ -159,7 +159,15 @@ impl Model {
             revision
         };
         let mut keep = self.newest(at);
-        keep.retain(|position| self.rows[*position].kv.is_some());
+        let deleted = self
+            .rows
+            .iter()
+            .filter(|it| it.main == at && it.kv.is_none());
+        let deleted: BTreeSet<_> = deleted.map(|row| &row.key).collect();
+        keep.retain(|position| {
+            let row = &self.rows[*position];
+            row.kv.is_some() && !deleted.contains(&row.key)
+        });
         let hash = self.hash_rows(self.compacted, at, &keep);
         Ok(HashKv {
             hash,
