@@ -50,6 +50,12 @@ impl OffloadHandle {
         self.shared.read().arena.usage()
     }
 
+    /// Returns whether the store still has rows that a requested compaction will remove.
+    pub(crate) fn is_compacting(&self) -> bool {
+        let state = self.shared.read();
+        state.scheduled != state.finished
+    }
+
     /// Makes all file-backed values movable, and returns the changes since the last call.
     pub(crate) fn take_file_changes(&self) -> FileChanges {
         let mut state = self.shared.write_background();
@@ -116,7 +122,7 @@ impl OffloadHandle {
         &self,
         from: usize,
         locator: &mut impl ValueLocator,
-        mut copy_bytes: usize,
+        copy_bytes: &mut usize,
     ) -> Option<usize> {
         let is_outdated = |file: &Arc<BackingFile>| locator.is_outdated(file);
         let (chunk, next) = self.shared.read().arena.find_outdated(from, is_outdated)?;
@@ -125,7 +131,7 @@ impl OffloadHandle {
             self.rewrite(&chunk, |row, out| {
                 row.file.filter(|file| locator.is_outdated(file))?;
                 relocate_row(row, locator, out).or_else(|| {
-                    copy_bytes = copy_bytes.checked_sub(value_len(row.stored))?;
+                    *copy_bytes = copy_bytes.checked_sub(value_len(row.stored))?;
                     self.load_row(row, out)
                 })
             });

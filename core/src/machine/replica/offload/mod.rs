@@ -34,6 +34,10 @@ const REFRESH_BYTES: usize = 4 << 20;
 /// instead.
 const CLEANUP_POLLS: u64 = 20;
 
+/// The compacted values of slow watches cannot be evicted, so they get only this fraction of the
+/// budget. That is well within the margin that a member keeps below its memory limit.
+const RETAINED_DIVISOR: usize = 8;
+
 /// Moves a store's values between memory and the WAL and checkpoint files. It can run on any thread.
 #[derive(Debug)]
 pub struct Offloader<D> {
@@ -46,6 +50,8 @@ pub struct Offloader<D> {
     /// The position of the running scan, or `None` if no scan is running. A scan visits the values
     /// that the store reads from files, and points them at the newest checkpoint file.
     scan_cursor: Option<usize>,
+    /// The compacted values that were copied to memory since a compaction last finished in full.
+    retained_bytes: usize,
     polls: u64,
     /// Whether a memory-mapped file was read since the last poll. If so, the next poll releases the
     /// pages that were read into memory.
@@ -70,6 +76,7 @@ impl<D: Disk> Offloader<D> {
             is_eager: false,
             low_water_bytes: 0,
             scan_cursor: None,
+            retained_bytes: 0,
             polls: 0,
             has_read: false,
             relocator: Relocator::new(view),
@@ -106,6 +113,9 @@ impl<D: Disk> Offloader<D> {
     /// unmaps files that are no longer used. Call this a few times per second.
     pub fn poll(&mut self) {
         self.check_responses();
+        if !self.offloads.is_compacting() {
+            self.retained_bytes = 0;
+        }
         if self.is_eager {
             self.offloads.freeze_all();
         }
@@ -135,7 +145,7 @@ impl<D: Disk> Offloader<D> {
     pub fn step(&mut self) -> bool {
         let usage = self.offloads.usage();
         // Eviction comes first, because only the other tasks can wait without using up memory.
-        let has_worked = self.evict(&usage) || self.admit(&usage) || self.relocate(&usage);
+        let has_worked = self.evict(&usage) || self.admit(&usage) || self.relocate();
         self.has_read |= has_worked;
         self.relocator.step() || has_worked
     }
@@ -178,14 +188,19 @@ impl<D: Disk> Offloader<D> {
         })
     }
 
-    fn relocate(&mut self, usage: &ValueUsage) -> bool {
+    fn relocate(&mut self) -> bool {
         let Some(from) = self.scan_cursor else {
             return false;
         };
-        // A full cache can take a little more, and then evicts other values.
-        let bytes_max = self.budget.bytes().saturating_add(self.budget.bytes() / 8);
-        let copy_bytes = bytes_max.saturating_sub(usage.cached_bytes());
-        self.scan_cursor = self.offloads.relocate(from, &mut self.files, copy_bytes);
+        let allowance = match self.offloads.is_compacting() {
+            true => (self.budget.bytes() / RETAINED_DIVISOR).saturating_sub(self.retained_bytes),
+            false => 0,
+        };
+        let mut bytes_left = allowance;
+        self.scan_cursor = self
+            .offloads
+            .relocate(from, &mut self.files, &mut bytes_left);
+        self.retained_bytes += allowance - bytes_left;
         if self.scan_cursor.is_none() {
             self.relocator.on_store_moved();
         }

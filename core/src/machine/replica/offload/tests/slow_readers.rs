@@ -150,8 +150,8 @@ fn no_reader_keeps_a_replaced_checkpoint_whose_space_is_needed() {
 }
 
 #[test]
-fn history_that_a_watch_retains_keeps_replaced_checkpoints_only_beyond_the_cache_budget() {
-    for (budget, keeps_checkpoints) in [(KEYS / 2 * VALUE_BYTES, false), (0, true)] {
+fn history_that_a_watch_retains_keeps_replaced_checkpoints_only_beyond_its_share_of_the_cache() {
+    for (budget, keeps_checkpoints) in [(KEYS * VALUE_BYTES, false), (16 * VALUE_BYTES, true)] {
         let mut member = Member::with_file_backed_values();
         member.offloader.set_budget(CacheBudget::new(budget));
         let view = member.store.view();
@@ -164,7 +164,7 @@ fn history_that_a_watch_retains_keeps_replaced_checkpoints_only_beyond_the_cache
         }
         let replaced_bytes = member.offloader.replaced_bytes().unwrap() as usize;
         match keeps_checkpoints {
-            true => assert!(replaced_bytes > 3 * KEYS * VALUE_BYTES),
+            true => assert!(replaced_bytes > KEYS * VALUE_BYTES),
             false => assert_eq!(replaced_bytes, 0),
         }
         assert!(view.history((0, 0), KEYS) == retained);
