@@ -65,12 +65,15 @@ async fn half_closed_stream_ends_after_its_last_watch() {
 }
 
 #[tokio::test]
-async fn proxy_cancels_a_half_closed_stream() {
+async fn proxy_cancels_a_half_closed_stream_unless_it_was_denied() {
     let member = Member::single().started();
     let proxy = crate::grpc_proxy::proxy(&member, &[]);
     let requests = vec![requests::watch("k", "", 0), cancel(0)];
-    let responses = send_and_half_close(&proxy.channel(), requests).await;
+    let responses = send_and_half_close(&proxy.channel(), requests.clone()).await;
     assert_eq!(read_to_end(responses).await, (2, Code::Cancelled));
+    requests::enable_auth(member.channel()).await;
+    let responses = send_and_half_close(&proxy.channel(), requests).await;
+    assert_eq!(read_to_end(responses).await, (1, Code::Ok));
 }
 
 #[tokio::test]

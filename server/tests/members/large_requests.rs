@@ -57,7 +57,7 @@ fn a_json_transaction_can_be_nested_as_deeply_as_any_other() {
 }
 
 #[tokio::test]
-async fn the_proxy_rejects_a_transaction_over_its_send_limit_as_etcd_does() {
+async fn the_proxy_rejects_a_request_over_its_send_limit_as_etcd_does() {
     let member = Member::single().started();
     let proxy = proxy(&member, &["--max-send-bytes", "1000"]);
     let mut kv = KvClient::new(proxy.channel());
@@ -65,4 +65,8 @@ async fn the_proxy_rejects_a_transaction_over_its_send_limit_as_etcd_does() {
     let error = "trying to send message larger than max (1001 vs. 1000)";
     assert_rejected(kv.txn(txn(989)).await, (Code::ResourceExhausted, error));
     kv.txn(txn(988)).await.unwrap();
+    let (key, expected) = ("k".repeat(998), (Code::ResourceExhausted, error));
+    assert_rejected(kv.put(requests::put(&key, "")).await, expected);
+    assert_rejected(kv.range(requests::get(&key)).await, expected);
+    assert_rejected(kv.delete_range(requests::delete(&key, "")).await, expected);
 }

@@ -71,6 +71,7 @@ impl Kv for KvProxy {
         self.check_key(&range.key)?;
         self.namespace
             .prefix_range(&mut range.key, &mut range.range_end);
+        self.upstream.check_size(range.encoded_len())?;
         let (cached, generation) = self.cache.look_up(&caller, &range);
         if range.serializable {
             if let Some(hit) = cached {
@@ -104,6 +105,7 @@ impl Kv for KvProxy {
         let mut put = request.into_inner();
         self.check_key(&put.key)?;
         self.namespace.prefix_put(&mut put);
+        self.upstream.check_size(put.encoded_len())?;
         let _invalidation = self
             .cache
             .invalidate_on_drop(vec![(put.key.clone(), Bytes::new())]);
@@ -125,6 +127,7 @@ impl Kv for KvProxy {
         self.check_key(&delete.key)?;
         self.namespace
             .prefix_range(&mut delete.key, &mut delete.range_end);
+        self.upstream.check_size(delete.encoded_len())?;
         let range = (delete.key.clone(), delete.range_end.clone());
         let _invalidation = self.cache.invalidate_on_drop(vec![range]);
         let pending = self.upstream.call(false, |channel| {

@@ -217,6 +217,17 @@ impl Upstream {
         pending.await
     }
 
+    /// Applies `--max-send-bytes` to a request. tonic would report a broken stream instead.
+    pub(super) fn check_size(&self, bytes: usize) -> Result<(), Status> {
+        let bytes_max = self.send_bytes_max;
+        if bytes > bytes_max {
+            return Err(Status::resource_exhausted(format!(
+                "trying to send message larger than max ({bytes} vs. {bytes_max})"
+            )));
+        }
+        Ok(())
+    }
+
     /// Sends an encoded transaction on behalf of `caller`, with failover if it is `read_only`.
     pub(super) async fn txn(
         &self,
@@ -224,12 +235,7 @@ impl Upstream {
         encoded: &Bytes,
         read_only: bool,
     ) -> Reply<pb::TxnResponse> {
-        let (bytes, bytes_max) = (encoded.len(), self.send_bytes_max);
-        if bytes > bytes_max {
-            return Err(Status::resource_exhausted(format!(
-                "trying to send message larger than max ({bytes} vs. {bytes_max})"
-            )));
-        }
+        self.check_size(encoded.len())?;
         let pending = self.call(read_only, |channel| async {
             let mut grpc = Grpc::new(channel).max_decoding_message_size(self.receive_bytes_max);
             let ready = grpc.ready().await;

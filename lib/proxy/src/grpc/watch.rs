@@ -48,6 +48,7 @@ struct ClientStream {
     watchers: Watchers,
     /// The next ID to try for a create request that does not specify a watch ID.
     next_id: i64,
+    has_rejected: bool,
 }
 
 /// The tasks of a stream's watchers, by watch ID. Dropping this aborts them.
@@ -96,6 +97,7 @@ impl Watch for WatchProxy {
             responses,
             watchers: Watchers::default(),
             next_id: 0,
+            has_rejected: false,
         };
         tokio::spawn(client_stream.run(request.into_inner()));
         Ok(Response::new(ReceiverStream::new(stream)))
@@ -120,8 +122,11 @@ impl ClientStream {
                 return;
             }
         }
-        // As in etcd's proxy. With OK, jetcd would complete a closed watcher's listener again.
-        let _ = self.fail(Status::cancelled("context canceled")).await;
+        // With OK, jetcd would complete a closed watcher's listener again. But after a rejection it
+        // retries on a new stream, and an error on this one would close the watcher for good.
+        if !self.has_rejected {
+            let _ = self.fail(Status::cancelled("context canceled")).await;
+        }
     }
 
     async fn send(&self, response: pb::WatchResponse) -> Result<(), ()> {
@@ -164,7 +169,10 @@ impl ClientStream {
             .subscribe(&topic, create_request.start_revision);
         let subscription = match subscribed.await {
             Ok(subscription) => subscription,
-            Err(SubscribeError::Rejected(response)) => return self.send(*response).await,
+            Err(SubscribeError::Rejected(response)) => {
+                self.has_rejected = true;
+                return self.send(*response).await;
+            }
             Err(SubscribeError::Failed(status)) => return self.fail(status).await,
         };
         if create_request.watch_id == 0 {
@@ -213,7 +221,8 @@ impl ClientStream {
         Err(())
     }
 
-    async fn reject(&self, reason: &str) -> Result<(), ()> {
+    async fn reject(&mut self, reason: &str) -> Result<(), ()> {
+        self.has_rejected = true;
         self.send(pb::WatchResponse {
             header: Some(pb::ResponseHeader::default()),
             watch_id: INVALID_WATCH_ID,
