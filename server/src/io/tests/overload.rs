@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use http_body_util::{BodyExt as _, Full};
 use prost::Message;
 use quorate_core::mvcc::Store;
@@ -315,9 +317,20 @@ async fn unread_transactions_wait_for_memory_and_other_connections_do_not() {
     let mut compressed = quiet.send_compressed(Gzip).accept_compressed(Gzip);
     let response = compressed.txn(txn).await.unwrap().into_inner();
     assert_eq!(response.responses, expected.responses[..1]);
-    // The later transactions get their memory from the earlier ones.
-    let first = stalled.await.unwrap().swap_remove(0);
-    assert_eq!(first.collect().await.unwrap_err().code(), Code::Unavailable);
+    // The later transactions get their memory from those that have stalled longest.
+    let bodies = stalled
+        .await
+        .unwrap()
+        .into_iter()
+        .map(http_body_util::BodyExt::collect);
+    let mut results: FuturesUnordered<_> = bodies.collect();
+    let error = loop {
+        if let Err(error) = results.next().await.expect("a call was ended") {
+            break error;
+        }
+    };
+    assert_eq!(error.code(), Code::Unavailable);
+    drop(results);
     wait_until("the release", async || state.gates.responses.is_idle()).await;
 }
 
