@@ -310,7 +310,7 @@ mod tests {
         assert_eq!(count("availability"), 11);
         assert_eq!(count("availability --stability"), 3);
         assert_eq!(count("availability --overload"), 1);
-        assert_eq!(count("availability --etcd e --survival a,b"), 44);
+        assert_eq!(count("availability --etcd e --survival a,b"), 45);
     }
 
     #[test]
