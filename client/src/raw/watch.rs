@@ -53,6 +53,7 @@ pub struct Watches {
     pub(crate) history: History,
     waits_for_leader: bool,
     merges_fragments: bool,
+    has_resumed: bool,
     /// The earliest time for the next attempt to open a stream.
     reopen_at: Option<Instant>,
     /// The reason why the last attempt to open a stream failed.
@@ -123,6 +124,7 @@ impl Client {
             history: History::default(),
             waits_for_leader: false,
             merges_fragments: false,
+            has_resumed: false,
             reopen_at: None,
             open_error: None,
             log: RetryLog::default(),
@@ -182,6 +184,11 @@ impl Watches {
         if let Some(stream) = &mut self.stream {
             stream.request_progress();
         }
+    }
+
+    /// Returns whether a watcher has ever resumed on a new stream.
+    pub fn has_resumed(&self) -> bool {
+        self.has_resumed
     }
 
     /// Returns the next response and the indexes of the watchers that it applies to. A watcher's
@@ -340,6 +347,7 @@ impl Watches {
                 watcher.request.start_revision = header.revision + 1;
             }
             let was_confirmed = std::mem::replace(&mut watcher.is_confirmed, true);
+            self.has_resumed |= was_confirmed;
             return (!was_confirmed).then(|| vec![index]);
         }
         if response.watch_id == BROADCAST_WATCH_ID && !response.canceled {

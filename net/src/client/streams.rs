@@ -64,6 +64,12 @@ impl Watches<'_> {
         self.raw.request_progress();
     }
 
+    /// Returns whether a watcher has ever resumed on a new stream.
+    #[doc(hidden, alias = "unstable")]
+    pub fn has_resumed(&self) -> bool {
+        self.raw.has_resumed()
+    }
+
     /// Like [`Self::next`], but also returns the response that confirms a watcher's creation.
     #[doc(hidden, alias = "unstable")]
     pub async fn next_or_created(

@@ -148,6 +148,11 @@ async fn forward_changes(
             () = tokio::time::sleep_until(send_at.unwrap_or_else(Instant::now)),
                 if send_at.is_some() => {}
         }
+        // The cluster may have been recreated. The browser resumes, and reloads its views.
+        if watches.has_resumed() {
+            let message = "the connection to the cluster was interrupted";
+            return Err(ApiError::new(StatusCode::BAD_GATEWAY, message));
+        }
         sender.send_line(&line).await?;
         line.is_restart = false;
         line.changes.clear();
