@@ -14,6 +14,21 @@ export function difference(before, after) {
     const changed = between(a.slice(begin, a.length - end), b.slice(begin, b.length - end));
     return [...a.slice(0, begin).map(same), ...changed, ...a.slice(a.length - end).map(same)];
 }
+/** Pairs removed lines with the added lines that follow them, and maps the index of each to the other's text. */
+export function counterparts(lines) {
+    const others = new Map();
+    let removed = [];
+    lines.forEach(({ mark, text }, index) => {
+        if (mark === " ")
+            removed = [];
+        if (mark === "-")
+            removed.push(index);
+        const old = mark === "+" ? removed.shift() : undefined;
+        if (old !== undefined)
+            others.set(old, text).set(index, lines[old].text);
+    });
+    return others;
+}
 function between(a, b) {
     // How far each diagonal was reached after each number of steps.
     const reached = [];

@@ -44,13 +44,16 @@ export function importFile() {
     }
     async function read() {
         const chosen = file.files?.[0];
-        area.value = "";
-        reset();
         if (!chosen)
             return;
+        // Otherwise, choosing the same file again fires no `change` event.
+        file.value = "";
+        area.value = "";
+        reset();
+        const number = inputs;
         try {
             const text = new TextDecoder("utf-8", { fatal: true }).decode(await chosen.arrayBuffer());
-            if (chosen !== file.files?.[0])
+            if (number !== inputs)
                 return;
             area.value = text;
             reset();
@@ -86,7 +89,10 @@ export function importFile() {
             void preview();
         });
         const omitted = differing.length - LISTED_MAX;
-        fill(body, h("p", {}, summaryOf(previewed)), boxes, differing.slice(0, LISTED_MAX).map(rowOf), omitted > 0 && h("p", { class: "muted" }, `… ${grouped(omitted)} more`));
+        // A truncated list must show the overwritten keys, and then the skipped ones, before the new ones.
+        const rank = ({ action, before }) => (action === "skip" ? 1 : before ? 0 : 2);
+        const listed = differing.toSorted((a, b) => rank(a) - rank(b)).slice(0, LISTED_MAX);
+        fill(body, h("p", {}, summaryOf(previewed)), boxes, listed.map(rowOf), omitted > 0 && h("p", { class: "muted" }, `… ${grouped(omitted)} more`));
         const writes = differing.filter((change) => change.action === "write");
         if (writes.length)
             actions.append(confirmButton(`Write ${plural(writes.length, "key")}`, "main", () => write(writes)));

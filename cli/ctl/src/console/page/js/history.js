@@ -23,7 +23,7 @@ export class HistoryView {
     history = { versions: [], hasMore: false, unsearched: 0, oldest: 1 };
     /** The older and the newer side of the diff. Until the user chooses, they are the last two versions. */
     chosen;
-    compared = "";
+    compared;
     isExtending = false;
     constructor(key, signal) {
         this.key = key;
@@ -36,7 +36,11 @@ export class HistoryView {
     async load() {
         const page = await poll("history", { key: this.key, before: this.before, deep: false });
         const known = this.history.versions;
-        const overlap = page.versions.findIndex((version) => version.modified === known[0]?.modified);
+        // A recreated cluster reuses revisions.
+        const isKnown = ({ modified, value }) => modified === known[0]?.modified && value === known[0].value;
+        const overlap = page.versions.findIndex(isKnown);
+        if (overlap < 0)
+            this.compared = undefined;
         const canJoin = overlap >= 0 && page.oldest === this.history.oldest && known.length + overlap <= VERSIONS_MAX;
         this.history = canJoin ? { ...this.history, versions: page.versions.slice(0, overlap).concat(known) } : page;
         await this.draw();

@@ -27,7 +27,7 @@ async function show() {
     showing = new AbortController();
     const { signal } = showing;
     document.body.dataset.view = view;
-    for (const dialog of document.querySelectorAll("dialog"))
+    for (const dialog of document.querySelectorAll("dialog:not(.busy)"))
         dialog.remove();
     for (const link of document.querySelectorAll("nav a")) {
         const isHere = link.getAttribute("href") === addressOf({ view, key: "" });
@@ -97,7 +97,7 @@ async function showClusterIfUnavailable() {
         return;
     const isUnavailable = await poll("cluster", {}).then(({ overview }) => overview.service === "noQuorum", 
     // Listing the members fails if it needs a login, which needs a quorum.
-    (error) => isFromQuoratectl(error) && !live.isConnected);
+    (error) => isFromQuoratectl(error) && !live.isCurrent);
     if (isUnavailable && location.hash === opened)
         go({ view: "cluster", key: "" });
 }

@@ -52,6 +52,10 @@ export function review(intent, onClose = () => { }) {
     async function write({ before, lease }) {
         notice.hidden = true;
         try {
+            // A recreated cluster reuses revisions, so the transaction's comparison of the revision is not enough.
+            const { version } = await ask("key", { key, revision: 0 });
+            if (version?.value !== before?.value)
+                return await showConflict();
             await ask("change", changeOf(key, value, lease, before));
             isWritten = true;
             dialog.close();

@@ -1,10 +1,10 @@
-// The notices below the header: the prefix filter, and the reason why the page is not live.
+// The notices below the header: a past revision, the prefix filter, and the reason why the page is not live.
 import { ask } from "./api.js";
 import { button, h, keyText, quoted, update } from "./dom.js";
 import { sentence } from "./format.js";
 import { live, onUpdate, startWatch } from "./live.js";
 import { prefixOf } from "./permit.js";
-import { redraw, saveStart, state } from "./state.js";
+import { placeOf, redraw, saveStart, state } from "./state.js";
 /** Limits the page to the keys with `prefix`. */
 export function setFilter(prefix) {
     if (prefix === state.start)
@@ -21,8 +21,8 @@ export function filterButton(prefix) {
 export function statusDot() {
     const dot = h("span", { class: "dot bad", role: "status" });
     onUpdate(() => {
-        dot.classList.toggle("bad", !live.isConnected);
-        dot.title = live.isConnected ? `live: revision ${live.revision}` : live.error || "Connecting…";
+        dot.classList.toggle("bad", !live.isCurrent);
+        dot.title = live.isCurrent ? `live: revision ${live.revision}` : live.error || "Connecting…";
         dot.setAttribute("aria-label", dot.title);
     });
     return dot;
@@ -31,7 +31,8 @@ export function statusNotices() {
     const element = h("div", { class: "status" });
     let readable = [];
     let lastError = "";
-    const draw = () => update(element, state.start && filterNotice(), live.error && errorNotice(readable));
+    const draw = () => update(element, state.revision > 0 && pastNotice(), state.start && filterNotice(), live.error && errorNotice(readable));
+    addEventListener("hashchange", draw);
     onUpdate(async () => {
         draw();
         if (live.error === lastError)
@@ -43,12 +44,22 @@ export function statusNotices() {
     });
     return element;
 }
+function pastNotice() {
+    const words = placeOf(location.hash).view === "keys"
+        ? `Keys as they were at revision ${state.revision}.`
+        : `The Keys page shows revision ${state.revision}, so the console is read-only.`;
+    const back = button("Back to latest", () => {
+        state.revision = 0;
+        redraw();
+    });
+    return h("p", { class: "notice warn bar past" }, h("span", {}, words), back);
+}
 function filterNotice() {
     return h("p", { class: "notice bar" }, h("span", {}, "Showing only keys with the prefix ", keyText(state.start, state.separator)), button("Show all keys", () => setFilter(""), { class: "plain" }));
 }
 function errorNotice(readable) {
     const isDenied = readable.length > 0 && !readable.some((prefix) => state.start.startsWith(prefix));
-    return h("p", { class: "notice warn bar", role: "status" }, h("span", {}, h("b", {}, "Not live. "), quoted(sentence(live.error)), isDenied ? " Your user may read only some keys." : " The keys shown may be outdated. Reconnecting…"), isDenied && readable.map(filterButton));
+    return h("p", { class: "notice warn bar", role: "status" }, h("span", {}, h("b", {}, "Not live. "), quoted(sentence(live.error)), isDenied ? " Your user may read only some keys." : " The keys shown may be outdated until the page catches up."), isDenied && readable.map(filterButton));
 }
 /** Returns the prefixes that the roles of a user other than root may read. */
 async function readablePrefixes() {

@@ -335,10 +335,10 @@ export class TreeView {
         this.draw();
     }
     /** Puts changes where they belong, as far as their folders are open, and lights them up. */
-    apply({ events, isRestart }) {
+    apply({ events, mustReload }) {
         if (state.revision !== 0)
             return;
-        if (isRestart && this.hasRead) {
+        if (mustReload && this.hasRead) {
             const { view, key } = placeOf(location.hash);
             this.reload();
             if (view === "keys")

@@ -1,6 +1,6 @@
 // A value as people read it: coloured and foldable, or in hexadecimal digits; and what differs between two.
 import { hexLines, size, textOf } from "./bytes.js";
-import { difference } from "./diff.js";
+import { counterparts, difference } from "./diff.js";
 import { fill, h, lineOf, update } from "./dom.js";
 import { plural } from "./format.js";
 import { decode, isKubernetes, yaml } from "./kubernetes.js";
@@ -9,6 +9,10 @@ import { colours, folds, laidOut, languageOf, readable } from "./text.js";
 const LINES_MAX = 2000;
 /** Unchanged lines around a change. */
 const CONTEXT = 3;
+/** Unchanged characters around the change in a long line. */
+const CONTEXT_CHARS = 40;
+/** A shorter run of unchanged characters is shown in full. */
+const ELIDED_CHARS_MIN = 100;
 let schema;
 /** The forms that a value can be shown in, the best one first. */
 export async function formsOf(value) {
@@ -123,13 +127,14 @@ export async function differenceView(before, after) {
         if (line.mark !== " ")
             near.fill(true, Math.max(0, place - CONTEXT), place + CONTEXT + 1);
     });
+    const others = counterparts(lines);
     const rows = [];
     let place = 0;
     for (; place < lines.length && rows.length < LINES_MAX; place++) {
         const { mark, text } = lines[place];
         if (near[place]) {
             const kind = mark === "+" ? "added" : mark === "-" ? "removed" : "";
-            rows.push(h("div", { class: kind }, `${mark} `, lineOf(text)));
+            rows.push(h("div", { class: kind }, `${mark} `, changedPart(text, others.get(place))));
         }
         else if (place === 0 || near[place - 1]) {
             const next = near.indexOf(true, place);
@@ -140,4 +145,21 @@ export async function differenceView(before, after) {
     const omitted = lines.slice(place).filter((line) => line.mark !== " ").length;
     return h("div", { class: "stack" }, omitted > 0 &&
         h("p", { class: "notice warn" }, `This diff is too long, and omits its last ${plural(omitted, "changed line")}.`), h("div", { class: "lines difference", tabindex: 0, role: "region", "aria-label": "Difference" }, rows));
+}
+/** Shows a line without the long start and end that it shares with `other`. */
+function changedPart(text, other) {
+    if (other === undefined)
+        return lineOf(text);
+    const [chars, otherChars] = [[...text], [...other]];
+    const shortest = Math.min(chars.length, otherChars.length);
+    let head = 0;
+    while (head < shortest && chars[head] === otherChars[head])
+        head++;
+    let tail = 0;
+    while (head + tail < shortest && chars.at(-1 - tail) === otherChars.at(-1 - tail))
+        tail++;
+    const elided = (shared) => (shared - CONTEXT_CHARS >= ELIDED_CHARS_MIN ? shared - CONTEXT_CHARS : 0);
+    const note = (count) => count > 0 && h("i", { class: "muted" }, `[${plural(count, "unchanged character")}]`);
+    const shown = chars.slice(elided(head), chars.length - elided(tail));
+    return [note(elided(head)), lineOf(shown.join("")), note(elided(tail))];
 }

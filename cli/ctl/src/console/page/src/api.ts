@@ -331,6 +331,13 @@ export function isConflict(error: unknown): boolean {
   return error instanceof Refused && error.status === 409;
 }
 
+/** Returns whether a failed write was certainly not applied, as opposed to a timeout or a lost response. */
+export function isRejected(error: unknown): boolean {
+  if (!(error instanceof Refused)) return false;
+  // quoratectl passes on all errors of the cluster with one status.
+  return (error.status >= 400 && error.status < 500) || error.message.includes("permission denied");
+}
+
 /** Returns whether quoratectl reported the error, as opposed to a failure to reach quoratectl. */
 export function isFromQuoratectl(error: unknown): boolean {
   return error instanceof Refused && error.status !== 0;

@@ -1,5 +1,5 @@
 // The dialog that deletes all keys under a prefix.
-import { ask, type Deleted, type DeletePreview, isConflict } from "./api.js";
+import { ask, type Deleted, type DeletePreview, isConflict, isRejected } from "./api.js";
 import { type Bytes, bytesOf, shellWord } from "./bytes.js";
 import { confirmButton, conflictButtons, errorNotice, messageOf, openDialog, show } from "./dialog.js";
 import { button, type Child, fill, h, keyText } from "./dom.js";
@@ -30,19 +30,28 @@ export function deletePrefix(prefix: Bytes): void {
     notice.hidden = true;
     try {
       const deleted = await ask("deletePrefix", shown);
-      fill(body, describeResult(shown, deleted));
-      // The user may have closed the dialog while the request was in flight.
-      if (!dialog.isConnected) document.body.appendChild(dialog).showModal();
-      // Only this dialog shows the undo command, so a double-click must not close it.
-      fill(
-        actions,
-        confirmButton("Done", "", () => dialog.close()),
-        h("span", { class: "gap" }),
-      );
+      finish(describeResult(shown, deleted));
     } catch (error) {
+      // The browser resends a request if its connection closes, so the delete can conflict with itself.
+      const isUnknown = isConflict(error) ? !(await hasKeys()) : !isRejected(error);
+      if (isUnknown) return finish(describeUnknown(shown, error));
       show(notice, sentence(messageOf(error)));
       if (isConflict(error)) fill(actions, conflictButtons(button("Count again", count), cancel, "Delete"));
     }
+  }
+
+  function hasKeys(): Promise<boolean> {
+    return ask("previewDelete", { prefix }).then(
+      ({ count }) => count > 0,
+      () => false,
+    );
+  }
+
+  function finish(result: Child) {
+    fill(body, result);
+    // Only this dialog shows the undo command, so a double-click must not close it.
+    const done = confirmButton("Done", "", () => dialog.close());
+    fill(actions, done, h("span", { class: "gap" }));
   }
 }
 
@@ -66,13 +75,6 @@ function describe({ count, keys, revision }: DeletePreview): Child {
 }
 
 function describeResult(shown: DeletePreview, { count, revision }: Deleted): Child {
-  const words = undoCommand(shown.prefix, revision);
-  const command = words.map((word, index) => [index > 0 && " ", h("span", {}, word)]);
-  const copy = button("Copy", async () => {
-    await navigator.clipboard.writeText(words.join(" "));
-    copy.textContent = "Copied";
-  });
-  const flag = (name: string) => h("code", {}, name);
   return [
     h(
       "p",
@@ -80,22 +82,46 @@ function describeResult(shown: DeletePreview, { count, revision }: Deleted): Chi
       `Deleted ${plural(count, "key")} at revision ${revision}.`,
       count < shown.count && ` Another client deleted ${plural(shown.count - count, "key")} at the same time.`,
     ),
-    h("p", {}, "To undo this, run the following command, with the TLS flags that you passed to the console:"),
+    describeUndo(undoCommand(shown.prefix, [`--rev=${revision - 1}`, `--unchanged-since=${revision}`])),
+  ];
+}
+
+function describeUnknown({ prefix, revision }: DeletePreview, error: unknown): Child {
+  const cause = isConflict(error) ? "The keys changed after they were counted." : sentence(messageOf(error));
+  return [
+    h("p", { class: "notice bad", role: "alert" }, `${cause} The keys may have been deleted, so check the folder.`),
+    describeUndo(undoCommand(prefix, [`--rev=${revision}`])),
+  ];
+}
+
+function describeUndo(words: string[]): Child {
+  const command = words.map((word, index) => [index > 0 && " ", h("span", {}, word)]);
+  const copy = button("Copy", async () => {
+    await navigator.clipboard.writeText(words.join(" "));
+    copy.textContent = "Copied";
+  });
+  const flag = (name: string) => h("code", {}, name);
+  return [
+    h("p", {}, "To undo the delete, run the following command, with the TLS flags that you passed to the console:"),
     h("div", { class: "card command" }, h("code", {}, command), copy),
     h(
       "p",
       { class: "muted" },
       ["After a compaction, it needs ", flag("--backup"), ". "],
       ["Keys with a lease need ", flag("--with-leases"), ", or ", flag("--make-permanent"), " if the lease is gone."],
+      words.includes("--") && [" Add flags before ", flag("--"), "."],
     ),
   ];
 }
 
-function undoCommand(prefix: Bytes, revision: number): string[] {
+function undoCommand(prefix: Bytes, revisionFlags: string[]): string[] {
   const { endpoints, user } = state.about;
   const flags = [`--endpoints=${endpoints.join(",")}`, ...(user ? [`--user=${user}`] : [])].map(bytesOf);
   // An argument cannot contain a zero byte. A shorter prefix selects the same keys, because of the revisions.
   const [argument = ""] = prefix.split("\0");
-  const words = ["undo", "--prefix", `--rev=${revision - 1}`, `--unchanged-since=${revision}`, "--", argument];
-  return ["quoratectl", ...flags, ...words].map(shellWord);
+  // Flags that the user appends after `--` would count as arguments.
+  const words = ["undo", "--prefix", ...revisionFlags, ...(argument.startsWith("-") ? ["--"] : []), argument];
+  // quoratectl rejects a flag whose environment variable is also set.
+  const env = ["env", "-u", "ETCDCTL_ENDPOINTS", ...(user ? ["-u", "ETCDCTL_USER"] : [])];
+  return [...env, "quoratectl", ...flags, ...words].map(shellWord);
 }

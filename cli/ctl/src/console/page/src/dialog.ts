@@ -1,7 +1,7 @@
 // Dialogs, the buttons that confirm a write, and error notices.
 import { button, type Child, h } from "./dom.js";
 
-/** Opens a modal dialog. Escape closes it, and navigation removes it without a `close` event. */
+/** Opens a modal dialog. Unless it is busy, Escape closes it, and navigation removes it without a `close` event. */
 export function openDialog(title: Child, ...children: Child[]): HTMLDialogElement {
   const closer = button("✕", () => dialog.close(), { class: "plain", "aria-label": "Close" });
   const dialog: HTMLDialogElement = h(
@@ -17,15 +17,13 @@ export function openDialog(title: Child, ...children: Child[]): HTMLDialogElemen
 
 /**
  * A button that acts on what is shown above it. It ignores the second click of a double-click and a held key, because
- * the user began those before the button appeared. It is disabled while `act` runs.
+ * the user began those before the button appeared. Its dialog is busy while `act` runs.
  */
 export function confirmButton(label: string, kind: string, act: () => unknown): HTMLButtonElement {
   const onclick = async (event: MouseEvent) => {
     if (event.detail > 1) return;
-    element.disabled = true;
     element.textContent = "Working…";
-    await act();
-    element.disabled = false;
+    await whileBusy(element.closest("dialog")!, act);
     element.textContent = label;
   };
   const onkeydown = (event: KeyboardEvent) => {
@@ -33,6 +31,24 @@ export function confirmButton(label: string, kind: string, act: () => unknown): 
   };
   const element = h("button", { type: "button", class: kind, onclick, onkeydown }, label);
   return element;
+}
+
+/** Keeps a dialog open and its controls disabled while `act` runs, because a sent write cannot be canceled. */
+async function whileBusy(dialog: HTMLDialogElement, act: () => unknown): Promise<void> {
+  const controls = dialog.querySelectorAll(":is(button, input, textarea):enabled");
+  const setBusy = (isBusy: boolean) => {
+    for (const control of controls) control.toggleAttribute("disabled", isBusy);
+    dialog.classList.toggle("busy", isBusy);
+    // Chromium lets a page refuse only the first Escape, and Safari does not support `closedby`.
+    dialog.oncancel = isBusy ? (event) => event.preventDefault() : null;
+    dialog.setAttribute("closedby", isBusy ? "none" : "closerequest");
+  };
+  setBusy(true);
+  try {
+    await act();
+  } finally {
+    setBusy(false);
+  }
 }
 
 /**

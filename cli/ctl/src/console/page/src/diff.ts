@@ -21,6 +21,19 @@ export function difference(before: string, after: string): Line[] {
   return [...a.slice(0, begin).map(same), ...changed, ...a.slice(a.length - end).map(same)];
 }
 
+/** Pairs removed lines with the added lines that follow them, and maps the index of each to the other's text. */
+export function counterparts(lines: Line[]): Map<number, string> {
+  const others = new Map<number, string>();
+  let removed: number[] = [];
+  lines.forEach(({ mark, text }, index) => {
+    if (mark === " ") removed = [];
+    if (mark === "-") removed.push(index);
+    const old = mark === "+" ? removed.shift() : undefined;
+    if (old !== undefined) others.set(old, text).set(index, lines[old]!.text);
+  });
+  return others;
+}
+
 function between(a: string[], b: string[]): Line[] {
   // How far each diagonal was reached after each number of steps.
   const reached: Map<number, number>[] = [];

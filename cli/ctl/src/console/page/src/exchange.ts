@@ -60,12 +60,15 @@ export function importFile(): void {
 
   async function read() {
     const chosen = file.files?.[0];
+    if (!chosen) return;
+    // Otherwise, choosing the same file again fires no `change` event.
+    file.value = "";
     area.value = "";
     reset();
-    if (!chosen) return;
+    const number = inputs;
     try {
       const text = new TextDecoder("utf-8", { fatal: true }).decode(await chosen.arrayBuffer());
-      if (chosen !== file.files?.[0]) return;
+      if (number !== inputs) return;
       area.value = text;
       reset();
     } catch {
@@ -98,11 +101,14 @@ export function importFile(): void {
       void preview();
     });
     const omitted = differing.length - LISTED_MAX;
+    // A truncated list must show the overwritten keys, and then the skipped ones, before the new ones.
+    const rank = ({ action, before }: PlannedKey) => (action === "skip" ? 1 : before ? 0 : 2);
+    const listed = differing.toSorted((a, b) => rank(a) - rank(b)).slice(0, LISTED_MAX);
     fill(
       body,
       h("p", {}, summaryOf(previewed)),
       boxes,
-      differing.slice(0, LISTED_MAX).map(rowOf),
+      listed.map(rowOf),
       omitted > 0 && h("p", { class: "muted" }, `… ${grouped(omitted)} more`),
     );
     const writes = differing.filter((change) => change.action === "write");

@@ -30,7 +30,7 @@ async function show(): Promise<void> {
   showing = new AbortController();
   const { signal } = showing;
   document.body.dataset.view = view;
-  for (const dialog of document.querySelectorAll("dialog")) dialog.remove();
+  for (const dialog of document.querySelectorAll("dialog:not(.busy)")) dialog.remove();
   for (const link of document.querySelectorAll("nav a")) {
     const isHere = link.getAttribute("href") === addressOf({ view, key: "" });
     if (isHere) link.setAttribute("aria-current", "page");
@@ -101,7 +101,7 @@ async function showClusterIfUnavailable(): Promise<void> {
   const isUnavailable = await poll("cluster", {}).then(
     ({ overview }) => overview.service === "noQuorum",
     // Listing the members fails if it needs a login, which needs a quorum.
-    (error) => isFromQuoratectl(error) && !live.isConnected,
+    (error) => isFromQuoratectl(error) && !live.isCurrent,
   );
   if (isUnavailable && location.hash === opened) go({ view: "cluster", key: "" });
 }

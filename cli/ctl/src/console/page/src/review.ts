@@ -74,6 +74,9 @@ export function review(intent: Intent, onClose: (isWritten: boolean) => void = (
   async function write({ before, lease }: Proposal): Promise<void> {
     notice.hidden = true;
     try {
+      // A recreated cluster reuses revisions, so the transaction's comparison of the revision is not enough.
+      const { version } = await ask("key", { key, revision: 0 });
+      if (version?.value !== before?.value) return await showConflict();
       await ask("change", changeOf(key, value, lease, before));
       isWritten = true;
       dialog.close();

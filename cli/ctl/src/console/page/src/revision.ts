@@ -9,7 +9,9 @@ export function revisionPicker(): HTMLElement {
   const notice = errorNotice();
   const controls = h("div");
   const opener = button("View a past revision…", open, { class: "plain" });
+  let picked = 0;
   fill(controls, opener);
+  addEventListener("hashchange", closeIfReset);
   return h("div", { class: "moment" }, controls, notice);
 
   async function open() {
@@ -31,10 +33,7 @@ export function revisionPicker(): HTMLElement {
     };
     const range = h("input", { type: "range", ...bounds, "aria-label": "Revision", oninput, onchange: pick });
     const number = h("input", { type: "number", ...bounds, "aria-label": "Revision number", onchange: pick });
-    const banner = h("p", { class: "notice warn", hidden: true });
-    const shown = h("b");
-    fill(banner, "Keys as they were at revision ", shown, ". ", button("Back to latest", close));
-    fill(controls, banner, h("div", { class: "bar" }, range, number));
+    fill(controls, h("div", { class: "bar" }, range, number));
     range.focus();
 
     function pick() {
@@ -44,20 +43,22 @@ export function revisionPicker(): HTMLElement {
       if (!Number.isInteger(revision) || revision < oldest || revision > max) {
         return show(notice, `Enter a revision from ${oldest} to ${max}.`);
       }
-      range.value = shown.textContent = String(revision);
-      banner.hidden = revision === max;
+      range.value = String(revision);
       goTo(revision === max ? 0 : revision);
     }
   }
 
-  function close() {
+  /** Closes the slider after "Back to latest". */
+  function closeIfReset() {
+    if (state.revision === picked) return;
+    picked = state.revision;
+    notice.hidden = true;
     fill(controls, opener);
-    goTo(0);
   }
 
   function goTo(revision: number) {
     notice.hidden = true;
-    state.revision = revision;
+    state.revision = picked = revision;
     redraw();
   }
 }

@@ -1,11 +1,11 @@
-// The notices below the header: the prefix filter, and the reason why the page is not live.
+// The notices below the header: a past revision, the prefix filter, and the reason why the page is not live.
 import { ask } from "./api.js";
 import type { Bytes } from "./bytes.js";
 import { button, type Child, h, keyText, quoted, update } from "./dom.js";
 import { sentence } from "./format.js";
 import { live, onUpdate, startWatch } from "./live.js";
 import { prefixOf } from "./permit.js";
-import { redraw, saveStart, state } from "./state.js";
+import { placeOf, redraw, saveStart, state } from "./state.js";
 
 /** Limits the page to the keys with `prefix`. */
 export function setFilter(prefix: Bytes): void {
@@ -24,8 +24,8 @@ export function filterButton(prefix: Bytes): HTMLElement {
 export function statusDot(): HTMLElement {
   const dot = h("span", { class: "dot bad", role: "status" });
   onUpdate(() => {
-    dot.classList.toggle("bad", !live.isConnected);
-    dot.title = live.isConnected ? `live: revision ${live.revision}` : live.error || "Connecting…";
+    dot.classList.toggle("bad", !live.isCurrent);
+    dot.title = live.isCurrent ? `live: revision ${live.revision}` : live.error || "Connecting…";
     dot.setAttribute("aria-label", dot.title);
   });
   return dot;
@@ -35,7 +35,14 @@ export function statusNotices(): HTMLElement {
   const element = h("div", { class: "status" });
   let readable: Bytes[] = [];
   let lastError = "";
-  const draw = () => update(element, state.start && filterNotice(), live.error && errorNotice(readable));
+  const draw = () =>
+    update(
+      element,
+      state.revision > 0 && pastNotice(),
+      state.start && filterNotice(),
+      live.error && errorNotice(readable),
+    );
+  addEventListener("hashchange", draw);
   onUpdate(async () => {
     draw();
     if (live.error === lastError) return;
@@ -45,6 +52,18 @@ export function statusNotices(): HTMLElement {
     draw();
   });
   return element;
+}
+
+function pastNotice(): Child {
+  const words =
+    placeOf(location.hash).view === "keys"
+      ? `Keys as they were at revision ${state.revision}.`
+      : `The Keys page shows revision ${state.revision}, so the console is read-only.`;
+  const back = button("Back to latest", () => {
+    state.revision = 0;
+    redraw();
+  });
+  return h("p", { class: "notice warn bar past" }, h("span", {}, words), back);
 }
 
 function filterNotice(): Child {
@@ -66,7 +85,7 @@ function errorNotice(readable: Bytes[]): Child {
       {},
       h("b", {}, "Not live. "),
       quoted(sentence(live.error)),
-      isDenied ? " Your user may read only some keys." : " The keys shown may be outdated. Reconnecting…",
+      isDenied ? " Your user may read only some keys." : " The keys shown may be outdated until the page catches up.",
     ),
     isDenied && readable.map(filterButton),
   );

@@ -339,9 +339,9 @@ export class TreeView {
   }
 
   /** Puts changes where they belong, as far as their folders are open, and lights them up. */
-  private apply({ events, isRestart }: Update): void {
+  private apply({ events, mustReload }: Update): void {
     if (state.revision !== 0) return;
-    if (isRestart && this.hasRead) {
+    if (mustReload && this.hasRead) {
       const { view, key } = placeOf(location.hash);
       this.reload();
       if (view === "keys") void this.reveal(key);

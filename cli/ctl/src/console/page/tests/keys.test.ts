@@ -1,10 +1,10 @@
 // The key pages among other clients: a write is what was last shown, and a view is current or says that it is not.
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { after, afterEach, before, describe, test } from "node:test";
-import type { Page } from "playwright-core";
+import type { Page, Route } from "playwright-core";
 import {
   type Cluster,
   CTL,
@@ -75,6 +75,13 @@ async function reviewDraft(text: string): Promise<void> {
   await dialog().getByLabel("Value").fill(text);
   await button("Review the change").click();
   await page.locator("dialog .added").first().waitFor();
+}
+
+/** Runs an undo command, with flags at its end and the endpoint in its environment. */
+function runUndo(command: string): void {
+  const flags = [...cluster.flags.filter((flag) => flag.startsWith("--cacert")), "--password=secret", "--yes"];
+  const env = { PATH: `${dirname(CTL)}:${process.env.PATH}`, ETCDCTL_ENDPOINTS: cluster.urls[0] };
+  execFileSync("bash", ["-c", `${command} ${flags.join(" ")}`], { env, stdio: "pipe" });
 }
 
 for (const setting of settings().filter(({ isTls }) => isTls)) {
@@ -464,6 +471,146 @@ for (const setting of settings().filter(({ isTls }) => isTls)) {
       await confirm("Revoke the lease").click();
       await sees("its keys have changed");
       assert.equal(stored("/unseen"), "1");
+    });
+
+    test("a dialog stays open until its write ends, and shows the failure", async () => {
+      await open("");
+      const request = new Promise<Route>((resolve) => void page.route("**/api/import", resolve));
+      await button(/^Import/).click();
+      await chooseFile('{"/busy": "mine"}');
+      await button("Preview").click();
+      await button("Write 1 key").click();
+      const held = await request;
+      assert.ok((await confirm("Cancel").isDisabled()) && (await confirm("Close").isDisabled()));
+      for (let count = 0; count < 3; count++) await page.keyboard.press("Escape");
+      await page.goto(`${address}#changes`);
+      await page.locator(".changes").waitFor();
+      put("/busy", "theirs");
+      await held.continue();
+      await dialog().getByText("write conflict").waitFor();
+      await page.keyboard.press("Escape");
+      await closed();
+    });
+
+    test("an import reads a file again when it is chosen again", async () => {
+      const file = join(folder(), "in.json");
+      await open("");
+      await button(/^Import/).click();
+      for (const value of ["first", "corrected"]) {
+        writeFileSync(file, JSON.stringify({ "/again": value }));
+        await page.getByLabel("File").setInputFiles(file);
+        await button("Preview").click();
+        await button("Write 1 key").waitFor();
+      }
+      await button("Write 1 key").click();
+      await closed();
+      assert.equal(stored("/again"), "corrected");
+    });
+
+    test("a long import preview lists the overwritten keys first", async () => {
+      put("/preview/z", "old");
+      await open("");
+      await button(/^Import/).click();
+      const keys = [...Array.from({ length: 250 }, (_, index) => index), "z"];
+      await chooseFile(JSON.stringify(keys.map((name) => ({ key: `/preview/${name}`, value: "new" }))));
+      await button("Preview").click();
+      assert.equal(await dialog().locator("summary .key").first().innerText(), "/preview/z");
+    });
+
+    for (const fate of ["lost", "resent"]) {
+      test(`a ${fate} folder delete shows an undo command that accepts more flags`, async () => {
+        put(`/${fate}/a`, "1");
+        await open(at(`/${fate}/`));
+        await page.route("**/api/deletePrefix", async (route) => {
+          await route.fetch();
+          await (fate === "lost" ? route.abort() : route.continue());
+        });
+        await button("Delete folder…").click();
+        await confirm("Delete 1 key").click({ trial: true });
+        put("/unrelated", "");
+        await confirm("Delete 1 key").click();
+        await sees("The keys may have been deleted");
+        assert.deepEqual(keysUnder(`/${fate}/`), []);
+        runUndo(await page.locator(".command code").innerText());
+        assert.equal(stored(`/${fate}/a`), "1");
+      });
+    }
+
+    test("another value at the same revision is a conflict, and a reconnect reloads the views", async () => {
+      put("/reused/a", "NEW");
+      const relay = await startRelay(Number(new URL(address).port));
+      await openLive("#changes", address.replace(/:\d+/, `:${relay.port}`));
+      // Until the routes are removed, the page reads an earlier cluster with the same revisions.
+      await page.route(/api\/(key|folder)$/, async (route) => {
+        const text = await (await route.fetch()).text();
+        await route.fulfill({ body: text.replace('"NEW"', '"OLD"').replace('["a"]', '["a","gone"]') });
+      });
+      await page.goto(page.url().replace("#changes", at("/reused/a")));
+      await row("gone").waitFor();
+      await reviewDraft("mine");
+      await page.unrouteAll({ behavior: "wait" });
+      await confirm("Save").click();
+      await page.locator("dialog .removed", { hasText: "NEW" }).waitFor();
+      assert.equal(stored("/reused/a"), "NEW");
+      relay.setBlocked(true);
+      await sees("Not live.");
+      relay.setBlocked(false);
+      await page.locator(".value .lines", { hasText: "NEW" }).waitFor();
+      await row("gone").waitFor({ state: "detached" });
+    });
+
+    test("a tab without a watch says so and polls, until a hidden tab releases its watch", async () => {
+      put("/tabs", "old");
+      await openLive(at("/tabs"));
+      const first = page;
+      for (let count = 2; count <= 7; count++) {
+        page = await first.context().newPage();
+        await page.goto(address + at("/tabs"));
+        await (count <= 4 ? page.locator(".dot:not(.bad)").waitFor() : sees("Only 4 tabs"));
+      }
+      put("/tabs", "new");
+      for (const tab of [first, page]) await tab.locator(".value .lines", { hasText: "new" }).waitFor();
+      for (const tab of first.context().pages().slice(0, -1)) {
+        await tab.evaluate(() => Object.defineProperty(document, "hidden", { value: true }));
+      }
+      await page.locator(".dot:not(.bad)").waitFor();
+      await first.locator(".dot.bad").waitFor();
+    });
+
+    test("a watch that falls behind is not live until it catches up", async () => {
+      await openLive("#changes");
+      // The cluster seems far ahead of every change that the watch delivers.
+      const ahead = get("/").header.revision + 1000;
+      await page.route("**/api/key", (route) => route.fulfill({ json: { revision: ahead, version: null } }));
+      const writer = setInterval(() => put("/behind", ""), 500);
+      await sees("Keys change faster than this page receives").finally(() => clearInterval(writer));
+      await page.locator(".dot.bad").waitFor();
+      await page.locator(".dot:not(.bad)").waitFor();
+    });
+
+    test("a past revision is announced on a phone, and on the Leases page", async () => {
+      for (const value of ["old", "new"]) put("/announced", value);
+      const revision = get("/announced").kvs[0].mod_revision - 1;
+      await open(at("/announced"));
+      await button("View a past revision…").click();
+      await page.getByLabel("Revision number").fill(String(revision));
+      await page.keyboard.press("Enter");
+      await page.setViewportSize({ width: 390, height: 780 });
+      await sees(`Keys as they were at revision ${revision}`);
+      await page.getByRole("link", { name: "Leases" }).click();
+      await sees("so the console is read-only");
+      await button("Back to latest").click();
+      await page.getByRole("link", { name: "Keys", exact: true }).click();
+      await button("View a past revision…").waitFor();
+    });
+
+    test("the diff of a long line shows its change without scrolling", async () => {
+      put("/wide", `${"x".repeat(5000)}old`);
+      await open(at("/wide"));
+      await page.setViewportSize({ width: 390, height: 780 });
+      await reviewDraft(`${"x".repeat(5000)}new`);
+      assert.match(await page.locator("dialog .added").innerText(), /^\+ \[4,960 unchanged characters\]x{40}new$/);
+      assert.ok(await page.locator("dialog .difference").evaluate((diff) => diff.scrollWidth <= diff.clientWidth));
     });
 
     describe("a user who may read one prefix", () => {
