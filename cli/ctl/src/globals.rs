@@ -640,7 +640,11 @@ fn client_config(
     let defaults = Config::default();
     Ok(Config {
         endpoints: endpoints.map_err(Failure::arguments)?,
-        dial_timeout: flags.dial_timeout,
+        dial_timeout: match flags.dial_timeout {
+            // etcdctl then leaves the limit to gRPC, which allows 20 s for each attempt.
+            Duration::ZERO => Duration::from_secs(20),
+            timeout => timeout,
+        },
         call_timeout: match timeout {
             CallTimeout::FromFlag => Some(flags.command_timeout),
             CallTimeout::Fixed(time) => Some(time),

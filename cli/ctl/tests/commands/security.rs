@@ -76,6 +76,8 @@ fn mutual_tls_succeeds() {
     assert_eq!(call(&address.to_string(), &[], &variables), success);
     let unverified = ["--insecure-skip-tls-verify", "--cert", &cert, "--key", &key];
     assert_eq!(call(&address.to_string(), &unverified, &[]), success);
+    let without_limit = [&tls_flags[..], &["--dial-timeout=0s"]].concat();
+    assert_eq!(call(&address.to_string(), &without_limit, &[]), success);
     // An endpoint with an `http://` scheme uses plaintext even if TLS flags are given, so the put
     // succeeds against a server without TLS.
     let (plain, _) = server::start();
