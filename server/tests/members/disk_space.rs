@@ -291,11 +291,16 @@ async fn a_volume_that_has_space_but_allows_no_new_file_counts_as_full() {
     }
     let member = on_tmpfs(Member::single(), "size=400m,nr_inodes=64").started();
     // Under a btrfs quota, too, even the scratch file that measures the limit cannot be created.
-    let mut files = (0..).map(|number| member.data_dir.join(format!("other{number}")));
-    files.find(|it| std::fs::write(it, "").is_err());
-    let request = pb::DefragmentRequest {};
-    member.maintenance().defragment(request).await.unwrap_err();
-    wait_until("the shortage", async || is_full(&member)).await;
+    // The member frees a replaced checkpoint's inode in the background, so fill the volume again.
+    wait_until("the shortage", async || {
+        // Without a new write, `Defragment` needs no file. The put fails once the member is full.
+        let _ = member.try_put("k", "").await;
+        let mut files = (0..).map(|number| member.data_dir.join(format!("other{number}")));
+        files.find(|it| std::fs::write(it, "").is_err());
+        let request = pb::DefragmentRequest {};
+        member.maintenance().defragment(request).await.is_err() && is_full(&member)
+    })
+    .await;
     mount_tmpfs(&member.data_dir, "remount,nr_inodes=128");
     retry::until_accepted(NO_SPACE, async || put(&member, 1).await).await;
 }
