@@ -40,10 +40,9 @@ impl Response {
             return None;
         }
         let answers = read_answers(&mut decoder, counts.answers, query.query_type());
-        let further = usize::from(counts.authorities) + usize::from(counts.additionals);
-        let mut further = (0..further).map_while(|_| RawRecord::read(&mut decoder));
+        let mut remaining = std::iter::from_fn(|| RawRecord::read(&mut decoder));
         // The first byte of an OPT record's TTL extends the response code (RFC 6891).
-        if let Some(options) = further.find(|it| it.kind == RecordType::OPT) {
+        if let Some(options) = remaining.find(|it| it.kind == RecordType::OPT) {
             metadata.merge_response_code(options.ttl.to_be_bytes()[0]);
         }
         Some(Self { metadata, answers })

@@ -18,10 +18,10 @@ enum Behavior {
 }
 use Behavior::{Edits, Knows, Returns, Silent, Truncates};
 
-// The offsets of the low bytes of the header's record counts.
-const ANSWERS: usize = 7;
-const AUTHORITIES: usize = 9;
-const ADDITIONALS: usize = 11;
+// The offsets of the low bytes of the header's record counts, named as in RFC 1035.
+const ANCOUNT: usize = 7;
+const NSCOUNT: usize = 9;
+const ARCOUNT: usize = 11;
 
 /// Appends a record for the root domain, and increments the record count at the offset `section`.
 fn append(bytes: &mut Vec<u8>, section: usize, kind: RecordType, ttl: u32, data: &[u8]) {
@@ -111,11 +111,11 @@ async fn a_later_server_counts_only_if_the_earlier_ones_fail() {
 #[tokio::test]
 async fn invalid_records_that_were_not_requested_are_ignored() {
     let edits: [fn(&mut Vec<u8>); 5] = [
-        |it| it[ADDITIONALS] = 2,
-        |it| append(it, ANSWERS, RecordType::TXT, 60, b""),
-        |it| append(it, AUTHORITIES, RecordType::SOA, 60, b"x"),
-        |it| append(it, ADDITIONALS, RecordType::AAAA, 60, &[127, 0, 0, 1]),
-        |it| (0..2).for_each(|_| append(it, ADDITIONALS, RecordType::OPT, 0, b"")),
+        |it| it[ARCOUNT] = 2,
+        |it| append(it, ANCOUNT, RecordType::TXT, 60, b""),
+        |it| append(it, NSCOUNT, RecordType::SOA, 60, b"x"),
+        |it| append(it, ARCOUNT, RecordType::AAAA, 60, &[127, 0, 0, 1]),
+        |it| (0..2).for_each(|_| append(it, ARCOUNT, RecordType::OPT, 0, b"")),
     ];
     for (number, edit) in edits.into_iter().enumerate() {
         let found = query("", &[serve(Edits(edit)).await]).await;
@@ -125,11 +125,11 @@ async fn invalid_records_that_were_not_requested_are_ignored() {
 
 #[tokio::test]
 async fn an_unusable_response_fails_without_a_timeout() {
-    let missing_answer = Edits(|it| it[ANSWERS] = 2);
+    let missing_answer = Edits(|it| it[ANCOUNT] = 2);
     let error = query("", &[serve(missing_answer).await]).await.unwrap_err();
     assert!(matches!(error.cause, Cause::Malformed), "{error:?}");
 
-    let bad_version = Edits(|it| append(it, ADDITIONALS, RecordType::OPT, 1 << 24, b""));
+    let bad_version = Edits(|it| append(it, ARCOUNT, RecordType::OPT, 1 << 24, b""));
     let error = query("", &[serve(bad_version).await]).await.unwrap_err();
     assert!(matches!(error.cause, Cause::Misbehaving), "{error:?}");
 }
