@@ -36,7 +36,6 @@
 
 mod case;
 pub mod check;
-mod compat;
 pub mod embedded;
 mod engine;
 mod oracle;
@@ -45,60 +44,55 @@ mod runtime;
 pub mod scenario;
 mod search;
 
-pub use self::case::load;
 #[doc(hidden)]
 pub use self::case::points;
+pub use self::case::{load, options, plan};
+pub use self::engine::run;
 #[doc(hidden)]
-pub use self::compat::modules::budget;
-#[doc(hidden)]
-pub use self::compat::modules::crash_points;
-#[doc(hidden)]
-pub use self::compat::modules::decisions;
-#[doc(hidden)]
-pub use self::compat::modules::model;
-#[doc(hidden)]
-pub use self::compat::modules::network;
-#[doc(hidden)]
-pub use self::compat::modules::record;
-#[doc(hidden)]
-pub use self::compat::modules::world;
-#[doc(hidden)]
-pub use self::compat::reports::page;
-pub use self::compat::root::*;
-#[doc(hidden)]
-pub use self::compat::search::cause;
-#[cfg(feature = "museum")]
-#[doc(hidden)]
-pub use self::compat::search::museum;
-#[doc(hidden)]
-pub use self::compat::search::shrink;
-pub use self::compat::{options, plan, run};
+pub use self::engine::world;
 pub use self::oracle::history;
+#[doc(hidden)]
+pub use self::oracle::model;
 #[doc(hidden)]
 pub use self::report::debug;
 #[doc(hidden)]
 pub use self::report::evidence;
 #[doc(hidden)]
+pub use self::report::page;
+#[doc(hidden)]
+pub use self::runtime::budget;
+#[doc(hidden)]
 pub use self::runtime::clock;
+#[doc(hidden)]
+pub use self::runtime::decisions;
 #[doc(hidden)]
 pub use self::runtime::disk;
 #[doc(hidden)]
+pub use self::runtime::network;
+#[doc(hidden)]
 pub use self::runtime::random;
+#[doc(hidden)]
+pub use self::runtime::record;
 #[doc(hidden)]
 pub use self::runtime::trace;
 pub use self::runtime::version;
 #[doc(hidden)]
-pub use self::search::disaster;
+pub use self::search::cause;
+#[doc(hidden)]
+pub use self::search::crash_points;
+#[cfg(feature = "museum")]
+#[doc(hidden)]
+pub use self::search::museum;
 #[doc(hidden)]
 pub use self::search::parallel;
+#[doc(hidden)]
+pub use self::search::shrink;
 
-/// Internal: the versions of the public modules that this workspace uses. Their fault plans are
-/// typed, and can gain new kinds of fault and trigger in any release. Their failures carry a
-/// diagnosis.
+/// Internal: the items that only this workspace uses.
 #[cfg_attr(doc, doc(hidden, alias = "unstable"))]
 pub mod internal {
     pub use crate::case::{deployment, options, plan};
-    pub use crate::check::outcome::{Checked, DiagnosedViolation, Diagnosis};
+    pub use crate::check::outcome::{Checked, Diagnosis};
     pub use crate::check::symptoms::Symptom;
     pub use crate::engine::clients::workload::generator;
     pub use crate::engine::run;

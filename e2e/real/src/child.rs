@@ -141,7 +141,7 @@ impl SingleRun {
                 command: &command,
                 schedule: &format!("{about}\n{faults}{remarks}"),
                 record: &result.record(),
-                failure: result.diagnosed_failure().as_ref(),
+                failure: result.failure().as_ref(),
                 findings: Findings::default(),
             },
         )?;
@@ -171,8 +171,8 @@ fn summary_json(result: &RunResult, scenario_setup: &SupportedScenario, page: &P
     });
     json!({
         "verdict": if violation.is_none() { "pass" } else { "fail" },
-        "checker": violation.map(|violation| violation.property),
-        "anomaly": result.diagnosed_failure().map(|it| it.anomaly().to_owned()),
+        "checker": violation.map(|violation| violation.property()),
+        "anomaly": result.failure().map(|it| it.anomaly().to_owned()),
         "message": violation.map(|violation| &violation.detail),
         "calls": result.calls.0,
         "answered": result.calls.1,

@@ -1,7 +1,6 @@
 //! Describes the server binary under test. Also builds the etcd command-line flags that set each
 //! member's name and addresses.
 
-pub use crate::compat::server::*;
 use std::path::{Path, PathBuf};
 
 use quorate_testkit::Member;

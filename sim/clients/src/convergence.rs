@@ -7,13 +7,12 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
-use quorate_sim::check::Violation;
 use quorate_sim::check::linearizability::{self, Read};
-use quorate_sim::internal::{Checked, DiagnosedViolation, Symptom};
+use quorate_sim::check::{Checked, Violation};
+use quorate_sim::internal::Symptom;
 use tokio::time::{Instant, sleep};
 
 use crate::checker::{LogChecker, only_revision};
-pub use crate::compat::convergence::*;
 use crate::recorder::HistoryRecorder;
 
 /// The deadline and polling intervals for the final checks.
@@ -40,7 +39,7 @@ pub struct MemberClient {
 impl ConvergenceTimeouts {
     /// Fails if the deadline has passed. The error is a violation of the liveness property
     /// `converge.live`, with the message that `describe` returns.
-    pub fn check(&self, describe: impl FnOnce() -> String) -> Result<(), Violation> {
+    pub fn check(&self, describe: impl FnOnce() -> String) -> Checked {
         if Instant::now() < self.deadline {
             return Ok(());
         }
@@ -60,7 +59,7 @@ async fn progress_of(client: &Client) -> Option<(u64, u64, usize)> {
 pub async fn wait_for_convergence(
     members: &[MemberClient],
     timeouts: &ConvergenceTimeouts,
-) -> Result<u64, Violation> {
+) -> Checked<u64> {
     for MemberClient { name, client } in members {
         loop {
             let put = pb::PutRequest {
@@ -126,7 +125,7 @@ pub async fn max_commit_index(members: &[MemberClient]) -> u64 {
 /// Checks that each member's final keys and leases match the reference model, and that all members
 /// return the same `HashKV`. Then checks the recorded client history.
 #[doc(hidden, alias = "unstable")]
-pub async fn diagnose_final_state(
+pub async fn check_final_state(
     checker: &mut LogChecker,
     members: &[MemberClient],
     recorder: &HistoryRecorder,
@@ -134,9 +133,8 @@ pub async fn diagnose_final_state(
 ) -> Checked {
     let newest = checker.ledger.model().revision();
     for MemberClient { name, client } in members {
-        let unavailable = |error: ClientError| {
-            DiagnosedViolation::new("converge.live", format!("{name}: {error}"))
-        };
+        let unavailable =
+            |error: ClientError| Violation::new("converge.live", format!("{name}: {error}"));
         let everything = pb::RangeRequest {
             key: Bytes::from_static(b"\0"),
             range_end: Bytes::from_static(b"\0"),
@@ -170,7 +168,7 @@ pub async fn diagnose_final_state(
     compare_hashes(checker, members, timeouts).await?;
     loop {
         let history = recorder.history().clone();
-        match checker.diagnose(&history) {
+        match checker.check(&history) {
             // A watch client has not received an event yet. The client may be reconnecting, so
             // check again until the deadline.
             Err(violation)
@@ -195,9 +193,8 @@ async fn compare_hashes(
         let mut hashes = Vec::new();
         for MemberClient { name, client } in members {
             let hash = client.hash_kv(0).await;
-            let hash = hash.map_err(|error| {
-                DiagnosedViolation::new("converge.live", format!("{name}: {error}"))
-            })?;
+            let hash =
+                hash.map_err(|error| Violation::new("converge.live", format!("{name}: {error}")))?;
             hashes.push((hash.hash, hash.compact_revision, hash.hash_revision));
         }
         let all_equal = hashes.iter().all(|hash| *hash == hashes[0]);

@@ -1,6 +1,5 @@
 //! The client history: every request and response, with its invocation and completion time.
 
-pub use crate::compat::history::*;
 use quorate_core::internal::interface::Response;
 use quorate_core::request::is_read_only;
 use quorate_proto::etcdserverpb as pb;

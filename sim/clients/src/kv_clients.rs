@@ -13,7 +13,6 @@ use quorate_sim::internal::generator::{
 };
 use tokio::time::sleep;
 
-pub use crate::compat::kv_clients::*;
 use crate::history::{CallResponse, Outcome, Request};
 use crate::recorder::HistoryRecorder;
 use crate::requests;

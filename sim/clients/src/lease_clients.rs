@@ -14,7 +14,6 @@ use quorate_sim::random::Stream;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-pub use crate::compat::lease_clients::*;
 use crate::history::{CallResponse, Outcome, Request};
 use crate::kv_clients::{RETRY_DELAY, send};
 use crate::recorder::HistoryRecorder;

@@ -37,7 +37,6 @@
 
 pub mod black_box;
 pub mod checker;
-mod compat;
 pub mod convergence;
 #[doc(hidden, alias = "unstable")]
 pub mod go;
@@ -52,4 +51,3 @@ pub mod recorder;
 pub mod requests;
 pub mod watchers;
 pub mod workload;
-pub use self::compat::root::*;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-pub use crate::compat::member_log::*;
 use quorate_core::internal::interface::Write;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Entry;
-use quorate_sim::internal::{Checked, DiagnosedViolation, Symptom};
+use quorate_sim::check::{Checked, Violation};
+use quorate_sim::internal::Symptom;
 
 /// The Raft log entries that one member has appended.
 #[derive(Clone, Debug, Default)]
@@ -97,13 +97,13 @@ pub fn merge_committed(logs: &BTreeMap<MemberId, MemberLog>, last: u64) -> Check
             let detail = format!(
                 "no member has entry {index} in its Raft log, although the applied index is {last}"
             );
-            return Err(DiagnosedViolation::new(Symptom::LogGap, detail));
+            return Err(Violation::new(Symptom::LogGap, detail));
         };
         if let Some(other) = entries.iter().find(|other| **other != entry) {
             let detail = format!(
                 "members have different entries at index {index} (applied index {last}): {entry:?} and {other:?}"
             );
-            return Err(DiagnosedViolation::new("raft.log-matching", detail));
+            return Err(Violation::new("raft.log-matching", detail));
         }
         merged.push(entry.clone());
     }
@@ -166,7 +166,7 @@ mod tests {
             steps.iter().for_each(|step| step.apply(&mut log));
             (member, log)
         });
-        let log = committed_log(&logs.collect(), 3).map_err(|violation| violation.property)?;
+        let log = merge_committed(&logs.collect(), 3).map_err(|violation| violation.property())?;
         Ok(log.iter().map(|entry| entry.term).collect())
     }
 

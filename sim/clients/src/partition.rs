@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-pub use crate::compat::partition::*;
 use quorate_sim::internal::plan::{Direction, Shape};
 use quorate_sim::random::Stream;
 

@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-pub use crate::compat::plan::*;
 use quorate_sim::internal::plan::{Fault, Field, Subject, Target, Term, Trigger};
 use quorate_sim::random::Stream;
 
@@ -16,8 +15,6 @@ use quorate_sim::random::Stream;
 pub struct FaultSchedule {
     faults: Vec<Fault>,
     states: Vec<FaultState>,
-    /// The faults as the released constructor received them.
-    pub(crate) released: Vec<quorate_sim::plan::Fault>,
 }
 
 /// Tracks whether one fault has started or ended.
@@ -62,13 +59,9 @@ impl ClusterView for EmptyView {
 impl FaultSchedule {
     /// Creates a schedule in which no fault has started.
     #[doc(hidden)]
-    pub fn from_plan(faults: Vec<Fault>) -> Self {
+    pub fn new(faults: Vec<Fault>) -> Self {
         let states = vec![FaultState::default(); faults.len()];
-        Self {
-            faults,
-            states,
-            ..Self::default()
-        }
+        Self { faults, states }
     }
 
     /// Adds a fault that was not planned.
@@ -248,7 +241,7 @@ mod tests {
             until = { when = \"leader.committed > 20\", at_most = \"5s\" }\n\
             [[fault]]\ndo = \"crash\"\nnode = \"cut.target\"\nfrom = { when = \"cut.over\" }\nfor = \"1s\"\n";
         let scenario = Scenario::parse("p.toml", text).unwrap();
-        let mut plan = FaultSchedule::from_plan(scenario.sample(1).options.plan);
+        let mut plan = FaultSchedule::new(scenario.sample(1).options.plan);
         let second = Duration::from_secs;
         assert_eq!(
             plan.next_to_start(Duration::from_millis(999), &EmptyView),

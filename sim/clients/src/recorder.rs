@@ -12,7 +12,6 @@ use quorate_net::client::{Client, ClientError, Config, Endpoint, User};
 use quorate_proto::internal::errors;
 use quorate_sim::random::{Purpose, Stream};
 
-pub use crate::compat::recorder::*;
 use crate::go;
 use crate::history::{Call, CallResponse, History, Outcome, Request};
 

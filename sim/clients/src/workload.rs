@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-pub use crate::compat::workload::*;
 use quorate_sim::load::{Group, SessionWork, WatchStart, Work};
 
 /// The clients of one run and their parameters.

@@ -34,20 +34,20 @@ pub(crate) fn analyze(world: &World, violation: &Violation) -> Value {
     let at_ns = world.violated_ns.unwrap_or_default();
     let event = world.timeline.number_at(at_ns);
     let seconds = at_ns as f64 / 1e9;
-    let hint = match world.subject.suspects(violation.property) {
+    let hint = match world.subject.suspects(violation.property()) {
         Some((work, modules)) => format!(
             "event {event} at {seconds:.3} s, {work} (inferred from the symptom): {}",
             modules.join(" or ")
         ),
         None => format!("event {event} at {seconds:.3} s; the module is unknown"),
     };
-    let own = PROPERTIES.iter().find(|it| it.0 == violation.property);
-    let shared = Property::find(violation.property).map(Property::description);
+    let own = PROPERTIES.iter().find(|it| it.0 == violation.property());
+    let shared = Property::find(violation.property()).map(Property::description);
     let details = Details {
         rule: own
             .map(|it| it.2)
             .or(shared)
-            .unwrap_or(violation.property)
+            .unwrap_or(violation.property())
             .to_owned(),
         evidence: Record::default().simplify(&violation.detail),
         detected: Some((event, at_ns)),

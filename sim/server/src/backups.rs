@@ -7,7 +7,7 @@ use quorate_backup::{Inventory, ObjectStore as _, Restore, RestorePoint, Snapsho
 use quorate_core::offline::Replay;
 use quorate_proto::etcdserverpb as pb;
 use quorate_server::simulated::BackupTarget;
-use quorate_sim::check::Violation;
+use quorate_sim::check::{Checked, Violation};
 use quorate_sim::model::Model;
 use tokio::time::{Instant, sleep};
 
@@ -19,7 +19,7 @@ pub(crate) const DIGEST_BYTES: usize = 32;
 /// The time within which the backup of a healthy cluster must contain every write.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) async fn check(model: &Model) -> Result<(), Violation> {
+pub(crate) async fn check(model: &Model) -> Checked {
     if world::with(|world| world.features.backup_failure_ppm.is_none()) {
         return Ok(());
     }
@@ -66,7 +66,7 @@ async fn restore(revision: i64) -> Result<Replay, Box<dyn Error>> {
     Ok(restore.finish()?.replay)
 }
 
-fn compare(restored: &Replay, model: &Model, revision: i64) -> Result<(), Violation> {
+fn compare(restored: &Replay, model: &Model, revision: i64) -> Checked {
     world::with(|world| world.count("backup.restore"));
     let found = restored.view().read_range(&all_keys());
     if found.is_ok_and(|it| it.kvs.iter().eq(model.keys_at(revision))) {

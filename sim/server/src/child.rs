@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::features::{self, Features};
 use crate::options::Options;
-use crate::run::{Output, Report, run_with};
+use crate::run::{Output, Report, run};
 use crate::{analysis, scenario, support, world};
 
 /// The wall-clock time after which a run is reported as hung.
@@ -84,8 +84,7 @@ impl Case {
         // madsim's seeded source.
         let seed = self.seed;
         let thread = std::thread::Builder::new().stack_size(64 << 20);
-        let thread =
-            thread.spawn(move || describe(seed, &run_with(seed, options, features, output)));
+        let thread = thread.spawn(move || describe(seed, &run(seed, options, features, output)));
         let result = thread
             .map_err(|error| format!("cannot start a thread: {error}"))?
             .join();
@@ -147,9 +146,9 @@ fn describe(seed: u64, report: &Report) -> Value {
     json!({
         "seed": seed,
         "verdict": if violation.is_some() { "violated" } else { "ok" },
-        "property": violation.map_or("", |violation| violation.property),
+        "property": violation.map_or("", |violation| violation.property()),
         "detail": violation.map_or("", |violation| violation.detail.as_str()),
-        "anomaly": world::with(|world| world.anomaly),
+        "anomaly": violation.and_then(|it| it.diagnosis.symptom.anomaly()),
         "analysis": violation.map(|it| world::with(|world| analysis::analyze(world, it))),
         "trace_hash": report.hash.to_string(),
         "events": report.events,

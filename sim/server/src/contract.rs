@@ -372,7 +372,7 @@ mod tests {
                 noise,
                 ..Features::default()
             };
-            World::begin_with(1, Options::sample(1), features, false);
+            World::begin(1, Options::sample_with_plan(1).0, features, false);
             test();
         });
     }

@@ -34,13 +34,13 @@ pub struct Faults {
 }
 
 impl Faults {
-    pub(crate) fn with_plan(seed: u64, options: Options, plan: Vec<Fault>) -> Self {
+    pub(crate) fn new(seed: u64, options: Options, plan: Vec<Fault>) -> Self {
         let trigger = |(number, fault): (usize, &Fault)| {
             support::event_of(&fault.from).map(|(event, occurrence)| (number, event, occurrence))
         };
         Self {
             event_triggers: plan.iter().enumerate().filter_map(trigger).collect(),
-            plan: FaultSchedule::from_plan(plan),
+            plan: FaultSchedule::new(plan),
             options,
             active: ActiveFaults {
                 rng: Stream::new(seed, Purpose::Faults, 0),

@@ -399,14 +399,14 @@ mod tests {
         let runtime = madsim::runtime::Runtime::new();
         let [sender, receiver] = [0, 1].map(|it| runtime.create_node().ip(member_ip(it)).build());
         runtime.block_on(async move {
-            let mut options = Options::sample(1);
+            let mut options = Options::sample_with_plan(1).0;
             (options.members, options.pieces) = (3, false);
             options.heartbeat = Duration::from_millis(100);
             let features = Features {
                 distant_member: Some(1),
                 ..Features::default()
             };
-            World::begin_with(1, options, features, false);
+            World::begin(1, options, features, false);
             observe(Box::new(Hooks));
             let address = SocketAddr::new(member_ip(1), 2380);
             let received = receiver.spawn(async move {

@@ -13,7 +13,7 @@
 //! time, entropy and the disk are simulated. This crate is slower than `quorate-sim`. It follows
 //! the same fault plans, and reports the faults that it cannot apply.
 //!
-//! [`run::run`] executes one seed. It starts a [`cluster::Cluster`] and its clients, injects
+//! `run::run` executes one seed. It starts a [`cluster::Cluster`] and its clients, injects
 //! [`faults`], heals the cluster, and checks the clients' history against the members' Raft logs.
 //! The [`options::Options`] of a run come from the seed or from a [`scenario`], and [`world`] holds
 //! the state that the run's tasks share.
@@ -34,7 +34,6 @@ mod child;
 #[doc(hidden)]
 pub mod cli;
 pub mod cluster;
-mod compat;
 mod contract;
 mod disk;
 mod durability;

@@ -106,7 +106,12 @@ mod tests {
         healed_at: Option<Duration>,
     ) -> (Duration, Option<&'static str>) {
         madsim::runtime::Runtime::new().block_on(async move {
-            World::begin_with(1, Options::sample(1), Features::default(), false);
+            World::begin(
+                1,
+                Options::sample_with_plan(1).0,
+                Features::default(),
+                false,
+            );
             world::with(|world| {
                 assert_eq!(world.members[0].role, Role::Voter);
                 world.hold(condition, Scope::Member(0), fault);
@@ -115,7 +120,7 @@ mod tests {
             let caller = Caller::new(1, Route::Member(0));
             assert_eq!(until_end(caller, wait, pending::<()>()).await, None);
             let beyond_limit = world::with(|it| it.now()) - contract::latency_max();
-            let property = world::with(|it| Some(it.violation()?.property));
+            let property = world::with(|it| Some(it.violation()?.property()));
             (beyond_limit, property)
         })
     }

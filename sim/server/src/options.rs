@@ -9,8 +9,6 @@ use quorate_sim::load::WatchStart;
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::workload::{ClientWorkload, RequestMix};
 
-pub use crate::compat::options::*;
-
 /// The longest fault phase of a random run. Some runs of `quorate-sim` last for minutes, which
 /// would take too long with whole servers.
 const SAFETY_MAX: Duration = Duration::from_secs(30);
@@ -44,14 +42,6 @@ pub struct Options {
     /// The probability that a power loss tears (partly writes) an unsynced disk sector instead of
     /// discarding it, in parts per million.
     pub torn_ppm: u32,
-    /// If set, further faults are added to `plan` at this mean interval.
-    #[doc(hidden)]
-    pub fault_every: Option<Duration>,
-    /// The kinds of those further faults, each with its relative weight.
-    #[doc(hidden)]
-    pub faults: Vec<(Fault, u64)>,
-    /// The fault plan. It can hold faults that this tier cannot apply, which are skipped.
-    pub plan: Vec<quorate_sim::plan::Fault>,
     /// Whether all members lose power at the end of the workload.
     pub final_blackout: bool,
 }
@@ -106,9 +96,6 @@ impl Options {
             sync: Duration::from_micros(*stream.pick(&[0, 200, 2_000, 10_000])).min(heartbeat / 2),
             pieces: stream.chance(400_000),
             torn_ppm: planned.disk.torn_ppm,
-            fault_every: None,
-            faults: Vec::new(),
-            plan: Vec::new(),
             final_blackout: planned.final_power_loss,
         };
         (options, planned.plan)
@@ -122,8 +109,9 @@ mod tests {
     #[test]
     fn random_run_has_the_fault_plan_of_the_core_simulator() {
         for seed in 0..100 {
-            let (options, planned) = (Options::sample(seed), Case::sample(seed).options);
-            assert_eq!(options.complete_plan(seed), planned.plan);
+            let (options, plan) = Options::sample_with_plan(seed);
+            let planned = Case::sample(seed).options;
+            assert_eq!(plan, planned.plan);
             assert_eq!(options.members as u64, planned.members);
         }
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quorate_net::peer::limits::IO_TIMEOUT;
 use quorate_net::rt::simulated as network;
-use quorate_sim::check::Violation;
 use quorate_sim::check::client::Condition;
+use quorate_sim::check::{Checked, Violation};
 use quorate_sim_clients::convergence::ConvergenceTimeouts;
 use quorate_sim_clients::plan::ClusterView as _;
 use tokio::time::{Instant, sleep};
@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Waits until data arrives on both streams between any two voters. Some seeds then turn the
 /// streams between two followers into black holes, which only the members' own timeouts end.
-pub(crate) async fn check(timeouts: &ConvergenceTimeouts) -> Result<(), Violation> {
+pub(crate) async fn check(timeouts: &ConvergenceTimeouts) -> Checked {
     until_all_live(timeouts.deadline).await?;
     let Some((ends, limit)) = world::with(choose_black_holes) else {
         return Ok(());
@@ -57,7 +57,7 @@ fn choose_black_holes(world: &mut World) -> Option<(Vec<Ends>, Duration)> {
     Some((ends, IO_TIMEOUT))
 }
 
-async fn until_all_live(deadline: Instant) -> Result<(), Violation> {
+async fn until_all_live(deadline: Instant) -> Checked {
     while let Some(missing) = world::with(|world| first_missing(world)) {
         if Instant::now() >= deadline {
             world::blame(Wait::PeerStream);

@@ -69,9 +69,9 @@ mod tests {
     fn excuses<const N: usize>(sizes: u64, indexes: [u64; N]) -> [bool; N] {
         let _sizes = quorate_core::sizes::vary(sizes);
         madsim::runtime::Runtime::new().block_on(async move {
-            let mut options = Options::sample(1);
+            let mut options = Options::sample_with_plan(1).0;
             options.members = 3;
-            World::begin_with(1, options, Features::default(), false);
+            World::begin(1, options, Features::default(), false);
             let mut log = MemberLog::default();
             log.record_write(&Write {
                 entries: (1..=3).map(entry).collect(),

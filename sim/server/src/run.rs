@@ -15,8 +15,7 @@ use madsim::runtime::Handle;
 use quorate_core::lease;
 use quorate_net::rt::simulated as network;
 use quorate_sim::check::ledger::Committed;
-use quorate_sim::check::{Facts, Violation};
-use quorate_sim::internal::{Checked, DiagnosedViolation};
+use quorate_sim::check::{Checked, Facts, Violation};
 use quorate_sim::trace::TraceHash;
 use quorate_sim_clients::checker::{CheckCounts, LogChecker};
 use quorate_sim_clients::convergence::{self, ConvergenceTimeouts, MemberClient};
@@ -67,14 +66,6 @@ pub struct Report {
     pub faults: BTreeMap<&'static str, u64>,
 }
 
-/// Runs `seed` on the current thread. The thread must be new, because thread-local state from an
-/// earlier run would affect the result.
-pub fn run(seed: u64, options: Options, verbose: bool) -> Report {
-    let features = Features::from_released(seed, &options);
-    let output = if verbose { Output::Io } else { Output::Quiet };
-    run_with(seed, options, features, output)
-}
-
 /// How much of its trace a run prints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Output {
@@ -84,14 +75,16 @@ pub(crate) enum Output {
     Io,
 }
 
-pub(crate) fn run_with(seed: u64, options: Options, features: Features, output: Output) -> Report {
+/// Runs `seed` on the current thread. The thread must be new, because thread-local state from an
+/// earlier run would affect the result.
+pub(crate) fn run(seed: u64, options: Options, features: Features, output: Output) -> Report {
     let _sizes = quorate_core::sizes::vary(features.sizes);
     let mut config = madsim::Config::default();
     config.net.send_latency = options.delay.0..options.delay.1;
     let mut runtime = madsim::runtime::Runtime::with_seed_and_config(seed, config);
     runtime.set_time_limit(RUN_TIMEOUT);
     runtime.block_on(async move {
-        World::begin_with(
+        World::begin(
             seed,
             options.clone(),
             features.clone(),
@@ -107,7 +100,7 @@ pub(crate) fn run_with(seed: u64, options: Options, features: Features, output: 
             if let Some(call) = &checks.blamed {
                 attribute(&mut violation, call);
             }
-            world::fail(violation);
+            world::violated(violation);
         }
         report(checks)
     })
@@ -122,7 +115,7 @@ struct RunChecks {
 }
 
 /// Names the client, the member and the time of `call` in the evidence of `violation`.
-fn attribute(violation: &mut DiagnosedViolation, call: &Call) {
+fn attribute(violation: &mut Violation, call: &Call) {
     world::with(|world| {
         if world.violation().is_none() {
             let (client, call_text) = (Location::of_client(call.client), world.describe_call(call));
@@ -138,7 +131,7 @@ async fn run_phases(seed: u64, options: &Options, checks: &mut RunChecks) -> Che
     workload::start(&mut cluster);
     set_delay(options.delay.0, options.delay.1);
     let plan = world::with(|world| world.features.plan.clone());
-    let mut faults = Faults::with_plan(seed, options.clone(), plan);
+    let mut faults = Faults::new(seed, options.clone(), plan);
     faults.inject(&mut cluster).await;
     world::note(|| "the workload stops, and all faults heal".to_owned());
     world::with(|world| {
@@ -306,8 +299,7 @@ async fn check_history(
         };
         Checked::Ok(LogChecker::new(entries, written, lease.ttl_min))
     })?;
-    let verdict =
-        convergence::diagnose_final_state(&mut checker, members, &recorder, timeouts).await;
+    let verdict = convergence::check_final_state(&mut checker, members, &recorder, timeouts).await;
     let blamed = checker
         .blamed
         .map(|it| recorder.history().calls[it].clone());
@@ -315,7 +307,7 @@ async fn check_history(
     checks.own = checker.own;
     checks.blamed = blamed;
     verdict?;
-    Ok(backups::check(checker.ledger.model()).await?)
+    backups::check(checker.ledger.model()).await
 }
 
 fn report(mut checks: RunChecks) -> Report {

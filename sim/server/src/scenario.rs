@@ -31,12 +31,8 @@ use crate::support;
 /// The longest fault phase. The cluster must also converge within the time limit of a run.
 const SAFETY_MAX: Duration = Duration::from_secs(400);
 
-/// Returns the options for one seed of `scenario`, or the reason why that seed cannot run on
-/// madsim. [`Options`] omit the server flags and the auth, checkpoint and backup workloads.
-pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
-    translate(scenario, seed).map(|(options, features)| options.with_released_plan(features.plan))
-}
-
+/// Returns the options and the features for one seed of `scenario`, or the reason why that seed
+/// cannot run on madsim.
 pub(crate) fn translate(scenario: &Scenario, seed: u64) -> Result<(Options, Features), String> {
     if let Some(reason) = &scenario.skipped_in_shell {
         return Err(reason.clone());

@@ -16,14 +16,12 @@ use quorate_sim::check::Violation;
 use quorate_sim::check::client::{Condition, Contract, Scope};
 use quorate_sim::disk::{DiskFaults, SimDisk};
 use quorate_sim::internal::ArmedFault;
-use quorate_sim::internal::DiagnosedViolation;
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim::trace::Trace;
 use quorate_sim_clients::member_log::MemberLog;
 use quorate_sim_clients::recorder::HistoryRecorder;
 use tokio::sync::Notify;
 
-pub use crate::compat::world::*;
 use crate::features::{Features, ROOT_PASSWORD};
 use crate::machines;
 use crate::member::{Member, Role};
@@ -118,20 +116,13 @@ pub struct World {
     pub(crate) subject: Subject,
     /// When the violation occurred. A check of the history finds it later than that.
     pub(crate) violated_ns: Option<u64>,
-    /// The anomaly of `violation`, unless the name of its property applies.
-    pub(crate) anomaly: Option<&'static str>,
     start: Instant,
 }
 
 impl World {
     /// Creates the shared state for a run of `seed`, and stores it in a thread-local. Simulated
     /// time is measured from this call.
-    pub fn begin(seed: u64, options: Options, verbose: bool) {
-        let features = Features::from_released(seed, &options);
-        Self::begin_with(seed, options, features, verbose);
-    }
-
-    pub(crate) fn begin_with(seed: u64, options: Options, features: Features, verbose: bool) {
+    pub(crate) fn begin(seed: u64, options: Options, features: Features, verbose: bool) {
         let machines = features.machines(&options);
         let disks = (0..machines)
             .map(|machine| empty_disk(seed, machine as u64, &options, &features))
@@ -195,7 +186,6 @@ impl World {
             violation: None,
             subject: Subject::default(),
             violated_ns: None,
-            anomaly: None,
             start: Instant::now(),
             network: Stream::new(seed, Purpose::Network, 0),
             work: Stream::new(seed, Purpose::DiskTiming, 0),
@@ -362,14 +352,6 @@ pub fn violated(violation: Violation) {
         world.violation.get_or_insert(violation);
         world.violated_ns.get_or_insert(world.now_ns());
     });
-}
-
-/// Like [`violated`], but keeps the diagnosis for the report.
-pub(crate) fn fail(violation: DiagnosedViolation) {
-    if with(|world| world.violation.is_none()) {
-        with(|world| world.anomaly = violation.diagnosis.symptom.anomaly());
-    }
-    violated(violation.into_plain());
 }
 
 /// The callbacks that the simulated network and the servers invoke.

@@ -9,7 +9,7 @@ use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry};
 
 use super::members::conf_change_of;
-use super::{Facts, Violation, show};
+use super::{Checked, Facts, show};
 
 /// The peer URLs of each member.
 pub type Urls = BTreeMap<MemberId, Vec<String>>;
@@ -79,13 +79,13 @@ impl Addresses {
         member: MemberId,
         applied: u64,
         transport_urls: &Urls,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let expected = self.at(applied);
         let mut others = expected.iter().filter(|(id, _)| **id != member);
         let is_peer = |id: &MemberId| expected.contains_key(id) && *id != member;
         let is_same = others.all(|(id, urls)| transport_urls.get(id) == Some(urls))
             && transport_urls.keys().all(is_peer);
-        facts.expect("members.urls", is_same, || {
+        facts.check("members.urls", is_same, || {
             format!(
                 "{} gave its transport the peer URLs {} at applied index {applied}, but the \
                  committed log gives {}",
@@ -103,9 +103,9 @@ impl Addresses {
         member: MemberId,
         applied: u64,
         found: &Urls,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let expected = self.at(applied);
-        facts.expect("members.urls", found == expected, || {
+        facts.check("members.urls", found == expected, || {
             format!(
                 "{} lists the peer URLs {} at applied index {applied}, but the committed log \
                  gives {}",

@@ -10,8 +10,7 @@ use quorate_core::checkpoint::AuthContents;
 use quorate_core::error::RequestError;
 use quorate_core::types::MemberId;
 
-use super::{Facts, Violation, show};
-pub use crate::compat::check_auth::*;
+use super::{Checked, Facts, show};
 use crate::oracle::model::{Auth, AuthCaller, unreadable_password};
 
 /// Returns whether `error` comes from authentication, authorization, or user and role management.
@@ -46,14 +45,14 @@ pub fn check_read(
     (rules, expected): (&Rules, &Auth),
     identity: &Identity,
     (key, end): (&[u8], &[u8]),
-) -> Result<Result<(), RequestError>, Violation> {
+) -> Checked<Result<(), RequestError>> {
     let caller = AuthCaller {
         user: &identity.user,
         revision: identity.revision,
     };
     let decision = rules.permit_range(identity, key, end);
     let wanted = expected.permits(caller, key, end, false);
-    facts.expect("auth.decision", decision == wanted, || {
+    facts.check("auth.decision", decision == wanted, || {
         format!(
             "{} made the wrong decision on a read of {} by {}: {}",
             show::member(member),
@@ -76,11 +75,11 @@ pub fn check_permit(
     (decision, wanted): (&Result<(), RequestError>, &Result<(), RequestError>),
     identity: &Identity,
     lease: Option<i64>,
-) -> Result<(), Violation> {
+) -> Checked {
     if *decision == Err(RequestError::Stopped) {
         return Ok(());
     }
-    facts.expect("auth.decision", decision == wanted, || {
+    facts.check("auth.decision", decision == wanted, || {
         let leases = lease.map_or("all leases".to_owned(), |id| format!("lease {id}"));
         format!(
             "{} made the wrong lease access decision for {} and {leases}: {}",
@@ -93,15 +92,10 @@ pub fn check_permit(
 
 /// Checks a member's auth-enabled flag and auth revision against `expected`, the reference model's
 /// auth state.
-pub fn check_rules(
-    facts: &mut Facts,
-    member: MemberId,
-    rules: &Rules,
-    expected: &Auth,
-) -> Result<(), Violation> {
+pub fn check_rules(facts: &mut Facts, member: MemberId, rules: &Rules, expected: &Auth) -> Checked {
     let found = (rules.is_enabled(), rules.revision());
     let wanted = (expected.enabled, expected.revision);
-    facts.expect("auth.decision", found == wanted, || {
+    facts.check("auth.decision", found == wanted, || {
         let [found, wanted] = [found, wanted].map(|(is_enabled, revision)| {
             let state = if is_enabled { "enabled" } else { "disabled" };
             format!("auth {state} at auth revision {revision}")
@@ -121,8 +115,8 @@ pub fn check_stored(
     index: u64,
     stored: &AuthContents,
     expected: &Auth,
-) -> Result<(), Violation> {
-    facts.expect("auth.stored", expected.matches_stored(stored), || {
+) -> Checked {
+    facts.check("auth.stored", expected.matches_stored(stored), || {
         let users = show::list(stored.users.iter().map(|user| show::quoted(&user.name)));
         let roles = show::list(stored.roles.iter().map(|role| show::quoted(&role.name)));
         format!(

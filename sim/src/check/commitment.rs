@@ -12,8 +12,7 @@ use quorate_core::types::MemberId;
 
 use super::raft::Position;
 use super::shadow::ShadowLog;
-use super::{Facts, Violation, show};
-pub use crate::compat::check_commitment::*;
+use super::{Checked, Facts, show};
 
 /// Checks Raft's commit rule for `member`, which is the first member to reach the commit index
 /// `now.committed`. The member must be the leader, or have been the leader in `before`, its
@@ -24,7 +23,7 @@ pub fn check_first_commit(
     log: &ShadowLog,
     before: Position,
     now: Position,
-) -> Result<(), Violation> {
+) -> Checked {
     // Find the term in which the member was leader. It might have advanced the commit index as
     // leader and then stepped down. In that case, take the term from its previous state, `before`.
     let leader_term = match (before.leads, now.leads) {
@@ -34,7 +33,7 @@ pub fn check_first_commit(
     };
     let term = log.term(now.committed);
     let is_own_term = leader_term.is_some() && term == leader_term;
-    facts.expect("raft.own-term", is_own_term, || {
+    facts.check("raft.own-term", is_own_term, || {
         let (member, index, term) = (show::member(member), now.committed, term.unwrap_or(0));
         match leader_term {
             Some(leader_term) => format!(

@@ -8,7 +8,7 @@ use quorate_core::types::MemberId;
 use quorate_proto::raftpb::ConfState;
 
 use super::members::Members;
-use super::{Facts, Violation, show};
+use super::{Checked, Facts, show};
 
 /// Checks a member's Raft configuration `found` against `expected`, the membership that the
 /// committed log gives at index `applied`.
@@ -18,7 +18,7 @@ pub fn check(
     applied: u64,
     found: &ConfState,
     expected: &Members,
-) -> Result<(), Violation> {
+) -> Checked {
     // Raft's ID lists have no duplicates, so equal length and inclusion imply equality.
     let same_members = |ids: &[u64], members: &BTreeSet<MemberId>| {
         ids.len() == members.len() && ids.iter().all(|id| members.contains(&MemberId(*id)))
@@ -29,7 +29,7 @@ pub fn check(
     let is_same = !is_joint
         && same_members(&found.voters, &expected.voters)
         && same_members(&found.learners, &expected.learners);
-    facts.expect("raft.conf-state", is_same, || {
+    facts.check("raft.conf-state", is_same, || {
         let ids = |ids: &[u64]| show::members(ids.iter().copied().map(MemberId));
         let joint = is_joint.then_some(" in a joint configuration");
         format!(

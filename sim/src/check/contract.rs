@@ -13,8 +13,7 @@ use quorate_core::error::RequestError;
 use quorate_core::types::MemberId;
 
 use super::ledger::Ledger;
-use super::{Facts, Violation, auth, show};
-pub use crate::compat::check_contract::*;
+use super::{Checked, Facts, auth, show};
 
 /// The tolerance for timeouts that fire early. Simulated clocks drift by at most 10%, so a timeout
 /// can fire up to `timeout / CLOCK_DRIFT_DIVISOR` early.
@@ -58,7 +57,7 @@ pub fn check_once(
     ledger: &Ledger,
     from: u64,
     log_start_of: impl Fn(u64) -> u64,
-) -> Result<(), Violation> {
+) -> Checked {
     for index in from..=ledger.last() {
         let committed = ledger.at(index);
         let Some((id, _)) = &committed.applied else {
@@ -69,7 +68,7 @@ pub fn check_once(
         let is_same =
             |other: &&u64| **other >= first && ledger.at(**other).entry.payload() == payload;
         let indexes: Vec<_> = ledger.indexes_of(*id).iter().filter(is_same).collect();
-        facts.expect("contract.once", indexes.len() <= 1, || {
+        facts.check("contract.once", indexes.len() <= 1, || {
             let locations = indexes.iter().map(|index| format!("index {index}"));
             format!(
                 "request {id:x} was committed more than once, at {}",
@@ -89,10 +88,10 @@ pub fn check_id(
     member: MemberId,
     id: u64,
     log_at_startup: &Range<u64>,
-) -> Result<(), Violation> {
+) -> Checked {
     let mut indexes = ledger.indexes_of(id).iter();
     let reused_at = indexes.find(|index| log_at_startup.contains(index));
-    facts.expect("contract.id", reused_at.is_none(), || {
+    facts.check("contract.id", reused_at.is_none(), || {
         format!(
             "{} reused the ID of request {id:x}, which is already in its log at index {}",
             show::member(member),
@@ -109,7 +108,7 @@ pub fn check_error(
     error: &RequestError,
     waited: Duration,
     timeout: Duration,
-) -> Result<(), Violation> {
+) -> Checked {
     let has_waited = waited + timeout / CLOCK_DRIFT_DIVISOR >= timeout;
     let is_allowed = match (error, category) {
         (_, RequestCategory::Other) => true,
@@ -137,7 +136,7 @@ pub fn check_error(
         (error, RequestCategory::Proposal { .. }) => auth::is_auth_error(error),
         _ => false,
     };
-    facts.expect("contract.error", is_allowed, || {
+    facts.check("contract.error", is_allowed, || {
         let request = match category {
             RequestCategory::Proposal { .. } => "a write",
             RequestCategory::Read => "a linearizable read",

@@ -7,10 +7,8 @@ use bytes::Bytes;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb::AlarmMember;
 
-use super::outcome::{Checked, DiagnosedViolation};
 use super::symptoms::Symptom;
-use super::{Facts, Violation, show};
-pub use crate::compat::check_convergence::*;
+use super::{Checked, Facts, Violation, show};
 
 const NO_MEMBERS: &str = "the cluster has no members";
 
@@ -35,12 +33,8 @@ pub struct FinalState {
 /// Checks that a stall is justified. Call this function when the cluster makes no progress although
 /// all faults have ended. The stall is justified only if at most half of the members have intact
 /// disks, because then no quorum can hold the whole Raft log.
-pub fn check_stall_is_justified(
-    facts: &mut Facts,
-    intact: usize,
-    members: usize,
-) -> Result<(), Violation> {
-    facts.expect("converge.live", 2 * intact <= members, || {
+pub fn check_stall_is_justified(facts: &mut Facts, intact: usize, members: usize) -> Checked {
+    facts.check("converge.live", 2 * intact <= members, || {
         format!(
             "the cluster is not making progress, although {intact} of its {members} members have \
              intact disks"
@@ -54,7 +48,7 @@ pub(crate) fn compare_states(
     states: &BTreeMap<MemberId, FinalState>,
 ) -> Checked {
     let Some((reference, first)) = states.first_key_value() else {
-        return Err(DiagnosedViolation::new("converge.equal", NO_MEMBERS));
+        return Err(Violation::new("converge.equal", NO_MEMBERS));
     };
     for (member, state) in states {
         let position = |it: &FinalState| (it.applied, it.revision, it.compacted);
@@ -82,7 +76,7 @@ pub(crate) fn compare_checkpoints(
     checkpoints: &BTreeMap<MemberId, Bytes>,
 ) -> Checked {
     let Some((first, checkpoint)) = checkpoints.first_key_value() else {
-        return Err(DiagnosedViolation::new("converge.images", NO_MEMBERS));
+        return Err(Violation::new("converge.images", NO_MEMBERS));
     };
     for (member, other) in checkpoints {
         let is_equal = !other.is_empty() && other == checkpoint;
@@ -115,8 +109,8 @@ pub fn check_leases(
     member: MemberId,
     listed: &[i64],
     expected: &[i64],
-) -> Result<(), Violation> {
-    facts.expect("converge.equal", listed == expected, || {
+) -> Checked {
+    facts.check("converge.equal", listed == expected, || {
         format!(
             "{} lists the leases {}, but the committed log gives {}",
             show::member(member),
@@ -146,10 +140,10 @@ mod tests {
         let mut facts = Facts::new();
         let mut checkpoints = BTreeMap::from([(A, Bytes::from_static(b"same"))]);
         checkpoints.insert(B, Bytes::from_static(b"same"));
-        check_checkpoints(&mut facts, &checkpoints).unwrap();
+        compare_checkpoints(&mut facts, &checkpoints).unwrap();
         checkpoints.insert(C, Bytes::from_static(b"sane"));
-        assert!(check_checkpoints(&mut facts, &checkpoints).is_err());
-        assert!(check_checkpoints(&mut facts, &BTreeMap::new()).is_err());
+        assert!(compare_checkpoints(&mut facts, &checkpoints).is_err());
+        assert!(compare_checkpoints(&mut facts, &BTreeMap::new()).is_err());
     }
 
     #[test]
@@ -165,7 +159,7 @@ mod tests {
         let mut states = BTreeMap::from([(A, state.clone())]);
         states.insert(B, state.clone());
         let mut facts = Facts::new();
-        check(&mut facts, &states).unwrap();
+        compare_states(&mut facts, &states).unwrap();
         let changes: [fn(&mut FinalState); 6] = [
             |it| it.hash = 8,
             |it| it.applied = 8,
@@ -178,9 +172,9 @@ mod tests {
             let mut other = state.clone();
             change(&mut other);
             states.insert(C, other);
-            assert!(check(&mut facts, &states).is_err());
+            assert!(compare_states(&mut facts, &states).is_err());
         }
-        assert!(check(&mut facts, &BTreeMap::new()).is_err());
+        assert!(compare_states(&mut facts, &BTreeMap::new()).is_err());
         check_leases(&mut facts, A, &[3], &[3]).unwrap();
         assert!(check_leases(&mut facts, A, &[3], &[]).is_err());
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use quorate_core::corruption::Finding;
 use quorate_core::types::MemberId;
 
-use super::{Facts, Violation, show};
+use super::{Checked, Facts, show};
 
 /// Tracks the members whose data the simulator has corrupted.
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ impl Corruption {
         voters: usize,
         reporter: MemberId,
         findings: &[Finding],
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let corruption = findings.iter().find(|finding| finding.kind.is_corruption());
         let is_allowed = corruption.is_none_or(|finding| match finding.member {
             MemberId(0) => self.any_altered(),
@@ -56,7 +56,7 @@ impl Corruption {
                     || self.at_least_half_corrupted(voters)
             }
         });
-        facts.expect("corruption.no-false-alarm", is_allowed, || {
+        facts.check("corruption.no-false-alarm", is_allowed, || {
             let finding = corruption.expect("only a finding of corruption fails the check");
             format!(
                 "{} reported corruption in intact data (suspect: {}): {}",
@@ -81,14 +81,8 @@ impl Corruption {
     /// member that proposed the alarm. If the proposer's own data is corrupted, this check allows
     /// the alarm to blame a healthy member. etcd can do the same, because its leader assumes that
     /// its own data is correct.
-    pub fn on_alarm(
-        &self,
-        facts: &mut Facts,
-        voters: usize,
-        id: u64,
-        member: MemberId,
-    ) -> Result<(), Violation> {
-        facts.expect("corruption.no-false-alarm", self.any_altered(), || {
+    pub fn on_alarm(&self, facts: &mut Facts, voters: usize, id: u64, member: MemberId) -> Checked {
+        facts.check("corruption.no-false-alarm", self.any_altered(), || {
             format!(
                 "CORRUPT was raised for {}, but no data was corrupted",
                 show::member(member)
@@ -100,7 +94,7 @@ impl Corruption {
             || member == MemberId(0)
             || is_raised_by_corrupted
             || self.at_least_half_corrupted(voters);
-        facts.expect("corruption.member", is_right, || {
+        facts.check("corruption.member", is_right, || {
             let corrupted = show::members(self.corrupted.iter().copied());
             format!(
                 "CORRUPT was raised for {}, but the corrupted members are {corrupted}",
@@ -120,7 +114,7 @@ mod tests {
 
     /// Runs the checker on a corruption report from member A. The report claims that `member` has a
     /// higher revision than the leader.
-    fn report(corruption: &Corruption, voters: usize, member: MemberId) -> Result<(), Violation> {
+    fn report(corruption: &Corruption, voters: usize, member: MemberId) -> Checked {
         let (newest, leader) = (Revision(9), Revision(8));
         let kind = FindingKind::AheadOfLeader { newest, leader };
         corruption.on_compared(&mut Facts::new(), voters, A, &[Finding { member, kind }])
@@ -152,7 +146,7 @@ mod tests {
         corruption.alter(B);
         let mut alarm = |reporter: u64, member| {
             let raised = corruption.on_alarm(&mut facts, 3, reporter << 48 | 7, MemberId(member));
-            raised.map_err(|violation| violation.property)
+            raised.map_err(|violation| violation.property())
         };
         assert_eq!(alarm(1, 2), Ok(()));
         assert_eq!(alarm(1, 0), Ok(()), "member 0 stands for unknown");

@@ -10,15 +10,14 @@ use quorate_proto::raftpb::{Entry, HardState};
 use super::ledger::Ledger;
 use super::raft::Raft;
 use super::shadow::Shadow;
-use super::{Facts, Violation, show};
-pub use crate::compat::check_durability::*;
+use super::{Checked, Facts, Violation, show};
 use crate::runtime::disk::SimDisk;
 
 /// Checks that the Raft entry of request `id` is already durable on a quorum when the client
 /// receives the response.
-pub fn on_ack(facts: &mut Facts, raft: &Raft, ledger: &Ledger, id: u64) -> Result<(), Violation> {
+pub fn on_ack(facts: &mut Facts, raft: &Raft, ledger: &Ledger, id: u64) -> Checked {
     for &index in ledger.indexes_of(id) {
-        facts.expect(
+        facts.check(
             "durable.ack",
             raft.on_quorum(&ledger.at(index).entry),
             || {
@@ -41,7 +40,7 @@ pub fn check_recovered(
     member: MemberId,
     shadow: &Shadow,
     found: &RecoveredLog<'_>,
-) -> Result<(), Violation> {
+) -> Checked {
     let (durable, synced) = (&shadow.durable, &shadow.hard_state);
     let verb = match property {
         "durable.platter" => "would lose",
@@ -50,7 +49,7 @@ pub fn check_recovered(
     let state = found.hard_state;
     let keeps_vote = state.term > synced.term
         || (state.term == synced.term && (state.vote == synced.vote || synced.vote == 0));
-    facts.expect(property, keeps_vote, || {
+    facts.check(property, keeps_vote, || {
         let [state, synced] = [&state, synced].map(show::term_and_vote);
         format!(
             "{} {verb} its term or vote: recovery finds {state}, but it had synced {synced}",
@@ -72,7 +71,7 @@ pub fn check_recovered(
     let lost = (found.base + 1..=durable.last())
         .find(|&index| found.entry(index) != durable.entry(index))
         .filter(|index| !is_truncated(index));
-    facts.expect(property, lost.is_none(), || {
+    facts.check(property, lost.is_none(), || {
         format!(
             "{} {verb} a synced log entry: entry {} is missing or changed; the recovered log ends \
              at index {}, and the log was synced up to index {}",
@@ -91,7 +90,7 @@ pub fn check_copy(
     member: MemberId,
     copied: &Copied,
     shadow: &Shadow,
-) -> Result<(), Violation> {
+) -> Checked {
     let Ok(entries) = &copied.entries else {
         return Ok(()); // Reading the WAL failed, so there are no entries to check.
     };
@@ -100,7 +99,7 @@ pub fn check_copy(
         entry.index == index && synced.is_none_or(|synced| synced == entry)
     };
     let wrong = (copied.first.0..).zip(entries).find(|it| !is_right(*it));
-    facts.expect("durable.copied", wrong.is_none(), || {
+    facts.check("durable.copied", wrong.is_none(), || {
         let (index, entry) = wrong.expect("only a wrong entry fails the check");
         format!(
             "a copy of the WAL of {} has entry {} from term {} at index {index}, which is not \
@@ -152,7 +151,7 @@ pub fn check_power_loss(
     disk: &SimDisk,
     options: &wal::Options,
     shadow: &Shadow,
-) -> Result<(), Violation> {
+) -> Checked {
     if shadow.durable.last() == 0 {
         return Ok(());
     }

@@ -10,8 +10,8 @@ use quorate_core::types::{LeaseId, MemberId, WriteNumber};
 use quorate_proto::etcdserverpb::InternalRaftRequest as Request;
 use quorate_proto::raftpb::{Entry, HardState};
 
+use super::Checked;
 use super::ledger::Ledger;
-use super::outcome::DiagnosedViolation;
 use crate::oracle::model::Model;
 pub(super) use crate::oracle::model::requests::*;
 
@@ -21,8 +21,8 @@ pub(super) const C: MemberId = MemberId(3);
 
 /// Returns the ID of the property that a check found violated. Panics if the check passed.
 #[track_caller]
-pub(super) fn violated<T: Debug>(result: Result<T, impl Into<DiagnosedViolation>>) -> &'static str {
-    result.map_err(Into::into).unwrap_err().property()
+pub(super) fn violated<T: Debug>(result: Checked<T>) -> &'static str {
+    result.unwrap_err().property()
 }
 
 /// Returns a committed Raft log ([`Ledger`]) that holds `requests`, starting at index 1.

@@ -19,7 +19,6 @@ use super::ledger::Ledger;
 use super::outcome::Checked;
 use super::symptoms::Symptom;
 use super::{Facts, show};
-pub use crate::compat::check_history::*;
 use crate::oracle::history::{
     CheckStats, Compare, CompareCondition, History, HistoryError, KeyValue, Keys, Operation,
     OperationResponse, Step, StepResult,
@@ -49,7 +48,7 @@ pub enum TamperVerdict {
 ///
 /// Then tests whether these two checks can detect an error, by falsifying one response in a copy of
 /// the history. The returned verdict tells which checks rejected the copy.
-pub(crate) fn diagnose(
+pub(crate) fn check(
     facts: &mut Facts,
     ledger: &Ledger,
     history: &History,

@@ -9,19 +9,14 @@ use quorate_proto::raftpb::{Entry, EntryType};
 
 use super::members::Members;
 use super::shadow::ShadowLog;
-use super::{Facts, Violation, show};
+use super::{Checked, Facts, show};
 
 /// Checks that the quorums before and after the membership change at `index` overlap.
-pub fn check_step(
-    facts: &mut Facts,
-    index: u64,
-    before: &Members,
-    after: &Members,
-) -> Result<(), Violation> {
+pub fn check_step(facts: &mut Facts, index: u64, before: &Members, after: &Members) -> Checked {
     let quorum = |members: &Members| members.voters.len() / 2 + 1;
     let all = before.voters.union(&after.voters).count();
     let intersect = quorum(before) + quorum(after) > all;
-    facts.expect("members.intersection", intersect, || {
+    facts.check("members.intersection", intersect, || {
         format!(
             "entry {index} changed the membership from {before} to {after}, so an old and a new \
              quorum need not overlap"
@@ -38,14 +33,14 @@ pub fn check_proposed(
     log: &ShadowLog,
     applied: u64,
     entry: &Entry,
-) -> Result<(), Violation> {
+) -> Checked {
     if !is_conf_change(entry) {
         return Ok(());
     }
     let pending = (applied + 1..entry.index).find(|&it| log.entry(it).is_some_and(is_conf_change));
     let is_single = entry.kind() == Ok(EntryType::EntryConfChange);
     let is_safe = pending.is_none() && is_single;
-    facts.expect("members.intersection", is_safe, || {
+    facts.check("members.intersection", is_safe, || {
         let (leader, index) = (show::member(leader), entry.index);
         match pending {
             Some(pending) => format!(

@@ -1,7 +1,6 @@
 //! Keep-going mode: continues a run after a violation, to collect every property that a bug
 //! violates.
 
-pub use crate::compat::check_keep_going::*;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 

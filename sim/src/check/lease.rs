@@ -15,10 +15,9 @@ use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 
 use super::ledger::Ledger;
-use super::outcome::Checked;
 use super::state::everything;
 use super::symptoms::Symptom;
-use super::{Facts, Violation, show};
+use super::{Checked, Facts, show};
 
 const SECOND: u64 = 1_000_000_000;
 /// A margin for the rounding in conversions between clocks.
@@ -147,12 +146,7 @@ impl Leases {
 
     /// Processes the Raft entries that were committed since the last call. For each entry that
     /// revokes an expired lease, checks that the lease expired neither too early nor too late.
-    pub fn follow(
-        &mut self,
-        facts: &mut Facts,
-        now_ns: u64,
-        ledger: &Ledger,
-    ) -> Result<(), Violation> {
+    pub fn follow(&mut self, facts: &mut Facts, now_ns: u64, ledger: &Ledger) -> Checked {
         while let Some(committed) = ledger.get(self.processed_index + 1) {
             self.processed_index += 1;
             match committed.response() {
@@ -172,7 +166,7 @@ impl Leases {
                 Some(Response::Done) => {
                     let request = committed.request();
                     let is_allowed = self.has_checkpoints || request.lease_checkpoint.is_none();
-                    facts.expect("lease.noted", is_allowed, || {
+                    facts.check("lease.noted", is_allowed, || {
                         format!(
                             "a lease checkpoint was committed at index {}, but lease \
                              checkpointing is disabled",
@@ -186,7 +180,7 @@ impl Leases {
         Ok(())
     }
 
-    fn on_end(&mut self, facts: &mut Facts, now_ns: u64, lease: i64) -> Result<(), Violation> {
+    fn on_end(&mut self, facts: &mut Facts, now_ns: u64, lease: i64) -> Checked {
         let tracked = self.leases.get_mut(&lease);
         let tracked = tracked.expect("a revoked lease was granted earlier");
         tracked.ended_ns = Some(now_ns);
@@ -207,7 +201,7 @@ impl Leases {
         lease: i64,
         tracked: &TrackedLease,
         ended_ns: u64,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let Some(election_ns) = self.stable_election_ns else {
             return Ok(());
         };
@@ -226,7 +220,7 @@ impl Leases {
         let ttl_ns = true_duration_ns(tracked.ttl, RATE_MIN) + EXPIRY_DELAY_NS_MAX;
         let deadline_ns =
             tracked.extended_ns + ttl_ns + first_ns + uncheckpointed.sum::<u64>() + changes_ns;
-        facts.expect("lease.ends", ended_ns <= deadline_ns, || {
+        facts.check("lease.ends", ended_ns <= deadline_ns, || {
             format!(
                 "lease {lease} (TTL {} s) expired late, at {}, but with lease checkpoints it had \
                  to expire by {}",
@@ -243,7 +237,7 @@ impl Leases {
         lease: i64,
         tracked: &TrackedLease,
         ended_ns: u64,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         // A member's clock can speed up after the grant or renewal was acknowledged, which makes
         // the lease expire sooner. So compute the earliest valid expiry with the fastest clock rate
         // of the whole run.
@@ -251,7 +245,7 @@ impl Leases {
             tracked.acknowledged_from_ns + true_duration_ns(tracked.ttl, self.rate_max);
         let is_promised = tracked.acknowledged_from_ns > 0;
         let has_lasted = !is_promised || ended_ns >= deadline_ns;
-        facts.expect("lease.never-early", has_lasted, || {
+        facts.check("lease.never-early", has_lasted, || {
             format!(
                 "lease {lease} expired at {}, but its TTL of {} s from the grant or renewal \
                  at {} lasts until {} even on the fastest clock",
@@ -347,14 +341,14 @@ impl Leases {
         now_ns: u64,
         since_ns: u64,
         election_ns: u64,
-    ) -> Result<bool, Violation> {
+    ) -> Checked<bool> {
         let mut all_ended = true;
         for (lease, tracked) in &self.leases {
             let ttl_ns = true_duration_ns(tracked.ttl, RATE_MIN);
             let deadline_ns =
                 since_ns.max(tracked.extended_ns) + ttl_ns + 2 * election_ns + EXPIRY_DELAY_NS_MAX;
             let has_ended = tracked.ended_ns.is_some();
-            facts.expect("lease.ends", has_ended || now_ns <= deadline_ns, || {
+            facts.check("lease.ends", has_ended || now_ns <= deadline_ns, || {
                 format!(
                     "lease {lease} (TTL {} s) still exists at {}, but it was last granted or \
                      renewed at {} and had to expire by {}",
@@ -399,7 +393,7 @@ impl Leases {
         member: MemberId,
         (before, applied): (u64, u64),
         view: &View,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         for (index, lease) in self.ended_at.range(before + 1..=applied) {
             let (earlier, after) = (ledger.at(index - 1).revision, ledger.at(*index).revision);
             let at = |revision| {
@@ -413,7 +407,7 @@ impl Leases {
                 continue; // Compaction has removed one of the two revisions.
             };
             let expected = kvs_before.kvs.iter().filter(|kv| kv.lease != *lease);
-            facts.expect("lease.keys", expected.clone().eq(&kvs_after.kvs), || {
+            facts.check("lease.keys", expected.clone().eq(&kvs_after.kvs), || {
                 let expected: Vec<_> = expected.cloned().collect();
                 let difference = show::keys_difference(&kvs_after.kvs, &expected);
                 let difference =
@@ -457,9 +451,11 @@ mod tests {
         let (ledger, mut leases) = (ledger_of([grant(7, 2)]), Leases::default());
         let mut facts = Facts::new();
         leases.follow(&mut facts, SECOND, &ledger).unwrap();
-        leases.on_granted(&mut facts, promise(SECOND)).unwrap();
+        leases.on_promise(&mut facts, promise(SECOND)).unwrap();
         leases.on_renewal_requested(2 * SECOND, 7);
-        leases.on_renewed(&mut facts, promise(2 * SECOND)).unwrap();
+        leases
+            .check_renewal(&mut facts, promise(2 * SECOND))
+            .unwrap();
         (leases, ledger, facts)
     }
 
@@ -513,15 +509,15 @@ mod tests {
         let (mut leases, mut ledger, mut facts) = renewed();
         commit(&mut ledger, revoke(7));
         leases.follow(&mut facts, 5 * SECOND, &ledger).unwrap();
-        let late = leases.on_renewed(&mut facts, promise(5 * SECOND + 1));
+        let late = leases.check_renewal(&mut facts, promise(5 * SECOND + 1));
         assert_eq!(violated(late), "lease.renewal");
-        let concurrent = leases.on_renewed(&mut facts, promise(4 * SECOND));
+        let concurrent = leases.check_renewal(&mut facts, promise(4 * SECOND));
         assert_eq!(violated(concurrent), "lease.never-early");
         let unknown = Promise {
             lease: 8,
             ..promise(1)
         };
-        let unknown = leases.on_renewed(&mut facts, unknown);
+        let unknown = leases.check_renewal(&mut facts, unknown);
         assert_eq!(violated(unknown), "lease.renewal");
     }
 
@@ -565,7 +561,7 @@ mod tests {
             ttl: 5,
             came_ns: 2 * SECOND,
         };
-        leases.on_renewed(facts, renewal).unwrap();
+        leases.check_renewal(facts, renewal).unwrap();
         let mut check = |left| leases.check_timer(facts, 3 * SECOND, 7, Duration::from_secs(left));
         check(4).unwrap();
         assert_eq!(violated(check(2)), "lease.never-early");

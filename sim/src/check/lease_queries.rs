@@ -12,8 +12,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::ledger::Ledger;
 use super::state::everything;
-use super::{Facts, Violation, show};
-pub use crate::compat::check_lease_queries::*;
+use super::{Checked, Facts, show};
 
 /// Checks `reported`, the lease IDs that a member returned for a query. The list must neither omit
 /// an existing lease nor include a nonexistent one. A lease that was granted or revoked after the
@@ -28,7 +27,7 @@ pub fn check_listed(
     arrival_index: u64,
     queried_id: Option<i64>,
     reported: &[i64],
-) -> Result<(), Violation> {
+) -> Checked {
     let (mut granted, mut revoked) = (BTreeSet::new(), BTreeSet::new());
     for index in arrival_index + 1..=ledger.last() {
         let committed = ledger.at(index);
@@ -44,7 +43,7 @@ pub fn check_listed(
     let missing = existing.iter().filter(is_queried).find(|id| is_missing(id));
     let is_phantom = |id: &&i64| !existing.contains(id) && !revoked.contains(id);
     let wrong = missing.or(reported.iter().find(is_phantom));
-    facts.expect("lease.known", wrong.is_none(), || {
+    facts.check("lease.known", wrong.is_none(), || {
         let (member, lease) = (show::member(member), wrong.unwrap_or(&0));
         let problem = match missing {
             Some(_) => format!("did not report lease {lease}, which existed"),
@@ -61,7 +60,7 @@ pub fn check_attached(
     member: MemberId,
     response: &pb::LeaseTimeToLiveResponse,
     view: &View,
-) -> Result<(), Violation> {
+) -> Checked {
     let stored = match view.read_range(&everything()) {
         Err(CoreError::DamagedValue(_)) => return Ok(()),
         read => read.map_or(Vec::new(), |all| all.kvs),
@@ -69,7 +68,7 @@ pub fn check_attached(
     let attached = stored.into_iter().filter(|kv| kv.lease == response.id);
     let expected: BTreeSet<_> = attached.map(|kv| kv.key).collect();
     let keys: BTreeSet<_> = response.keys.iter().cloned().collect();
-    facts.expect("lease.known", keys == expected, || {
+    facts.check("lease.known", keys == expected, || {
         let lease = response.id;
         let [keys, expected] =
             [&keys, &expected].map(|keys| show::list(keys.iter().map(|key| show::quoted(key))));
@@ -95,7 +94,7 @@ pub fn check_remaining_ttl(
     response: &pb::LeaseTimeToLiveResponse,
     granted: Option<i64>,
     elapsed_ns: u64,
-) -> Result<(), Violation> {
+) -> Checked {
     const CLOCK_RATE_MAX: i64 = 2;
     const ELECTION_S_MAX: i64 = 60;
     let elapsed = (elapsed_ns / 1_000_000_000) as i64;
@@ -103,7 +102,7 @@ pub fn check_remaining_ttl(
     let is_granted = granted.is_none_or(|ttl| [0, ttl].contains(&response.granted_ttl));
     let is_possible =
         is_granted && (-tolerance..=response.granted_ttl + tolerance).contains(&response.ttl);
-    facts.expect("lease.known", is_possible, || {
+    facts.check("lease.known", is_possible, || {
         let (lease, remaining, total) = (response.id, response.ttl, response.granted_ttl);
         let actual = granted.map_or(String::new(), |ttl| format!(" (granted TTL: {ttl} s)"));
         format!(

@@ -10,7 +10,6 @@ use super::ledger::Ledger;
 use super::outcome::Checked;
 use super::symptoms::Symptom;
 use super::{Facts, auth, show};
-pub use crate::compat::check_linearizability::*;
 use crate::runtime::record::summary;
 
 /// Returns whether `error` comes from applying a committed Raft entry to the store. Other errors,
@@ -236,7 +235,7 @@ mod tests {
             compacted: -1,
         };
         let facts = &mut Facts::new();
-        on_observed_read(facts, "linearizable.read", &ledger(), &read, floor).is_ok()
+        check_read(facts, "linearizable.read", &ledger(), &read, floor).is_ok()
     }
 
     fn put_response(revision: i64) -> Result<Response, RequestError> {
@@ -249,15 +248,15 @@ mod tests {
     #[test]
     fn detects_response_that_does_not_match_its_entry() {
         let (ledger, mut facts) = (ledger(), Facts::new());
-        on_write(&mut facts, &ledger, 9, 0, &put_response(2)).unwrap();
-        on_write(&mut facts, &ledger, 5, 0, &Err(RequestError::Timeout)).unwrap();
+        check_write(&mut facts, &ledger, 9, 0, &put_response(2)).unwrap();
+        check_write(&mut facts, &ledger, 5, 0, &Err(RequestError::Timeout)).unwrap();
         for (id, floor, result) in [
             (9, 0, put_response(3)),
             (9, 1, put_response(2)),
             (5, 0, put_response(2)),
             (9, 0, Err(RequestError::LeaseNotFound)),
         ] {
-            let checked = on_write(&mut facts, &ledger, id, floor, &result);
+            let checked = check_write(&mut facts, &ledger, id, floor, &result);
             assert_eq!(violated(checked), "linearizable.write");
         }
     }

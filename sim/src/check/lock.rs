@@ -16,7 +16,6 @@ use super::ledger::Ledger;
 use super::outcome::Checked;
 use super::symptoms::Symptom;
 use super::{Facts, show};
-pub use crate::compat::check_lock::*;
 use crate::oracle::model::in_range;
 
 /// An observation that a client has acquired a lock or won an election.
@@ -146,8 +145,10 @@ mod tests {
         let (mut locks, mut facts, ledger) = (Locks::default(), Facts::new(), ledger());
         let mut steps = (0..).zip(steps);
         steps
-            .try_for_each(|(client, step)| locks.on_acquired(&mut facts, &ledger, client, step))
-            .map_err(|violation| violation.property)
+            .try_for_each(|(client, step)| {
+                locks.check_acquisition(&mut facts, &ledger, client, step)
+            })
+            .map_err(|violation| violation.property())
     }
 
     #[test]

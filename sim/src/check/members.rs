@@ -8,8 +8,7 @@ use prost::Message as _;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 
-use super::{Facts, Violation, show};
-pub use crate::compat::check_members::*;
+use super::{Checked, Facts, show};
 
 /// The cluster membership at one log index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -151,10 +150,10 @@ impl MembershipHistory {
         member: MemberId,
         applied: u64,
         found: &Members,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let expected = self.known_at(applied);
         let is_same = found.voters == expected.voters && found.learners == expected.learners;
-        facts.expect("raft.members", is_same, || {
+        facts.check("raft.members", is_same, || {
             format!(
                 "{} has the wrong member list at index {applied}: {found}, but the committed log \
                  gives {expected}",

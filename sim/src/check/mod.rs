@@ -50,21 +50,9 @@ pub(crate) mod timely;
 pub(crate) mod tokens;
 pub mod watch;
 
-use std::fmt;
-
-pub use crate::compat::check::*;
-use outcome::{Checked, DiagnosedViolation};
+pub use outcome::{Checked, Violation};
 pub use properties::{PROPERTIES, Property};
 use symptoms::Symptom;
-
-/// A failed check of a property.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
-    /// The property's ID, as listed in [`PROPERTIES`].
-    pub property: &'static str,
-    /// The observation that violates the property.
-    pub detail: String,
-}
 
 /// Counts how often each property in [`PROPERTIES`] was checked. The simulator calls each such
 /// check, whether it passes or fails, a "fact".
@@ -77,43 +65,14 @@ impl Default for Facts {
     }
 }
 
-impl Violation {
-    /// Creates a violation of the property with the given ID.
-    pub fn new(property: &'static str, detail: impl Into<String>) -> Self {
-        Self {
-            property,
-            detail: detail.into(),
-        }
-    }
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.property, self.detail)
-    }
-}
-
 impl Facts {
     /// Creates counters that are all zero.
     pub fn new() -> Self {
         Self([0; PROPERTIES.len()])
     }
 
-    /// Counts one check of `property`. If `holds` is false, returns a violation with the message
-    /// that `detail` produces.
-    #[inline]
-    pub fn expect(
-        &mut self,
-        property: &'static str,
-        holds: bool,
-        detail: impl FnOnce() -> String,
-    ) -> Result<(), Violation> {
-        self.check(property, holds, detail)
-            .map_err(DiagnosedViolation::into_plain)
-    }
-
-    /// Like [`Self::expect`], but also accepts a [`Symptom`], which the violation carries.
-    #[doc(hidden, alias = "unstable")]
+    /// Counts one check of a property, which `symptom` names by its ID or by a [`Symptom`]. If
+    /// `holds` is false, returns a violation with the message that `detail` produces.
     #[inline]
     pub fn check(
         &mut self,
@@ -126,7 +85,7 @@ impl Facts {
         if holds || tolerate_violation(symptom.property()) {
             Ok(())
         } else {
-            Err(DiagnosedViolation::new(symptom, detail()))
+            Err(Violation::new(symptom, detail()))
         }
     }
 
@@ -161,8 +120,8 @@ mod tests {
     #[test]
     fn passing_and_failing_checks_are_both_counted() {
         let mut facts = Facts::new();
-        assert!(facts.expect("raft.monotone", true, String::new).is_ok());
-        let violation = facts.expect("raft.monotone", false, || "7 < 8".to_owned());
+        assert!(facts.check("raft.monotone", true, String::new).is_ok());
+        let violation = facts.check("raft.monotone", false, || "7 < 8".to_owned());
         assert_eq!(violation.unwrap_err().to_string(), "raft.monotone: 7 < 8");
         assert!(facts.iter().any(|fact| fact == ("raft.monotone", 2)));
         assert!(facts.iter().any(|fact| fact == ("durable.ack", 0)));

@@ -2,16 +2,15 @@
 
 use std::fmt::{self, Display};
 
-use super::Violation;
 use super::source_hints::Hint;
 use super::symptoms::Symptom;
 
 /// The result of a check.
-pub type Checked<T = ()> = Result<T, DiagnosedViolation>;
+pub type Checked<T = ()> = Result<T, Violation>;
 
 /// A failed check. Its diagnosis selects the headline and the source hint, and never its text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DiagnosedViolation {
+pub struct Violation {
     /// The classification of the violation.
     pub diagnosis: Diagnosis,
     /// The observation that violates the property.
@@ -27,7 +26,7 @@ pub struct Diagnosis {
     pub(crate) hint: Option<Hint>,
 }
 
-impl DiagnosedViolation {
+impl Violation {
     /// Creates a violation from a [`Symptom`], or from the ID of a property whose defaults apply.
     pub fn new(symptom: impl Into<Symptom>, detail: impl Into<String>) -> Self {
         let symptom = symptom.into();
@@ -41,11 +40,6 @@ impl DiagnosedViolation {
     /// Returns the ID of the violated property.
     pub fn property(&self) -> &'static str {
         self.diagnosis.symptom.property()
-    }
-
-    /// Drops the diagnosis, for a released interface.
-    pub fn into_plain(self) -> Violation {
-        Violation::new(self.property(), self.detail)
     }
 
     /// Prefixes the violation's message with `summary`. In a report, failures are grouped by the
@@ -63,13 +57,7 @@ impl DiagnosedViolation {
     }
 }
 
-impl From<Violation> for DiagnosedViolation {
-    fn from(plain: Violation) -> Self {
-        Self::new(plain.property, plain.detail)
-    }
-}
-
-impl Display for DiagnosedViolation {
+impl Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.property(), self.detail)
     }
@@ -77,7 +65,7 @@ impl Display for DiagnosedViolation {
 
 /// Fails a check.
 pub(crate) fn violation<T>(symptom: impl Into<Symptom>, evidence: String) -> Checked<T> {
-    Err(DiagnosedViolation::new(symptom, evidence))
+    Err(Violation::new(symptom, evidence))
 }
 
 /// Turns an error into the evidence for a violation.
@@ -100,19 +88,18 @@ pub(crate) trait Diagnose<T> {
     fn hinted(self, hint: impl Into<Option<Hint>>) -> Checked<T>;
 }
 
-impl<T, E: Into<DiagnosedViolation>> Diagnose<T> for Result<T, E> {
+impl<T> Diagnose<T> for Checked<T> {
     fn shows(self, symptom: Symptom) -> Checked<T> {
-        self.map_err(|error| match error.into() {
+        self.map_err(|error| match error {
             other if other.property() != symptom.property() => other,
-            found => DiagnosedViolation::new(symptom, found.detail),
+            found => Violation::new(symptom, found.detail),
         })
     }
 
-    fn hinted(self, hint: impl Into<Option<Hint>>) -> Checked<T> {
-        let mut result = self.map_err(Into::into);
-        if let Err(violation) = &mut result {
+    fn hinted(mut self, hint: impl Into<Option<Hint>>) -> Checked<T> {
+        if let Err(violation) = &mut self {
             violation.diagnosis.hint = hint.into();
         }
-        result
+        self
     }
 }

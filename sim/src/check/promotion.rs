@@ -3,7 +3,7 @@
 
 use quorate_core::types::MemberId;
 
-use super::{Facts, Violation, show};
+use super::{Checked, Facts, show};
 
 /// A learner can be promoted only once it has replicated this percentage of the leader's log.
 const READY_PERCENT: u64 = 90;
@@ -17,9 +17,9 @@ pub fn check_accepted(
     learner: MemberId,
     leader_index: u64,
     learner_index: u64,
-) -> Result<(), Violation> {
+) -> Checked {
     let is_ready = learner_index * 100 >= leader_index * READY_PERCENT;
-    facts.expect("members.promotion", is_ready, || {
+    facts.check("members.promotion", is_ready, || {
         format!(
             "{} promoted learner {}, which had synced only {learner_index} of the leader's {leader_index} log \
              entries",

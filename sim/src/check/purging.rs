@@ -7,10 +7,8 @@
 use quorate_core::internal::interface::Write;
 use quorate_core::types::MemberId;
 
-use super::outcome::Checked;
 use super::symptoms::Symptom;
-use super::{Facts, Violation, show};
-pub use crate::compat::check_purging::*;
+use super::{Checked, Facts, show};
 use crate::runtime::member_map::MemberMap;
 
 /// The Raft index of the checkpoint on each member's disk.
@@ -29,14 +27,9 @@ impl CheckpointIndexes {
     }
 
     /// Checks that a member's checkpoint is not ahead of its applied index.
-    pub fn check_applied(
-        &self,
-        facts: &mut Facts,
-        member: MemberId,
-        applied: u64,
-    ) -> Result<(), Violation> {
+    pub fn check_applied(&self, facts: &mut Facts, member: MemberId, applied: u64) -> Checked {
         let checkpoint_index = self.index_of(member);
-        facts.expect("raft.purge-order", checkpoint_index <= applied, || {
+        facts.check("raft.purge-order", checkpoint_index <= applied, || {
             format!(
                 "{} has a checkpoint at index {checkpoint_index}, but it has only applied up to index \
                  {applied}",
@@ -51,8 +44,8 @@ impl CheckpointIndexes {
         member: MemberId,
         index: u64,
         applied: u64,
-    ) -> Result<(), Violation> {
-        facts.expect("raft.purge-order", index <= applied, || {
+    ) -> Checked {
+        facts.check("raft.purge-order", index <= applied, || {
             format!(
                 "{} started a checkpoint at index {index}, but it has only applied up to index \
                  {applied}",
@@ -97,12 +90,7 @@ impl CheckpointIndexes {
 
     /// Checks that the member's checkpoint covers all Raft entries below the index `before`. The
     /// member is about to purge those entries from its WAL.
-    pub fn check_purge(
-        &self,
-        facts: &mut Facts,
-        member: MemberId,
-        before: u64,
-    ) -> Result<(), Violation> {
+    pub fn check_purge(&self, facts: &mut Facts, member: MemberId, before: u64) -> Checked {
         check_covered(facts, member, before, self.index_of(member))
     }
 }
@@ -118,10 +106,10 @@ pub fn check_purged(
     member: MemberId,
     (before, removed): (u64, usize),
     segment_starts: &[u64],
-) -> Result<(), Violation> {
+) -> Checked {
     let is_needed = segment_starts.get(1).is_none_or(|next| *next >= before);
     let is_kept = removed == 0 || segment_starts.first().is_some_and(|first| *first <= before);
-    facts.expect("raft.purged", is_needed && is_kept, || {
+    facts.check("raft.purged", is_needed && is_kept, || {
         let how = if is_kept { "too few" } else { "too many" };
         format!(
             "{} removed {how} WAL segments when it purged entries before index {before}: the \
@@ -137,8 +125,8 @@ fn check_covered(
     member: MemberId,
     before: u64,
     checkpoint_index: u64,
-) -> Result<(), Violation> {
-    facts.expect("raft.purge-order", before <= checkpoint_index + 1, || {
+) -> Checked {
+    facts.check("raft.purge-order", before <= checkpoint_index + 1, || {
         format!(
             "{} purged log entries before index {before}, but its checkpoint only covers up to \
              index {checkpoint_index}",
@@ -180,7 +168,7 @@ mod tests {
                 ..Write::default()
             };
             checkpoints
-                .check_write(&mut Facts::new(), A, &write)
+                .check_wal_write(&mut Facts::new(), A, &write)
                 .is_ok()
         };
         assert!(!accepts(&checkpoints, 9, 10));

@@ -9,8 +9,7 @@ use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 
-use super::{Facts, Violation, show};
-pub use crate::compat::check_quota::*;
+use super::{Checked, Facts, show};
 
 /// The fixed number of bytes that etcd counts against the quota for a put, in addition to its key
 /// and value.
@@ -36,7 +35,7 @@ pub fn check_success(
     member: MemberId,
     request: &pb::InternalRaftRequest,
     usage: QuotaUsage,
-) -> Result<(), Violation> {
+) -> Checked {
     let cost_bytes = cost_bytes(request);
     if cost_bytes == 0 {
         return Ok(());
@@ -44,7 +43,7 @@ pub fn check_success(
     let quota_bytes = usage.quota_bytes;
     let mut check = |when: &str, bytes: u64| {
         let fits = bytes + cost_bytes < quota_bytes;
-        facts.expect("quota.refused", fits, || {
+        facts.check("quota.refused", fits, || {
             format!(
                 "{} acknowledged a write of {cost_bytes} bytes, but its database already used \
                  {bytes} of its {quota_bytes}-byte quota when the request {when}",
@@ -68,10 +67,10 @@ pub fn check_no_space(
     request: &pb::InternalRaftRequest,
     peak_bytes: u64,
     quota_bytes: u64,
-) -> Result<(), Violation> {
+) -> Checked {
     let cost_bytes = cost_bytes(request);
     let exceeds_quota = cost_bytes > 0 && peak_bytes + cost_bytes >= quota_bytes;
-    facts.expect("quota.space", exceeds_quota, || {
+    facts.check("quota.space", exceeds_quota, || {
         format!(
             "{} rejected a write of {cost_bytes} bytes for lack of space, but its database used \
              at most {peak_bytes} of its {quota_bytes}-byte quota",
@@ -87,10 +86,10 @@ pub fn check_size(
     member: MemberId,
     (size_bytes, empty_bytes): (u64, u64),
     kvs: &[quorate_proto::mvccpb::KeyValue],
-) -> Result<(), Violation> {
+) -> Checked {
     let held_bytes: usize = kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
     let least_bytes = empty_bytes + held_bytes as u64;
-    facts.expect("quota.refused", size_bytes >= least_bytes, || {
+    facts.check("quota.refused", size_bytes >= least_bytes, || {
         format!(
             "{} reports a database size of {size_bytes} bytes, but its keys and values need at \
              least {least_bytes} bytes",
@@ -141,7 +140,7 @@ mod tests {
                 applied_bytes,
             };
             let result = check_success(&mut facts, A, &put("k", "v"), usage);
-            result.map_err(|violation| violation.property)
+            result.map_err(|violation| violation.property())
         };
         // The put costs 258 bytes (256 plus its key and value), and the total must stay below the
         // quota of 1000. The put therefore fits in a database of 741 bytes, but not in one of 742.

@@ -18,8 +18,7 @@ use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
 
 use super::members::MembershipHistory;
-use super::{Facts, Violation, show};
-pub use crate::compat::check_read_index::*;
+use super::{Checked, Facts, show};
 
 const ANY_REQUEST: &str = "a linearizable read or lease renewal";
 
@@ -71,7 +70,7 @@ impl Confirmations {
         leader: MemberId,
         term: u64,
         arrived_ns: u64,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         self.check_request(facts, history, leader, ANY_REQUEST, term, arrived_ns)
     }
 
@@ -85,7 +84,7 @@ impl Confirmations {
         request: &str,
         term: u64,
         arrived_ns: u64,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let confirms = |member| {
             let ack = self.heartbeat_acks.get(&(leader, member));
             member == leader || ack.is_some_and(|ack| *ack >= (term, arrived_ns))
@@ -96,7 +95,7 @@ impl Confirmations {
         let at_arrival = changes.rev().find(|(at_ns, _)| *at_ns < arrived_ns);
         let applied = at_arrival.map_or(0, |(_, applied)| *applied);
         let is_confirmed = history.since(applied).any(|it| it.have_quorum(confirms));
-        facts.expect("raft.confirmed", is_confirmed, || {
+        facts.check("raft.confirmed", is_confirmed, || {
             let how = match self.read_index_senders.contains(&leader) {
                 true => "relied on outdated or too few heartbeat responses",
                 false => "never sent a ReadIndex heartbeat",
@@ -117,7 +116,7 @@ pub fn check_not_deposed(
     member: MemberId,
     term: u64,
     newest_leader_term: u64,
-) -> Result<(), Violation> {
+) -> Checked {
     check_term(facts, member, ANY_REQUEST, term, (newest_leader_term, None))
 }
 
@@ -130,8 +129,8 @@ pub(crate) fn check_term(
     request: &str,
     term: u64,
     (newest_leader_term, leader): (u64, Option<MemberId>),
-) -> Result<(), Violation> {
-    facts.expect("raft.confirmed", term >= newest_leader_term, || {
+) -> Checked {
+    facts.check("raft.confirmed", term >= newest_leader_term, || {
         let leader = leader.map_or("another member".to_owned(), show::member);
         format!(
             "{} served {request} in term {term}, but {leader} was already leader in term {newest_leader_term} \
@@ -154,7 +153,7 @@ mod tests {
         check_not_deposed(&mut facts, A, 5, 5).unwrap();
         check_not_deposed(&mut facts, A, 6, 5).unwrap();
         let stale = check_not_deposed(&mut facts, A, 4, 5).unwrap_err();
-        assert_eq!(stale.property, "raft.confirmed");
+        assert_eq!(stale.property(), "raft.confirmed");
     }
 
     #[test]
@@ -192,7 +191,7 @@ mod tests {
         };
         check(&confirmations, 5, 90).unwrap();
         let early = check(&confirmations, 5, 101).unwrap_err();
-        assert_eq!(early.property, "raft.confirmed");
+        assert_eq!(early.property(), "raft.confirmed");
         check(&confirmations, 6, 90).unwrap_err();
         // Deliver a second heartbeat response, which is sent later (at time 200) but has the older
         // term 4. It must not replace the response from term 5, which was sent at time 100.

@@ -13,9 +13,8 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::ledger::Ledger;
-use super::outcome::Checked;
 use super::symptoms::Symptom;
-use super::{Facts, Violation, show};
+use super::{Checked, Facts, show};
 use crate::oracle::model::Change;
 
 /// The first `HashKV` result observed for each (revision, compact revision).
@@ -39,10 +38,10 @@ pub fn check_revisions(
     member: MemberId,
     applied: u64,
     view: &View,
-) -> Result<(), Violation> {
+) -> Checked {
     let found = (view.revision().0, view.compact_revision().0);
     let expected = ledger.revisions_at(applied);
-    facts.expect("state.revision", expected == Some(found), || {
+    facts.check("state.revision", expected == Some(found), || {
         let expected = expected.map_or("no such index".to_owned(), show::revisions);
         format!(
             "{} is at {} after applying index {applied}, but the committed log gives {expected}",
@@ -53,18 +52,13 @@ pub fn check_revisions(
 }
 
 /// Checks all of a member's keys against the reference model at the member's current revision.
-pub fn check_content(
-    facts: &mut Facts,
-    ledger: &Ledger,
-    member: MemberId,
-    view: &View,
-) -> Result<(), Violation> {
+pub fn check_content(facts: &mut Facts, ledger: &Ledger, member: MemberId, view: &View) -> Checked {
     let (revision, compacted) = (view.revision().0, view.compact_revision().0);
     let found = view
         .read_range(&everything())
         .map_err(CoreError::into_client_error);
     let expected = ledger.model().range(&everything(), revision, compacted);
-    facts.expect("state.content", found == expected, || {
+    facts.check("state.content", found == expected, || {
         let difference = show::result_difference(&found, &expected, show::range_difference);
         format!(
             "{} has the wrong data at revision {revision}: {difference}",
@@ -82,14 +76,14 @@ pub fn check_history(
     member: MemberId,
     applied: u64,
     view: &View,
-) -> Result<(), Violation> {
+) -> Checked {
     let rows = view.history((0, 0), usize::MAX);
     let (revision, compacted) = ledger.revisions_at(applied).unwrap_or((0, -1));
     for (main, sub, change) in ledger.model().kept(revision, compacted) {
         let position = rows.binary_search_by_key(&(main, sub), |row| (row.main, row.sub));
         let found = position.ok().map(|position| &rows[position]);
         let holds = found.is_some_and(|row| is_row_of(row, change));
-        facts.expect("state.content", holds, || match found {
+        facts.check("state.content", holds, || match found {
             None => format!(
                 "{} is missing history that compaction must keep: {change} ({})",
                 show::member(member),
@@ -105,7 +99,7 @@ pub fn check_history(
         })?;
     }
     let unindexed = view.first_unindexed();
-    facts.expect("state.content", unindexed.is_none(), || {
+    facts.check("state.content", unindexed.is_none(), || {
         let revision = unindexed.unwrap_or_default().0;
         format!(
             "{} stores a change that is missing from its key index, at revision {revision}",
@@ -226,10 +220,10 @@ mod tests {
             compact_revision: Revision(compacted),
             hash_revision: Revision(5),
         };
-        hashes.record(&mut facts, A, hashed(-1, 7)).unwrap();
-        hashes.record(&mut facts, B, hashed(3, 8)).unwrap();
-        hashes.record(&mut facts, B, hashed(-1, 7)).unwrap();
-        let differs = hashes.record(&mut facts, C, hashed(-1, 8));
+        hashes.compare(&mut facts, A, hashed(-1, 7)).unwrap();
+        hashes.compare(&mut facts, B, hashed(3, 8)).unwrap();
+        hashes.compare(&mut facts, B, hashed(-1, 7)).unwrap();
+        let differs = hashes.compare(&mut facts, C, hashed(-1, 8));
         assert_eq!(violated(differs), "state.content");
     }
 }

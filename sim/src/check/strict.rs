@@ -5,8 +5,7 @@ use quorate_core::error::RequestError;
 use quorate_core::internal::interface::MembersChange;
 use quorate_core::types::MemberId;
 
-use super::{Facts, Violation, show};
-pub use crate::compat::check_strict::*;
+use super::{Checked, Facts, show};
 
 /// The status of a voter, as seen by the member that handles the membership request.
 #[derive(Clone, Copy, Debug)]
@@ -66,7 +65,7 @@ pub fn check_response(
     member: MemberId,
     expected: Option<&RequestError>,
     rejection: Option<&RequestError>,
-) -> Result<(), Violation> {
+) -> Checked {
     use RequestError::{MemberNotEnoughStarted, Unhealthy};
     let is_strict = |error: &&RequestError| matches!(error, MemberNotEnoughStarted | Unhealthy);
     // The membership change may also be invalid for an unrelated reason, so an unrelated error is
@@ -77,7 +76,7 @@ pub fn check_response(
         (Some(expected), Some(rejection)) => !is_strict(&rejection) || rejection == expected,
         (Some(_), None) => false,
     };
-    facts.expect("members.strict", is_right, || {
+    facts.check("members.strict", is_right, || {
         let [rejection, expected] =
             [rejection, expected].map(|error| error.map_or("no rejection".to_owned(), show::error));
         format!(

@@ -1,7 +1,8 @@
 //! The ways in which a property can be violated, where they need their own headline or source hint.
 //!
-//! A headline must claim no more than the check shows, and property IDs are released and cannot be
-//! split. A check whose violation does not fit its property's defaults reports a [`Symptom`].
+//! A headline must claim no more than the check shows, and scenario files name property IDs, so
+//! an ID cannot be split. A check whose violation does not fit its property's defaults reports a
+//! [`Symptom`].
 
 use super::source_hints::modules::*;
 use super::source_hints::{Hint, LEASE_TIMER};

@@ -8,7 +8,7 @@ use quorate_core::internal::interface::Response;
 use quorate_core::types::MemberId;
 
 use super::ledger::Ledger;
-use super::{Facts, Violation, show};
+use super::{Checked, Facts, show};
 
 /// Checks `reported`, the token changes of a member that has applied the entries `indexes`. If the
 /// member skipped some of those entries by installing a snapshot, it misses their new tokens, and
@@ -19,7 +19,7 @@ pub(crate) fn check(
     member: MemberId,
     (indexes, by_snapshot): (RangeInclusive<u64>, bool),
     reported: &[TokenChange],
-) -> Result<(), Violation> {
+) -> Checked {
     let changes = indexes.clone().filter_map(|index| change_at(ledger, index));
     let expected: Vec<_> = changes.collect();
     let is_covered = |change: &TokenChange| {
@@ -31,7 +31,7 @@ pub(crate) fn check(
         true => expected.iter().all(is_covered),
         false => reported == expected,
     };
-    facts.expect("token.changes", is_right, || {
+    facts.check("token.changes", is_right, || {
         format!(
             "{} reported the wrong token changes: {reported:?} for the new entries {indexes:?}, \
              but the committed log gives {expected:?}",

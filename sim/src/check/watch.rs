@@ -12,10 +12,8 @@ use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
 
 use super::ledger::Ledger;
-use super::outcome::Checked;
 use super::symptoms::Symptom;
-use super::{Facts, Violation, show};
-pub use crate::compat::check_watch::*;
+use super::{Checked, Facts, show};
 use crate::oracle::model::{Change, in_range};
 
 /// This constant and `SKIPS` are prefixes of violation messages. Two checks use the same prefixes,
@@ -132,14 +130,9 @@ impl WatchChecker {
 
     /// Checks that a client can resume after `header`, the revision of the last response with
     /// events. etcd does not guarantee this.
-    pub(crate) fn check_header(
-        &self,
-        facts: &mut Facts,
-        ledger: &Ledger,
-        header: i64,
-    ) -> Result<(), Violation> {
+    pub(crate) fn check_header(&self, facts: &mut Facts, ledger: &Ledger, header: i64) -> Checked {
         let skipped = self.first_undelivered(ledger, 1..=header);
-        facts.expect("watch.progress", skipped.is_none(), || {
+        facts.check("watch.progress", skipped.is_none(), || {
             let skipped = skipped.expect("only a skipped change fails the check");
             format!("{self} received header revision {header} before {skipped}")
         })
@@ -154,8 +147,8 @@ impl WatchChecker {
         ledger: &Ledger,
         start_revision: i64,
         cursor: i64,
-    ) -> Result<(), Violation> {
-        facts.expect("watch.delivery", cursor >= start_revision, || {
+    ) -> Checked {
+        facts.check("watch.delivery", cursor >= start_revision, || {
             format!(
                 "a watch started too early: {self} requested revision {start_revision}, but the member \
                  will deliver from revision {cursor}"
@@ -166,7 +159,7 @@ impl WatchChecker {
         let mut between = changes.take_while(|change| change.kv.mod_revision < end);
         let wrong = between
             .find(|change| self.matches_filter(change) && !is_compacted_away(ledger, change));
-        facts.expect("watch.delivery", self.next == 0 || wrong.is_none(), || {
+        facts.check("watch.delivery", self.next == 0 || wrong.is_none(), || {
             let how = if cursor < self.next { GOES_BACK } else { SKIPS };
             let wrong = wrong.expect("only a skipped or repeated change fails the check");
             format!(
@@ -333,11 +326,7 @@ impl WatchChecker {
 /// Checks that a watch response is at most `bytes_max` bytes long. This limit applies to watches
 /// that have fragmentation enabled, except for a response with only one event. The measured size
 /// includes the response header fields that the server adds.
-pub fn check_length(
-    facts: &mut Facts,
-    response: &pb::WatchResponse,
-    bytes_max: usize,
-) -> Result<(), Violation> {
+pub fn check_length(facts: &mut Facts, response: &pb::WatchResponse, bytes_max: usize) -> Checked {
     let mut sent = response.clone();
     sent.header = response.header.map(|header| pb::ResponseHeader {
         cluster_id: u64::MAX,
@@ -346,7 +335,7 @@ pub fn check_length(
         ..header
     });
     let (length, events) = (sent.encoded_len(), sent.events.len());
-    facts.expect("watch.delivery", events < 2 || length <= bytes_max, || {
+    facts.check("watch.delivery", events < 2 || length <= bytes_max, || {
         format!(
             "a watch response fragment is too large: {events} events in {length} bytes, but the \
              limit is {bytes_max} bytes"
@@ -445,8 +434,8 @@ mod tests {
         checker: &mut WatchChecker,
         revision: i64,
         events: &[Event],
-    ) -> Result<WatchOutcome, Violation> {
-        checker.on_response(&mut Facts::new(), &ledger(), &response(revision, events))
+    ) -> Checked<WatchOutcome> {
+        checker.check_response(&mut Facts::new(), &ledger(), &response(revision, events))
     }
 
     #[test]
@@ -467,7 +456,7 @@ mod tests {
         };
         let deliver_events = |events: &[Event]| {
             let response = response(3, events);
-            checker("a", "", 3).on_response(&mut Facts::new(), &compacted_ledger(), &response)
+            checker("a", "", 3).check_response(&mut Facts::new(), &compacted_ledger(), &response)
         };
         deliver_events(&[deletion(), event("a", 3, 3, 1), deletion()]).unwrap();
         deliver_events(&[deletion()]).unwrap();
@@ -520,7 +509,7 @@ mod tests {
             compact_revision: 3,
             ..pb::WatchResponse::default()
         };
-        let outcome = checker("a", "", 2).on_response(&mut Facts::new(), &ledger(), &response);
+        let outcome = checker("a", "", 2).check_response(&mut Facts::new(), &ledger(), &response);
         assert_eq!(violated(outcome), "watch.compacted");
     }
 }

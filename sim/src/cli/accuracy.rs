@@ -87,7 +87,7 @@ fn write_reports(out: &Path, target: &BugTarget, detection: &Detection, diagnosi
     let (minimized, cause) = (&diagnosis.small, &diagnosis.cause);
     let written = target.with_bug(|| {
         let original = source.repro(detection.seed);
-        let attribution = Attribution::of_case(&minimized.case).expect("the minimized run fails");
+        let attribution = Attribution::find(&minimized.case).expect("the minimized run fails");
         artifacts::write_analysis(
             &directory,
             minimized,

@@ -69,7 +69,7 @@ pub(super) fn write_initial_report(
 ) -> InitialReport {
     let (report, record) = record(|| source.run(seed, false));
     let command = source.repro(seed);
-    let headline = Headline::of(failure, &record, &command);
+    let headline = Headline::new(failure, &record, &command);
     let headline = attribution
         .iter()
         .fold(headline, Headline::with_attribution);
@@ -167,7 +167,7 @@ pub(super) fn describe_minimized(seed: &str, events_before: u64, minimized: &Fai
 pub(super) fn headline_of(minimized: &Failing, file: &Path) -> Headline {
     let (_, record) = record(|| run_case(&minimized.case, u64::MAX));
     let command = CaseSource::repro_file(minimized.case.seed, &file.display().to_string());
-    Headline::of(&minimized.failure, &record, command)
+    Headline::new(&minimized.failure, &record, command)
 }
 
 /// Attributes the failure of a minimized run, and analyzes its cause as far as `limit` allows.
@@ -177,7 +177,7 @@ pub(super) fn analyze(
     jobs: usize,
     limit: Limit,
 ) -> Option<(Cause, Attribution)> {
-    let attribution = limit.apply(|budget| Attribution::of_case_within(&minimized.case, budget))?;
+    let attribution = limit.apply(|budget| Attribution::find_within(&minimized.case, budget))?;
     let origin = attribution.origin.clone();
     // Leave some of the limit for recording the run and writing its reports.
     let find = |budget: Budget<'_>| Cause::find_within(minimized, origin, jobs, budget);
@@ -295,7 +295,7 @@ pub(super) fn write_analysis(
     let analysis = text::explain(cause, minimized, faults_before);
     let details = preamble(Some(attribution)) + &text::first_look(failure, &record);
     let command = source.repro(seed);
-    let headline = Headline::of(failure, &record, &command).with_analysis(cause, minimized);
+    let headline = Headline::new(failure, &record, &command).with_cause(cause, minimized);
     let headline = headline.with_attribution(attribution);
     let report = format!(
         "{headline}\n\n{details}\n{analysis}\nMinimized scenario ({}):\n\n{scenario}\n\

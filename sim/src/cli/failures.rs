@@ -38,7 +38,7 @@ impl Failed {
         if self.failure.is_missed_bound() {
             return None;
         }
-        Attribution::of_case_within(&self.source.case(self.seed), budget)
+        Attribution::find_within(&self.source.case(self.seed), budget)
     }
 
     pub(super) fn write_report(
@@ -54,7 +54,7 @@ impl Failed {
         let mut report = self.report.clone().unwrap_or_else(|| {
             let command = self.source.repro(self.seed);
             InitialReport {
-                headline: Headline::of(&self.failure, &Record::default(), command),
+                headline: Headline::new(&self.failure, &Record::default(), command),
                 attribution: None,
                 directory: Err("not written, because the analysis was stopped".to_owned()),
             }

@@ -56,7 +56,7 @@ pub(crate) fn seed_line(
         // The released `backup`, `recover` and `repair` commands name the anomaly here.
         line["checker"] = line["anomaly"].clone();
         let headline =
-            failure.map(|it| Headline::of(it, &Record::default(), source.repro(report.seed)));
+            failure.map(|it| Headline::new(it, &Record::default(), source.repro(report.seed)));
         let headline = initial.map(|it| &it.headline).or(headline.as_ref());
         line["headline"] = json!(headline.map(Headline::to_string));
         line["component"] = json!(headline.map(|it| &it.hint));

@@ -58,8 +58,8 @@ pub(super) fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode
     // The failure report needs an in-memory record of all events. Recording is slow, so the first
     // run went without it and the failing seed is now run again.
     let (_, record) = record(|| source.run(seed, false));
-    let headline = Headline::of(failure, &record, source.repro(seed));
-    let attribution = Attribution::of_case(&source.case(seed));
+    let headline = Headline::new(failure, &record, source.repro(seed));
+    let attribution = Attribution::find(&source.case(seed));
     let headline = attribution
         .iter()
         .fold(headline, Headline::with_attribution);

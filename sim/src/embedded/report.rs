@@ -106,7 +106,7 @@ impl TestFailure<'_> {
         // The failure report shows the panic location on its "Where to look" line. To avoid
         // repeating the location, remove the "panicked at FILE:LINE" prefix from the description of
         // the failure.
-        let mut headline = Headline::of(failure, &self.record, command(self.name, case));
+        let mut headline = Headline::new(failure, &self.record, command(self.name, case));
         let prefix = format!("panicked at {} ", failure.signature());
         if let Some(rest) = headline.evidence.strip_prefix(&prefix) {
             headline.evidence = rest.to_owned();

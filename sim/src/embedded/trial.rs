@@ -13,7 +13,7 @@ use std::panic::resume_unwind;
 use quorate_sim_search::Minimized;
 
 use super::case::Case;
-use crate::check::outcome::{Checked, DiagnosedViolation};
+use crate::check::{Checked, Violation};
 use crate::engine::run::{ASSERTED, Failure, with_panic_capture};
 use crate::engine::world::World;
 use crate::runtime::budget;
@@ -52,7 +52,7 @@ pub(super) struct TrialStats {
     pub(super) now_ns: u64,
     pub(super) trace_hash: Option<TraceHash>,
     /// The property that the cluster itself violated, if any.
-    pub(super) violation: Option<DiagnosedViolation>,
+    pub(super) violation: Option<Violation>,
 }
 
 /// A failing run of a test.

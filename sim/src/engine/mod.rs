@@ -25,4 +25,4 @@ mod members;
 mod operator;
 mod recovery;
 pub mod run;
-pub(crate) mod world;
+pub mod world;

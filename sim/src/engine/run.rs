@@ -11,10 +11,10 @@ use std::sync::Once;
 use quorate_sim_search::output::printable;
 
 use crate::case::options::{Case, Options};
-use crate::check::outcome::{DiagnosedViolation, Diagnosis};
+use crate::check::outcome::Diagnosis;
 use crate::check::source_hints::Hint;
 use crate::check::symptoms::Symptom;
-use crate::check::{Facts, Property};
+use crate::check::{Facts, Property, Violation};
 use crate::engine::world::{Feedback, World};
 use crate::runtime::budget;
 use crate::runtime::decisions;
@@ -198,8 +198,8 @@ impl Failure {
     }
 }
 
-impl From<DiagnosedViolation> for Failure {
-    fn from(violation: DiagnosedViolation) -> Self {
+impl From<Violation> for Failure {
+    fn from(violation: Violation) -> Self {
         Self {
             diagnosis: Some(violation.diagnosis),
             ..Self::new(violation.property(), violation.detail)
@@ -287,7 +287,7 @@ pub(crate) fn run_observed(
     let seed = case.seed;
     let mut world = None;
     let run = || {
-        let mut new = World::create(seed, case.options, verbose).with_policies(case.policies);
+        let mut new = World::new(seed, case.options, verbose).with_policies(case.policies);
         new.feedback = feedback.take();
         world.insert(new).run_until(events_max)
     };
@@ -318,7 +318,7 @@ pub(crate) fn run_observed(
 }
 
 /// Calls `run` and converts a property violation or a panic into a [`Failure`].
-pub(crate) fn failure_of(run: impl FnOnce() -> Option<DiagnosedViolation>) -> Option<Failure> {
+pub(crate) fn failure_of(run: impl FnOnce() -> Option<Violation>) -> Option<Failure> {
     let mut failure = match with_panic_capture(true, run) {
         Ok(violation) => violation?.into(),
         Err(panic) => Failure::new(PANICKED, panic.message.replace('\n', " ")),
@@ -341,7 +341,7 @@ fn truncate_message(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn diagnose(violation: DiagnosedViolation) -> (String, Option<&'static str>) {
+    fn diagnose(violation: Violation) -> (String, Option<&'static str>) {
         let failure = failure_of(|| Some(violation)).unwrap();
         (
             failure.anomaly().to_owned(),
@@ -357,7 +357,7 @@ mod tests {
             "a read saw uncommitted data",
             "",
         ] {
-            let violation = DiagnosedViolation::new(Symptom::StaleRead, message);
+            let violation = Violation::new(Symptom::StaleRead, message);
             assert_eq!(diagnose(violation.clone()), expected);
             let extended = violation
                 .with_summary("in short")
@@ -368,7 +368,7 @@ mod tests {
 
     #[test]
     fn data_loss_is_claimed_only_if_the_checker_found_it() {
-        let violation = DiagnosedViolation::new("durable.recovered", "m1 lost a synced log entry");
+        let violation = Violation::new("durable.recovered", "m1 lost a synced log entry");
         assert_eq!(
             diagnose(violation),
             ("Wrong recovery from disk".to_owned(), None)

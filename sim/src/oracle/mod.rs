@@ -2,4 +2,4 @@
 
 pub mod history;
 #[doc(hidden)]
-pub(crate) mod model;
+pub mod model;

@@ -3,24 +3,24 @@
 
 pub(crate) mod action;
 #[doc(hidden)]
-pub(crate) mod budget;
+pub mod budget;
 #[doc(hidden)]
 pub mod clock;
 #[doc(hidden)]
-pub(crate) mod decisions;
+pub mod decisions;
 #[doc(hidden)]
 pub mod disk;
 pub(crate) mod initial_members;
 pub(crate) mod member_map;
 pub(crate) mod names;
 #[doc(hidden)]
-pub(crate) mod network;
+pub mod network;
 pub(crate) mod prng;
 pub(crate) mod queue;
 #[doc(hidden)]
 pub mod random;
 #[doc(hidden)]
-pub(crate) mod record;
+pub mod record;
 #[doc(hidden)]
 pub mod trace;
 pub(crate) mod units;

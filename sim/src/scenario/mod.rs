@@ -27,7 +27,6 @@ mod settings;
 mod slot;
 mod source;
 mod table;
-pub use crate::compat::scenario::*;
 #[cfg(test)]
 mod tests;
 pub(crate) mod variants;

@@ -20,7 +20,7 @@ use std::fmt;
 use crate::case::load::{Group, Load, SessionWork, Work};
 use crate::case::options::{CrashPoint, Options};
 use crate::case::plan::{Action, Extent, Fault, RotTarget, Target, Trigger};
-use crate::compat::run::Failure;
+use crate::engine::run::Failure;
 use crate::engine::run::run_options;
 use crate::runtime::record::{Record, record};
 use crate::search::cause::Headline;
@@ -130,7 +130,7 @@ impl Sweep {
             result.reached += u64::from(was_reached);
             result.operations = result.operations.max(count("operation"));
             if let Some(failure) = report.failure {
-                result.failures.push((point, failure.into()));
+                result.failures.push((point, failure));
             } else if !was_reached && !matches!(self.fault, BitRot) {
                 break; // The workload ended before this crash point, so no later one can be reached either.
             }
@@ -232,8 +232,8 @@ impl SweepResult {
     pub fn headline(&self, command: &str) -> Option<Headline> {
         let (point, failure) = self.failures.first()?;
         let (rerun, record) = record(|| run_options(SEED, self.sweep.options(*point), false));
-        let failure = rerun.failure.unwrap_or_else(|| failure.clone().into());
-        let mut headline = Headline::of(&failure, &record, command);
+        let failure = rerun.failure.unwrap_or_else(|| failure.clone());
+        let mut headline = Headline::new(&failure, &record, command);
         let name = self.sweep.name;
         headline.faults = format!("unknown (injected: {name}, at crash point {point})");
         Some(headline)

@@ -3,9 +3,7 @@
 #[doc(hidden)]
 pub mod cause;
 #[doc(hidden)]
-pub(crate) mod crash_points;
-#[doc(hidden)]
-pub mod disaster;
+pub mod crash_points;
 pub mod guide;
 #[cfg(feature = "museum")]
 #[doc(hidden)]

@@ -3,4 +3,5 @@
 #[cfg(feature = "client")]
 mod client;
 mod contract;
-mod released;
+mod embedded;
+mod scenario;

@@ -3,16 +3,21 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use quorate_sim::disaster::Simulation;
+use quorate_sim::options::Suite;
+use quorate_sim::run::{SeedReport, run_at_most};
 
 /// Enough seeds to reach the rarest required event.
 const REPAIR_SEEDS: u64 = 200;
 
+fn run(suite: Suite, seed: u64) -> SeedReport {
+    run_at_most(suite.sample(seed), false, u64::MAX)
+}
+
 /// Runs `seeds`, which must pass, and returns the names of the events that occurred.
-fn run_passing(simulation: Simulation, seeds: Range<u64>) -> BTreeSet<&'static str> {
+fn run_passing(suite: Suite, seeds: Range<u64>) -> BTreeSet<&'static str> {
     let counts = seeds.flat_map(|seed| {
-        let report = simulation.run(seed, false);
-        assert_eq!(report.finding, None, "{} --seed {seed}", simulation.name());
+        let report = run(suite, seed);
+        assert_eq!(report.failure, None, "{} --seed {seed}", suite.name());
         report.counts.into_keys()
     });
     counts.collect()
@@ -20,7 +25,7 @@ fn run_passing(simulation: Simulation, seeds: Range<u64>) -> BTreeSet<&'static s
 
 #[test]
 fn backup_seeds_pass_and_reach_every_script_and_alarm() {
-    let events = run_passing(Simulation::Backup, 0..39);
+    let events = run_passing(Suite::Backup, 0..39);
     let scripts = events.iter().filter(|it| it.starts_with("script: "));
     assert_eq!(scripts.count(), 26, "{events:?}");
     for event in [
@@ -39,7 +44,7 @@ fn backup_seeds_pass_and_reach_every_script_and_alarm() {
 
 #[test]
 fn recover_seeds_pass_and_reach_every_decision() {
-    let events = run_passing(Simulation::Recover, 0..20);
+    let events = run_passing(Suite::Recover, 0..20);
     for reason in [
         "address reused",
         "quorum intact",
@@ -55,7 +60,7 @@ fn recover_seeds_pass_and_reach_every_decision() {
 
 #[test]
 fn repair_seeds_pass_and_reach_every_fault_and_step() {
-    let events = run_passing(Simulation::Repair, 0..REPAIR_SEEDS);
+    let events = run_passing(Suite::Repair, 0..REPAIR_SEEDS);
     for event in [
         "wipe-disk",
         "delete-file",
@@ -84,8 +89,8 @@ fn repair_seeds_pass_and_reach_every_fault_and_step() {
 
 #[test]
 fn a_seed_always_gives_the_same_trace() {
-    for simulation in [Simulation::Backup, Simulation::Recover, Simulation::Repair] {
-        let [first, again, other] = [0, 0, 1].map(|seed| simulation.run(seed, false).hash);
+    for suite in [Suite::Backup, Suite::Recover, Suite::Repair] {
+        let [first, again, other] = [0, 0, 1].map(|seed| run(suite, seed).hash);
         assert_eq!(first, again);
         assert_ne!(first, other);
     }
@@ -95,6 +100,7 @@ fn a_seed_always_gives_the_same_trace() {
 #[test]
 fn reverting_a_fix_makes_a_seed_fail() {
     use quorate_backup::museum::{Bug, inject};
+    use quorate_sim::check::source_hints::source_paths;
 
     for (bug, anomaly) in [
         (Bug::DeposedLeader, "Forked backup timeline"),
@@ -103,16 +109,17 @@ fn reverting_a_fix_makes_a_seed_fail() {
         (Bug::SupersededTimeline, "Lost backup"),
     ] {
         inject(Some(bug));
-        let finding = (0..100).find_map(|seed| Simulation::Backup.run(seed, false).finding);
-        let finding = finding.unwrap_or_else(|| panic!("no seed finds {bug:?}"));
-        assert_eq!(finding.anomaly, anomaly, "{finding:?}");
-        assert!(finding.component.contains("lib/backup"), "{finding:?}");
+        let failure = (0..100).find_map(|seed| run(Suite::Backup, seed).failure);
+        let failure = failure.unwrap_or_else(|| panic!("no seed finds {bug:?}"));
+        assert_eq!(failure.anomaly(), anomaly, "{failure:?}");
+        let suspect = source_paths(&failure.checker)[0];
+        assert!(suspect.contains("lib/backup"), "{failure:?}");
     }
 }
 
 #[test]
 fn the_debugger_sees_the_faults_and_uploads_of_a_backup_script() {
-    let (_, record) = quorate_sim::record::record(|| Simulation::Backup.run(1, false));
+    let (_, record) = quorate_sim::record::record(|| run(Suite::Backup, 1));
     let events: Vec<_> = (0..record.events.len())
         .map(|it| record.describe(it))
         .collect();

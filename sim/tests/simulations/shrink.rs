@@ -76,7 +76,7 @@ fn failure_analysis_matches_the_injected_bug() {
     let first_seeds = [1, SEARCH_SEED_STRIDE];
     for (search, from) in bug_searches(&["B08", "B11"]).into_iter().zip(first_seeds) {
         let catch = search.find_failure(from, 50).unwrap();
-        let explained = search.diagnose(&catch, events_in(Duration::from_secs(60)));
+        let explained = search.analyze(&catch, events_in(Duration::from_secs(60)));
         let explained = explained.unwrap();
         let (small, id) = (&explained.small, search.exhibit.id);
         assert!(explained.ratio() >= 20.0, "{id}: {} events", small.events);
@@ -115,8 +115,8 @@ fn latent_damage_is_traced_to_the_step_that_caused_it() {
     let searches = bug_searches(&["B17", "B23"]);
     for (search, step_kind) in searches.iter().zip([StepKind::Sync, StepKind::Image]) {
         let latent = (0..100).find_map(|seed| {
-            let origin = search.with_bug(|| Origin::find(&search.case(seed)))?;
-            origin.is_latent.then(|| (search.case(seed), origin))
+            let origin = search.with_bug(|| Origin::find(&search.sample(seed)))?;
+            origin.is_latent.then(|| (search.sample(seed), origin))
         });
         let (case, origin) = latent.unwrap();
         let (_, trigger_events) =
@@ -145,7 +145,7 @@ fn inspections_detect_damage_in_wal_rows_indexes_and_watches() {
     ] {
         let search = bug_searches(&[bug]).remove(0);
         let origins =
-            (0..500).filter_map(|seed| search.with_bug(|| Origin::find(&search.case(seed))));
+            (0..500).filter_map(|seed| search.with_bug(|| Origin::find(&search.sample(seed))));
         // An injected bug can corrupt the state in more than one way, so not every failing run
         // reports the expected message, `damage`. Require that message in only one of the first
         // five failing runs.
@@ -165,7 +165,7 @@ fn attribution_names_the_phase_and_the_module_of_a_bug() {
         ("B32", "compaction", "damage"),
     ] {
         let search = bug_searches(&[bug]).remove(0);
-        let find = |seed| search.with_bug(|| Attribution::find(&search.case(seed)));
+        let find = |seed| search.with_bug(|| Attribution::find(&search.sample(seed)));
         let found = (0..500).find_map(find).expect(bug);
         assert_eq!((found.phase, found.basis), (Some(phase), basis), "{bug}");
         let file = site(search.exhibit.bug);
@@ -177,7 +177,7 @@ fn attribution_names_the_phase_and_the_module_of_a_bug() {
 fn a_bug_outside_the_core_is_attributed_to_no_module() {
     catch_panics();
     let search = bug_searches(&["B39"]).remove(0);
-    let find = |seed| search.with_bug(|| Attribution::find(&search.case(seed)));
+    let find = |seed| search.with_bug(|| Attribution::find(&search.sample(seed)));
     let found = (0..500).find_map(find).unwrap();
     assert!(
         found.to_string().ends_with("the module is unknown"),
@@ -193,7 +193,7 @@ fn attribution_stops_in_the_middle_of_a_replay() {
     let (polls, before) = (AtomicU64::new(0), budget::spent());
     let is_stopped = || polls.fetch_add(1, Ordering::Relaxed) >= 10;
     let budget = Budget::new(u64::MAX, &is_stopped);
-    let found = search.with_bug(|| Attribution::find_within(&search.case(catch.seed), budget));
+    let found = search.with_bug(|| Attribution::find_within(&search.sample(catch.seed), budget));
     assert!(found.is_none());
     assert!(budget::spent() - before < catch.events, "{catch:?}");
 }

@@ -65,10 +65,7 @@ pub(super) fn write(report: &Report, path: &Path, scenario: String) -> io::Resul
     let violation = EventKind::Breaks(anomaly.clone(), seen.clone());
     timeline.0.push((at, EventLocation::Judge, violation, true));
     let (record, moments) = timeline.into_record(&outcome.trace);
-    let failure = Failure {
-        checker: finding.map_or("exit", |it| it.verdict.id()).to_owned(),
-        message: seen.clone(),
-    };
+    let failure = Failure::new(finding.map_or("exit", |it| it.verdict.id()), &seen);
     let mut headline = Headline::new(&failure, &Record::default(), &report.reproduce);
     headline.anomaly = anomaly;
     headline.faults = match report.cause() {

@@ -149,7 +149,7 @@ impl FaultInjector {
         mut work: impl Future<Output = Result<(), Violation>> + Unpin,
     ) -> Result<bool, Violation> {
         let start = *self.round_start.get_or_insert_with(|| {
-            self.plan = FaultSchedule::from_plan(self.scenario.options.plan.clone());
+            self.plan = FaultSchedule::new(self.scenario.options.plan.clone());
             let quality = self.scenario.quality();
             self.cluster.borrow_mut().set_base_quality(quality);
             Instant::now()

@@ -35,8 +35,8 @@ enum PendingKind {
 impl RunResult {
     /// Returns the violated property and its message, if the run failed.
     #[doc(hidden, alias = "unstable")]
-    pub fn diagnosed_failure(&self) -> Option<Failure> {
-        self.diagnosed.clone().map(Failure::from)
+    pub fn failure(&self) -> Option<Failure> {
+        self.violation.clone().map(Failure::from)
     }
 
     /// Builds the event trace from which the HTML report is rendered.
@@ -96,9 +96,7 @@ impl RunResult {
             push_event(&mut record, pending);
         }
         self.add_log(&mut record);
-        if let (Some(failure), Some(last)) =
-            (self.diagnosed_failure(), record.events.last().cloned())
-        {
+        if let (Some(failure), Some(last)) = (self.failure(), record.events.last().cloned()) {
             record.events.push(Event {
                 what: record::EventKind::Breaks(failure.checker, failure.message),
                 ..last

@@ -12,11 +12,10 @@ use std::time::Duration;
 use quorate_core::lease;
 use quorate_core::types::MemberId;
 use quorate_sim::check::ledger::Committed;
-use quorate_sim::check::{Facts, Violation};
+use quorate_sim::check::{Checked, Facts, Violation};
 use quorate_sim::history::{CheckStats, History, HistoryError};
 use quorate_sim::internal::comparison::Figures;
 use quorate_sim::internal::plan::Action;
-use quorate_sim::internal::{Checked, DiagnosedViolation};
 use quorate_sim_clients::checker::{CheckCounts, LogChecker};
 use quorate_sim_clients::convergence::{self, ConvergenceTimeouts, MemberClient};
 use quorate_sim_clients::history::Outcome;
@@ -96,7 +95,6 @@ pub struct RunResult {
     pub figures: Option<Figures>,
     /// The work of the upgrade, or `None` if the run has only one version.
     pub upgrade: Option<UpgradeStats>,
-    pub(super) diagnosed: Option<DiagnosedViolation>,
     pub(super) journal: Vec<JournalEntry>,
     pub(super) client_history: quorate_sim_clients::history::History,
     pub(super) checker: Option<LogChecker>,
@@ -262,7 +260,7 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
         Ok(()) => heal(config.seed, &mut faults, upgrade.as_mut()).await,
         error => error,
     };
-    let mut outcome = healed.map_err(DiagnosedViolation::from);
+    let mut outcome = healed;
     recorder.stop();
     for client in clients {
         client.await.map_err(|error| error.to_string())?;
@@ -284,10 +282,8 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
     };
     let succeeded =
         (client_history.calls.iter()).filter(|it| matches!(it.outcome, Outcome::Answered(_)));
-    let diagnosed = outcome.err().or(history_violation.map(Into::into));
     Ok(RunResult {
-        violation: diagnosed.clone().map(DiagnosedViolation::into_plain),
-        diagnosed,
+        violation: outcome.err().or(history_violation),
         compared,
         history,
         calls: (client_history.calls.len(), succeeded.count()),
@@ -365,8 +361,7 @@ async fn converge_and_check(
         let settling = convergence::wait_for_convergence(&members, &timeouts);
         let applied = faults.supervise(settling).await?;
         let checker = checker_slot.insert(read_logs(config, recorder, &cluster.borrow(), applied)?);
-        let verdict =
-            convergence::diagnose_final_state(checker, &members, recorder, &timeouts).await;
+        let verdict = convergence::check_final_state(checker, &members, recorder, &timeouts).await;
         // A request that a partition delayed can commit seconds after the partition heals. If the
         // Raft log grew during the check, discard the verdict and check again.
         if convergence::max_commit_index(&members).await <= applied
@@ -386,8 +381,7 @@ fn read_logs(
 ) -> Checked<LogChecker> {
     let read = |index: usize| {
         let entries = logs::read_with_archive(cluster.data(index));
-        let entries =
-            entries.map_err(|error| DiagnosedViolation::new("durable.recovered", error))?;
+        let entries = entries.map_err(|error| Violation::new("durable.recovered", error))?;
         Ok((MemberId(index as u64 + 1), MemberLog::from_entries(entries)))
     };
     let logs = (0..cluster.size())

@@ -29,15 +29,14 @@ use quorate_core::internal::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::raftpb::{Entry, EntryType};
-use quorate_sim::check::Facts;
 use quorate_sim::check::ledger::{Committed, Ledger};
 use quorate_sim::check::linearizability::{self, ObservedRead, Reading, may_be_stale};
 use quorate_sim::check::lock::{LockAcquisition, Locks};
 use quorate_sim::check::watch::{WatchChecker, WatchOutcome};
-use quorate_sim::internal::{Checked, DiagnosedViolation, Symptom};
+use quorate_sim::check::{Checked, Facts, Violation};
+use quorate_sim::internal::Symptom;
 use quorate_sim::model::Model;
 
-pub use crate::compat::checker::*;
 use crate::history::{Call, CallResponse, History, Outcome, Request, WatchHistory};
 
 /// How often each property was checked, by property name. Covers only the properties that this
@@ -56,7 +55,7 @@ impl CheckCounts {
         if holds {
             Ok(())
         } else {
-            Err(DiagnosedViolation::new(property, detail()))
+            Err(Violation::new(property, detail()))
         }
     }
 }
@@ -124,7 +123,7 @@ impl LogChecker {
 
     /// Checks all calls, watches, leases and locks in `history`, and returns the first violation.
     #[doc(hidden, alias = "unstable")]
-    pub fn diagnose(&mut self, history: &History) -> Checked {
+    pub fn check(&mut self, history: &History) -> Checked {
         self.check_calls(&history.calls)?;
         for watch_history in &history.watches {
             self.check_watch(watch_history).map_err(|mut violation| {
@@ -265,7 +264,7 @@ impl LogChecker {
             }
             _ => {
                 let detail = format!("a read received a response of another type: {call:?}");
-                return Err(DiagnosedViolation::new("contract.answer", detail));
+                return Err(Violation::new("contract.answer", detail));
             }
         };
         let read = ObservedRead {
@@ -301,10 +300,7 @@ impl LogChecker {
                         "a watch was canceled unexpectedly: {:?} received {response:?}",
                         watch_history.request
                     );
-                    return Err(DiagnosedViolation::new(
-                        Symptom::SpuriousCancellation,
-                        detail,
-                    ));
+                    return Err(Violation::new(Symptom::SpuriousCancellation, detail));
                 }
             }
         }

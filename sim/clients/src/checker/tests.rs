@@ -48,7 +48,7 @@ fn check_history(entries: Vec<Entry>, calls: Vec<Call>) -> Result<(), &'static s
     let mut checker = new_checker(entries);
     checker
         .check(&history)
-        .map_err(|violation| violation.property)
+        .map_err(|violation| violation.property())
 }
 
 fn header(revision: i64) -> Option<pb::ResponseHeader> {
@@ -134,7 +134,7 @@ fn detects_missed_watch_event() {
     };
     let mut checker = new_checker(vec![entry_of(1, |it| it.put = Some(put("a")))]);
     let missed = checker.check(&history).unwrap_err();
-    assert_eq!(missed.property, "watch.delivery");
+    assert_eq!(missed.property(), "watch.delivery");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
-use quorate_sim::check::Violation;
+use quorate_sim::check::{Checked, Violation};
 use quorate_sim_clients::convergence::{ConvergenceTimeouts, MemberClient};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -45,10 +45,7 @@ impl Service {
     }
 }
 
-pub(crate) async fn check(
-    members: &[MemberClient],
-    timeouts: &ConvergenceTimeouts,
-) -> Result<(), Violation> {
+pub(crate) async fn check(members: &[MemberClient], timeouts: &ConvergenceTimeouts) -> Checked {
     // A service takes up to ten requests in sequence.
     let limit = CALL_TIMEOUT + 10 * world::with(|it| it.options.write_latency());
     let check_member = async |(number, MemberClient { name, client }): (u64, &MemberClient)| {

@@ -16,8 +16,8 @@ use super::members::MembershipHistory;
 use super::read_index::Confirmations;
 use super::rejected_changes::{LEARNERS_MAX, is_rejected};
 use super::shadow::Shadow;
-use super::{Facts, Violation, commitment, intersection, promotion, show};
-use crate::check::outcome::{Checked, Diagnose};
+use super::{Checked, Facts, commitment, intersection, promotion, show};
+use crate::check::outcome::Diagnose;
 use crate::check::symptoms::Symptom;
 use crate::runtime::member_map::MemberMap;
 pub use position::Position;
@@ -156,15 +156,10 @@ impl Raft {
     /// Records a WAL write that a member has requested. Checks that the write has the next sequence
     /// number, leaves no gap in the Raft log, overwrites no committed entry and satisfies Raft's
     /// log matching property.
-    pub fn on_write(
-        &mut self,
-        facts: &mut Facts,
-        member: MemberId,
-        write: &Write,
-    ) -> Result<(), Violation> {
+    pub fn on_write(&mut self, facts: &mut Facts, member: MemberId, write: &Write) -> Checked {
         let tracked = self.members.get_mut(&member).expect(UNTRACKED);
         let (before, shadow) = (tracked.shadow.write_last.0, &mut tracked.shadow);
-        facts.expect("contract.output", write.number.0 == before + 1, || {
+        facts.check("contract.output", write.number.0 == before + 1, || {
             format!(
                 "{} issued WAL writes out of sequence: write {} followed write {before}",
                 show::member(member),
@@ -175,7 +170,7 @@ impl Raft {
             let committed = tracked.position.committed;
             let is_unchanged = shadow.memory.entry(first.index) == Some(first);
             let is_allowed = first.index > committed || is_unchanged;
-            facts.expect("raft.committed-immutable", is_allowed, || {
+            facts.check("raft.committed-immutable", is_allowed, || {
                 format!(
                     "{} overwrote entry {}, but its commit index was already {committed}",
                     show::member(member),
@@ -186,7 +181,7 @@ impl Raft {
         let restored = (write.install.as_ref().zip(write.snapshot.as_ref()))
             .map(|(_, record)| log_ending_at(&self.entries, record.index.0, record.term.0));
         let is_contiguous = shadow.emit(write, restored);
-        facts.expect("contract.output", is_contiguous, || {
+        facts.check("contract.output", is_contiguous, || {
             format!(
                 "{} left a gap in its log with WAL write {}",
                 show::member(member),
@@ -198,7 +193,7 @@ impl Raft {
             let known = self.entries.entry((entry.index, entry.term));
             let known = known.or_insert_with(|| (entry.clone(), before));
             let matches = (&known.0, known.1) == (entry, before);
-            facts.expect("raft.log-matching", matches, || {
+            facts.check("raft.log-matching", matches, || {
                 let how = match known.1 {
                     term if term == before => "the contents differ".to_owned(),
                     term => {
@@ -245,7 +240,7 @@ impl Raft {
         leader: MemberId,
         (term, applied): (u64, u64),
         entries: &[Entry],
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let log = &self.members[&leader].shadow.memory;
         let mut own_entries = entries.iter().filter(|entry| entry.term == term);
         own_entries
@@ -261,7 +256,7 @@ impl Raft {
         facts: &mut Facts,
         leader: MemberId,
         learner: MemberId,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let tracked = &self.members[&leader];
         let (shadow, known_durable) = (&tracked.shadow, tracked.known_durable);
         // Find the leader's last durable index. Ignore entries that are still on disk but that the
@@ -277,12 +272,7 @@ impl Raft {
     /// - A member makes a vote or appended entries durable before it acknowledges them.
     /// - A member votes for only one candidate per term.
     /// - A term has only one leader.
-    pub fn on_send(
-        &mut self,
-        facts: &mut Facts,
-        from: MemberId,
-        message: &Message,
-    ) -> Result<(), Violation> {
+    pub fn on_send(&mut self, facts: &mut Facts, from: MemberId, message: &Message) -> Checked {
         self.confirmations.on_send(message);
         let shadow = &self.members[&from].shadow;
         let HardState { term, vote, .. } = shadow.hard_state;
@@ -306,7 +296,7 @@ impl Raft {
             Ok(MessageType::MsgAppResp) if !message.reject => {
                 let last = shadow.durable.last();
                 let is_durable = shadow.has_reached(message.term, message.index);
-                facts.expect("raft.promise", is_durable, || {
+                facts.check("raft.promise", is_durable, || {
                     format!(
                         "{} acknowledged entries before fsync: it acknowledged index {} to {} in \
                          term {}, but its disk has term {term} and a log that ends at index \
@@ -321,12 +311,12 @@ impl Raft {
             Ok(MessageType::MsgVoteResp) if !message.reject => {
                 let is_durable =
                     term > message.term || (term == message.term && vote == message.to);
-                facts.expect("raft.promise", is_durable, vote_message)?;
+                facts.check("raft.promise", is_durable, vote_message)?;
                 self.on_vote(facts, from, message.term, MemberId(message.to))
             }
             Ok(MessageType::MsgVote) => {
                 let is_durable = term > message.term || (term == message.term && vote == from.0);
-                facts.expect("raft.promise", is_durable, vote_message)?;
+                facts.check("raft.promise", is_durable, vote_message)?;
                 self.on_vote(facts, from, message.term, from)
             }
             Ok(MessageType::MsgApp | MessageType::MsgHeartbeat) => {
@@ -342,9 +332,9 @@ impl Raft {
         voter: MemberId,
         term: u64,
         candidate: MemberId,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let voted = *self.votes.entry((voter, term)).or_insert(candidate);
-        facts.expect("raft.one-vote", voted == candidate, || {
+        facts.check("raft.one-vote", voted == candidate, || {
             format!(
                 "{} voted for {} in term {term}, but it had already voted for {} in that term",
                 show::member(voter),
@@ -354,14 +344,9 @@ impl Raft {
         })
     }
 
-    fn on_leader(
-        &mut self,
-        facts: &mut Facts,
-        member: MemberId,
-        term: u64,
-    ) -> Result<(), Violation> {
+    fn on_leader(&mut self, facts: &mut Facts, member: MemberId, term: u64) -> Checked {
         let leader = *self.leaders.entry(term).or_insert(member);
-        facts.expect("raft.election-safety", leader == member, || {
+        facts.check("raft.election-safety", leader == member, || {
             format!(
                 "{} and {} were both leader in term {term}",
                 show::member(member),
@@ -422,13 +407,13 @@ impl Raft {
         facts: &mut Facts,
         ledger: &Ledger,
         member: MemberId,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let (position, shadow) = (self.position(member), self.shadow(member));
         let last_earlier = self.commit_terms.iter().rposition(|it| *it < position.term);
         let index = last_earlier.map_or(0, |offset| offset as u64 + 1);
         let newest = ledger.get(index).map(|committed| &committed.entry);
         let complete = newest.is_none_or(|entry| shadow.memory.entry(index) == Some(entry));
-        facts.expect("raft.leader-completeness", complete, || {
+        facts.check("raft.leader-completeness", complete, || {
             let term = position.term;
             format!(
                 "{} became leader in term {term}, but its log does not contain committed entry \
@@ -444,7 +429,7 @@ impl Raft {
         ledger: &mut Ledger,
         member: MemberId,
         before: Position,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let (position, log) = (self.position(member), &self.members[&member].shadow.memory);
         if position.committed > ledger.last().max(self.bootstrap_index) {
             commitment::check_first_commit(facts, member, log, before, position)?;
@@ -452,7 +437,7 @@ impl Raft {
         for index in before.committed + 1..=position.committed {
             let entry = log.entry(index).expect("the log has the entry");
             if let Some(known) = ledger.get(index) {
-                facts.expect("raft.committed-immutable", known.entry == *entry, || {
+                facts.check("raft.committed-immutable", known.entry == *entry, || {
                     let (here, there) = (entry.term, known.entry.term);
                     format!(
                         "{} committed entry {index} from term {here}, but a different entry from \
@@ -463,7 +448,7 @@ impl Raft {
             } else {
                 let is_agreed =
                     index <= self.bootstrap_index || self.on_quorum_since(entry, before.applied);
-                facts.expect("raft.committed-on-quorum", is_agreed, || {
+                facts.check("raft.committed-on-quorum", is_agreed, || {
                     let replicas = self.describe_replicas(entry, before.applied);
                     format!(
                         "{} committed entry {index} (term {}), which {replicas} had synced to disk",

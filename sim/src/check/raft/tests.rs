@@ -5,8 +5,6 @@ use MessageType::{MsgAppResp, MsgHeartbeat, MsgVoteResp};
 use super::*;
 use crate::check::fixtures::*;
 
-type Checked = Result<(), Violation>;
-
 struct Run {
     raft: Raft,
     facts: Facts,
@@ -64,7 +62,7 @@ impl Run {
             leads,
         };
         self.raft
-            .on_position(&mut self.facts, &mut self.ledger, member, position)
+            .check_position(&mut self.facts, &mut self.ledger, member, position)
     }
 
     /// Restarts `member` with the recovered entries `(index, term)` and hard state `(term, vote)`.
@@ -76,7 +74,7 @@ impl Run {
             hard_state: hard_state(state.0, state.1),
         };
         self.raft
-            .on_restart(&mut self.facts, &self.ledger, member, &found)
+            .check_restart(&mut self.facts, &self.ledger, member, &found)
     }
 
     /// Returns a test fixture in which member A is the leader in term 1 and has committed entry 1.

@@ -14,10 +14,9 @@ use quorate_core::types::MemberId;
 use super::ledger::Ledger;
 use super::members::{Members, MembershipHistory};
 use super::state::{check_content, check_revisions, is_row_of, row_difference, show_row};
-use super::{Facts, Violation, auth, configuration, show};
-use crate::check::outcome::{Checked, Diagnose, DiagnosedViolation};
+use super::{Checked, Facts, Violation, auth, configuration, show};
+use crate::check::outcome::Diagnose;
 use crate::check::symptoms::Symptom;
-pub use crate::compat::check_snapshot::*;
 use crate::oracle::model::Change;
 
 /// Checks the contents of checkpoints and snapshots against the committed log and against each
@@ -59,7 +58,7 @@ impl CheckpointChecker {
                 "{} has an unreadable checkpoint at index {index}: {reason}",
                 show::member(member)
             );
-            DiagnosedViolation::new(Symptom::UnreadableCheckpoint, detail)
+            Violation::new(Symptom::UnreadableCheckpoint, detail)
         };
         let (contents, rows) =
             load(checkpoint_bytes).map_err(|error| unreadable(error.to_string()))?;
@@ -242,7 +241,7 @@ fn check_rows(
     member: MemberId,
     index: u64,
     rows: &[Row],
-) -> Result<(), Violation> {
+) -> Checked {
     let (revision, compacted) = ledger.revisions_at(index).unwrap_or((0, -1));
     let mut kept = ledger.model().kept(revision, compacted);
     let is_as_written = |row: &Row, (main, sub, change): (i64, i64, &Change)| {
@@ -252,7 +251,7 @@ fn check_rows(
     let wrong = pairs.find(|(row, change)| change.is_none_or(|change| !is_as_written(row, change)));
     let missing = kept.next();
     let is_exact = wrong.is_none() && missing.is_none();
-    facts.expect("snapshot.rows", is_exact, || {
+    facts.check("snapshot.rows", is_exact, || {
         let problem = match (wrong, missing) {
             (Some((row, Some((.., change)))), _) => format!(
                 "it has {} in place of {change}{}",
@@ -276,7 +275,7 @@ fn check_members(
     member: MemberId,
     index: u64,
     contents: &Contents,
-) -> Result<(), Violation> {
+) -> Checked {
     let ids_of = |is_learner: bool| {
         let members = contents.members.iter();
         let chosen = members.filter(|it| it.is_learner == is_learner);

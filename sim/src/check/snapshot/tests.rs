@@ -49,17 +49,13 @@ fn encode_checkpoint(contents: &Contents, store: &Store) -> Bytes {
 
 /// Builds a checkpoint from the valid metadata in [`contents`], modified by `change`, and runs
 /// `checker` on it as the checkpoint at `index`.
-fn check(
-    checker: &mut CheckpointChecker,
-    index: u64,
-    change: fn(&mut Contents),
-) -> Result<(), Violation> {
+fn check(checker: &mut CheckpointChecker, index: u64, change: fn(&mut Contents)) -> Checked {
     let (ledger, store) = ledger_and_store();
     let mut contents = contents();
     change(&mut contents);
     let encoded = encode_checkpoint(&contents, &store);
     let ground_truth = (&ledger, &MembershipHistory::new(&[A]));
-    checker.check(&mut Facts::new(), ground_truth, A, index, encoded)
+    checker.check_file(&mut Facts::new(), ground_truth, A, index, encoded)
 }
 
 #[test]
@@ -84,8 +80,13 @@ fn detects_damaged_checkpoint() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     let ground_truth = (&ledger, &MembershipHistory::new(&[A]));
-    let checked =
-        CheckpointChecker::default().check(&mut Facts::new(), ground_truth, A, 2, bytes.into());
+    let checked = CheckpointChecker::default().check_file(
+        &mut Facts::new(),
+        ground_truth,
+        A,
+        2,
+        bytes.into(),
+    );
     assert_eq!(violated(checked), "snapshot.content");
 }
 
@@ -131,8 +132,8 @@ fn detects_wrong_cluster_version_or_member_attributes() {
         let (encoded, ground_truth) = (encode_checkpoint(&contents, &store), (&ledger, &history));
         let checker = &mut CheckpointChecker::default();
         checker
-            .check(&mut Facts::new(), ground_truth, A, 3, encoded)
-            .map_err(|it| it.property)
+            .check_file(&mut Facts::new(), ground_truth, A, 3, encoded)
+            .map_err(|it| it.property())
     };
     assert_eq!(check(|_| {}), Ok(()));
     let detected = Err("snapshot.content");

@@ -12,7 +12,6 @@
 pub(crate) mod modules;
 
 use super::symptoms::Symptom;
-pub use crate::compat::check_source_hints::*;
 pub use modules::Module;
 use modules::*;
 

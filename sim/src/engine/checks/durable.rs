@@ -11,10 +11,10 @@ use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 
 use super::Checkers;
-use crate::check::outcome::{Checked, Diagnose, DiagnosedViolation, violation};
+use crate::check::outcome::{Diagnose, violation};
 use crate::check::snapshot::{self, CheckpointChecker};
 use crate::check::symptoms::Symptom;
-use crate::check::{Facts, configuration, durability, exemptions, show};
+use crate::check::{Checked, Facts, Violation, configuration, durability, exemptions, show};
 use crate::engine::world::machine::{Machine, Process};
 use crate::runtime::disk::SimDisk;
 
@@ -157,7 +157,6 @@ impl Checkers {
         let (facts, shadow) = (&mut Facts::new(), self.raft.shadow(member));
         self.raft.check_written(facts, member)?;
         durability::check_power_loss(facts, member, disk, &self.setup.wal_options(), shadow)
-            .map_err(DiagnosedViolation::from)
             .map_err(|it| it.with_summary("a power loss now would lose synced data"))
     }
 
@@ -173,7 +172,7 @@ impl Checkers {
                 "{} would have no valid checkpoint after a power loss: {error}",
                 show::member(member)
             );
-            DiagnosedViolation::new("durable.platter", detail)
+            Violation::new("durable.platter", detail)
         })?;
         let found = loaded.as_ref().map_or(0, |(it, _)| it.consistent_index.0);
         let expected = self.checkpoints.index_of(member);

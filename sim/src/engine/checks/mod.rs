@@ -255,7 +255,7 @@ impl Checkers {
             return Ok(());
         }
         let stream = &mut Stream::new(self.setup.seed, Purpose::Audit, 1);
-        let tampered = history::diagnose(&mut self.facts, &self.ledger, &recorded, stream)?;
+        let tampered = history::check(&mut self.facts, &self.ledger, &recorded, stream)?;
         self.count("history judged from outside");
         self.count(match tampered {
             TamperVerdict::Seen => "falsified history seen by both",

@@ -15,9 +15,11 @@ use crate::check::client::{Condition, Scope};
 use crate::check::contract::{self, RequestCategory};
 use crate::check::lease::Promise;
 use crate::check::lease_queries::{check_attached, check_listed, check_remaining_ttl};
-use crate::check::outcome::{Checked, Diagnose, DiagnosedViolation};
+use crate::check::outcome::Diagnose;
 use crate::check::symptoms::Symptom;
-use crate::check::{convergence, durability, linearizability, read_index, show, strict};
+use crate::check::{
+    Checked, Violation, convergence, durability, linearizability, read_index, show, strict,
+};
 use crate::engine::clients::workload::call::{Call, Reply};
 use crate::engine::clients::workload::client::{OPERATOR, PROBE};
 use crate::engine::world::machine::{Machine, PendingRequest, Process};
@@ -261,7 +263,7 @@ impl Checkers {
                          served {request} without confirmation from a quorum",
                             show::member(member)
                         );
-                        DiagnosedViolation::new(unconfirmed, detail)
+                        Violation::new(unconfirmed, detail)
                     }
                     _ => it,
                 }

@@ -11,10 +11,10 @@ use quorate_proto::{decode, etcdserverpb as pb};
 use super::Checkers;
 use crate::check::convergence::{self, FinalState};
 use crate::check::members::Members;
-use crate::check::outcome::{Checked, Diagnose, DiagnosedViolation};
+use crate::check::outcome::Diagnose;
 use crate::check::raft::Position;
 use crate::check::symptoms::Symptom;
-use crate::check::{Facts, configuration, contract, exemptions, show, state};
+use crate::check::{Checked, Facts, configuration, contract, exemptions, show, state};
 use crate::engine::clients::workload::watcher::{Watcher, watcher_on};
 use crate::engine::world::machine::{Machine, Machines, PendingRequest, Process, Promotion};
 use crate::engine::world::recorder::Recorder;
@@ -253,7 +253,7 @@ impl Checkers {
         let reported = reported.iter().map(|it| (it.member, it.peer_urls.clone()));
         let applied = self.raft.position(member).applied;
         let addresses = &self.raft.addresses;
-        Ok(addresses.check_transport(&mut self.facts, member, applied, &reported.collect())?)
+        addresses.check_transport(&mut self.facts, member, applied, &reported.collect())
     }
 
     /// Checks that the member's Raft configuration matches the committed log at its applied index.
@@ -441,7 +441,6 @@ impl Checkers {
                 if let Some(cursor) = process.hub.cursor(*stream, id) {
                     watch
                         .check_cursor(&mut Facts::new(), &self.ledger, *requested, cursor)
-                        .map_err(DiagnosedViolation::from)
                         .map_err(|it| it.with_context(&watcher_on(*number, member)))?;
                 }
             }

@@ -16,7 +16,7 @@ use quorate_proto::raftpb::MessageType;
 
 use super::Checkers;
 use crate::check::members::Members;
-use crate::check::outcome::{Checked, Diagnose, DiagnosedViolation};
+use crate::check::outcome::Diagnose;
 use crate::check::raft::Position;
 use crate::check::symptoms::Symptom;
 use crate::check::timely::NodeStep;
@@ -27,7 +27,7 @@ use crate::check::timely::leases::{LeaseClock, LeaseTimers};
 use crate::check::timely::policies::{Liveness, PolicyTimers};
 use crate::check::timely::purges::Retention;
 use crate::check::timely::watches::OwedResponses;
-use crate::check::{exemptions, show};
+use crate::check::{Checked, Violation, exemptions, show};
 use crate::engine::clients::workload::call::{Call, Reply};
 use crate::engine::members::volumes::Pressure;
 use crate::engine::world::machine::{Machine, Machines, PendingRequest, Process};
@@ -539,7 +539,7 @@ impl Checkers {
 
     /// Describes a request that has been pending for longer than a healthy cluster needs: the
     /// oldest such write, or else the oldest such request.
-    fn stalled_request(&self, now_ns: u64, machines: &Machines) -> Option<DiagnosedViolation> {
+    fn stalled_request(&self, now_ns: u64, machines: &Machines) -> Option<Violation> {
         let health = &self.timeliness.health;
         let mut writes = Vec::new();
         let mut others = Vec::new();
@@ -570,7 +570,7 @@ impl Checkers {
             "{member} has not responded in a healthy cluster to a request ({}) from {time}",
             request.call
         );
-        Some(DiagnosedViolation::new(symptom, detail))
+        Some(Violation::new(symptom, detail))
     }
 
     /// Checks that none of the member's timers is overdue. The cluster must be healthy.

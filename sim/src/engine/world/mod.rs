@@ -34,9 +34,9 @@ use quorate_core::types::MemberId;
 use quorate_sim_search::Heartbeat;
 
 use crate::case::options::Options;
-use crate::check::outcome::{Checked, DiagnosedViolation, violation};
+use crate::check::outcome::violation;
 use crate::check::symptoms::Symptom;
-use crate::check::{Facts, Violation};
+use crate::check::{Checked, Facts, Violation};
 use crate::engine::backup::BackupRun;
 use crate::engine::checks::Checkers;
 use crate::engine::clients::traffic::OpenLoop;
@@ -113,7 +113,7 @@ pub struct Outcome {
 
 impl World {
     /// Creates the run for `seed` and `options`, without processing any event.
-    pub(crate) fn create(seed: u64, options: Options, verbose: bool) -> Self {
+    pub fn new(seed: u64, options: Options, verbose: bool) -> Self {
         // Keep this line first, although its value is used only by `Setup::new` below. The
         // simulator's debugger numbers a run's random choices in the order in which they are made,
         // so moving this line would renumber them.
@@ -168,7 +168,7 @@ impl World {
 
     /// Runs the simulation until it ends or reaches `events_max` trace events. Returns the
     /// violation, if any.
-    pub(crate) fn run_until(&mut self, events_max: u64) -> Option<DiagnosedViolation> {
+    pub(crate) fn run_until(&mut self, events_max: u64) -> Option<Violation> {
         self.run_while(|world| world.events() < events_max)
     }
 
@@ -177,7 +177,7 @@ impl World {
     pub(crate) fn run_while(
         &mut self,
         mut should_continue: impl FnMut(&mut Self) -> bool,
-    ) -> Option<DiagnosedViolation> {
+    ) -> Option<Violation> {
         let heartbeat = Heartbeat::start(self.cx.setup.seed);
         while should_continue(self) {
             heartbeat.beat(self.events());
@@ -197,7 +197,7 @@ impl World {
     }
 
     /// Consumes the world and returns the run's outcome.
-    pub(crate) fn finish(mut self, violation: Option<DiagnosedViolation>) -> Outcome {
+    pub(crate) fn finish(mut self, violation: Option<Violation>) -> Outcome {
         let coverage = &mut self.cx.checks.coverage;
         coverage.add_fault_counts(&self.cx.network, &self.cx.machines);
         // The linearizability check normally saves the clients' operation history for the report. A
@@ -212,7 +212,7 @@ impl World {
             simulated_ns: self.cx.now_ns,
             facts: self.cx.checks.facts,
             counts: self.cx.checks.coverage.into_counts(),
-            violation: violation.map(DiagnosedViolation::into_plain),
+            violation,
         }
     }
 

@@ -27,7 +27,6 @@ mod search;
 #[cfg(test)]
 mod tests;
 
-pub use crate::compat::history::*;
 pub use elle::write_elle;
 pub use lines::{LineError, read_lines, write_line};
 pub use porcupine::write_porcupine;

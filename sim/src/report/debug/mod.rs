@@ -14,8 +14,7 @@ mod tests;
 use quorate_core::types::MemberId;
 
 use crate::case::options::Case;
-use crate::compat::run::SeedReport;
-use crate::engine::run::{Failure, run_at_most};
+use crate::engine::run::{SeedReport, run_at_most};
 use crate::runtime::decisions::{self, Decision, Edits};
 use crate::runtime::record::path::PathSubject;
 use crate::runtime::record::summary::truncate;
@@ -50,8 +49,6 @@ struct RecordedRun {
     description: String,
     edits: Edits,
     report: SeedReport,
-    /// The failure of `report`, with its diagnosis.
-    failure: Option<Failure>,
     record: Record,
     at: EventIndex,
 }
@@ -93,12 +90,6 @@ impl Session {
     /// Returns the outcome of the run being inspected.
     pub fn report(&self) -> &SeedReport {
         &self.runs[self.current].report
-    }
-
-    /// Returns the failure of the run being inspected, with its diagnosis.
-    #[doc(hidden, alias = "unstable")]
-    pub fn failure(&self) -> Option<&Failure> {
-        self.runs[self.current].failure.as_ref()
     }
 
     /// Executes one debugger command and returns its output, or a one-line error message.
@@ -165,8 +156,7 @@ impl Session {
         self.runs.push(RecordedRun {
             description,
             edits,
-            failure: report.failure.clone(),
-            report: report.into(),
+            report,
             record,
             at,
         });
@@ -400,9 +390,9 @@ impl Session {
     }
 
     fn why(&self) -> Result<String, String> {
-        let failure = self.failure();
+        let failure = self.report().failure.as_ref();
         let failure = failure.ok_or("this run passed: no property was violated")?;
-        let evidence = self.record().evidence_of(failure);
+        let evidence = self.record().evidence(failure);
         let (rule, seen) = (evidence.rule, evidence.seen);
         let outage = self.record().outage();
         let phases = outage.map_or_else(String::new, |it| format!("phases: {}\n", it.summary()));
@@ -443,7 +433,7 @@ impl Session {
     fn list_runs(&self) -> String {
         let line = |(number, run): (usize, &RecordedRun)| {
             let mark = if number == self.current { ">" } else { " " };
-            let verdict = match &run.failure {
+            let verdict = match &run.report.failure {
                 Some(failure) => format!("failed: {} ({})", failure.anomaly(), failure.checker),
                 None => "passed".to_owned(),
             };

@@ -52,9 +52,9 @@ pub struct Evidence {
 impl Record {
     /// Selects the evidence for `failure` from this recorded run: the violated property, the
     /// observed behavior, and the events that led to the violation.
-    pub(crate) fn evidence_of(&self, failure: &Failure) -> Evidence {
+    pub(crate) fn evidence(&self, failure: &Failure) -> Evidence {
         if failure.checker == ASSERTED {
-            return self.evidence_of_assertion(&failure.message);
+            return self.evidence_assertion(&failure.message);
         }
         let rule = rule(failure).to_owned();
         if let Some(outage) = self.outage() {
@@ -103,7 +103,7 @@ impl Record {
     /// consists of the injected faults and the relevant client operations. This function assumes
     /// that the assertion is about the last completed operation. Other operations are relevant if
     /// they share a key with that operation.
-    fn evidence_of_assertion(&self, message: &str) -> Evidence {
+    fn evidence_assertion(&self, message: &str) -> Evidence {
         // The first line of `message` looks like `panicked at tests/lock.rs:1:2:`, and the
         // assertion's text follows.
         let (location, text) = message.split_once('\n').unwrap_or(("", message));

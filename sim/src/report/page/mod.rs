@@ -108,7 +108,7 @@ pub fn html(report: &HtmlReport<'_>) -> String {
 /// Builds a five-line summary from `report.findings`, for the top of a failed run's report. Returns
 /// `None` if the run passed.
 fn default_headline(report: &HtmlReport<'_>) -> Option<Headline> {
-    let mut headline = Headline::of(report.failure?, report.record, report.command);
+    let mut headline = Headline::new(report.failure?, report.record, report.command);
     let Findings { origin, faults, .. } = &report.findings;
     let needed = faults.iter().filter(|it| it.need != FaultRole::NotNeeded);
     let names: Vec<_> = needed.map(|it| it.name.as_str()).collect();
@@ -125,7 +125,7 @@ fn default_headline(report: &HtmlReport<'_>) -> Option<Headline> {
 }
 
 fn evidence(report: &HtmlReport<'_>) -> Evidence {
-    let evidence = report.failure.map(|it| report.record.evidence_of(it));
+    let evidence = report.failure.map(|it| report.record.evidence(it));
     evidence.unwrap_or_default()
 }
 

@@ -70,13 +70,13 @@ type Evidence = (&'static str, Suspects, String);
 
 impl Attribution {
     /// Replays `case` a few times to attribute its failure. Returns `None` if the run passes.
-    pub fn of_case(case: &Case) -> Option<Self> {
-        Self::of_case_within(case, Budget::UNLIMITED)
+    pub fn find(case: &Case) -> Option<Self> {
+        Self::find_within(case, Budget::UNLIMITED)
     }
 
-    /// Like [`Self::of_case`], but also returns `None` if `budget` is stopped. Running out of
+    /// Like [`Self::find`], but also returns `None` if `budget` is stopped. Running out of
     /// events does not stop the analysis, because no other result of a report is worth as much.
-    pub fn of_case_within(case: &Case, budget: Budget<'_>) -> Option<Self> {
+    pub fn find_within(case: &Case, budget: Budget<'_>) -> Option<Self> {
         let located = origin::locate(case, budget)?;
         let replay = Replay::of_step(case, &located, budget);
         let Located {

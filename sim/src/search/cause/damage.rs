@@ -5,11 +5,11 @@ use quorate_core::types::{LeaseId, MemberId};
 
 use super::tables::{Table, Tables};
 use crate::check::ledger::Ledger;
-use crate::check::outcome::{Checked, Diagnose, DiagnosedViolation};
+use crate::check::outcome::Diagnose;
 use crate::check::source_hints::Module;
 use crate::check::source_hints::modules::CONSENSUS;
 use crate::check::symptoms::Symptom;
-use crate::check::{Facts, configuration, show, state};
+use crate::check::{Checked, Facts, Violation, configuration, show, state};
 use crate::engine::run::{Failure, PANICKED, failure_of, with_panic_capture};
 use crate::engine::world::{Reference, World};
 
@@ -142,7 +142,7 @@ fn check_stored_tables(world: &World, member: MemberId) -> Checked {
         return Ok(());
     };
     let checked = Tables::of_checkpoint(contents).check(member, world.reference());
-    checked.map_err(|(_, it)| DiagnosedViolation::new("snapshot.content", it.detail))
+    checked.map_err(|(_, it)| Violation::new("snapshot.content", it.detail))
 }
 
 fn check_term(world: &World, member: MemberId, node: &Node) -> Checked {

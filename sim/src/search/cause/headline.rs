@@ -43,7 +43,7 @@ impl Headline {
     /// Creates the summary of a failure whose root cause has not been analyzed. `record` supplies
     /// the member names and the injected faults.
     #[doc(hidden, alias = "unstable")]
-    pub fn of(failure: &Failure, record: &Record, command: impl Into<String>) -> Self {
+    pub fn new(failure: &Failure, record: &Record, command: impl Into<String>) -> Self {
         let anomaly = match failure.property() {
             Some(property) => format!("{} ({})", failure.anomaly(), property.id()),
             None => failure.anomaly().to_owned(),
@@ -73,7 +73,7 @@ impl Headline {
     /// failure, and the debugging hint. `cause` must be the root-cause analysis of `minimized`, the
     /// failing run after shrinking.
     #[must_use]
-    pub fn with_analysis(mut self, cause: &Cause, minimized: &Failing) -> Self {
+    pub fn with_cause(mut self, cause: &Cause, minimized: &Failing) -> Self {
         let names = |verdict| -> Vec<_> {
             let faults = cause.faults.iter().filter(|it| it.verdict() == verdict);
             faults.map(|it| it.fault.as_str()).collect()
@@ -114,7 +114,7 @@ impl Headline {
     #[must_use]
     pub fn with_origin(mut self, origin: &Origin) -> Self {
         let (event, step_kind) = (origin.event, origin.occasion);
-        let location = panic_location(&origin.damage.clone().into());
+        let location = panic_location(&origin.damage);
         let location = location.as_deref().unwrap_or("the module is unknown");
         self.hint = format!("event {event}, {step_kind}; {location}");
         self
@@ -250,7 +250,7 @@ mod tests {
 
     fn headline(checker: &str, message: &str) -> Headline {
         let failure = Failure::new(checker, message);
-        Headline::of(&failure, &Record::default(), "quorate-sim repro 1")
+        Headline::new(&failure, &Record::default(), "quorate-sim repro 1")
     }
 
     #[test]

@@ -91,7 +91,7 @@ impl Cause {
     /// Like [`Self::find`], but takes the result of [`needs`] as `faults` instead of computing it.
     pub(crate) fn with_faults(failing: &Failing, faults: Vec<Necessity>, jobs: usize) -> Self {
         let origin =
-            Origin::of_case(&failing.case).expect("a failing case fails again when it is replayed");
+            Origin::find(&failing.case).expect("a failing case fails again when it is replayed");
         Self::with_origin(failing, origin, faults, jobs, Budget::UNLIMITED)
     }
 

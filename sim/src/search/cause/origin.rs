@@ -17,7 +17,6 @@ use quorate_core::types::MemberId;
 
 use super::damage::Damage;
 use crate::case::options::Case;
-use crate::compat::run::Failure as PlainFailure;
 use crate::engine::run::{Failure, failure_of};
 use crate::engine::world::{StepKind, World};
 use crate::runtime::budget;
@@ -43,7 +42,7 @@ pub struct Origin {
     pub occasion: StepKind,
     /// The failure (a property violation or a panic) that results from checking the members' state
     /// right after `event`.
-    pub damage: PlainFailure,
+    pub damage: Failure,
     /// Whether the bug was latent: a member's state became invalid at an earlier simulation step
     /// than the one at which the run failed.
     pub is_latent: bool,
@@ -63,7 +62,7 @@ impl Origin {
     /// Replays `case` to find the simulation step that first made a member's state invalid. If
     /// there is no such step, returns the point at which the failure was detected. Returns `None`
     /// if the run passes.
-    pub fn of_case(case: &Case) -> Option<Self> {
+    pub fn find(case: &Case) -> Option<Self> {
         locate(case, Budget::UNLIMITED).map(|it| it.origin)
     }
 
@@ -112,7 +111,7 @@ pub(super) fn locate(case: &Case, budget: Budget<'_>) -> Option<Located> {
         origin: Origin {
             event: finished.as_ref().map_or(0, World::events),
             occasion: step_kind,
-            damage: failure.clone().into(),
+            damage: failure.clone(),
             is_latent: false,
         },
         failure,
@@ -128,7 +127,7 @@ pub(super) fn locate(case: &Case, budget: Budget<'_>) -> Option<Located> {
         located.origin = Origin {
             event: earliest.event,
             occasion: earliest.step_kind,
-            damage: damage.clone().into(),
+            damage: damage.clone(),
             is_latent: true,
         };
         located.failure = damage;
@@ -207,7 +206,7 @@ pub(super) fn run_while(
 ) -> (Option<Failure>, Option<World>) {
     let mut world = None;
     let run = || {
-        let new = World::create(case.seed, case.options.clone(), false);
+        let new = World::new(case.seed, case.options.clone(), false);
         world
             .insert(new.with_policies(case.policies))
             .run_while(should_continue)
@@ -227,7 +226,7 @@ mod tests {
     fn panic_during_setup_has_origin_at_event_zero() {
         let mut options = Options::sample(0);
         options.tick = std::time::Duration::MAX;
-        let origin = Origin::of_case(&Case::new(0, options)).unwrap();
+        let origin = Origin::find(&Case::new(0, options)).unwrap();
         assert_eq!((origin.event, &*origin.damage.checker), (0, "panic"));
     }
 
@@ -235,7 +234,7 @@ mod tests {
     fn inspections_of_correct_runs_find_no_damage_and_keep_the_trace() {
         for seed in 0..20 {
             let case = Case::sample(seed);
-            let world = World::create(seed, case.options.clone(), false);
+            let world = World::new(seed, case.options.clone(), false);
             let mut world = world.with_policies(case.policies);
             let mut steps = 0_u64;
             let violation = world.run_while(|world| {

@@ -12,9 +12,9 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::leasepb::Lease;
 use quorate_proto::{decode, etcdserverpb as pb};
 
+use crate::check::Violation;
 use crate::check::ledger::Ledger;
 use crate::check::metadata::Metadata;
-use crate::check::outcome::DiagnosedViolation;
 use crate::check::show;
 use crate::engine::world::Reference;
 
@@ -71,7 +71,7 @@ impl Tables {
         &self,
         member: MemberId,
         reference: Reference<'_>,
-    ) -> Result<(), (Table, DiagnosedViolation)> {
+    ) -> Result<(), (Table, Violation)> {
         let index = self.index;
         // The initial members join one entry at a time.
         let initial = reference.history.at(0).voters.len() as u64;
@@ -83,7 +83,7 @@ impl Tables {
                 let member = show::member(member);
                 let detail =
                     format!("{member} has the wrong {what} at index {index}: {difference}");
-                Err((table, DiagnosedViolation::new("state.content", detail)))
+                Err((table, Violation::new("state.content", detail)))
             })
         };
         let metadata = Metadata::at(reference.ledger, index);

@@ -46,9 +46,9 @@ impl BugTarget {
     pub fn attribute(&self, detection: &Detection, events_max: u64) -> Option<[Attribution; 2]> {
         self.with_bug(|| {
             let case = self.sample(detection.seed);
-            let original = Attribution::of_case(&case)?;
+            let original = Attribution::find(&case)?;
             let failing = Failing::find(case, &self.run(detection.seed).failure?)?;
-            let minimized = Attribution::of_case(&shrink(failing, events_max).case)?;
+            let minimized = Attribution::find(&shrink(failing, events_max).case)?;
             Some([original, minimized])
         })
     }

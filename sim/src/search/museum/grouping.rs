@@ -32,7 +32,7 @@ impl Grouping {
         let find = |index: usize| {
             let target = &targets[index];
             let seeds = from..from + failures * seeds_max;
-            let origins = seeds.filter_map(|seed| Origin::of_case(&target.sample(seed)));
+            let origins = seeds.filter_map(|seed| Origin::find(&target.sample(seed)));
             target.with_bug(|| origins.take(failures as usize).collect::<Vec<_>>())
         };
         let mut found = Vec::new();

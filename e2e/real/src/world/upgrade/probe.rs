@@ -116,7 +116,7 @@ mod tests {
         cluster[1].kill();
         let (result, _) = probe([&cluster[1], &cluster[0]], RETRY_DELAY).await;
         let violation = result.unwrap_err();
-        assert_eq!(violation.property, "converge.live");
+        assert_eq!(violation.property(), "converge.live");
         assert_contains(&violation.detail, "last attempt: m1");
     }
 
@@ -125,7 +125,7 @@ mod tests {
         let members = [0, 1].map(|number| Member::temporary(number).started());
         let (result, _) = probe(members.each_ref(), TIMEOUT).await;
         let violation = result.unwrap_err();
-        assert_eq!(violation.property, "converge.equal");
+        assert_eq!(violation.property(), "converge.equal");
         assert_contains(&violation.detail, "HashKV differs at revision 2");
     }
 }
