@@ -170,9 +170,7 @@ impl Consensus {
             self.node.handle_input(now, Input::Wake);
         }
         #[cfg(madsim)]
-        crate::host::director::with(|it| {
-            inputs.iter_mut().for_each(|input| it.before_input(input))
-        });
+        crate::host::director::with(|it| inputs.iter().for_each(|input| it.on_input(input)));
         for input in inputs.drain(..) {
             self.elections.on_input(&input);
             self.node.handle_input(now, input);
@@ -181,7 +179,7 @@ impl Consensus {
         self.node.flush_outputs(&mut outputs);
         #[cfg(madsim)]
         crate::host::director::with(|it| {
-            it.after_step(self.state.member, self.node.status(), &outputs)
+            it.on_step(self.state.member, self.node.status(), &outputs)
         });
         repair::report_damage(&self.node, &mut self.damage, &self.state);
         self.apply_token_changes(&mut outputs);

@@ -166,7 +166,7 @@ impl Director for Hooks {
         );
     }
 
-    fn before_input(&mut self, input: &mut Input) {
+    fn on_input(&mut self, input: &Input) {
         let machine = machine();
         let occasion = world::with(|world| {
             let member = &mut world.members[machine];
@@ -195,7 +195,7 @@ impl Director for Hooks {
         }
     }
 
-    fn after_step(&mut self, id: MemberId, status: Status, outputs: &[Output]) {
+    fn on_step(&mut self, id: MemberId, status: Status, outputs: &[Output]) {
         let machine = machine();
         if status
             .alarms

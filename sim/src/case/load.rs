@@ -409,28 +409,13 @@ impl WatchStart {
 }
 
 impl Work {
-    /// Returns every variant of `Work`, with default settings, paired with its name in scenario
-    /// files.
-    pub fn kinds() -> impl Iterator<Item = (&'static str, Self)> {
-        Self::all().into_iter().chain([
-            ("txn-read", Self::ReadTxn),
-            ("auth-login", Self::Login),
-            ("range-selected", Self::Selection),
-            ("bulk", Self::Bulk),
-        ])
-    }
-
     /// Returns whether this workload's clients authenticate as different users.
     pub fn has_users(&self) -> bool {
         matches!(self, Self::Auth | Self::Login)
     }
 
-    /// Returns 18 kinds of client workload, each paired with the name that scenario files use for
-    /// it.
-    ///
-    /// Use [`Work::kinds`] to get all kinds. This function omits four, because the length of the
-    /// returned array is part of the public API and cannot change.
-    pub fn all() -> [(&'static str, Self); 18] {
+    /// Returns every kind of workload, with default settings, and its name in scenario files.
+    pub fn kinds() -> impl Iterator<Item = (&'static str, Self)> {
         let session = SessionWork::DEFAULT;
         let mixed = Self::Mixed {
             compaction_ppm: 5_000,
@@ -456,7 +441,12 @@ impl Work {
             ("checkpoint", Self::Checkpoint),
             ("backup", Self::Backup),
             ("auth", Self::Auth),
+            ("txn-read", Self::ReadTxn),
+            ("auth-login", Self::Login),
+            ("range-selected", Self::Selection),
+            ("bulk", Self::Bulk),
         ]
+        .into_iter()
     }
 
     /// Returns the kind of workload whose name in scenario files is `name`. The workload has its

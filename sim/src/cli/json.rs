@@ -53,8 +53,6 @@ pub(crate) fn seed_line(
         line["simulator"] = version::current().into();
     }
     if add_suite(&mut line, source, &report.counts) {
-        // The released `backup`, `recover` and `repair` commands name the anomaly here.
-        line["checker"] = line["anomaly"].clone();
         let headline =
             failure.map(|it| Headline::new(it, &Record::default(), source.repro(report.seed)));
         let headline = initial.map(|it| &it.headline).or(headline.as_ref());

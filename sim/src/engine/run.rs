@@ -306,7 +306,7 @@ pub(crate) fn run_observed(
         report.injected = world.injected_faults();
         report.availability = world.availability();
         report.operations = world.operations();
-        let outcome = world.finish(None);
+        let outcome = world.finish();
         report.hash = (!has_panicked).then_some(outcome.hash);
         report.events = outcome.events;
         report.simulated_ns = outcome.simulated_ns;

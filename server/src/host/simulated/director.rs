@@ -4,7 +4,6 @@ use std::cell::RefCell;
 use std::pin::Pin;
 use std::time::Duration;
 
-use quorate_core::boundary;
 use quorate_core::internal::interface::{Input, Output, Write};
 use quorate_core::node::{LogContents, Status};
 use quorate_core::types::MemberId;
@@ -51,23 +50,11 @@ pub trait Director {
     /// Called when a starting member has read its WAL.
     fn on_recovery(&mut self, _member: MemberId, _log: &LogContents) {}
 
-    /// Called just before a member's node handles an input, which the hook must leave as it is.
-    #[doc(hidden, alias = "unstable")]
-    fn before_input(&mut self, input: &mut Input) {
-        boundary::Input::show(input, |it| self.on_input(it));
-    }
-
-    /// Called after a node has handled a batch of inputs, before any output takes effect.
-    #[doc(hidden, alias = "unstable")]
-    fn after_step(&mut self, member: MemberId, status: Status, outputs: &[Output]) {
-        self.on_step(member, status, &boundary::Output::copies_of(outputs));
-    }
-
     /// Called just before a member's node handles an input.
-    fn on_input(&mut self, _input: &boundary::Input) {}
+    fn on_input(&mut self, _input: &Input) {}
 
     /// Called after a node has handled a batch of inputs, before any output takes effect.
-    fn on_step(&mut self, _member: MemberId, _status: Status, _outputs: &[boundary::Output]) {}
+    fn on_step(&mut self, _member: MemberId, _status: Status, _outputs: &[Output]) {}
 
     /// Returns the latency of a request to the backup target, and whether the request fails.
     fn backup_request(&mut self) -> (Duration, bool) {

@@ -107,13 +107,11 @@ pub struct Outcome {
     pub facts: Facts,
     /// The number of injected faults and other notable events, by kind.
     pub counts: BTreeMap<&'static str, u64>,
-    /// The property violation that ended the run, if any.
-    pub violation: Option<Violation>,
 }
 
 impl World {
     /// Creates the run for `seed` and `options`, without processing any event.
-    pub fn new(seed: u64, options: Options, verbose: bool) -> Self {
+    pub(crate) fn new(seed: u64, options: Options, verbose: bool) -> Self {
         // Keep this line first, although its value is used only by `Setup::new` below. The
         // simulator's debugger numbers a run's random choices in the order in which they are made,
         // so moving this line would renumber them.
@@ -160,12 +158,6 @@ impl World {
         self
     }
 
-    /// Runs the simulation to completion.
-    pub fn run(mut self) -> Outcome {
-        let violation = self.run_until(u64::MAX);
-        self.finish(violation)
-    }
-
     /// Runs the simulation until it ends or reaches `events_max` trace events. Returns the
     /// violation, if any.
     pub(crate) fn run_until(&mut self, events_max: u64) -> Option<Violation> {
@@ -197,7 +189,7 @@ impl World {
     }
 
     /// Consumes the world and returns the run's outcome.
-    pub(crate) fn finish(mut self, violation: Option<Violation>) -> Outcome {
+    pub(crate) fn finish(mut self) -> Outcome {
         let coverage = &mut self.cx.checks.coverage;
         coverage.add_fault_counts(&self.cx.network, &self.cx.machines);
         // The linearizability check normally saves the clients' operation history for the report. A
@@ -212,7 +204,6 @@ impl World {
             simulated_ns: self.cx.now_ns,
             facts: self.cx.checks.facts,
             counts: self.cx.checks.coverage.into_counts(),
-            violation,
         }
     }
 

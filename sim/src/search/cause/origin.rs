@@ -237,7 +237,7 @@ mod tests {
             let world = World::new(seed, case.options.clone(), false);
             let mut world = world.with_policies(case.policies);
             let mut steps = 0_u64;
-            let violation = world.run_while(|world| {
+            world.run_while(|world| {
                 steps += 1;
                 if steps.is_multiple_of(499) {
                     assert_eq!(damaged_members(world), [], "seed {seed}, step {steps}");
@@ -245,7 +245,7 @@ mod tests {
                 world.events() < 20_000
             });
             let plain = run_at_most(case, false, 20_000);
-            assert_eq!(Some(world.finish(violation).hash), plain.hash, "{seed}");
+            assert_eq!(Some(world.finish().hash), plain.hash, "{seed}");
         }
     }
 }

@@ -37,7 +37,7 @@ impl World {
     pub(crate) fn for_application(seed: u64, options: Options, latency_ns: (u64, u64)) -> Self {
         // If a test creates several clusters, its report shows the last one.
         record::add(|record| *record = Record::default());
-        let mut world = Self::create(seed, options, false);
+        let mut world = Self::new(seed, options, false);
         let setup = &mut world.cx.setup;
         setup.lease_checkpoints = false;
         setup.strict_reconfig_check = true;

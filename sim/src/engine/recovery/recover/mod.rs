@@ -126,7 +126,7 @@ impl<'a> Recovery<'a> {
         for (id, _) in hosts.iter().filter(|(_, it)| it.0.is_assumed_down) {
             ProbeResult::assume_down(&mut probes, &format!("{:x}", id.0));
         }
-        let decision = check_recovery(survivor.summary(), &ProbeResult::evidence(&probes));
+        let decision = check_recovery(survivor.summary(), &ProbeResult::evidence_of(&probes));
         let outcome = outcome(&decision);
         self.checks.coverage.count(outcome);
         let describe = |it: &ProbeResult| format!("{}: {}", name(it.record.id), it.detail);
