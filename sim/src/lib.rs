@@ -39,6 +39,7 @@ pub mod check;
 pub mod embedded;
 mod engine;
 mod oracle;
+mod properties;
 mod report;
 mod runtime;
 pub mod scenario;

@@ -30,7 +30,6 @@ pub mod members;
 pub(crate) mod metadata;
 pub(crate) mod outcome;
 pub mod promotion;
-mod properties;
 mod property_index;
 pub mod purging;
 pub mod quota;
@@ -50,8 +49,8 @@ pub(crate) mod timely;
 pub(crate) mod tokens;
 pub mod watch;
 
+pub use crate::properties::{PROPERTIES, Property};
 pub use outcome::{Checked, Violation};
-pub use properties::{PROPERTIES, Property};
 use symptoms::Symptom;
 
 /// Counts how often each property in [`PROPERTIES`] was checked. The simulator calls each such
@@ -91,7 +90,7 @@ impl Facts {
 
     /// Returns each property's ID and the number of times that it was checked.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let names = PROPERTIES.iter().map(|(name, _)| *name);
+        let names = PROPERTIES.iter().map(Property::id);
         names.zip(self.0.iter().copied())
     }
 

@@ -27,7 +27,11 @@ static ROWS: [u8; SLOTS] = build_table(FACTOR).expect("FACTOR was chosen to avoi
 #[inline]
 pub(super) fn row_of(property: &str) -> usize {
     let row = usize::from(ROWS[slot_of(property, FACTOR)]);
-    debug_assert_eq!(PROPERTIES[row].0, property, "the property is in the table");
+    debug_assert_eq!(
+        PROPERTIES[row].id(),
+        property,
+        "the property is in the table"
+    );
     row
 }
 
@@ -37,7 +41,7 @@ const fn build_table(factor: u64) -> Option<[u8; SLOTS]> {
     let mut rows = [EMPTY; SLOTS];
     let mut row = 0;
     while row < PROPERTIES.len() {
-        let slot = slot_of(PROPERTIES[row].0, factor);
+        let slot = slot_of(PROPERTIES[row].id(), factor);
         if rows[slot] != EMPTY {
             return None;
         }
@@ -65,8 +69,8 @@ mod tests {
 
     #[test]
     fn every_property_id_maps_to_its_row() {
-        for (row, (name, _)) in PROPERTIES.iter().enumerate() {
-            assert_eq!(row_of(name), row);
+        for (row, property) in PROPERTIES.iter().enumerate() {
+            assert_eq!(row_of(property.id()), row);
         }
     }
 }

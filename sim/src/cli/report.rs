@@ -214,7 +214,7 @@ impl<'a> Report<'a> {
                     let faults = summary.fault_coverage.gaps();
                     // Do not report a missing fault again by its kind.
                     others.faults.retain(|_| faults.is_empty());
-                    let (facts, counts) = (&summary.facts, &summary.counts);
+                    let (facts, counts) = (&summary.facts.iter().collect(), &summary.counts);
                     let observed = ObservedCoverage { facts, counts };
                     summary.waiver = others.waiver(&observed);
                     [faults, others.unmet(&observed)].concat()

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use super::source::Parsed;
 use super::table::Table;
 use crate::case::points::POINTS;
-use crate::check::{Facts, PROPERTIES};
+use crate::properties::{PROPERTIES, Property};
 
 /// The coverage that a scenario requires: the properties to check, the situations to reach and the
 /// faults to inject. Each requirement must be met in at least one run of the scenario.
@@ -31,7 +31,7 @@ pub struct Expectations {
 #[derive(Clone, Copy, Debug)]
 pub struct ObservedCoverage<'a> {
     /// How many times each property was checked.
-    pub facts: &'a Facts,
+    pub facts: &'a BTreeMap<&'static str, u64>,
     /// How many times each kind of fault was injected, and how many times each named situation,
     /// such as `leader.changed`, occurred.
     pub counts: &'a BTreeMap<&'static str, u64>,
@@ -53,7 +53,7 @@ impl Expectations {
             for item in value.array(expected)? {
                 let pattern = item.text("a property ID or pattern such as \"watch.*\"")?;
                 if matching_properties(pattern).next().is_none() {
-                    let known: Vec<_> = PROPERTIES.iter().map(|(name, _)| *name).collect();
+                    let known: Vec<_> = PROPERTIES.iter().map(Property::id).collect();
                     return Err(item.error(format!(
                         "\"{pattern}\" matches no property: expected a prefix followed by `*`, or one of {}",
                         known.join(", ")
@@ -74,11 +74,10 @@ impl Expectations {
 
     /// Returns one message for each requirement that was not met.
     pub fn unmet(&self, observed: &ObservedCoverage<'_>) -> Vec<String> {
-        let facts: BTreeMap<_, _> = observed.facts.iter().collect();
         let count = |kind: &str| observed.counts.get(kind).copied().unwrap_or_default();
         let unchecked = self.pass.iter().flat_map(|it| matching_properties(it));
         let unchecked = unchecked
-            .filter(|name| facts.get(name).copied().unwrap_or_default() == 0)
+            .filter(|name| observed.facts.get(name).copied().unwrap_or_default() == 0)
             .map(|name| format!("property {name} was never checked"));
         let absent = self.faults.iter().filter(|kind| count(kind) == 0);
         let absent = absent.map(|kind| format!("fault {kind} was never injected"));
@@ -125,7 +124,7 @@ const MOVE: &str = "adaptive.move";
 
 /// Returns the property IDs that match `pattern`, which is an ID or a prefix followed by `*`.
 fn matching_properties(pattern: &str) -> impl Iterator<Item = &'static str> {
-    let names = PROPERTIES.iter().map(|(name, _)| *name);
+    let names = PROPERTIES.iter().map(Property::id);
     names.filter(move |name| match pattern.strip_suffix('*') {
         Some(prefix) => name.starts_with(prefix),
         None => *name == pattern,

@@ -29,7 +29,7 @@ fn scenario_parses_and_passes() {
         }
     }
     let coverage = ObservedCoverage {
-        facts: &facts,
+        facts: &facts.iter().collect(),
         counts: &counts,
     };
     assert_eq!(scenario.expectations.unmet(&coverage), [""; 0]);

@@ -88,7 +88,8 @@ fn a_passing_run_prints_a_short_summary_and_tables_only_with_verbose() {
 
     let (code, verbose) = run_command(&["--seeds", "0..2", "--verbose"]);
     assert_eq!(code, Some(0), "{verbose}");
-    for (property, description) in PROPERTIES {
+    for property in PROPERTIES {
+        let (property, description) = (property.id(), property.description());
         let row = format!("{property}: {description}");
         assert!(verbose.contains(&row), "{property} in\n{verbose}");
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
-use quorate_sim::check::Property;
+use quorate_sim::check::PROPERTIES;
 use quorate_testkit::reference::Page;
 use quorate_testkit::{Process, quorate};
 
@@ -14,11 +14,11 @@ fn reference_page_of_properties_is_current() {
         "The simulator checks these {} properties. Each entry gives the ID that reports and \
          [scenario files](../../scenarios/README.md) use, the name of a violation, and what must \
          hold.",
-        Property::all().len()
+        PROPERTIES.len()
     );
     let mut page = Page::new("Simulator properties", &introduction);
     let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for property in Property::all() {
+    for property in PROPERTIES {
         let group = property.id().split('.').next().unwrap();
         groups.entry(group).or_default().push(property);
     }

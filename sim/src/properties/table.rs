@@ -10,7 +10,8 @@ const fn property(id: &'static str, anomaly: &'static str, description: &'static
     }
 }
 
-pub(super) const ALL: &[Property] = &[
+/// Every property that the simulator checks.
+pub const PROPERTIES: &[Property] = &[
     property(
         "raft.election-safety",
         "Split brain",

@@ -3,7 +3,7 @@
 
 mod table;
 
-use table::ALL;
+pub use table::PROPERTIES;
 
 /// A guarantee that the simulator checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,20 +15,15 @@ pub struct Property {
 }
 
 impl Property {
-    /// Returns every property, in the order of [`PROPERTIES`].
-    pub fn all() -> &'static [Self] {
-        ALL
-    }
-
     /// Looks up a property by its ID. Returns `None` if no property has that ID. Panics and failed
     /// test assertions are reported with IDs too, but they are not properties, so their IDs also
     /// give `None`.
     pub fn find(id: &str) -> Option<&'static Self> {
-        ALL.iter().find(|property| property.id == id)
+        PROPERTIES.iter().find(|property| property.id == id)
     }
 
     /// The stable ID that scenario files and JSON output use, such as `linearizable.read`.
-    pub fn id(&self) -> &'static str {
+    pub const fn id(&self) -> &'static str {
         self.id
     }
 
@@ -43,19 +38,6 @@ impl Property {
     }
 }
 
-/// The ID and description of every property that the simulator checks. A
-/// [`Violation`](super::Violation) names its property by one of these IDs, and so do the check
-/// counters in [`Facts`](super::Facts).
-pub const PROPERTIES: &[(&str, &str)] = &{
-    let mut rows = [("", ""); ALL.len()];
-    let mut row = 0;
-    while row < ALL.len() {
-        rows[row] = (ALL[row].id, ALL[row].description);
-        row += 1;
-    }
-    rows
-};
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -66,8 +48,8 @@ mod tests {
     fn every_property_has_its_own_anomaly_name_and_one_full_sentence() {
         let is_capitalized = |text: &str| text.starts_with(|first: char| first.is_uppercase());
         let mut names = BTreeSet::new();
-        for (id, description) in PROPERTIES {
-            let name = Property::find(id).unwrap().anomaly();
+        for property in PROPERTIES {
+            let (id, name, description) = (property.id, property.anomaly, property.description);
             assert!(is_capitalized(name) && !name.ends_with('.'), "{id}: {name}");
             assert!(names.insert(name), "{id}: another property is also {name}");
             let is_sentence = is_capitalized(description)
