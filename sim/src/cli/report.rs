@@ -55,8 +55,6 @@ pub(crate) struct Summary {
     /// The gaps in coverage. Each string describes a fault, check or situation that at least one
     /// run had to reach, but that no run reached.
     pub(crate) unmet: Vec<String>,
-    /// Explains a requirement of the scenario that no longer applies.
-    waiver: Option<String>,
     /// Whether so few seeds were requested that gaps in coverage are to be expected. If so, the gaps in
     /// `unmet` do not fail the batch.
     has_few_seeds: bool,
@@ -216,7 +214,6 @@ impl<'a> Report<'a> {
                     others.faults.retain(|_| faults.is_empty());
                     let (facts, counts) = (&summary.facts.iter().collect(), &summary.counts);
                     let observed = ObservedCoverage { facts, counts };
-                    summary.waiver = others.waiver(&observed);
                     [faults, others.unmet(&observed)].concat()
                 }
                 _ => Vec::new(),
@@ -387,10 +384,7 @@ impl<'a> Report<'a> {
             let is_detail = !summary.needs_rates && self.batch.sources.len() > 1;
             let rates = summary.rates.shortfalls();
             let rates = rates.iter().filter(|_| is_detail == is_rest);
-            for gap in gaps
-                .chain(rates)
-                .chain(summary.waiver.iter().filter(|_| !is_rest))
-            {
+            for gap in gaps.chain(rates) {
                 emit(format_args!("  {name}, seeds {start}..{end}: {gap}"));
             }
         }

@@ -82,45 +82,13 @@ impl Expectations {
         let absent = self.faults.iter().filter(|kind| count(kind) == 0);
         let absent = absent.map(|kind| format!("fault {kind} was never injected"));
         let required = POINTS.iter().filter(|it| self.sometimes.contains(&it.name));
-        let is_waived = self.waiver(observed).is_some();
-        let required = required.filter(|it| !(is_waived && it.name == MOVE));
         let unreached = required.filter(|it| count(it.count) == 0).map(|it| {
             let (name, meaning) = (it.name, it.meaning);
             format!("coverage point {name} was never reached ({meaning})")
         });
         unchecked.chain(absent).chain(unreached).collect()
     }
-
-    /// A scenario that was written for release 0.1.3 may require a leadership move that its faults
-    /// no longer cause. Returns the notice for the user if that requirement is waived.
-    #[doc(hidden, alias = "unstable")]
-    pub fn waiver(&self, observed: &ObservedCoverage<'_>) -> Option<String> {
-        let occurred = |kind: &str| observed.counts.get(kind).is_some_and(|it| *it > 0);
-        let has_moved = POINTS
-            .iter()
-            .any(|it| it.name == MOVE && occurred(it.count));
-        let faults = [
-            "slow-disk",
-            "slow-links",
-            "cut-link",
-            "partition",
-            "flap",
-            "stalled-disk",
-            "lossy-links",
-            "narrow-links",
-        ];
-        let lacks_required_move = self.sometimes.contains(&MOVE) && !has_moved;
-        let had_such_fault = faults.into_iter().any(occurred);
-        (lacks_required_move && had_such_fault).then(|| {
-            format!(
-                "coverage point {MOVE} was not reached and is not required: leadership no longer \
-                 moves for latency, or for a fault that heals before requests fail"
-            )
-        })
-    }
 }
-
-const MOVE: &str = "adaptive.move";
 
 /// Returns the property IDs that match `pattern`, which is an ID or a prefix followed by `*`.
 fn matching_properties(pattern: &str) -> impl Iterator<Item = &'static str> {

@@ -87,17 +87,13 @@ fn member_that_discards_an_older_snapshot_stalls_the_majority() {
 }
 
 #[test]
-fn scenario_that_requires_a_move_for_latency_passes_with_a_notice() {
+fn scenario_fails_if_a_required_leadership_move_never_happens() {
     let path = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("moves.toml");
-    for (fault, is_waived) in [("slow-links", true), ("wall-jump", false)] {
-        let text = format!(
-            "# Leadership must move.\nformat = 1\nname = \"moves\"\n[time]\nsafety = \"3s\"\n\
-            [[load]]\nkind = \"put\"\n[[fault]]\ndo = \"{fault}\"\nfrom = \"2s\"\n\
-            [expect]\nsometimes = [\"adaptive.move\"]\n"
-        );
-        std::fs::write(&path, text).unwrap();
-        let (_, text, _) = crate::simulator(&["run", path.to_str().unwrap(), "--seeds", "0..20"]);
-        assert_eq!(text.contains("is not required"), is_waived, "{text}");
-        assert_eq!(text.contains("was never reached"), !is_waived, "{text}");
-    }
+    let text = "# Leadership must move.\nformat = 1\nname = \"moves\"\n[time]\nsafety = \"3s\"\n\
+        [[load]]\nkind = \"put\"\n[[fault]]\ndo = \"slow-links\"\nfrom = \"2s\"\n\
+        [expect]\nsometimes = [\"adaptive.move\"]\n";
+    std::fs::write(&path, text).unwrap();
+    let (code, text, _) = crate::simulator(&["run", path.to_str().unwrap(), "--seeds", "0..20"]);
+    assert!(text.contains("adaptive.move was never reached"), "{text}");
+    assert_eq!(code, Some(1), "{text}");
 }
