@@ -76,7 +76,7 @@ struct Arguments {
     no_deadline: bool,
     /// Inject a known bug, such as B07 or old-id, to see how the simulator catches it.
     #[cfg(feature = "museum")]
-    #[arg(long = "inject-bug", visible_aliases = ["museum", "bug"], global = true, value_name = "BUG", value_parser = museum::parse_bug)]
+    #[arg(long = "inject-bug", global = true, value_name = "BUG", value_parser = museum::parse_bug)]
     injected_bugs: Vec<quorate_core::internal::bugs::Bug>,
     /// Enable a mutant (only in a build made by quorate-mutants).
     #[cfg(feature = "museum")]
@@ -128,7 +128,6 @@ enum Command {
     Repair(run::Run),
     /// Inject known bugs one at a time and measure how quickly each is found.
     #[cfg(feature = "museum")]
-    #[command(visible_alias = "bugs")]
     Museum(museum::Museum),
     /// Run seeds on behalf of quorate-mutants, the mutation testing tool.
     #[cfg(feature = "museum")]

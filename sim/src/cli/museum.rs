@@ -218,9 +218,6 @@ pub(super) fn inject(selected: &[bugs::Bug]) {
 
 /// Returns the arguments that inject the same bugs again, each with a leading space.
 pub(super) fn bug_arguments() -> String {
-    let arguments = bugs::injected().map(|bug| match bug.source() {
-        Some(_) => format!(" --inject-bug {}", bug.id()),
-        None => format!(" --bug {}", bug.id()),
-    });
+    let arguments = bugs::injected().map(|bug| format!(" --inject-bug {}", bug.id()));
     arguments.collect()
 }

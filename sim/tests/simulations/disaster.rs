@@ -141,7 +141,14 @@ fn injected_rejoin_and_availability_bugs_are_caught() {
         ("early-acknowledgment", "Commit without quorum"),
     ] {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate-sim"));
-        command.args(["repair", "--seeds", "0..300", "--fail-fast", "--bug", bug]);
+        command.args([
+            "repair",
+            "--seeds",
+            "0..300",
+            "--fail-fast",
+            "--inject-bug",
+            bug,
+        ]);
         command.args(["--no-shrink", "--out", env!("CARGO_TARGET_TMPDIR")]);
         let output = command.output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
@@ -149,7 +156,7 @@ fn injected_rejoin_and_availability_bugs_are_caught() {
         assert!(text.lines().next().unwrap().contains(anomaly), "{text}");
         let command = text.lines().last().unwrap();
         assert!(
-            command.contains(&format!(" --suite=repair --bug {bug} ")),
+            command.contains(&format!(" --suite=repair --inject-bug {bug} ")),
             "{text}"
         );
     }

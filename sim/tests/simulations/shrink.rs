@@ -201,7 +201,10 @@ fn attribution_stops_in_the_middle_of_a_replay() {
 #[test]
 fn unwritable_output_directory_is_reported() {
     let out = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml/not-a-directory");
-    let (code, text) = simulate("run --museum B06 --seed 0 --json --shrink-limit 1s", out);
+    let (code, text) = simulate(
+        "run --inject-bug B06 --seed 0 --json --shrink-limit 1s",
+        out,
+    );
     assert_eq!(code, Some(1), "{text}");
     let last = text.lines().last().unwrap();
     let group: serde_json::Value = serde_json::from_str(last).expect(last);
@@ -310,7 +313,7 @@ fn an_analyzed_failure_starts_with_five_lines_whose_command_reproduces_it() {
 #[test]
 fn many_unanalyzed_failures_share_one_report_that_says_so() {
     let out = concat!(env!("CARGO_TARGET_TMPDIR"), "/unanalyzed-failures");
-    let run = "run --museum B11 --seeds 0..16 --no-shrink --jobs 1";
+    let run = "run --inject-bug B11 --seeds 0..16 --no-shrink --jobs 1";
     let (code, text) = simulate(run, out);
     assert_eq!(code, Some(1), "{text}");
     let [anomaly, evidence, faults, hint, command] = headline(&text);
@@ -348,7 +351,7 @@ fn many_unanalyzed_failures_share_one_report_that_says_so() {
 #[test]
 fn shrink_starts_with_the_five_lines() {
     let out = concat!(env!("CARGO_TARGET_TMPDIR"), "/shrunk-failures");
-    let (code, text) = simulate("shrink 0 --museum B06 --time-limit 1s", out);
+    let (code, text) = simulate("shrink 0 --inject-bug B06 --time-limit 1s", out);
     assert_eq!(code, Some(0), "{text}");
     let [anomaly, .., command] = headline(&text);
     assert_eq!(text.lines().last(), Some(command));

@@ -69,7 +69,7 @@ fn injected_bugs_that_fail_a_client_are_caught() {
     ] {
         let out = env!("CARGO_TARGET_TMPDIR");
         let search = ["run", runs, "--seeds", "0..300", "--fail-fast"];
-        let options = ["--bug", bug, "--no-shrink", "--out", out];
+        let options = ["--inject-bug", bug, "--no-shrink", "--out", out];
         let (_, text, _) = crate::simulator(&[search, options].concat());
         assert!(text.lines().next().unwrap().contains(anomaly), "{text}");
     }
@@ -79,7 +79,7 @@ fn injected_bugs_that_fail_a_client_are_caught() {
 #[test]
 fn member_that_discards_an_older_snapshot_stalls_the_majority() {
     let out = env!("CARGO_TARGET_TMPDIR");
-    let options = ["--bug", "older-snapshot-discarded", "--no-shrink"];
+    let options = ["--inject-bug", "older-snapshot-discarded", "--no-shrink"];
     let run = ["run", "--seed", "4921", "--out", out];
     let (_, text, _) = crate::simulator(&[&run[..], &options].concat());
     assert!(text.contains("Stalled majority"), "{text}");
