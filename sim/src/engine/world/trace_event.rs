@@ -255,7 +255,7 @@ impl ClusterEvent<'_> {
         match self {
             Self::FaultsStop => Note::FaultsStop.recorded(0),
             Self::AllHeal => Note::AllHeal.recorded(0),
-            Self::EndsEarly(exemption) => EventKind::Happens(exemption, 0),
+            Self::EndsEarly(exemption) => EventKind::EndsEarly(exemption),
             Self::Backup(step, _) => EventKind::Remarks(format!("backup: {step}")),
         }
     }

@@ -140,7 +140,7 @@ fn kind(event_kind: &EventKind) -> (&'static str, Value) {
         EventKind::FaultBegins(..) => ("f", Value::Null),
         EventKind::FaultEnds(_) => ("g", Value::Null),
         EventKind::Breaks(..) => ("x", Value::Null),
-        EventKind::Happens(..) => ("n", Value::Null),
+        EventKind::Noted(..) | EventKind::EndsEarly(_) => ("n", Value::Null),
         EventKind::Remarks(_) => ("m", Value::Null),
     }
 }

@@ -67,12 +67,11 @@ fn rank(record: &Record, event_index: EventIndex, end: EventIndex, marked: &[Eve
         EventKind::FaultBegins(..) | EventKind::FaultEnds(_) | EventKind::Remarks(_) => {
             age(event_index) / 100
         }
-        what @ EventKind::Happens(..) => match what.note() {
-            Some(Note::PreallocatesSegment | Note::PurgesSegments | Note::OpensWatch) => {
-                2 * age(event_index)
-            }
-            _ => age(event_index) / 100,
-        },
+        EventKind::Noted(
+            Note::PreallocatesSegment | Note::PurgesSegments | Note::OpensWatch,
+            _,
+        ) => 2 * age(event_index),
+        EventKind::Noted(..) | EventKind::EndsEarly(_) => age(event_index) / 100,
         EventKind::Moves(position) if position.leads => age(event_index) / 4,
         EventKind::Begins(_) | EventKind::Ends(_) | EventKind::Told(_) => age(event_index),
         _ => 2 * age(event_index),

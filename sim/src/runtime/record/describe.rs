@@ -131,14 +131,11 @@ impl Record {
                 format!("violation detected: {}", self.simplify(evidence))
             }
             EventKind::Remarks(text) => format!("“{text}”"),
-            what @ EventKind::Happens(kind, detail) => {
-                match what.note().map(|it| it.describe(*detail)) {
-                    Some((label, details)) if details.is_empty() => label.to_owned(),
-                    Some((label, details)) => format!("{label} ({details})"),
-                    None if *detail == 0 => (*kind).to_owned(),
-                    None => format!("{kind} ({detail})"),
-                }
-            }
+            EventKind::Noted(note, number) => match note.describe(*number) {
+                (text, details) if details.is_empty() => text.to_owned(),
+                (text, details) => format!("{text} ({details})"),
+            },
+            EventKind::EndsEarly(exemption) => (*exemption).to_owned(),
         }
     }
 

@@ -162,9 +162,10 @@ pub enum EventKind {
     /// A correctness property is violated. The fields are the property's ID, such as `durable.ack`,
     /// and a description of the violation.
     Breaks(String, String),
-    /// Any other event, such as a restart. The fields are the event's name in the simulator's text
-    /// trace and a related number, such as the index of a checkpoint.
-    Happens(&'static str, u64),
+    /// Any other event, such as a restart, with a related number, such as the index of a checkpoint.
+    Noted(notes::Note, u64),
+    /// The run ends before it converges. The field is the exemption that allows it.
+    EndsEarly(&'static str),
     /// A note that the code under test added with `Client::note`.
     Remarks(String),
 }

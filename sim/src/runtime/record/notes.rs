@@ -24,17 +24,14 @@ enum Format {
 /// Declares [`Note`] from rows of `Name = "ID" => format;`. The default format shows the ID.
 macro_rules! notes {
     ($($name:ident = $id:literal $(=> $format:expr)?;)+) => {
-        /// The kind of an [`EventKind::Happens`] event.
+        /// The kind of an [`EventKind::Noted`] event.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Note {
             $(#[doc = $id] $name,)+
         }
 
         impl Note {
-            const ALL: &[Self] = &[$(Self::$name),+];
-
-            /// Returns the name that the trace hash, the counters and the released record use. It
-            /// must not change.
+            /// Returns the name that the trace hash and the counters use.
             pub fn id(self) -> &'static str {
                 match self {
                     $(Self::$name => $id,)+
@@ -112,7 +109,7 @@ notes! {
 impl Note {
     /// Returns the event as the record stores it.
     pub fn recorded(self, number: u64) -> EventKind {
-        EventKind::Happens(self.id(), number)
+        EventKind::Noted(self, number)
     }
 
     /// Returns the event's description and its details, which can be empty.
@@ -134,24 +131,11 @@ impl Note {
 }
 
 impl EventKind {
-    /// Returns the note that [`Note::recorded`] has stored. The released record can also hold any
-    /// other name, which is only displayed.
+    /// Returns the event's note, if it is one.
     pub(crate) fn note(&self) -> Option<Note> {
-        let Self::Happens(id, _) = self else {
-            return None;
-        };
-        Note::ALL.iter().copied().find(|it| it.id() == *id)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_note_is_read_back_from_the_record() {
-        for &note in Note::ALL {
-            assert_eq!(note.recorded(0).note(), Some(note));
+        match self {
+            Self::Noted(note, _) => Some(*note),
+            _ => None,
         }
     }
 }
