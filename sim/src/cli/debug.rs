@@ -25,7 +25,7 @@ impl Debug {
             CaseSource::Scenario(scenario) => Session::start_scenario(scenario, seed),
             _ => Session::start(source.case(seed)),
         };
-        let verdict = match session.failure() {
+        let verdict = match &session.report().failure {
             Some(failure) => format!(
                 "failed: {} ({}). Type `why` for the evidence",
                 failure.anomaly(),

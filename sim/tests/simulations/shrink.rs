@@ -8,10 +8,11 @@ use std::time::Duration;
 use quorate_core::museum::{Bug, find, inject, with_trigger_limit};
 use quorate_sim::budget::{self, Budget, events_in};
 use quorate_sim::cause::{Attribution, Cause, Origin};
+use quorate_sim::internal::write_scenario;
 use quorate_sim::museum::{BugTarget, Grouping, SEARCH_SEED_STRIDE, site};
 use quorate_sim::options::{Case, Options};
 use quorate_sim::run::{catch_panics, run_scenario};
-use quorate_sim::scenario::{Scenario, write};
+use quorate_sim::scenario::Scenario;
 use quorate_sim::shrink::{Failing, Shrinker, normalize, run_case};
 use quorate_sim::world::StepKind;
 
@@ -42,7 +43,7 @@ fn injected_bug_shrinks_to_a_scenario_that_fails_only_with_the_bug() {
     let small = shrinker.shrink(failing);
     assert!(small.events * 5 < before, "{} of {before}", small.events);
 
-    let text = write("x", "A bug.", &small.case);
+    let text = write_scenario("x", "A bug.", &small.case);
     let scenario = Scenario::parse("x.toml", &text).unwrap();
     let seed = scenario.seed.unwrap();
     let again = run_scenario(&scenario, seed, false);

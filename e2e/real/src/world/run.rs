@@ -256,11 +256,10 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
         None => inject(&mut faults, &traffic, &journal).await,
     };
     traffic.close(poller.term().saturating_sub(first_term));
-    let healed = match injected {
+    let mut outcome = match injected {
         Ok(()) => heal(config.seed, &mut faults, upgrade.as_mut()).await,
         error => error,
     };
-    let mut outcome = healed;
     recorder.stop();
     for client in clients {
         client.await.map_err(|error| error.to_string())?;

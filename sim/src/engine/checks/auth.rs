@@ -93,13 +93,13 @@ impl Checkers {
             first..=step.after.applied,
             step.installed_snapshot().is_some(),
         );
-        Ok(tokens::check(
+        tokens::check(
             &mut self.facts,
             &self.ledger,
             step.member,
             applied,
             &reported,
-        )?)
+        )
     }
 
     /// Checks a member's auth state against the reference model, including each user's read

@@ -49,13 +49,7 @@ impl Checkers {
         }
         let options = self.setup.wal_options();
         let shadow = self.raft.shadow(member);
-        Ok(durability::check_power_loss(
-            &mut self.facts,
-            member,
-            disk,
-            &options,
-            shadow,
-        )?)
+        durability::check_power_loss(&mut self.facts, member, disk, &options, shadow)
     }
 
     /// Checks the ranges of Raft entries that the member read from its WAL in order to back them
@@ -75,10 +69,8 @@ impl Checkers {
             })?;
         let shadow = self.raft.shadow(member);
         let mut copies = copies.iter();
-        Ok(
-            copies
-                .try_for_each(|it| durability::check_copy(&mut self.facts, member, it, shadow))?,
-        )
+
+        copies.try_for_each(|it| durability::check_copy(&mut self.facts, member, it, shadow))
     }
 
     /// Checks that the member has synced the entries of the checkpoint that it starts to write. A

@@ -299,9 +299,8 @@ impl Checkers {
             }
         }
         let voters = self.voter_count();
-        Ok(self
-            .corruption
-            .on_compared(&mut self.facts, voters, member, findings)?)
+        self.corruption
+            .on_compared(&mut self.facts, voters, member, findings)
     }
 
     /// Checks the outcome of a member's initial corruption check. The member must refuse to start

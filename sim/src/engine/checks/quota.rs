@@ -38,12 +38,7 @@ impl Checkers {
             came_bytes: pending.size_bytes,
             applied_bytes: (!before.may_have_shrunk).then_some(before.least_bytes),
         };
-        Ok(quota::check_success(
-            &mut self.facts,
-            member,
-            request,
-            usage,
-        )?)
+        quota::check_success(&mut self.facts, member, request, usage)
     }
 
     /// Handles a write that returned a no-space error. Such a write can still have been applied.

@@ -157,13 +157,7 @@ impl Checkers {
             format!("{member} failed a request ({call}) that no fault prevented: {failure}")
         })?;
         let timeout = self.setup.options.request_timeout;
-        Ok(contract::check_error(
-            &mut self.facts,
-            kind,
-            error,
-            waited,
-            timeout,
-        )?)
+        contract::check_error(&mut self.facts, kind, error, waited, timeout)
     }
 
     /// Returns whether `error` is a `NotLeader` error that the member should not have returned. The

@@ -265,13 +265,7 @@ impl Checkers {
             return Ok(());
         }
         let (found, expected) = (node.conf_state(), self.raft.history.at(applied));
-        Ok(configuration::check(
-            &mut self.facts,
-            member,
-            applied,
-            &found,
-            expected,
-        )?)
+        configuration::check(&mut self.facts, member, applied, &found, expected)
     }
 
     /// Checks the following after a member has processed a batch of inputs:

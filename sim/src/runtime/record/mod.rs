@@ -20,9 +20,9 @@ mod describe;
 pub mod history;
 pub(crate) mod notes;
 pub(crate) mod outage;
-pub(crate) mod path;
+pub mod path;
 mod simplify;
-pub(crate) mod summary;
+pub mod summary;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

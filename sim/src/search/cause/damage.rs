@@ -80,9 +80,7 @@ impl Damage {
         };
         let history = |facts: &mut Facts| {
             state::check_history(facts, ledger, member, applied, &view)?;
-            Ok(state::check_revisions(
-                facts, ledger, member, applied, &view,
-            )?)
+            state::check_revisions(facts, ledger, member, applied, &view)
         };
         let content = |facts: &mut Facts| {
             state::check_content(facts, ledger, member, &view).shows(Symptom::WrongData)
