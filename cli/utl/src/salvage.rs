@@ -8,7 +8,7 @@ use std::path::Path;
 use bytes::Bytes;
 use quorate_core::checkpoint::{DATABASE, Job};
 use quorate_core::disk::Disk as _;
-use quorate_core::offline::{SalvageSource, salvage};
+use quorate_core::salvage::{SalvageSource, salvage};
 use quorate_core::wal;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_server::disk::{Mapped, MmapDisk};

@@ -1,4 +1,4 @@
 //! etcd's file formats: the checkpoint and the WAL.
 
-pub(crate) mod checkpoint;
-pub(crate) mod wal;
+pub mod checkpoint;
+pub mod wal;

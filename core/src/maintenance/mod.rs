@@ -1,7 +1,7 @@
 //! Work around the node: start and stop, repair, measuring disk space, and offline tools.
 
 #[doc(hidden)]
-pub(crate) mod lifecycle;
-pub(crate) mod offline;
+pub mod lifecycle;
+pub mod offline;
 pub(crate) mod repair;
 pub(crate) mod space;

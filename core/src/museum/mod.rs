@@ -29,8 +29,6 @@ pub(crate) mod switch;
 #[cfg(feature = "museum")]
 pub(crate) mod watch;
 
-#[cfg(feature = "museum")]
-pub use crate::compat::museum::*;
 pub use compat::*;
 pub(crate) use failpoint::failpoint;
 #[cfg(feature = "museum")]

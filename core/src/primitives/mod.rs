@@ -2,7 +2,7 @@
 
 pub mod disk;
 pub mod error;
-pub(crate) mod repair;
+pub mod repair;
 pub(crate) mod request_ids;
 #[doc(hidden)]
 pub mod sizes;

@@ -74,6 +74,4 @@ impl Index {
 impl Revision {
     /// The revision of a new store.
     pub const FIRST: Self = Self(1);
-    /// The compact revision that `HashKV` reports for a store that was never compacted.
-    pub const NEVER_COMPACTED: Self = Self(-1);
 }

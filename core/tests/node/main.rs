@@ -29,7 +29,6 @@ mod purges;
 mod quota;
 mod reads;
 mod rejoin;
-mod released;
 mod restarts;
 mod snapshots;
 mod space;

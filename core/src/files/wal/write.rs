@@ -315,20 +315,6 @@ impl<D: Disk> Wal<D> {
         self.log.range().map(|(first, _)| first)
     }
 
-    /// Returns the approximate number of WAL bytes from the entry at `index` to the end of the WAL.
-    /// A recovery that starts at `index` would replay that many bytes.
-    pub fn bytes_from(&self, index: Index) -> u64 {
-        let Some(span) = self.log.spans_from(index).first() else {
-            return 0;
-        };
-        let segments = self
-            .segments
-            .iter()
-            .filter(|segment| segment.sequence >= span.position.sequence);
-        let bytes: u64 = segments.map(|segment| segment.length).sum();
-        bytes + self.encoder.frames().len() as u64 - span.position.offset
-    }
-
     /// Returns the number of bytes flushed since the WAL was opened, for metrics.
     pub fn bytes_written(&self) -> u64 {
         self.bytes_written

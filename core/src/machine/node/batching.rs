@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use super::{Node, Status};
+use super::Node;
 use crate::primitives::types::Time;
 use crate::protocol::interface::{Input, Request};
 
@@ -62,14 +62,6 @@ impl ProposalBatcher {
             peak_expires: Time(0),
             busy_until: Time(0),
             small_batches: 0,
-        }
-    }
-
-    /// Returns an `in_flight` argument for [`Self::batch`] that counts only proposals.
-    pub fn in_flight(status: &Status) -> usize {
-        match status.members.len() {
-            1 => 0,
-            _ => status.proposals_pending,
         }
     }
 

@@ -31,7 +31,6 @@ mod backlog;
 mod batching;
 mod check;
 mod checkpoints;
-// Part of the crate's facade. It is declared here because it needs the node's private fields.
 mod context;
 mod force_new_cluster;
 mod leadership;
@@ -47,8 +46,6 @@ pub(crate) mod purges;
 mod queries;
 pub(crate) mod reads;
 mod recover;
-#[path = "../../compat/node.rs"]
-mod released;
 mod repair;
 mod snapshots;
 pub(crate) mod space;

@@ -1,9 +1,6 @@
 //! Lets the simulator inspect a node between the phases of `handle` and `flush`, to find the phase
 //! that first damaged the node's state. A node without an observer pays one branch per phase.
 
-use std::fmt;
-use std::panic::RefUnwindSafe;
-
 use quorate_proto::raftpb;
 use raft::eraftpb;
 
@@ -57,20 +54,12 @@ pub struct PhaseStart<'a> {
 }
 
 /// The function that a node calls at the start of each phase.
-pub(super) struct Observer(pub(super) Box<ObserverFn>);
-
-type ObserverFn = dyn Fn(&Node, PhaseStart<'_>) + Send + Sync + RefUnwindSafe;
-
-impl fmt::Debug for Observer {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("Observer")
-    }
-}
+pub(super) type Observer = fn(&Node, PhaseStart<'_>);
 
 impl Node {
     /// Makes the node call `observer` at the start of each phase.
     pub fn observe_phases(&mut self, observer: fn(&Self, PhaseStart<'_>)) {
-        self.observer = Some(Observer(Box::new(observer)));
+        self.observer = Some(observer);
     }
 
     /// Returns whether a request is partly applied. The lease table is then ahead of the applied
@@ -96,14 +85,14 @@ impl Node {
 
     #[inline]
     pub(super) fn enter(&self, phase: Phase) {
-        if let Some(observer) = &self.observer {
+        if let Some(observer) = self.observer {
             self.notify(observer, phase, None);
         }
     }
 
     #[inline]
     pub(super) fn enter_apply(&self, entry: &eraftpb::Entry) {
-        if let Some(observer) = &self.observer {
+        if let Some(observer) = self.observer {
             self.notify(observer, Phase::Apply, Some(entry));
         }
     }
@@ -121,13 +110,13 @@ impl Node {
     }
 
     #[cold]
-    fn notify(&self, observer: &Observer, phase: Phase, entry: Option<&eraftpb::Entry>) {
+    fn notify(&self, observer: Observer, phase: Phase, entry: Option<&eraftpb::Entry>) {
         let start = PhaseStart {
             member: self.cx.config.member,
             phase,
             entry: entry.map(convert::entry_out),
             outputs: &self.cx.out,
         };
-        (observer.0)(self, start);
+        observer(self, start);
     }
 }

@@ -14,5 +14,5 @@
 //! unresolved problem, or undo what an operator did.
 
 pub mod rejoin;
-pub(crate) mod salvage;
+pub mod salvage;
 pub mod scrub;

@@ -10,8 +10,8 @@ use crate::primitives::disk::{Disk, DiskError, remove_if_exists};
 use crate::protocol::interface::DiskSpace;
 
 /// This empty file exists while the member's NOSPACE alarm is due to a shortage of disk space or
-/// memory. An alarm survives a restart, but does not record its cause. Released versions, which
-/// raised such an alarm only for memory, use the same name.
+/// memory. An alarm survives a restart, but does not record its cause. The name is part of the
+/// data directory's format.
 const ALARM_MARKER: &str = "member/memory-alarm";
 
 /// The driver's side of the plan for disk space. It can run on any thread.

@@ -7,8 +7,7 @@
 //! for a WAL write once that write and all earlier writes are on disk.
 //!
 //! The enums are exhaustive on purpose, so that a new output fails to compile until both drivers
-//! handle it. They can grow because drivers import this module as `internal::interface`, which is
-//! exempt from the compatibility promise. The types that `compat` re-exports are released.
+//! handle it.
 
 mod config;
 mod in_flight;

@@ -181,8 +181,6 @@ fn purging_keeps_what_recovery_needs() {
         recovered.older,
         [(recovered.wal.first_index().unwrap(), Term(1))]
     );
-    let from_41 = recovered.wal.bytes_from(Index(41));
-    assert!((20 * 300..30 * 400).contains(&from_41), "{from_41}");
     append(&mut recovered.wal, &[entry(1, 61, b"")], None);
 }
 

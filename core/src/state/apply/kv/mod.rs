@@ -19,7 +19,6 @@ mod txn;
 
 use std::task::Poll;
 
-use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::primitives::error::RequestError;
@@ -102,21 +101,8 @@ pub fn compact(
     })
 }
 
-/// Deletes the keys of a revoked lease, in byte order and in one revision. Returns the store's
-/// revision, which is unchanged if none of the keys exists.
-pub fn delete_leased_keys(
-    store: &mut Store,
-    lessor: &mut Lessor,
-    mut keys: Vec<Bytes>,
-) -> Revision {
-    keys.sort_unstable();
-    let mut txn = store.begin();
-    operations::delete_keys(&mut txn, lessor, keys, None);
-    txn.end()
-}
-
-/// Applies one step of a lease revocation, which deletes the lease's keys like
-/// [`delete_leased_keys`]. The lease exists until the last step.
+/// Applies one step of a lease revocation, which deletes the lease's keys in byte order and in one
+/// revision. The lease exists until the last step.
 pub(crate) fn poll_revoke(
     store: &mut Store,
     step: &mut Step<'_>,

@@ -124,7 +124,7 @@ impl Step<'_> {
                 return Poll::Ready(Ok(()));
             }
             self.budget.spend(keys.len());
-            delete_keys(txn, self.lessor, keys, Some(id));
+            delete_keys(txn, self.lessor, keys, id);
         }
         Poll::Pending
     }
@@ -132,16 +132,11 @@ impl Step<'_> {
 
 /// Deletes `keys`, which must be sorted. `detached` is a lease from which they are already
 /// detached.
-pub(super) fn delete_keys(
-    txn: &mut WriteTxn<'_>,
-    lessor: &mut Lessor,
-    keys: Vec<Bytes>,
-    detached: Option<LeaseId>,
-) {
+fn delete_keys(txn: &mut WriteTxn<'_>, lessor: &mut Lessor, keys: Vec<Bytes>, detached: LeaseId) {
     failpoint!(LeasedKeysUnordered if lessor.is_leader() && keys.len() > 1 => let keys = keys.into_iter().rev().collect());
     for key in keys {
         txn.delete_range(&key, &[], |key, lease| {
-            if Some(lease) != detached {
+            if lease != detached {
                 detach(lessor, lease, key);
             }
         });

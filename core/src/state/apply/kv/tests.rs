@@ -32,6 +32,14 @@ impl State {
         self.lessor.grant(Time(0), LeaseId(id), 60).unwrap();
     }
 
+    /// Returns the revision after the revocation.
+    fn revoke(&mut self, id: i64) -> Revision {
+        let revoked = in_one_step(&mut self.lessor, ResponseMode::Wanted, |step| {
+            poll_revoke(&mut self.store, step, LeaseId(id))
+        });
+        Revision(revoked.unwrap().header.unwrap().revision)
+    }
+
     fn put(&mut self, request: pb::PutRequest) -> Result<pb::PutResponse, RequestError> {
         put(&mut self.store, &mut self.lessor, &request)
     }
@@ -146,9 +154,7 @@ fn revoked_lease_deletes_its_keys_in_byte_order_in_one_revision() {
     for key in ["b", "c", "a"] {
         state.put(put_request(key, "", 7)).unwrap();
     }
-    let keys = vec!["c".into(), "a".into(), "b".into(), "gone".into()];
-    let revision = delete_leased_keys(&mut state.store, &mut state.lessor, keys);
-    assert_eq!(revision, Revision(5));
+    assert_eq!(state.revoke(7), Revision(5));
     let rows = state.store.view().history((5, 0), 10);
     let deleted: Vec<_> = rows
         .iter()
@@ -156,8 +162,8 @@ fn revoked_lease_deletes_its_keys_in_byte_order_in_one_revision() {
         .collect();
     assert_eq!(deleted, [(0, &b"a"[..]), (1, b"b"), (2, b"c")]);
     assert_eq!(state.leased(7), Vec::<Vec<u8>>::new());
-    let revision = delete_leased_keys(&mut state.store, &mut state.lessor, vec![]);
-    assert_eq!(revision, Revision(5), "no keys, so no new revision");
+    state.grant(8);
+    assert_eq!(state.revoke(8), Revision(5), "no keys, so no new revision");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! Salvage may fail or report doubts. A result without doubts must hold the committed data.
 
 use quorate_core::checkpoint::{DATABASE, DIRECTORY};
-use quorate_core::offline::{SalvageSource, salvage};
+use quorate_core::salvage::{SalvageSource, salvage};
 
 use super::damage::damage_checkpoint;
 use super::wal_damage::Segments;
