@@ -224,7 +224,7 @@ impl Tracer {
         self.first.get_or_insert(from.0);
         let (view, mut origin) = (replay.view(), None);
         loop {
-            let rows = view.history(from, PAGE_ROWS);
+            let rows = view.history(from, PAGE_ROWS).map_err(Failure::general)?;
             for row in &rows {
                 if let Some(change) = self.select(&view, row)? {
                     let origin = origin.get_or_insert_with(&find_origin);
@@ -253,6 +253,7 @@ impl Tracer {
             (true, false) => Some(kv.value),
             (true, true) => view
                 .get_before(&kv.key, Revision(row.main))
+                .map_err(Failure::general)?
                 .map(|it| it.value),
         };
         Ok(Some(Change {

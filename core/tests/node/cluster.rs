@@ -13,7 +13,7 @@ use quorate_core::internal::interface::{
     APPEND_BYTES_MAX, Applied, Config, GatheredHashes, Input, Output, RequestIds, Response,
     SnapshotRecord, SpaceCommand, StopReason, Write,
 };
-use quorate_core::internal::{CoreError, run_repairing_checkpoint};
+use quorate_core::internal::run_repairing_checkpoint;
 use quorate_core::lease;
 use quorate_core::node::{
     ForcedNewCluster, LogContents, Node, ReceivedSnapshot, RecoverError, Recovered,
@@ -270,9 +270,7 @@ impl Cluster {
                 None => self.network.push_back((id, to.0, message)),
             },
             Output::Reply { ticket, result } => {
-                let previous = self
-                    .responses
-                    .insert(ticket.0, result.map_err(CoreError::into_client_error));
+                let previous = self.responses.insert(ticket.0, result);
                 assert!(previous.is_none(), "a ticket received two responses");
             }
             Output::Write(write) => self.write(id, write),
@@ -342,9 +340,7 @@ impl Cluster {
         let hashed = |cluster: &Self, id: u64, revision| {
             let view = cluster.nodes[&id].view();
             let newest = view.revision();
-            let hash = view
-                .compute_hash_kv(revision)
-                .map_err(CoreError::into_client_error)?;
+            let hash = view.compute_hash_kv(revision)?;
             Ok(MemberHash { hash, newest })
         };
         let own = revision.is_none().then(|| hashed(self, id, Revision(0)));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_core::checkpoint::DATABASE;
 use quorate_core::error::Code;
-use quorate_core::internal::CoreError;
+use quorate_core::error::Code;
 use quorate_core::internal::interface::{Input, Request, Response};
 use quorate_core::repair::ValueCopy;
 use quorate_core::watch::{Hub, HubConfig};
@@ -54,7 +54,7 @@ impl Cluster {
         );
     }
 
-    fn try_read(&self, id: u64, key: &str) -> Result<pb::RangeResponse, CoreError> {
+    fn try_read(&self, id: u64, key: &str) -> Result<pb::RangeResponse, RequestError> {
         let key = key.to_owned().into();
         self.nodes[&id].view().read_range(&pb::RangeRequest {
             key,
@@ -103,6 +103,27 @@ fn members_with_different_damaged_values_repair_each_other_and_their_files() {
 }
 
 #[test]
+fn a_damaged_value_is_unavailable_so_that_clients_try_another_member() {
+    let mut cluster = Cluster::with_file_backed_values(1);
+    cluster.damage(1, 0);
+    let view = cluster.node(1).view();
+    let errors = [
+        cluster.try_read(1, "key0").unwrap_err(),
+        view.get(b"key0").unwrap_err(),
+        view.history((0, 0), usize::MAX).unwrap_err(),
+        view.compute_hash_kv(Revision(0)).unwrap_err(),
+    ];
+    for error in errors {
+        assert_eq!(error.code(), Code::Unavailable);
+        let message = error.message();
+        assert!(message.starts_with("quorate: this member cannot read a value: "));
+        assert!(message.contains(DATABASE) && !message.contains("key0"));
+        let same_text = RequestError::Other(message.to_owned().into());
+        assert_eq!(same_text.code(), Code::Unknown);
+    }
+}
+
+#[test]
 fn a_wrong_copy_is_rejected() {
     let mut cluster = Cluster::with_file_backed_values(1);
     cluster.damage(1, 0);
@@ -136,7 +157,8 @@ fn a_quorum_without_a_copy_serves_other_requests_until_a_member_with_one_returns
     cluster.put(1, "other", "value").unwrap();
     cluster.call(1, Request::Checkpoint).unwrap_err();
     cluster.run_for(Duration::from_secs(5));
-    assert!(cluster.swap(1).unwrap_err().is_damaged_value());
+    let error = cluster.swap(1).unwrap_err();
+    assert!(matches!(error, RequestError::DamagedValue { .. }));
     cluster.put(1, "other", "value").unwrap();
     cluster.restart(3);
     cluster.run_until("the repair", |it| it.nodes[&1].damaged_values() == 0);

@@ -10,9 +10,10 @@ use quorate_core::checkpoint::{
 };
 use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::internal::interface::{Input, Write};
-use quorate_core::internal::{OpenFailure, V2Policy, open_directory_with};
+use quorate_core::internal::{V2Policy, open_directory_with};
 use quorate_core::node::{LogContents, Recovered};
 use quorate_core::offline::{self, Survivor};
+use quorate_core::replica::OpenError;
 use quorate_core::replica::{self, Opened, Replica, Work};
 use quorate_core::testing::TestDisk;
 use quorate_core::{Index, MemberId, Term, lease, wal};
@@ -148,7 +149,7 @@ fn options() -> wal::Options {
 }
 
 /// Opens `disk`, and discards the v2 key that most fixtures have.
-fn open(disk: &TestDisk) -> Result<(Recovered, Replica<TestDisk>), OpenFailure> {
+fn open(disk: &TestDisk) -> Result<(Recovered, Replica<TestDisk>), OpenError> {
     match open_directory_with(disk.clone(), options(), V2Policy::Discard)? {
         Opened::Ready(found) => found.recover_state(lease::Config::default(), None),
         _ => panic!("the directory must contain an initialized member"),

@@ -454,7 +454,7 @@ fn recovered_wal_pages_are_released_after_the_next_batch() {
 fn recover_with_value(disk: &mut MmapDisk, value: &[u8]) -> quorate_core::mvcc::View {
     let mut store = quorate_core::mvcc::Store::new();
     store.begin().put(b"key", value, quorate_core::LeaseId(0));
-    let rows = store.view().history((0, 0), 1).into_iter();
+    let rows = store.view().history((0, 0), 1).unwrap().into_iter();
     replica::prepare(disk).unwrap();
     let file = disk.create(DATABASE, 0).unwrap();
     let (file, _) = checkpoint::write_database(file, &Contents::default(), rows).unwrap();
@@ -469,12 +469,11 @@ fn file_backed_value_survives_unlinking_its_file() {
     let (_directory, mut disk) = disk();
     let view = recover_with_value(&mut disk, &[7; 5_000]);
     disk.remove(DATABASE).unwrap();
-    assert_eq!(view.get(b"key").unwrap().value, [7; 5_000][..]);
+    assert_eq!(view.get(b"key").unwrap().unwrap().value, [7; 5_000][..]);
 }
 
 #[test]
-#[should_panic(expected = "value of revision 2 has changed on the disk")]
-fn corrupt_file_backed_value_fails_the_hash_and_panics_its_reader() {
+fn corrupt_file_backed_value_fails_the_hash_and_the_read() {
     let (_directory, mut disk) = disk();
     let view = recover_with_value(&mut disk, &[7; 5_000]);
     let mut file = disk.open(DATABASE).unwrap();
@@ -491,7 +490,12 @@ fn corrupt_file_backed_value_fails_the_hash_and_panics_its_reader() {
         hashed.map_err(|it| it.to_string().ends_with(&damage.to_string())),
         Err(true)
     );
-    view.get(b"key");
+    let error = view.get(b"key").unwrap_err();
+    assert!(
+        error
+            .message()
+            .contains("value of revision 2 has changed on the disk")
+    );
 }
 
 /// The test runs itself again in a child process. The child acts as the member, and receives the

@@ -12,7 +12,6 @@ use quorate_core::corruption::{
     Finding, FindingKind, MemberHash, PeerHash, PeerHashError, compare_at_start, find_divergence,
 };
 use quorate_core::error::RequestError;
-use quorate_core::internal::CoreError;
 use quorate_core::internal::interface::GatheredHashes;
 use quorate_core::mvcc::View;
 use quorate_core::node::Recovered;
@@ -66,11 +65,7 @@ pub(crate) async fn gather(
     } = query;
     let local = match revision {
         Some(_) => None,
-        None => Some(
-            hash_local(state, Revision(0))
-                .await
-                .map_err(CoreError::into_client_error),
-        ),
+        None => Some(hash_local(state, Revision(0)).await),
     };
     let at = match &local {
         Some(Ok(local)) => Some(local.hash.hash_revision),
@@ -106,7 +101,7 @@ pub(crate) async fn gather(
 pub(crate) async fn hash_local(
     state: &ServerState,
     revision: Revision,
-) -> Result<MemberHash, CoreError> {
+) -> Result<MemberHash, RequestError> {
     let view = state.view.clone();
     let started = std::time::Instant::now();
     let hashed = tokio::task::spawn_blocking(move || hash(&view, revision)).await;
@@ -115,7 +110,7 @@ pub(crate) async fn hash_local(
     Ok(hashed)
 }
 
-fn hash(view: &View, revision: Revision) -> Result<MemberHash, CoreError> {
+fn hash(view: &View, revision: Revision) -> Result<MemberHash, RequestError> {
     let newest = view.revision();
     let hash = view.compute_hash_kv(revision)?;
     let newest = newest.max(hash.hash_revision);

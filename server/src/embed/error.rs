@@ -1,7 +1,6 @@
 //! The error type of an embedded member.
 
 use quorate_core::disk::{DiskError, DiskErrorKind};
-use quorate_core::internal::OpenFailure;
 use quorate_core::internal::interface::StopReason;
 use quorate_core::replica::OpenError;
 use quorate_core::wal::WalError;
@@ -118,10 +117,8 @@ fn bootstrap_kind(error: &BootstrapError) -> ErrorKind {
         BootstrapError::AlreadyBootstrapped(_)
         | BootstrapError::Condemned(_)
         | BootstrapError::Log(WalError::Damaged(_)) => ErrorKind::Damaged,
-        BootstrapError::Log(error)
-        | BootstrapError::Open(OpenFailure::Unusable(OpenError::Log(error))) => wal_kind(error),
-        BootstrapError::Disk(error)
-        | BootstrapError::Open(OpenFailure::Unusable(OpenError::Disk(error))) => {
+        BootstrapError::Log(error) | BootstrapError::Open(OpenError::Log(error)) => wal_kind(error),
+        BootstrapError::Disk(error) | BootstrapError::Open(OpenError::Disk(error)) => {
             full_or(error, ErrorKind::DataDirectory)
         }
         _ => ErrorKind::Other,

@@ -5,7 +5,7 @@
 
 use std::sync::PoisonError;
 
-use quorate_core::internal::CoreError;
+use quorate_core::error::RequestError;
 use quorate_core::internal::interface::Response;
 use quorate_core::types::Ticket;
 
@@ -17,7 +17,7 @@ pub(crate) struct Reply {
     /// The ID of the request.
     pub(crate) ticket: Ticket,
     /// The outcome of the request.
-    pub(crate) result: Result<Response, CoreError>,
+    pub(crate) result: Result<Response, RequestError>,
 }
 
 /// Everything that has arrived in a mailbox since the event loop last emptied it.
@@ -144,7 +144,7 @@ mod tests {
         mailbox.take(&mut delivery);
         assert!(delivery.store_advanced);
         mailbox.subscribe_to_store(false);
-        let result = Err(RequestError::Stopped.into());
+        let result = Err(RequestError::Stopped);
         let ticket = Ticket(7);
         mailbox.post(&mut vec![Reply { ticket, result }], true);
         assert!(is_woken(&mailbox), "replies always wake the event loop");

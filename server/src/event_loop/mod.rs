@@ -37,7 +37,6 @@ use std::time::Duration;
 
 use fragile::Fragile;
 use quorate_core::error::RequestError;
-use quorate_core::internal::CoreError;
 use quorate_core::internal::interface::{Input, Request, RequestIds, Response};
 use quorate_core::node::ProposalBatcher;
 use quorate_core::types::{Ticket, Time};
@@ -174,13 +173,6 @@ impl EventLoop {
         self.request_with_ticket(self.take_ticket(), request, None)
     }
 
-    /// Like [`Self::request`], for a request that reads no value and so has only etcd's errors.
-    pub(crate) async fn query(&self, request: Request) -> Result<Response, RequestError> {
-        self.request(request)
-            .await
-            .map_err(CoreError::into_client_error)
-    }
-
     /// Allocates a ticket (a request ID) for [`EventLoop::request_with_ticket`]. A proposal needs
     /// the ID before it is sent, because the ID is part of the encoded Raft entry.
     pub(crate) fn take_ticket(&self) -> Ticket {
@@ -314,13 +306,13 @@ impl ResponseFuture<'_> {
 }
 
 impl Future for ResponseFuture<'_> {
-    type Output = Result<Response, CoreError>;
+    type Output = Result<Response, RequestError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         assert!(self.open, "polled after completion");
         if let Some(rejection) = self.rejection.take() {
             self.open = false;
-            return Poll::Ready(Err(rejection.into()));
+            return Poll::Ready(Err(rejection));
         }
         let mut requests = self.event_loop.local().requests.borrow_mut();
         let response = requests.poll(self.ticket, context.waker());

@@ -10,14 +10,13 @@ use std::hash::{BuildHasherDefault, Hasher};
 use std::task::{Poll, Waker};
 
 use quorate_core::error::RequestError;
-use quorate_core::internal::CoreError;
 use quorate_core::internal::interface::{Input, Request, RequestIds, Response};
 use quorate_core::types::Ticket;
 
 use super::mailbox::Reply;
 use crate::admission::Permit;
 
-type RequestResult = Result<Response, CoreError>;
+type RequestResult = Result<Response, RequestError>;
 
 /// The requests of one event loop that are queued or waiting for a reply.
 #[derive(Debug)]
@@ -180,7 +179,7 @@ impl OpenRequests {
             open.permit = None;
             if let RequestState::Waiting(waker) = &mut open.state {
                 wakers.extend(waker.take());
-                open.state = RequestState::Completed(Err(RequestError::Stopped.into()));
+                open.state = RequestState::Completed(Err(RequestError::Stopped));
             }
         }
     }
@@ -287,7 +286,7 @@ mod tests {
         requests.stop(&mut Vec::new());
         assert_eq!(
             requests.poll(ticket, Waker::noop()),
-            Poll::Ready(Err(RequestError::Stopped.into()))
+            Poll::Ready(Err(RequestError::Stopped))
         );
         let late = requests.take_ticket();
         assert_eq!(

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use quorate_core::error::RequestError;
-use quorate_core::internal::{CoreError, LargeRevision, Offer, Pulled, ReplyBudget, WatchReply};
+use quorate_core::internal::{LargeRevision, Offer, Pulled, ReplyBudget, WatchReply};
 use quorate_core::mvcc::View;
 use quorate_core::types::Time;
 use quorate_core::watch::{Hub, HubConfig, StreamId};
@@ -133,7 +133,7 @@ impl Watches {
     }
 
     /// See [`Hub::finish_large`].
-    pub(crate) fn finish_large(&mut self, large: &LargeRevision, error: Option<CoreError>) {
+    pub(crate) fn finish_large(&mut self, large: &LargeRevision, error: Option<RequestError>) {
         self.hub.finish_large(large, error);
         self.publish_counts();
     }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::internal::CoreError;
+use quorate_core::error::RequestError;
 use quorate_core::internal::interface::Response;
 use quorate_core::mvcc::View;
 use quorate_core::types::MemberId;
@@ -62,7 +62,7 @@ pub fn check_attached(
     view: &View,
 ) -> Checked {
     let stored = match view.read_range(&everything()) {
-        Err(CoreError::DamagedValue(_)) => return Ok(()),
+        Err(RequestError::DamagedValue { .. }) => return Ok(()),
         read => read.map_or(Vec::new(), |all| all.kvs),
     };
     let attached = stored.into_iter().filter(|kv| kv.lease == response.id);

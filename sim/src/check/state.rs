@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_core::error::RequestError;
-use quorate_core::internal::CoreError;
 use quorate_core::mvcc::{HashKv, Row, View};
 use quorate_core::types::{MemberId, Revision};
 use quorate_proto::etcdserverpb as pb;
@@ -54,9 +53,7 @@ pub fn check_revisions(
 /// Checks all of a member's keys against the reference model at the member's current revision.
 pub fn check_content(facts: &mut Facts, ledger: &Ledger, member: MemberId, view: &View) -> Checked {
     let (revision, compacted) = (view.revision().0, view.compact_revision().0);
-    let found = view
-        .read_range(&everything())
-        .map_err(CoreError::into_client_error);
+    let found = view.read_range(&everything());
     let expected = ledger.model().range(&everything(), revision, compacted);
     facts.check("state.content", found == expected, || {
         let difference = show::result_difference(&found, &expected, show::range_difference);
@@ -78,6 +75,7 @@ pub fn check_history(
     view: &View,
 ) -> Checked {
     let rows = view.history((0, 0), usize::MAX);
+    let rows = rows.expect("a member with a damaged value is not checked");
     let (revision, compacted) = ledger.revisions_at(applied).unwrap_or((0, -1));
     for (main, sub, change) in ledger.model().kept(revision, compacted) {
         let position = rows.binary_search_by_key(&(main, sub), |row| (row.main, row.sub));
@@ -150,9 +148,7 @@ impl Hashes {
         view: &View,
         revision: i64,
     ) -> Checked<Option<HashKv>> {
-        let found = view
-            .compute_hash_kv(Revision(revision))
-            .map_err(CoreError::into_client_error);
+        let found = view.compute_hash_kv(Revision(revision));
         let is_available = found != Err(RequestError::FutureRev) || revision > view.revision().0;
         facts.check(Symptom::RejectedHashKv, is_available, || {
             format!(

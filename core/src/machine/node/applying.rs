@@ -245,7 +245,7 @@ impl Node {
         cx.metrics.applied(paused.started_at, operation, &applied);
         // A replay outruns its compactions, so the store still counts rows that are already gone.
         let may_shrink = mode == ResponseMode::Unwanted && paused.was_compacting;
-        if applied == Err(RequestError::NoSpace.into()) {
+        if applied == Err(RequestError::NoSpace) {
             self.space.rejected_bytes += quota_cost(request);
             if !had_no_space && !may_shrink {
                 self.space.alarm.on_quota_exceeded();
@@ -255,7 +255,7 @@ impl Node {
         let is_physical = request.compaction.is_some_and(|it| it.physical);
         // The response is incomplete. Clients take a timeout to mean that the outcome is unknown.
         let applied = match (mode, paused.applying.mode) {
-            (ResponseMode::Wanted, ResponseMode::Unwanted) => Err(RequestError::Timeout.into()),
+            (ResponseMode::Wanted, ResponseMode::Unwanted) => Err(RequestError::Timeout),
             _ => applied,
         };
         self.reply_to_proposal(ticket, applied, is_physical);
@@ -292,7 +292,7 @@ impl Node {
                 self.upkeep
                     .reply_after_compaction(revision, ticket, response);
             }
-            applied => self.cx.respond(ticket, applied),
+            applied => self.cx.reply(ticket, applied),
         }
     }
 

@@ -11,7 +11,6 @@ use super::proposals::Proposals;
 use super::reads::Reads;
 use super::recover::Recovered;
 use crate::primitives::error::RequestError;
-use crate::primitives::error::core_error::CoreError;
 use crate::primitives::types::{Index, MemberId, Term, Ticket, Time};
 use crate::protocol::consensus::{Consensus, Proposal};
 use crate::protocol::interface::{Config, Output, RequestIds, Response};
@@ -87,10 +86,6 @@ impl Context {
     }
 
     pub(super) fn reply(&mut self, ticket: Ticket, result: Result<Response, RequestError>) {
-        self.respond(ticket, result.map_err(CoreError::Request));
-    }
-
-    pub(super) fn respond(&mut self, ticket: Ticket, result: Result<Response, CoreError>) {
         self.out.push(Output::Reply { ticket, result });
     }
 

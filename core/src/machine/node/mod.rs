@@ -64,7 +64,6 @@ pub use batching::ProposalBatcher;
 pub use force_new_cluster::ForcedNewCluster;
 pub use measure::{Counts, LEASE_TTL_BOUNDS};
 pub use phases::Phase;
-pub(crate) use recover::MissingEntries;
 pub use recover::Recovered;
 pub use status::Status;
 
@@ -72,7 +71,6 @@ use crate::decisions::availability::Extension;
 use crate::decisions::policy::Policies;
 use crate::museum::failpoint;
 use crate::primitives::error::RequestError;
-use crate::primitives::error::core_error::CoreError;
 use crate::primitives::types::{MemberId, Ticket, Time};
 pub use crate::protocol::consensus::LogContents;
 use crate::protocol::consensus::Proposal;
@@ -418,7 +416,7 @@ impl Node {
             }
             Request::Propose(data) => match self.value_repairs.check_proposal(cx, &data) {
                 Ok(()) => cx.proposals.open(cx.now, ticket, Proposal::Request(data)),
-                Err(error) => cx.respond(ticket, Err(error)),
+                Err(error) => cx.reply(ticket, Err(error)),
             },
             Request::ReadIndex => cx.reads.enqueue(cx.now, ticket, ReadPurpose::Read),
             Request::ChangeMembers(MembersChange::Promote(id)) => query(Query::Promotion(id)),
@@ -584,10 +582,10 @@ impl Node {
         };
         for (ticket, started, was_queued) in cx.proposals.expire(cutoff) {
             let error = match was_queued && cx.consensus.leader().is_none() {
-                true => CoreError::NotProposed,
-                false => self.leadership.timeout_error(cx, started).into(),
+                true => RequestError::NotProposed,
+                false => self.leadership.timeout_error(cx, started),
             };
-            cx.respond(ticket, Err(error));
+            cx.reply(ticket, Err(error));
         }
         for read in cx.reads.expire(cutoff) {
             match read.purpose {

@@ -5,7 +5,6 @@ use quorate_proto::raftpb;
 use crate::files::checkpoint::MemberRecord;
 use crate::museum::failpoint;
 use crate::primitives::disk::Content;
-use crate::primitives::repair::REMEDY;
 use crate::primitives::request_ids;
 use crate::primitives::types::{Index, MemberId};
 use crate::protocol::consensus::LogContents;
@@ -29,17 +28,6 @@ pub struct Recovered {
     pub(super) reconciliation: Option<Reconciliation>,
 }
 
-/// The WAL and the checkpoint are each intact, but they do not form one complete history.
-#[derive(Debug, thiserror::Error)]
-#[error("the WAL and snap/db are inconsistent: {0}. {REMEDY}")]
-pub struct MissingEntries(pub(crate) String);
-
-impl From<MissingEntries> for RecoverError {
-    fn from(MissingEntries(gap): MissingEntries) -> Self {
-        Self::Mismatch(format!("{gap}. {REMEDY}"))
-    }
-}
-
 impl LogContents {
     /// Returns whether the member crashed while writing the first entries of a new cluster. The
     /// member writes a hard state after those entries, so a WAL without a hard state indicates such
@@ -51,9 +39,9 @@ impl LogContents {
 
     /// Checks that this log is consistent with a checkpoint at index `applied`: no entries are
     /// missing between the two, and the commit index lies within the log.
-    pub(crate) fn check_against(&self, applied: Index) -> Result<(), MissingEntries> {
+    pub(crate) fn check_against(&self, applied: Index) -> Result<(), RecoverError> {
         if applied < self.snapshot_index {
-            return Err(MissingEntries(format!(
+            return Err(RecoverError::MissingEntries(format!(
                 "the WAL starts after index {}, but snap/db ends at index {}",
                 self.snapshot_index.0, applied.0
             )));
@@ -61,12 +49,12 @@ impl LogContents {
         let last = self.last_index().0;
         let commit = self.hard_state.commit;
         if commit > last {
-            return Err(MissingEntries(format!(
+            return Err(RecoverError::MissingEntries(format!(
                 "entries up to index {commit} are committed, but the WAL ends at index {last}"
             )));
         }
         if commit < self.snapshot_index.0 {
-            return Err(MissingEntries(format!(
+            return Err(RecoverError::MissingEntries(format!(
                 "the WAL records a snapshot at index {}, but its commit index is only {commit}",
                 self.snapshot_index.0
             )));

@@ -7,7 +7,7 @@ use super::pairing::pair;
 use super::{Replica, preflight};
 use crate::files::checkpoint::{self, DATABASE, DIRECTORY, DatabaseError, SnapshotRecoveryError};
 use crate::files::wal::{self, Metadata, Repair, Wal, WalError};
-use crate::machine::node::{LogContents, MissingEntries, RecoverError, Recovered};
+use crate::machine::node::{LogContents, RecoverError, Recovered};
 use crate::primitives::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile as _};
 use crate::primitives::repair::Cause;
 use crate::protocol::interface::SnapshotRecord;
@@ -80,48 +80,6 @@ pub fn preload_checkpoint<D: Disk>(
 
 /// Why a member cannot start from its data directory.
 #[derive(Debug, thiserror::Error)]
-pub enum OpenFailure {
-    /// Each file is intact, but they do not form one complete history.
-    #[error(transparent)]
-    MissingEntries(#[from] MissingEntries),
-    /// A file cannot be read or used.
-    #[error(transparent)]
-    Unusable(OpenError),
-}
-
-impl<E: Into<OpenError>> From<E> for OpenFailure {
-    fn from(error: E) -> Self {
-        Self::Unusable(error.into())
-    }
-}
-
-impl OpenFailure {
-    /// Converts to the public error type, which has no variant for missing entries.
-    pub(crate) fn into_open_error(self) -> OpenError {
-        match self {
-            Self::Unusable(error) => error,
-            Self::MissingEntries(gap) => RecoverError::from(gap).into(),
-        }
-    }
-
-    /// Whether a disk operation failed, as opposed to the data being invalid.
-    pub fn is_disk_error(&self) -> bool {
-        matches!(self, Self::Unusable(error) if error.is_disk_error())
-    }
-
-    /// Returns the reason to rejoin, if the member's own data is damaged or missing. Data that only
-    /// this version cannot use does not count, because a copy from the peers would not help.
-    pub fn damage(&self) -> Option<Cause> {
-        let is_damage = match self {
-            Self::MissingEntries(_) => true,
-            Self::Unusable(error) => error.is_file_damage(),
-        };
-        is_damage.then(|| Cause::of_damage(self))
-    }
-}
-
-/// Why a file in a member's data directory cannot be used.
-#[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The WAL cannot be read.
     #[error(transparent)]
@@ -145,18 +103,20 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Whether a file is damaged or missing, as opposed to unusable for this version.
-    pub(crate) fn is_file_damage(&self) -> bool {
-        match self {
+    /// Returns the reason to rejoin, if the member's own data is damaged or missing. Data that only
+    /// this version cannot use does not count, because a copy from the peers would not help.
+    pub fn damage(&self) -> Option<Cause> {
+        let is_damage = match self {
             Self::Recover(RecoverError::Image(error))
             | Self::Settle(SnapshotRecoveryError::Image(error)) => {
                 !matches!(error, DatabaseError::Version(_))
             }
             Self::Log(WalError::Damaged(_))
-            | Self::Recover(RecoverError::Rows(_))
+            | Self::Recover(RecoverError::Rows(_) | RecoverError::MissingEntries(_))
             | Self::ImageWithoutLog => true,
             _ => false,
-        }
+        };
+        is_damage.then(|| Cause::of_damage(self))
     }
 
     /// Whether a disk operation failed, as opposed to the data being invalid.
@@ -183,10 +143,7 @@ pub fn prepare<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
 
 /// Opens a member's disk: recovers the WAL, truncates any torn tail, and finishes installing the
 /// snapshot that the WAL refers to. Rejects a disk that holds data of etcd's v2 API.
-pub fn open_directory<D: Disk + Clone>(
-    disk: D,
-    log: wal::Options,
-) -> Result<Opened<D>, OpenFailure> {
+pub fn open_directory<D: Disk + Clone>(disk: D, log: wal::Options) -> Result<Opened<D>, OpenError> {
     open_directory_with(disk, log, V2Policy::Refuse)
 }
 
@@ -195,11 +152,11 @@ pub fn open_directory_with<D: Disk + Clone>(
     mut disk: D,
     log: wal::Options,
     v2: V2Policy,
-) -> Result<Opened<D>, OpenFailure> {
+) -> Result<Opened<D>, OpenError> {
     prepare(&mut disk)?;
     if !wal::exists(&disk, &log)? {
         return match read_checkpoint(&mut disk)? {
-            Some(_) => Err(OpenError::ImageWithoutLog.into()),
+            Some(_) => Err(OpenError::ImageWithoutLog),
             None => Ok(Opened::Empty(EmptyDisk { disk, log })),
         };
     }
@@ -254,7 +211,7 @@ impl<D: Disk> ExistingData<D> {
         mut self,
         lease: lease::Config,
         preloaded: Option<PreloadedCheckpoint>,
-    ) -> Result<(Recovered, Replica<D>), OpenFailure> {
+    ) -> Result<(Recovered, Replica<D>), OpenError> {
         let state = match preloaded {
             Some(preloaded) => preloaded.0,
             None => Recovered::load_state(self.image, lease)?,

@@ -4,10 +4,10 @@
 //! ID, so a pair is rejected if no crash and no copy of one member can have produced it. Histories
 //! that agree in member IDs, term and index cannot be told apart.
 
-use super::open::{OpenFailure, read_checkpoint};
+use super::OpenError;
+use super::open::read_checkpoint;
 use crate::files::checkpoint::{self, Contents, DATABASE, DIRECTORY, snap};
 use crate::files::wal::Recovered;
-use crate::machine::node::MissingEntries;
 use crate::primitives::disk::Disk;
 use crate::primitives::types::{Index, MemberId};
 use crate::state::apply::RecoverError;
@@ -15,10 +15,7 @@ use crate::state::apply::reconcile::{conf_change, is_legacy};
 
 /// Lets the replay of `wal` start early enough for the `db` file on `disk`, and rejects a file from
 /// another history. Changes no file. A damaged `db` file is left for its loader to report.
-pub(super) fn pair(
-    disk: &mut impl Disk,
-    wal: &mut Recovered<impl Disk>,
-) -> Result<(), OpenFailure> {
+pub(super) fn pair(disk: &mut impl Disk, wal: &mut Recovered<impl Disk>) -> Result<(), OpenError> {
     let file = read_checkpoint(disk)?;
     let stored = match &file {
         Some(file) => checkpoint::load_membership(file.bytes().clone()),
@@ -52,7 +49,7 @@ pub(super) fn pair(
         return Ok(());
     };
     checkpoint::verify_checksum(bytes, |read| file.on_read(read)).map_err(RecoverError::Image)?;
-    Err(MissingEntries(format!(
+    Err(RecoverError::MissingEntries(format!(
         "{DATABASE} does not belong to this WAL, because {conflict}. To use the data in that file, \
          copy it elsewhere and run `quorateutl snapshot restore --skip-hash-check` on the copy"
     ))

@@ -10,7 +10,7 @@ use quorate_proto::raftpb::{Entry, EntryType};
 use quorate_proto::read::{ReadError, decode};
 
 use super::dry_run::DryRun;
-use super::open::{OpenError, OpenFailure, read_file, take_log};
+use super::open::{OpenError, read_file, take_log};
 use super::pairing::pair;
 use crate::files::checkpoint::{self, Contents, DATABASE, DIRECTORY, DatabaseError, snap};
 use crate::files::wal;
@@ -39,7 +39,7 @@ pub(crate) fn preflight<D: Disk + Clone>(
     disk: &mut D,
     options: &wal::Options,
     v2: V2Policy,
-) -> Result<Option<Preflight>, OpenFailure> {
+) -> Result<Option<Preflight>, OpenError> {
     let Some(mut contents) = read_contents(disk, DATABASE)? else {
         return Ok(None);
     };

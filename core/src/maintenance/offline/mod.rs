@@ -32,7 +32,6 @@ use crate::files::checkpoint::{
     self, Contents, DATABASE, DIRECTORY, DatabaseError, Loaded, MemberRecord,
 };
 use crate::files::wal::{self, Metadata, Wal, WalError};
-use crate::machine::replica::open::OpenFailure;
 use crate::machine::replica::{self, OpenError};
 use crate::primitives::disk::{Disk, DiskError, DiskFile, remove_on_error};
 use crate::primitives::types::{Index, MemberId, Revision, Term};
@@ -433,9 +432,8 @@ pub fn reconcile_membership<D: Disk + Clone>(
     log: &wal::Options,
 ) -> Result<Option<Reconciliation>, OfflineError> {
     // Any v2 data stays in the `.snap` file and the WAL, where the next start finds it.
-    let Some(reconciled) = replica::preflight(disk, log, V2Policy::Discard)
-        .map_err(OpenFailure::into_open_error)?
-        .and_then(|it| it.reconciled)
+    let Some(reconciled) =
+        replica::preflight(disk, log, V2Policy::Discard)?.and_then(|it| it.reconciled)
     else {
         return Ok(None);
     };

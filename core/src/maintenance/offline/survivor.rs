@@ -11,7 +11,6 @@ use quorate_proto::raftpb::{Entry, EntryType};
 use super::{OfflineError, Replay, RestoreObserver, RestorePlan};
 use crate::files::checkpoint::{Job, MemberRecord};
 use crate::files::wal::{self, Metadata};
-use crate::machine::replica::open::OpenFailure;
 use crate::machine::replica::{self, Opened};
 use crate::primitives::disk::Disk;
 use crate::primitives::types::{Index, MemberId, Revision, Term};
@@ -66,15 +65,13 @@ impl Survivor {
         mut should_apply: impl FnMut(&Replay, &Entry) -> bool,
     ) -> Result<Self, OfflineError> {
         // v2 data must not block a disaster recovery, which keeps the old files anyway.
-        let Opened::Ready(found) = replica::open::open_directory_with(disk, log, V2Policy::Discard)
-            .map_err(OpenFailure::into_open_error)?
+        let Opened::Ready(found) =
+            replica::open::open_directory_with(disk, log, V2Policy::Discard)?
         else {
             return Err(OfflineError::NoMember);
         };
         let identity = found.replica.metadata();
-        let (recovered, _) = found
-            .recover_state(lease, None)
-            .map_err(OpenFailure::into_open_error)?;
+        let (recovered, _) = found.recover_state(lease, None)?;
         let (hard_state, entries, state) = recovered.into_parts();
         let mut replay = Replay::from_state(state, learners_max);
         let record = |replay: &Replay| replay.state.membership.member(identity.member).cloned();

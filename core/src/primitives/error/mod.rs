@@ -1,12 +1,12 @@
-//! etcd's client-facing errors, each with its gRPC code and exact message.
+//! The errors that clients see, each with its gRPC code and exact message.
 //!
-//! The table mirrors `rpctypes` in etcd 3.7. Any other error has the code `Unknown`.
-
-pub(crate) mod core_error;
+//! The table mirrors `rpctypes` in etcd 3.7.
 
 use std::borrow::Cow;
 
 use quorate_proto::internal::errors;
+
+use crate::primitives::repair::FileDamage;
 
 /// A gRPC status code. The discriminant is its value on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,8 +52,18 @@ macro_rules! request_errors {
             /// The server does not support the requested RPC. Holds the error message, which names
             /// the RPC.
             Unimplemented(Cow<'static, str>),
-            /// An error that is not in etcd's `rpctypes` table. Its code is `Unknown`, unless a
-            /// released function reports a damaged value with it.
+            /// A write timed out while it waited for a leader, so it can never be applied. Its code
+            /// and message are those of [`Self::Timeout`].
+            NotProposed,
+            /// The request needs a value that is damaged on this member. It had no effect, and can
+            /// succeed on another member or after the repair.
+            DamagedValue {
+                /// The file and offset of the value.
+                damage: Box<FileDamage>,
+                /// The error message. It omits the key, which may be secret.
+                message: Box<str>,
+            },
+            /// An error that is not in etcd's `rpctypes` table. Its code is `Unknown`.
             Other(Cow<'static, str>),
         }
 
@@ -67,7 +77,7 @@ macro_rules! request_errors {
                 match self {
                     $(Self::$name => Code::$code,)+
                     Self::Unimplemented(_) => Code::Unimplemented,
-                    Self::Other(_) if self.is_damaged_value() => Code::Unavailable,
+                    Self::NotProposed | Self::DamagedValue { .. } => Code::Unavailable,
                     Self::Other(_) => Code::Unknown,
                 }
             }
@@ -76,6 +86,8 @@ macro_rules! request_errors {
             pub fn message(&self) -> &str {
                 match self {
                     $(Self::$name => $text,)+
+                    Self::NotProposed => errors::TIMEOUT,
+                    Self::DamagedValue { message, .. } => message,
                     Self::Unimplemented(text) | Self::Other(text) => text,
                 }
             }
@@ -232,6 +244,15 @@ request_errors! {
     /// This variant exists only because etcd defines the error in its `rpctypes` package. When a
     /// deadline expires, clients get gRPC's own error message instead.
     DeadlineExceeded: DeadlineExceeded, errors::DEADLINE_EXCEEDED;
+}
+
+impl RequestError {
+    pub(crate) fn damaged_value(damage: &FileDamage) -> Self {
+        Self::DamagedValue {
+            damage: Box::new(damage.clone()),
+            message: format!("quorate: this member cannot read a value: {damage}").into(),
+        }
+    }
 }
 
 impl std::fmt::Display for RequestError {

@@ -7,6 +7,13 @@ use super::RequestError;
 const SHOWN_AS_UNKNOWN: [&str; 2] = ["MemberNotEnoughStarted", "RequestTooManyRequests"];
 
 #[test]
+fn a_write_that_was_not_proposed_looks_like_a_timeout() {
+    let (error, timeout) = (RequestError::NotProposed, RequestError::Timeout);
+    assert_eq!(error.code(), timeout.code());
+    assert_eq!(error.message(), timeout.message());
+}
+
+#[test]
 fn names_codes_and_texts_are_those_of_etcd() {
     let mut ours: Vec<_> = RequestError::TABLE
         .iter()

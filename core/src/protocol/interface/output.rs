@@ -10,7 +10,7 @@ use super::{Peer, Response, Write};
 use crate::decisions::corruption::Finding;
 use crate::decisions::policy::Decision;
 use crate::files::checkpoint::{Install, Job};
-use crate::primitives::error::core_error::CoreError;
+use crate::primitives::error::RequestError;
 use crate::primitives::repair::{Cause, PARTIAL_RESTORE, PeerState, ValueQuery};
 use crate::primitives::types::{Index, MemberId, Revision, Ticket};
 use crate::state::apply::ApplyError;
@@ -56,7 +56,7 @@ pub enum Output {
         /// The ID of the request.
         ticket: Ticket,
         /// The response or error.
-        result: Result<Response, CoreError>,
+        result: Result<Response, RequestError>,
     },
     /// The store's revision or compact revision advanced. The driver (the server or the simulator)
     /// should now deliver new events to its watch streams.

@@ -26,7 +26,6 @@ use quorate_proto::raftpb;
 
 use crate::files::checkpoint::{Contents, Downgrade, Job};
 use crate::primitives::error::RequestError;
-use crate::primitives::error::core_error::CoreError;
 use crate::primitives::types::{Index, LeaseId, MemberId, Term, Time};
 use crate::state::apply::kv::{Progress, ResponseMode, Step};
 use crate::state::auth::{self, Auth, Identity};
@@ -45,7 +44,7 @@ pub(crate) use restore::{load_state, load_state_unchecked};
 const LEASE_BYTES: u64 = 42;
 
 /// The result of applying an entry, which is returned to the client that proposed it.
-pub(crate) type ApplyResult = Result<Response, CoreError>;
+pub(crate) type ApplyResult = Result<Response, RequestError>;
 
 /// The replicated state of a member, built by applying the Raft log.
 #[derive(Debug)]
@@ -190,7 +189,7 @@ impl State {
                 return Poll::Ready(Err(entry::apply_error(index, entry::PLAIN_PASSWORD)));
             }
             if let Err(error) = self.authorize(request) {
-                return Poll::Ready(Ok(Err(error.into())));
+                return Poll::Ready(Ok(Err(error)));
             }
             let (size, cost) = (self.size_bytes(), quota_cost(request));
             applying.fits_quota = Some(request::fits_quota(size, cost, quota_bytes));
@@ -203,7 +202,7 @@ impl State {
         // members might skip it while others apply it.
         Poll::Ready(Ok(match applying.fits_quota {
             Some(true) => applied,
-            _ => applied.and(Err(RequestError::NoSpace.into())),
+            _ => applied.and(Err(RequestError::NoSpace)),
         }))
     }
 
@@ -246,8 +245,7 @@ impl State {
         } else if let Some(delete) = &request.delete_range {
             kv::poll_delete_range(store, step, delete).map_ok(Response::DeleteRange)
         } else if let Some(compaction) = &request.compaction {
-            let compacted = kv::compact(store, compaction).map_err(CoreError::Request);
-            Poll::Ready(compacted.map(Response::Compact))
+            Poll::Ready(kv::compact(store, compaction).map(Response::Compact))
         } else if let Some(grant) = &request.lease_grant {
             Poll::Ready(self.grant_lease(now, grant))
         } else if let Some(revoke) = &request.lease_revoke {
@@ -275,7 +273,6 @@ impl State {
         let header = self.header();
         self.auth
             .apply(self.index, header, request)
-            .map(|applied| applied.map_err(CoreError::Request))
             .or_else(|| self.dispatch_cluster(request))
     }
 

@@ -7,6 +7,7 @@ use super::v2_data::V2DataError;
 use super::{State, storage_version};
 use crate::files::checkpoint::{self, Contents, DATABASE, Install, Loaded};
 use crate::primitives::disk::Content;
+use crate::primitives::repair::REMEDY;
 use crate::primitives::types::{Index, MemberId};
 use crate::state::auth::Auth;
 use crate::state::member::Membership;
@@ -26,6 +27,9 @@ pub enum RecoverError {
     /// The WAL and the checkpoint are inconsistent with each other.
     #[error("the WAL and snap/db are inconsistent: {0}")]
     Mismatch(String),
+    /// The WAL and the checkpoint are each intact, but they do not form one complete history.
+    #[error("the WAL and snap/db are inconsistent: {0}. {REMEDY}")]
+    MissingEntries(String),
     /// The data directory holds data of etcd's v2 API.
     #[error(transparent)]
     V2Data(#[from] V2DataError),

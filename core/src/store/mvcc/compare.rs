@@ -17,7 +17,6 @@ use super::scan::{Locked, Scan};
 use super::state::{KeyRange, Shared};
 use super::stored_record::StoredRecord;
 use crate::primitives::error::RequestError;
-use crate::primitives::error::core_error::CoreError;
 
 /// An unfinished comparison of a key range. Every call must pass the same comparison.
 #[derive(Debug)]
@@ -33,7 +32,7 @@ pub(super) fn all_hold(
     shared: &Arc<Shared>,
     revision: i64,
     compares: &[pb::Compare],
-) -> Result<bool, CoreError> {
+) -> Result<bool, RequestError> {
     for compare in compares {
         if !Budget::unlimited(|budget| poll_compare(shared, revision, compare, &mut None, budget))?
         {
@@ -51,11 +50,11 @@ pub(super) fn poll_compare(
     compare: &pb::Compare,
     paused: &mut Option<PausedCompare>,
     budget: &mut Budget,
-) -> Poll<Result<bool, CoreError>> {
+) -> Poll<Result<bool, RequestError>> {
     let keys = KeyRange::new(&compare.key, &compare.range_end);
     let by_value = is_target(compare, CompareTarget::Value);
     let decode = |record: StoredRecord| match by_value {
-        true => shared.damage.check(record.try_decode()),
+        true => shared.damage.check(record.decode()),
         false => Ok(record.decode_without_value()),
     };
     let mut progress = paused.take().unwrap_or_else(|| PausedCompare {
@@ -160,11 +159,11 @@ pub(super) fn check_range(
     shared: &Shared,
     current: i64,
     request: &pb::RangeRequest,
-) -> Result<(), CoreError> {
+) -> Result<(), RequestError> {
     match request.revision {
         0 => Ok(()),
-        requested if requested > current => Err(RequestError::FutureRev.into()),
-        requested if requested < shared.read().compacted => Err(RequestError::Compacted.into()),
+        requested if requested > current => Err(RequestError::FutureRev),
+        requested if requested < shared.read().compacted => Err(RequestError::Compacted),
         _ => Ok(()),
     }
 }

@@ -8,11 +8,11 @@
 //! Each chunk continues after the last key of the previous chunk. That requires a result that is
 //! sorted by key. A result in any other order is sent as one chunk.
 
+use crate::primitives::error::RequestError;
 use quorate_proto::etcdserverpb as pb;
 
 use super::listing::Listing;
 use super::view::View;
-use crate::primitives::error::core_error::CoreError;
 
 /// The number of keys in the first response message of a `RangeStream` call.
 const FIRST_CHUNK_KEYS: i64 = 10;
@@ -73,7 +73,7 @@ impl RangeCursor {
     pub fn read_chunk(
         &mut self,
         view: &View,
-    ) -> Result<(Option<pb::ResponseHeader>, Listing), CoreError> {
+    ) -> Result<(Option<pb::ResponseHeader>, Listing), RequestError> {
         let remaining_limit = self.remaining_limit.unwrap_or(i64::MAX);
         self.remaining.limit = remaining_limit.min(self.chunk_keys);
         // The total number of keys in the range is counted only once, when the first chunk is read.
@@ -130,7 +130,7 @@ mod tests {
         let mut cursor = RangeCursor::new(range, 1 << 20);
         let mut chunks = Vec::new();
         while !cursor.ended {
-            let chunk = cursor.read_chunk(view).unwrap().1.into_response();
+            let chunk = cursor.read_chunk(view).unwrap().1.decode_all().unwrap();
             let keys = chunk.kvs.iter();
             let keys = keys.map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
             chunks.push(keys.collect());

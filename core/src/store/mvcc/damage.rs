@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use crate::primitives::error::core_error::CoreError;
+use crate::primitives::error::RequestError;
 use crate::primitives::repair::{FileDamage, ValueId};
 use crate::primitives::sizes::Size;
 use crate::primitives::sync::RwLock;
@@ -28,14 +28,9 @@ pub(crate) struct DamagedValue {
 }
 
 impl DamagedValue {
-    pub(crate) fn to_error(&self) -> CoreError {
-        CoreError::DamagedValue(Box::new(self.damage.clone()))
+    pub(crate) fn to_error(&self) -> RequestError {
+        RequestError::damaged_value(&self.damage)
     }
-}
-
-/// Unwraps `read` for the released functions that cannot return an error. A member calls none.
-pub(super) fn expect_intact<T>(read: Verified<T>) -> T {
-    read.unwrap_or_else(|value| panic!("{}", value.damage.with_remedy()))
 }
 
 /// The damaged values of one store that are not repaired yet.
@@ -55,7 +50,7 @@ struct Entries {
 
 impl DamageList {
     /// Lists the value if `read` has failed.
-    pub(super) fn check<T>(&self, read: Verified<T>) -> Result<T, CoreError> {
+    pub(super) fn check<T>(&self, read: Verified<T>) -> Result<T, RequestError> {
         read.map_err(|value| {
             self.add(&value);
             value.to_error()

@@ -19,11 +19,10 @@ use super::hasher::Hasher;
 use super::state::State;
 use super::view::{PIN_BATCH_ROWS, Pin, View};
 use crate::primitives::error::RequestError;
-use crate::primitives::error::core_error::CoreError;
 use crate::primitives::types::Revision;
 
 /// Computes `HashKV` at `revision`, or returns the hash cached by a compaction to that revision.
-pub(super) fn hash_kv(view: &View, revision: i64) -> Result<HashKv, CoreError> {
+pub(super) fn hash_kv(view: &View, revision: i64) -> Result<HashKv, RequestError> {
     loop {
         if let Some(hash) = cached_hash(&view.shared.read(), revision) {
             return Ok(hash);
@@ -31,10 +30,10 @@ pub(super) fn hash_kv(view: &View, revision: i64) -> Result<HashKv, CoreError> {
         let pin = view.pin();
         let compacted = pin.compact_revision.0;
         if revision > 0 && revision < compacted {
-            return Err(RequestError::Compacted.into());
+            return Err(RequestError::Compacted);
         }
         if revision > pin.revision.0 {
-            return Err(RequestError::FutureRev.into());
+            return Err(RequestError::FutureRev);
         }
         let at = if revision == 0 {
             pin.revision.0
@@ -64,7 +63,7 @@ fn hash_pinned(
     pin: &Pin,
     revision: i64,
     compacted: i64,
-) -> Option<Result<u32, CoreError>> {
+) -> Option<Result<u32, RequestError>> {
     // If no key exists at `revision`, etcd hashes every row that it still stores, including the
     // superseded rows that compaction kept.
     let mut superseded = Vec::new();

@@ -4,10 +4,11 @@
 //! Even a large response therefore needs little memory, and the sender reads values only as
 //! fast as the client accepts them.
 //!
-//! To send a `RangeResponse`, the caller encodes `header`, calls [`Listing::write`] repeatedly for
+//! To send a `RangeResponse`, the caller encodes `header`, calls [`Listing::encode_into`] repeatedly for
 //! the `kvs` field, and finally encodes `more` and `count`. The store keeps `KeyValue`s in protobuf
 //! encoding, so they are copied without re-encoding.
 
+use crate::primitives::error::RequestError;
 use std::sync::Arc;
 use std::vec::IntoIter;
 
@@ -16,10 +17,9 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::budget::Budget;
-use super::damage::{DamageList, Verified, expect_intact};
+use super::damage::{DamageList, Verified};
 use super::stored_record::{Access, StoredRecord};
 use super::{header, record};
-use crate::primitives::error::core_error::CoreError;
 
 /// The protobuf tag of `RangeResponse.kvs`.
 const TAG_KVS: u8 = 0x12;
@@ -113,7 +113,7 @@ impl Listing {
         self
     }
 
-    /// Returns the number of bytes that [`Self::write`] has yet to write.
+    /// Returns the number of bytes that [`Self::encode_into`] has yet to write.
     pub fn encoded_len(&self) -> usize {
         self.remaining_bytes
     }
@@ -122,20 +122,19 @@ impl Listing {
     /// Stops when `out` is at least `bytes` long or no pairs are left.
     ///
     /// Fails on a damaged value. The caller must then discard `out`.
-    pub fn encode_into(&mut self, out: &mut Vec<u8>, bytes: usize) -> Result<(), CoreError> {
+    pub fn encode_into(&mut self, out: &mut Vec<u8>, bytes: usize) -> Result<(), RequestError> {
         let written = self.encode(out, bytes, true);
         self.damage.get_or_insert_default().check(written)
     }
 
     /// Like [`Self::encode_into`], but also stops before a value that must be read from the disk.
-    pub fn encode_cached_into(&mut self, out: &mut Vec<u8>, bytes: usize) -> Result<(), CoreError> {
+    pub fn encode_cached_into(
+        &mut self,
+        out: &mut Vec<u8>,
+        bytes: usize,
+    ) -> Result<(), RequestError> {
         let written = self.encode(out, bytes, false);
         self.damage.get_or_insert_default().check(written)
-    }
-
-    /// Like [`Self::encode_into`], but panics on a damaged value.
-    pub fn write(&mut self, out: &mut Vec<u8>, bytes: usize) {
-        expect_intact(self.encode(out, bytes, true));
     }
 
     fn encode(&mut self, out: &mut Vec<u8>, bytes: usize, may_block: bool) -> Verified<()> {
@@ -209,13 +208,8 @@ impl Listing {
     }
 
     /// Decodes all remaining rows into a complete `RangeResponse`. Fails on a damaged value.
-    pub fn decode_all(mut self) -> Result<pb::RangeResponse, CoreError> {
+    pub fn decode_all(mut self) -> Result<pb::RangeResponse, RequestError> {
         self.damage.take().unwrap_or_default().check(self.decode())
-    }
-
-    /// Like [`Self::decode_all`], but panics on a damaged value.
-    pub fn into_response(self) -> pb::RangeResponse {
-        expect_intact(self.decode())
     }
 
     pub(super) fn decode(mut self) -> Verified<pb::RangeResponse> {
@@ -233,7 +227,8 @@ impl Listing {
         Ok(self.is_empty().then(|| self.response(kvs)))
     }
 
-    fn response(&self, kvs: Vec<KeyValue>) -> pb::RangeResponse {
+    /// Returns the response that holds `kvs`.
+    pub(super) fn response(&self, kvs: Vec<KeyValue>) -> pb::RangeResponse {
         pb::RangeResponse {
             header: Some(self.header()),
             kvs,

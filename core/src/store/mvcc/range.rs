@@ -4,6 +4,7 @@
 //! and strips values for `keys_only`. It works in short batches, so that it neither blocks the
 //! store's writer nor, inside a write transaction, delays Raft heartbeats.
 
+use crate::primitives::error::RequestError;
 use std::sync::{Arc, RwLockReadGuard};
 use std::task::Poll;
 
@@ -16,7 +17,6 @@ use super::scan::{Locked, Scan};
 use super::selection::{Selection, is_in_order};
 use super::state::{KeyRange, Shared, State};
 use super::stored_record::StoredRecord;
-use crate::primitives::error::core_error::CoreError;
 
 /// Whether a range read must count all keys in the range, including those beyond the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(super) fn range(
     shared: &Arc<Shared>,
     current: Option<i64>,
     request: &pb::RangeRequest,
-) -> Result<pb::RangeResponse, CoreError> {
+) -> Result<pb::RangeResponse, RequestError> {
     let listing = list(shared, current, request, TotalCount::Exact)?;
     shared.damage.check(listing.decode())
 }
@@ -43,7 +43,7 @@ pub(super) fn list(
     current: Option<i64>,
     request: &pb::RangeRequest,
     total: TotalCount,
-) -> Result<Listing, CoreError> {
+) -> Result<Listing, RequestError> {
     let mut budget = Budget::UNLIMITED;
     let mut read = RangeRead::start(shared, current, request, total, &mut budget)?;
     loop {
@@ -75,7 +75,7 @@ pub(super) fn poll_range(
     request: &pb::RangeRequest,
     paused: &mut Option<PausedRange>,
     budget: &mut Budget,
-) -> Poll<Result<pb::RangeResponse, CoreError>> {
+) -> Poll<Result<pb::RangeResponse, RequestError>> {
     while !budget.is_spent() {
         let read = match paused.take().map(|it| it.0) {
             None => RangeRead::start(shared, Some(current), request, TotalCount::Exact, budget)?,
@@ -83,8 +83,7 @@ pub(super) fn poll_range(
             Some(RangeRead::Listed(mut listing, mut kvs)) => {
                 shared.damage.check(listing.decode_into(&mut kvs, budget))?;
                 if listing.is_empty() {
-                    let response = listing.into_response();
-                    return Poll::Ready(Ok(pb::RangeResponse { kvs, ..response }));
+                    return Poll::Ready(Ok(listing.response(kvs)));
                 }
                 RangeRead::Listed(listing, kvs)
             }
@@ -130,7 +129,7 @@ impl RangeRead {
         request: &pb::RangeRequest,
         total: TotalCount,
         budget: &mut Budget,
-    ) -> Result<Self, CoreError> {
+    ) -> Result<Self, RequestError> {
         let state = shared.read();
         let current = current.unwrap_or(state.revision);
         let revision = state.resolve_revision(request.revision, current)?;
@@ -172,7 +171,7 @@ impl RangeScan {
         state: RwLockReadGuard<'_, State>,
         request: &pb::RangeRequest,
         budget: &mut Budget,
-    ) -> Result<RangeRead, CoreError> {
+    ) -> Result<RangeRead, RequestError> {
         let keys = KeyRange::new(&request.key, &request.range_end);
         let store = Locked {
             shared,

@@ -10,7 +10,7 @@ use super::state::{KeyRange, Shared, State};
 use super::store::Store;
 use super::stored_record::Access;
 use super::view::{PIN_BATCH_ROWS, View};
-use crate::primitives::error::core_error::CoreError;
+use crate::primitives::error::RequestError;
 use crate::primitives::repair::{ValueCopy, ValueId};
 
 impl View {
@@ -23,7 +23,7 @@ impl View {
     }
 
     /// Reads the current values in the range that are file-backed, and fails if one is damaged.
-    pub(crate) fn verify_values(&self, key: &[u8], range_end: &[u8]) -> Result<(), CoreError> {
+    pub(crate) fn verify_values(&self, key: &[u8], range_end: &[u8]) -> Result<(), RequestError> {
         let (shared, keys) = (&self.shared, KeyRange::new(key, range_end));
         let (mut scan, mut records) = (None, Vec::new());
         while !scan.as_ref().is_some_and(Scan::is_done) {
@@ -58,7 +58,7 @@ impl View {
     pub fn copy_value(&self, id: ValueId) -> ValueCopy {
         let damage = &self.shared.damage;
         let found = find(&self.shared, id).map(|(state, row)| state.arena.share(row));
-        match found.map(|record| damage.check(record.try_into_encoded())) {
+        match found.map(|record| damage.check(record.into_encoded())) {
             Some(Ok(record)) => ValueCopy::Found(record),
             None if id.revision < self.shared.compacted() && damage.count() == 0 => ValueCopy::Gone,
             _ => ValueCopy::Unavailable,

@@ -311,7 +311,7 @@ mod tests {
             for put in &puts {
                 store.begin().put(put.get::<Vec<u8>>(&keys), b"value", LeaseId(0));
             }
-            let rows = store.view().pin().history((0, 0), usize::MAX).unwrap();
+            let rows = store.view().pin().history((0, 0), usize::MAX).unwrap().unwrap();
             prop_assert_eq!(rows.len(), puts.len());
             let rows = rows.into_iter().map(Ok::<_, Infallible>);
             let (restored, _) = Store::restore(rows, None, None).unwrap();

@@ -134,7 +134,7 @@ impl Selection {
             SortTarget::Create => record.metadata().create,
             SortTarget::Mod => record.metadata().modified,
             SortTarget::Value => {
-                let value = record.clone().try_decode()?.value;
+                let value = record.clone().decode()?.value;
                 budget.spend_bytes(value.len());
                 return Ok(match descends {
                     true => Rank::ValueDescending(Reverse(value)),

@@ -135,11 +135,12 @@ impl Shared {
 
     /// Returns the current key-value pair for `key`. The pair is decoded after the store's lock is
     /// released.
-    pub(super) fn get(&self, key: &[u8]) -> Option<KeyValue> {
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, RequestError> {
         let state = self.read();
         let found = state.find(key, state.revision);
         drop(state);
-        found.map(StoredRecord::decode)
+        self.damage
+            .check(found.map(StoredRecord::decode).transpose())
     }
 
     /// Publishes the current and compact revisions to lock-free readers. Call it under the write

@@ -21,7 +21,6 @@ use super::stored_record::StoredRecord;
 use super::view::View;
 use super::{compare, record};
 use crate::primitives::error::RequestError;
-use crate::primitives::error::core_error::CoreError;
 use crate::primitives::sizes::Size;
 use crate::primitives::sync::{SMALL_SIZES, race};
 use crate::primitives::types::{Index, LeaseId, Revision};
@@ -106,11 +105,6 @@ impl Store {
         self.shared.publish(&state);
     }
 
-    /// Returns the current version of `key`, or `None` if it does not exist.
-    pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
-        self.shared.get(key)
-    }
-
     /// Returns whether `key` exists.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         let state = self.shared.read();
@@ -177,13 +171,13 @@ impl Store {
         compare: &pb::Compare,
         paused: &mut Option<PausedCompare>,
         budget: &mut Budget,
-    ) -> Poll<Result<bool, CoreError>> {
+    ) -> Poll<Result<bool, RequestError>> {
         let revision = self.shared.revision();
         compare::poll_compare(&self.shared, revision, compare, paused, budget)
     }
 
     /// Validates the revision of `request`, a range request that is part of a transaction.
-    pub(crate) fn check_txn_range(&self, request: &pb::RangeRequest) -> Result<(), CoreError> {
+    pub(crate) fn check_txn_range(&self, request: &pb::RangeRequest) -> Result<(), RequestError> {
         compare::check_range(&self.shared, self.shared.revision(), request)
     }
 
@@ -268,19 +262,14 @@ impl<'a> WriteTxn<'a> {
         Revision(self.start_revision + i64::from(self.changes > 0))
     }
 
-    /// Returns the current version of `key`, including this transaction's own writes.
-    pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
-        self.find(key).map(StoredRecord::decode)
-    }
-
-    /// Like [`Self::get`], but omits the value unless `needs_value` is set. Pauses for a cold value,
-    /// and fails on a damaged one.
+    /// Returns the current version of `key`, including this transaction's own writes. Omits the
+    /// value unless `needs_value` is set. Pauses for a cold value, and fails on a damaged one.
     pub(crate) fn poll_get(
         &mut self,
         key: &[u8],
         needs_value: bool,
         budget: &mut Budget,
-    ) -> Poll<Result<Option<KeyValue>, CoreError>> {
+    ) -> Poll<Result<Option<KeyValue>, RequestError>> {
         let record = match self.find(key) {
             Some(record) if needs_value => record,
             found => return Poll::Ready(Ok(found.map(StoredRecord::decode_without_value))),
@@ -289,7 +278,7 @@ impl<'a> WriteTxn<'a> {
         if budget.pauses_for(&record) {
             return Poll::Pending;
         }
-        Poll::Ready(self.shared.damage.check(record.try_decode()).map(Some))
+        Poll::Ready(self.shared.damage.check(record.decode()).map(Some))
     }
 
     fn find(&self, key: &[u8]) -> Option<StoredRecord> {
@@ -304,7 +293,6 @@ impl<'a> WriteTxn<'a> {
         self.guard = None;
         self.txn_counts.ranges += 1;
         range::range(self.shared, Some(self.revision().0), request)
-            .map_err(CoreError::into_client_error)
     }
 
     /// Like [`Self::range`], but pauses once `budget` is spent, and leaves the progress in `paused`.
@@ -313,7 +301,7 @@ impl<'a> WriteTxn<'a> {
         request: &pb::RangeRequest,
         paused: &mut Option<PausedRange>,
         budget: &mut Budget,
-    ) -> Poll<Result<pb::RangeResponse, CoreError>> {
+    ) -> Poll<Result<pb::RangeResponse, RequestError>> {
         self.guard = None;
         let result = range::poll_range(self.shared, self.revision().0, request, paused, budget);
         self.txn_counts.ranges += u64::from(result.is_ready());

@@ -15,7 +15,7 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::backing_file::BackingFile;
 use super::checksum;
-use super::damage::{DamagedValue, Verified, expect_intact};
+use super::damage::{DamagedValue, Verified};
 use super::record::{self, Fields};
 use crate::primitives::repair::{DamagedData, FileDamage, ValueId};
 
@@ -147,19 +147,14 @@ impl StoredRecord {
     }
 
     /// Returns the encoded `KeyValue`, for a scan of the history.
-    pub(super) fn try_into_encoded(self) -> Verified<Bytes> {
+    pub(super) fn into_encoded(self) -> Verified<Bytes> {
         self.load(Access::Sequential)?;
         self.into_loaded()
     }
 
-    pub(super) fn try_decode(self) -> Verified<KeyValue> {
+    pub(super) fn decode(self) -> Verified<KeyValue> {
         self.load(Access::Random)?;
         self.into_loaded().map(record::decode)
-    }
-
-    /// Like [`Self::try_decode`], but panics on a damaged value.
-    pub(super) fn decode(self) -> KeyValue {
-        expect_intact(self.try_decode())
     }
 
     /// Decodes all fields except the value.
@@ -386,8 +381,8 @@ mod tests {
             let message = record::decode(Bytes::from(plain.clone()));
             let metadata = KeyValue { value: Bytes::new(), ..message.clone() };
             prop_assert_eq!(stored.clone().decode_without_value(), metadata);
-            prop_assert_eq!(stored.clone().decode(), message);
-            prop_assert_eq!(stored.try_into_encoded().unwrap(), plain);
+            prop_assert_eq!(stored.clone().decode().unwrap(), message);
+            prop_assert_eq!(stored.into_encoded().unwrap(), plain);
         }
     }
 

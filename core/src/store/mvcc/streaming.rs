@@ -344,7 +344,7 @@ fn relocate(
     let identity = |row: &StoredRecord| (modified(row), row.record_len(), row.append_checksum(0));
     let current = current.filter(|current| identity(current) == identity(row));
     // A damaged row stays in place, and fails the response when the client reaches it.
-    current.or_else(|| should_copy.then(|| row.clone().try_into_encoded().ok().map(in_memory))?)
+    current.or_else(|| should_copy.then(|| row.clone().into_encoded().ok().map(in_memory))?)
 }
 
 fn lock<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {

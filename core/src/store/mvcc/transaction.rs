@@ -1,12 +1,12 @@
 //! Read-only transactions.
 
+use crate::primitives::error::RequestError;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::{request_op, response_op};
 
 use super::listing::Listing;
 use super::range::{self, TotalCount};
 use super::{View, compare};
-use crate::primitives::error::core_error::CoreError;
 
 /// The result of a read-only transaction, before its values are read.
 #[derive(Debug)]
@@ -19,12 +19,12 @@ pub struct ListedTxn {
 
 impl ListedTxn {
     /// Reads all values, and builds the complete response.
-    pub fn decode_all(self) -> Result<pb::TxnResponse, CoreError> {
+    pub fn decode_all(self) -> Result<pb::TxnResponse, RequestError> {
         let decode = |range: Listing| {
             let response = Some(response_op::Response::ResponseRange(range.decode_all()?));
             Ok(pb::ResponseOp { response })
         };
-        let responses: Result<_, CoreError> = self.ranges.into_iter().map(decode).collect();
+        let responses: Result<_, RequestError> = self.ranges.into_iter().map(decode).collect();
         Ok(pb::TxnResponse {
             responses: responses?,
             ..self.head
@@ -35,13 +35,16 @@ impl ListedTxn {
 impl View {
     /// Executes a read-only transaction, whose operations must all be ranges. The response header
     /// contains only the revision.
-    pub fn read_transaction(&self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, CoreError> {
+    pub fn read_transaction(
+        &self,
+        request: &pb::TxnRequest,
+    ) -> Result<pb::TxnResponse, RequestError> {
         self.list_transaction(request)?.decode_all()
     }
 
     /// Like [`Self::read_transaction`], but defers reading and encoding the values.
     #[doc(hidden, alias = "unstable")]
-    pub fn list_transaction(&self, request: &pb::TxnRequest) -> Result<ListedTxn, CoreError> {
+    pub fn list_transaction(&self, request: &pb::TxnRequest) -> Result<ListedTxn, RequestError> {
         loop {
             let pin = self.pin_current();
             let result = self.list_txn_at(pin.revision.0, request);
@@ -53,7 +56,11 @@ impl View {
         }
     }
 
-    fn list_txn_at(&self, revision: i64, request: &pb::TxnRequest) -> Result<ListedTxn, CoreError> {
+    fn list_txn_at(
+        &self,
+        revision: i64,
+        request: &pb::TxnRequest,
+    ) -> Result<ListedTxn, RequestError> {
         let succeeded = compare::all_hold(&self.shared, revision, &request.compare)?;
         let operations = if succeeded {
             &request.success

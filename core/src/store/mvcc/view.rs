@@ -9,7 +9,7 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::arena::batch::RowBatch;
 use super::budget::Budget;
-use super::damage::{Verified, expect_intact};
+use super::damage::Verified;
 use super::hasher::Hasher;
 use super::listing::Listing;
 use super::offload::OffloadHandle;
@@ -18,7 +18,7 @@ use super::state::{KeyRange, Shared, State};
 use super::stored_record::{Access, StoredRecord};
 use super::usage::ValueUsage;
 use super::{HashKv, Row, hash};
-use crate::primitives::error::core_error::CoreError;
+use crate::primitives::error::RequestError;
 use crate::primitives::repair::{FileDamage, ValueId};
 use crate::primitives::sizes::Size;
 use crate::primitives::sync::SMALL_SIZES;
@@ -37,7 +37,7 @@ type PinnedBatch = (RowBatch, Option<(i64, i64)>);
 /// at most a few hundred keys, and then acquires it again. Results hold reference-counted pointers
 /// to the store's buffers instead of copies.
 ///
-/// A read of a damaged file-backed value fails. If the method cannot return an error, it panics.
+/// A read of a damaged file-backed value fails with [`RequestError::DamagedValue`].
 #[derive(Clone, Debug)]
 pub struct View {
     pub(super) shared: Arc<Shared>,
@@ -55,15 +55,18 @@ impl View {
     }
 
     /// Returns the current version of `key`, or `None` if it does not exist.
-    pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
+    pub fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, RequestError> {
         self.shared.get(key)
     }
 
     /// Returns the version of `key` just before `revision`, for a watch's `prev_kv`. Returns `None`
     /// if the key did not exist then, or if that revision is compacted.
-    pub fn get_before(&self, key: &[u8], revision: Revision) -> Option<KeyValue> {
-        self.find_before(key, revision, Reach::Uncompacted)
-            .map(StoredRecord::decode)
+    pub fn get_before(
+        &self,
+        key: &[u8],
+        revision: Revision,
+    ) -> Result<Option<KeyValue>, RequestError> {
+        self.get_before_within(key, revision, Reach::Uncompacted)
     }
 
     /// Returns whether the events of `revision` are within `reach`. Call this after reading them,
@@ -72,15 +75,16 @@ impl View {
         revision >= self.shared.compacted() || revision >= reach.oldest(&self.shared.read())
     }
 
-    pub(crate) fn try_get_before(
+    /// Like [`Self::get_before`], for revisions within `reach`.
+    pub(crate) fn get_before_within(
         &self,
         key: &[u8],
         revision: Revision,
         reach: Reach,
-    ) -> Result<Option<KeyValue>, CoreError> {
+    ) -> Result<Option<KeyValue>, RequestError> {
         let read = self
             .find_before(key, revision, reach)
-            .map(StoredRecord::try_decode);
+            .map(StoredRecord::decode);
         self.shared.damage.check(read.transpose())
     }
 
@@ -97,13 +101,20 @@ impl View {
     }
 
     /// Reads the value of a row of this store.
-    pub(crate) fn load(&self, row: StoredRow) -> Result<Row, CoreError> {
+    pub(crate) fn load(&self, row: StoredRow) -> Result<Row, RequestError> {
         self.shared.damage.check(row.load())
+    }
+
+    fn load_all(&self, rows: Vec<StoredRow>) -> Result<Vec<Row>, RequestError> {
+        rows.into_iter().map(|row| self.load(row)).collect()
     }
 
     /// Executes a range request, with all of etcd's options. The response header contains only the
     /// revision.
-    pub fn read_range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, CoreError> {
+    pub fn read_range(
+        &self,
+        request: &pb::RangeRequest,
+    ) -> Result<pb::RangeResponse, RequestError> {
         range::range(&self.shared, None, request)
     }
 
@@ -111,7 +122,7 @@ impl View {
     pub fn read_range_if_cached(
         &self,
         request: &pb::RangeRequest,
-    ) -> Result<Option<pb::RangeResponse>, CoreError> {
+    ) -> Result<Option<pb::RangeResponse>, RequestError> {
         if request.sort_target() == pb::range_request::SortTarget::Value
             && self.has_out_of_line_values()
         {
@@ -123,7 +134,7 @@ impl View {
 
     /// Executes a range request like [`Self::read_range`], but defers reading and encoding the
     /// values.
-    pub fn list_range(&self, request: &pb::RangeRequest) -> Result<Listing, CoreError> {
+    pub fn list_range(&self, request: &pb::RangeRequest) -> Result<Listing, RequestError> {
         range::list(&self.shared, None, request, TotalCount::Exact)
             .map(|listing| listing.deferred(&self.shared.damage))
     }
@@ -131,7 +142,10 @@ impl View {
     /// Like [`Self::list_range`], but the result's `count` can be lower than the number of keys in
     /// the range. Use this method to read a range in pages, because counting all keys at a past
     /// revision takes longer than reading one page.
-    pub fn list_range_uncounted(&self, request: &pb::RangeRequest) -> Result<Listing, CoreError> {
+    pub fn list_range_uncounted(
+        &self,
+        request: &pb::RangeRequest,
+    ) -> Result<Listing, RequestError> {
         range::list(&self.shared, None, request, TotalCount::Optional)
             .map(|listing| listing.deferred(&self.shared.damage))
     }
@@ -143,8 +157,8 @@ impl View {
     }
 
     /// Computes `HashKV` at `revision`, or at the current revision if it is 0. Fails with
-    /// [`CoreError::DamagedValue`] if a file-backed value is damaged.
-    pub fn compute_hash_kv(&self, revision: Revision) -> Result<HashKv, CoreError> {
+    /// [`RequestError::DamagedValue`] if a file-backed value is damaged.
+    pub fn compute_hash_kv(&self, revision: Revision) -> Result<HashKv, RequestError> {
         hash::hash_kv(self, revision.0)
     }
 
@@ -195,8 +209,8 @@ impl View {
     /// Returns up to `limit` rows in revision order. `from` is the position to start at, as
     /// (revision, sub-revision). Compaction may have removed some of the requested rows. To detect
     /// that, check [`Self::compact_revision`] after the call.
-    pub fn history(&self, from: (i64, i64), limit: usize) -> Vec<Row> {
-        decode_rows(self.stored_history(from, limit))
+    pub fn history(&self, from: (i64, i64), limit: usize) -> Result<Vec<Row>, RequestError> {
+        self.load_all(self.stored_history(from, limit))
     }
 
     /// Checks that every key in the history is also in the key index, starting at the compact
@@ -353,8 +367,12 @@ impl Pin {
     ///
     /// The rows that a compaction at [`Self::compact_revision`] removes are omitted, even if that
     /// compaction has not finished. The result is therefore the same on all members.
-    pub fn history(&self, from: (i64, i64), limit: usize) -> Option<Vec<Row>> {
-        self.stored_history(from, limit).map(decode_rows)
+    pub fn history(
+        &self,
+        from: (i64, i64),
+        limit: usize,
+    ) -> Option<Result<Vec<Row>, RequestError>> {
+        Some(self.view.load_all(self.stored_history(from, limit)?))
     }
 
     /// Like [`Self::history`], but does not read the values.
@@ -505,13 +523,9 @@ impl StoredRow {
             main: self.main,
             sub: self.sub,
             tombstone: self.tombstone,
-            key_value: self.record.try_into_encoded()?,
+            key_value: self.record.into_encoded()?,
         })
     }
-}
-
-fn decode_rows(rows: Vec<StoredRow>) -> Vec<Row> {
-    expect_intact(rows.into_iter().map(StoredRow::load).collect())
 }
 
 /// Returns up to `limit` rows in revision order, starting at the (main, sub) revision `from`. Rows

@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::CompareTarget;
 use quorate_proto::etcdserverpb::request_op::Request;
 
-use crate::primitives::error::core_error::CoreError;
+use crate::primitives::error::RequestError;
 use crate::store::mvcc::View;
 
 /// The key ranges whose values a write can read, as `key` and `range_end`.
@@ -60,7 +60,7 @@ impl ValueReads {
     }
 
     /// Reads the values that are file-backed, and fails if one is damaged.
-    pub fn verify(&self, view: &View) -> Result<(), CoreError> {
+    pub fn verify(&self, view: &View) -> Result<(), RequestError> {
         self.ranges()
             .try_for_each(|(key, end)| view.verify_values(key, end))
     }

@@ -12,7 +12,7 @@ use super::events;
 use super::ranges::KeyRange;
 use super::watcher::Source;
 use crate::museum::failpoint;
-use crate::primitives::error::core_error::CoreError;
+use crate::primitives::error::RequestError;
 use crate::primitives::sizes::Size;
 use crate::primitives::sync::SMALL_SIZES;
 use crate::store::mvcc::{StoredRow, View};
@@ -52,7 +52,7 @@ pub(super) struct Backlog {
     credit: usize,
     pub(super) membership: Membership,
     /// The reason why the driver could not read the next revision, which is large.
-    pub(super) error: Option<CoreError>,
+    pub(super) error: Option<RequestError>,
 }
 
 /// The relation of a watcher to the shared scan.

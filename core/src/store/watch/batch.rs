@@ -1,11 +1,11 @@
 //! The size limits of one watch response.
 
+use crate::primitives::error::RequestError;
 use quorate_proto::mvccpb;
 
 use super::RESPONSE_REVISIONS_MAX;
 use super::backlog::Span;
 use super::deliver::Offer;
-use crate::primitives::error::core_error::CoreError;
 
 /// The number of events at which a batch takes no further revision. Building, encoding and freeing
 /// a batch of tiny events would otherwise take too long.
@@ -17,7 +17,7 @@ pub(super) struct Batch {
     /// The revision of the last event.
     pub(super) last_revision: i64,
     /// The reason why an event is missing. The batch must then not be sent.
-    pub(super) error: Option<CoreError>,
+    pub(super) error: Option<RequestError>,
     /// Whether the batch ends before a value that is still being read from the disk.
     pub(super) awaits_disk: bool,
     /// The rows of a revision that the batch ends before, because that revision is large.

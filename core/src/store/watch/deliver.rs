@@ -5,7 +5,7 @@
 //! that it has dispatched to live watchers. A watcher is *parked* while it waits for the shared
 //! scan; `backlog` explains that scan, and the *credit* that decides who needs it.
 
-use crate::primitives::error::core_error::CoreError;
+use crate::primitives::error::RequestError;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb;
 
@@ -365,7 +365,7 @@ impl Hub {
         }
         let is_lost = !view.has_events_of(first, watcher.source.reach);
         failpoint!(SlowWatchSkips if is_lost => let is_lost = false);
-        let lost = is_lost.then(|| RequestError::Compacted.into());
+        let lost = is_lost.then_some(RequestError::Compacted);
         let error = lost.or(batch.error.take()).or(backlog.error.take());
         if let Some(error) = error {
             self.scan.remove(key, &watcher.keys, &backlog);
@@ -413,16 +413,14 @@ impl Hub {
 }
 
 /// Returns the response that cancels a watch whose next events cannot be read.
-fn cancellation(watch_id: i64, error: &CoreError, view: &View) -> WatchReply {
+fn cancellation(watch_id: i64, error: &RequestError, view: &View) -> WatchReply {
     let mut response = watch_response(watch_id, 0);
     response.canceled = true;
     match error {
-        CoreError::Request(RequestError::Compacted) => {
-            response.compact_revision = view.compact_revision().0
-        }
+        RequestError::Compacted => response.compact_revision = view.compact_revision().0,
         _ => response.cancel_reason = error.to_string(),
     }
-    let is_damaged = matches!(error, CoreError::DamagedValue(_));
+    let is_damaged = matches!(error, RequestError::DamagedValue { .. });
     WatchReply {
         response,
         is_damaged,

@@ -7,7 +7,7 @@ use prost::Message as _;
 use quorate_proto::mvccpb;
 use quorate_proto::mvccpb::event::EventType;
 
-use crate::primitives::error::core_error::CoreError;
+use crate::primitives::error::RequestError;
 use crate::primitives::types::Revision;
 use crate::store::mvcc::{Reach, StoredRow, View};
 
@@ -17,7 +17,7 @@ pub(super) fn to_event(
     row: StoredRow,
     with_prev_kv: bool,
     reach: Reach,
-) -> Result<mvccpb::Event, CoreError> {
+) -> Result<mvccpb::Event, RequestError> {
     #[cfg(test)]
     super::steps::count(|steps| steps.decoded += 1);
     let row = view.load(row)?;
@@ -34,7 +34,7 @@ pub(super) fn to_event(
     }
     let is_create = !row.tombstone && kv.create_revision == kv.mod_revision;
     let prev_kv = match with_prev_kv && !is_create {
-        true => view.try_get_before(&kv.key, Revision(kv.mod_revision), reach)?,
+        true => view.get_before_within(&kv.key, Revision(kv.mod_revision), reach)?,
         false => None,
     };
     Ok(mvccpb::Event {

@@ -7,7 +7,7 @@ use super::backlog::Span;
 use super::deliver::WatchReply;
 use super::watcher::Source;
 use super::*;
-use crate::primitives::error::core_error::CoreError;
+use crate::primitives::error::RequestError;
 
 /// One watcher's events of a revision that would take too long to read on the hub's thread.
 ///
@@ -26,7 +26,7 @@ pub struct LargeRevision {
 
 impl LargeRevision {
     /// Returns the response, or its fragments. This may wait for the disk.
-    pub fn read_responses(&self, view: &View) -> Result<VecDeque<pb::WatchResponse>, CoreError> {
+    pub fn read_responses(&self, view: &View) -> Result<VecDeque<pb::WatchResponse>, RequestError> {
         let (Span { main, start, end }, source) = (self.rows, self.source);
         let mut response = watch_response(self.watch_id, main);
         let mut from = (main, start);
@@ -39,7 +39,7 @@ impl LargeRevision {
             }
         }
         if !view.has_events_of(main, source.reach) {
-            return Err(RequestError::Compacted.into());
+            return Err(RequestError::Compacted);
         }
         Ok(match self.fragment_bytes_max {
             // A compaction at this revision removes a row that the same revision has overwritten.
@@ -54,7 +54,7 @@ impl Hub {
     /// Moves a watch past `large`, whose responses the caller sends next. If reading them has
     /// failed with `error`, the stream's next response cancels the watch instead.
     #[doc(hidden, alias = "unstable")]
-    pub fn finish_large(&mut self, large: &LargeRevision, error: Option<CoreError>) {
+    pub fn finish_large(&mut self, large: &LargeRevision, error: Option<RequestError>) {
         let (id, key, horizon) = (large.stream, large.watcher, self.horizon());
         // The client may have canceled the watch in the meantime.
         let Some(watcher) = self.watchers.get_mut(&key) else {

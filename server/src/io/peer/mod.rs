@@ -21,7 +21,6 @@ use futures_util::future::join_all;
 use http::HeaderValue;
 use hyper::body::Body;
 use quorate_core::error::RequestError;
-use quorate_core::internal::CoreError;
 use quorate_core::internal::interface::{Input, Request, Response, StopReason};
 use quorate_core::repair::{PeerState, RejoinRequest, ValueCopy, ValueId};
 use quorate_core::types::{LeaseId, MemberId, Revision};
@@ -427,7 +426,7 @@ impl LocalNode for LocalPeerNode {
     }
 
     async fn lease_renew(&self, id: LeaseId) -> Result<i64, RequestError> {
-        match self.event_loop.query(Request::LeaseRenew(id)).await? {
+        match self.event_loop.request(Request::LeaseRenew(id)).await? {
             Response::LeaseRenewed { ttl: 0 } => Err(RequestError::LeaseNotFound),
             Response::LeaseRenewed { ttl } => Ok(ttl),
             _ => Err(RequestError::Other(
@@ -443,7 +442,7 @@ impl LocalNode for LocalPeerNode {
     ) -> Result<pb::LeaseTimeToLiveResponse, RequestError> {
         match self
             .event_loop
-            .query(Request::LeaseTimeToLive { id, keys })
+            .request(Request::LeaseTimeToLive { id, keys })
             .await?
         {
             Response::LeaseTimeToLive(mut response) => {
@@ -481,8 +480,7 @@ impl LocalNode for LocalPeerNode {
     }
 
     async fn hash_kv(&self, revision: Revision) -> Result<pb::HashKvResponse, RequestError> {
-        let hashed = corruption_check::hash_local(self.state(), revision).await;
-        let hashed = hashed.map_err(CoreError::into_client_error)?;
+        let hashed = corruption_check::hash_local(self.state(), revision).await?;
         Ok(pb::HashKvResponse {
             header: Some(self.state().header(hashed.newest.0)),
             hash: hashed.hash.hash,
@@ -505,7 +503,7 @@ impl LocalNode for LocalPeerNode {
     }
 
     async fn downgrade_enabled(&self) -> Result<bool, RequestError> {
-        self.event_loop.query(Request::ReadIndex).await?;
+        self.event_loop.request(Request::ReadIndex).await?;
         let status = self.state().status();
         Ok(status.downgrade.as_ref().is_some_and(|it| it.enabled))
     }

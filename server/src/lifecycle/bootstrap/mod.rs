@@ -28,7 +28,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::disk::{Disk, DiskError};
 use quorate_core::internal::interface::Write;
-use quorate_core::internal::{OpenFailure, open_directory_with};
+use quorate_core::internal::open_directory_with;
 use quorate_core::lease;
 use quorate_core::lifecycle::needs_operator;
 use quorate_core::node::{RecoverError, Recovered};
@@ -97,7 +97,7 @@ pub enum BootstrapError {
     Recover(#[from] RecoverError),
     /// The existing data directory cannot be opened.
     #[error(transparent)]
-    Open(#[from] OpenFailure),
+    Open(#[from] OpenError),
     /// The rejoin journal forbids using the data, and `--auto-rejoin` is not set.
     #[error(
         "this member has stopped using its data: {0}. To salvage that data if no other copy is \
@@ -145,12 +145,6 @@ pub enum BootstrapError {
     /// The running cluster's version is incompatible, or no member reported a version.
     #[error("incompatible with current running cluster")]
     Incompatible,
-}
-
-impl From<OpenError> for BootstrapError {
-    fn from(error: OpenError) -> Self {
-        Self::Open(error.into())
-    }
 }
 
 /// The result of opening the data directory.

@@ -167,7 +167,7 @@ async fn submit(
     request: NodeRequest,
     description: String,
 ) -> Result<Vec<pb::Member>, RequestError> {
-    let NodeResponse::Members(members) = event_loop.query(request).await? else {
+    let NodeResponse::Members(members) = event_loop.request(request).await? else {
         return Err(mismatch_error());
     };
     info!(change = description, "applied a configuration change");

@@ -204,7 +204,7 @@ fn check_transfer(state: &ServerState, target: MemberId) -> Result<(), RequestEr
 
 async fn transfer(event_loop: &EventLoop, target: MemberId) -> Result<(), Status> {
     let timeout = event_loop.state().limits.request_timeout;
-    let request = event_loop.query(NodeRequest::TransferLeader(Some(target)));
+    let request = event_loop.request(NodeRequest::TransferLeader(Some(target)));
     match tokio::time::timeout(timeout, request).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(RequestError::Timeout)) | Err(_) => {

@@ -434,7 +434,10 @@ mod tests {
         let mut fixture = start_writer(&store, NEVER);
         let bytes = receive_all(&mut fixture.receiver);
         fixture.writer.join().unwrap();
-        assert_eq!(history_of(bytes), store.view().history((0, 0), usize::MAX));
+        assert_eq!(
+            history_of(bytes),
+            store.view().history((0, 0), usize::MAX).unwrap()
+        );
         assert_eq!(fixture.metrics.work.backup_spilled.value(), 0);
     }
 
@@ -452,7 +455,7 @@ mod tests {
         let names = std::fs::read_dir(fixture.directory.path()).unwrap();
         assert_eq!(names.count(), 0, "the spill file is unlinked");
         let view = store.view();
-        let before = view.history((0, 0), usize::MAX);
+        let before = view.history((0, 0), usize::MAX).unwrap();
         store.compact(view.revision()).unwrap();
         let steps = (0..1000).position(|_| store.compact_step(10_000));
         assert!(steps.is_some(), "compaction is not blocked");

@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use quorate_core::internal::{CoreError, Footprint};
+use quorate_core::error::RequestError;
+use quorate_core::internal::Footprint;
 use quorate_core::mvcc::{Listing, View};
 use quorate_net::rt::tunable;
 use tonic::Status;
@@ -155,7 +156,7 @@ pub(crate) fn write_response_bytes(footprint: Footprint) -> Option<u64> {
 pub(crate) async fn read<T: Send + 'static>(
     state: &ServerState,
     lane: Lane,
-    read: impl Fn(&View, &mut Reservation) -> Result<Option<T>, CoreError> + Send + Sync + 'static,
+    read: impl Fn(&View, &mut Reservation) -> Result<Option<T>, RequestError> + Send + Sync + 'static,
 ) -> Result<(T, Option<Permit>), Status> {
     let (read, mut reservation) = (Arc::new(read), Reservation::new(&state.gates.responses));
     loop {
@@ -183,7 +184,7 @@ pub(crate) async fn read<T: Send + 'static>(
 /// Runs a read that waits for the disk on the blocking thread pool.
 pub(crate) async fn read_cold<T: Send + 'static>(
     state: &ServerState,
-    read: impl FnOnce() -> Result<T, CoreError> + Send + 'static,
+    read: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
 ) -> Result<T, Status> {
     let permit = Arc::clone(&state.cold_reads).acquire_owned().await;
     run_blocking(move || {
@@ -196,7 +197,7 @@ pub(crate) async fn read_cold<T: Send + 'static>(
 /// Runs a long read on the blocking thread pool, so that it does not stall the IO thread's other
 /// connections.
 pub(crate) async fn run_blocking<T: Send + 'static>(
-    read: impl FnOnce() -> Result<T, CoreError> + Send + 'static,
+    read: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
 ) -> Result<T, Status> {
     match tokio::task::spawn_blocking(charge_to_current_client(read)).await {
         Ok(read) => read.or_status(),

@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Renews a lease and returns its granted TTL, or 0 if the lease is unknown or expired.
 pub(crate) async fn renew(event_loop: &EventLoop, id: LeaseId) -> Result<i64, RequestError> {
     let local = || async move {
-        match event_loop.query(Request::LeaseRenew(id)).await? {
+        match event_loop.request(Request::LeaseRenew(id)).await? {
             Response::LeaseRenewed { ttl } => Ok(ttl),
             _ => Err(mismatch_error()),
         }
@@ -46,7 +46,7 @@ pub(crate) async fn time_to_live(
     let (id, keys) = (LeaseId(request.id), request.keys);
     let local = || async move {
         let node_request = Request::LeaseTimeToLive { id, keys };
-        match event_loop.query(node_request).await? {
+        match event_loop.request(node_request).await? {
             Response::LeaseTimeToLive(response) => Ok(response),
             _ => Err(mismatch_error()),
         }

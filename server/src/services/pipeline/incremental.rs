@@ -19,7 +19,8 @@ use futures_util::stream::{Stream, StreamExt as _};
 use http::Response;
 use http_body::Frame;
 use prost::Message as _;
-use quorate_core::internal::{CoreError, ListedTxn};
+use quorate_core::error::RequestError;
+use quorate_core::internal::ListedTxn;
 use quorate_core::mvcc::{Listing, StreamedListing, View};
 use quorate_net::rt::tunable;
 use quorate_proto::etcdserverpb as pb;
@@ -48,7 +49,7 @@ pub(crate) struct LazyRangeResponse {
 
 impl LazyRangeResponse {
     /// Reads all rows and builds the complete protobuf message.
-    pub(crate) fn materialize(self) -> Result<pb::RangeResponse, CoreError> {
+    pub(crate) fn materialize(self) -> Result<pb::RangeResponse, RequestError> {
         Ok(pb::RangeResponse {
             header: self.header,
             ..self.rows.decode_all()?

@@ -20,13 +20,11 @@ pub(super) mod txn_decoding;
 pub(super) mod value_check;
 
 use quorate_core::error::RequestError;
-use quorate_core::internal::CoreError;
 use tonic::{Code, Status};
 
 /// Converts a request error to a gRPC status.
-pub(super) fn status(error: &(impl Clone + Into<CoreError>)) -> Status {
-    let error = error.clone().into();
-    Status::new(Code::from(error.code() as i32), error.to_string())
+pub(super) fn status(error: &RequestError) -> Status {
+    Status::new(Code::from(error.code() as i32), error.message())
 }
 
 /// Converts the error of a result to a gRPC status.
@@ -34,7 +32,7 @@ pub(super) trait OrStatus<T> {
     fn or_status(self) -> Result<T, Status>;
 }
 
-impl<T, E: Clone + Into<CoreError>> OrStatus<T> for Result<T, E> {
+impl<T> OrStatus<T> for Result<T, RequestError> {
     fn or_status(self) -> Result<T, Status> {
         self.map_err(|error| status(&error))
     }

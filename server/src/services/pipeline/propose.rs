@@ -7,8 +7,8 @@ use prost::Message as _;
 use quorate_core::apply::entry;
 use quorate_core::auth::Identity;
 use quorate_core::error::RequestError;
+use quorate_core::internal::Footprint;
 use quorate_core::internal::interface::{Request, Response};
-use quorate_core::internal::{CoreError, Footprint};
 use quorate_core::types::Ticket;
 use quorate_proto::{encode_entry, etcdserverpb as pb};
 use tokio::time::timeout;
@@ -97,7 +97,7 @@ pub(crate) async fn propose_with_ticket<R: FromApplied>(
 ) -> Result<R, Status> {
     let applied = match submit(ticket, caller, fill).await {
         // This is etcd's error, after which the Go client repeats even a write.
-        Err(CoreError::NotProposed) if caller.is_etcd_go => {
+        Err(RequestError::NotProposed) if caller.is_etcd_go => {
             return Err(Status::deadline_exceeded("context deadline exceeded"));
         }
         applied => applied.or_status()?,
@@ -112,7 +112,7 @@ pub(crate) async fn propose_unless(
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
 ) -> Result<bool, Status> {
     match submit(caller.event_loop().take_ticket(), caller, fill).await {
-        Err(CoreError::Request(error)) if error == benign => Ok(false),
+        Err(error) if error == benign => Ok(false),
         applied => applied.map(|_| true).or_status(),
     }
 }
@@ -121,7 +121,7 @@ async fn submit(
     ticket: Ticket,
     caller: &Caller,
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
-) -> Result<Response, CoreError> {
+) -> Result<Response, RequestError> {
     let (event_loop, state) = (caller.event_loop(), caller.state());
     let identity = caller.identity().await?;
     let (entry, footprint, _claims) = encode(state, ticket, identity.unwrap_or_default(), fill)?;
@@ -134,7 +134,7 @@ async fn submit(
     let applied = send(event_loop, ticket, Request::Propose(entry), demand).await;
     if matches!(
         applied,
-        Err(CoreError::Request(RequestError::Timeout) | CoreError::NotProposed)
+        Err(RequestError::Timeout | RequestError::NotProposed)
     ) {
         state.metrics.proposals_failed.increment();
     }
@@ -183,7 +183,7 @@ async fn send(
     ticket: Ticket,
     request: Request,
     demand: Demand<'_>,
-) -> Result<Response, CoreError> {
+) -> Result<Response, RequestError> {
     let (state, source) = (event_loop.state(), current_source());
     let (gate, responses) = (demand.gate, &state.gates.responses);
     let writes = source.for_writes();
@@ -212,7 +212,7 @@ async fn send(
     };
     // Boxed so that the timer does not enlarge the future of every request.
     let result = Box::pin(timeout(state.limits.request_timeout, waiting)).await;
-    result.unwrap_or_else(|_| Err(RequestError::Timeout.into()))
+    result.unwrap_or(Err(RequestError::Timeout))
 }
 
 /// Proposes a request without waiting for the result, and ignores any error.
@@ -281,12 +281,12 @@ pub(crate) async fn read_index(event_loop: &EventLoop) -> Result<(), Status> {
 /// etcd keeps such a read waiting for up to two request timeouts.
 pub(crate) async fn read_index_for_stream(event_loop: &EventLoop) -> Result<(), Status> {
     match try_read_index(event_loop).await {
-        Err(CoreError::Request(RequestError::Timeout)) => read_index(event_loop).await,
+        Err(RequestError::Timeout) => read_index(event_loop).await,
         result => result.or_status(),
     }
 }
 
-async fn try_read_index(event_loop: &EventLoop) -> Result<(), CoreError> {
+async fn try_read_index(event_loop: &EventLoop) -> Result<(), RequestError> {
     let state = event_loop.state();
     if state.skips_read_index.load(Ordering::Acquire) {
         return Ok(());
@@ -306,11 +306,11 @@ async fn try_read_index(event_loop: &EventLoop) -> Result<(), CoreError> {
     .await
     {
         Ok(Response::ReadReady) => Ok(()),
-        Ok(_) => Err(mismatch_error().into()),
+        Ok(_) => Err(mismatch_error()),
         Err(error) => {
             let metrics = &state.metrics;
             let counter = match error {
-                CoreError::Request(RequestError::Timeout) => &metrics.read_indexes_slow,
+                RequestError::Timeout => &metrics.read_indexes_slow,
                 _ => &metrics.read_indexes_failed,
             };
             counter.increment();

@@ -51,9 +51,9 @@ pub fn notices(notices: &[Notice]) {
             .collect();
         let more = serde_json::Value::Object(fields).to_string();
         match notice.level {
-            _ if notice.is_error() => error!(more, "{}", notice.message),
             NoticeLevel::Info => info!(more, "{}", notice.message),
             NoticeLevel::Warn => warn!(more, "{}", notice.message),
+            NoticeLevel::Error => error!(more, "{}", notice.message),
         }
     }
 }

@@ -5,7 +5,6 @@
 //! independently of the server code. They can therefore detect a bug in which the server code
 //! treats a linearizable read as serializable.
 
-use quorate_core::internal::CoreError;
 use quorate_core::internal::interface::Response;
 
 use super::Checkers;
@@ -91,7 +90,6 @@ impl Checkers {
                 if result.as_ref().is_err_and(|it| process.is_excused(it)) {
                     return Ok(None);
                 }
-                let result = result.map_err(CoreError::into_client_error);
                 check(Reading::Range(request, &result))?;
                 Ok(result.ok().map(ReadResult::Range))
             }
@@ -100,7 +98,6 @@ impl Checkers {
                 if result.as_ref().is_err_and(|it| process.is_excused(it)) {
                     return Ok(None);
                 }
-                let result = result.map_err(CoreError::into_client_error);
                 check(Reading::Txn(request, &result))?;
                 if request.success.is_empty() && request.failure.is_empty() {
                     self.count("transaction without operations");

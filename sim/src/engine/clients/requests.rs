@@ -8,7 +8,6 @@ use prost::Message as _;
 use quorate_core::apply::entry;
 use quorate_core::auth::{Identity, permit_read_txn};
 use quorate_core::error::RequestError;
-use quorate_core::internal::CoreError;
 use quorate_core::internal::interface::{Input, Request, Response};
 use quorate_core::request::{self, LEASE_GRANT_BYTES, fits_quota, put_cost_bytes, txn_cost_bytes};
 use quorate_core::types::{LeaseId, MemberId, Ticket, Time};
@@ -305,12 +304,11 @@ impl World {
         &mut self,
         member: MemberId,
         ticket: Ticket,
-        result: Result<Response, CoreError>,
+        result: Result<Response, RequestError>,
     ) -> Checked {
         let cx = &mut self.cx;
         let process = cx.machines.process(member);
         let is_excused = result.as_ref().is_err_and(|it| process.is_excused(it));
-        let result = result.map_err(CoreError::into_client_error);
         cx.recorder.response(member, ticket, &result);
         let pending = cx.machines.process_mut(member).pending.remove(&ticket);
         let pending = cx.checks.match_response(member, ticket, pending, &result)?;

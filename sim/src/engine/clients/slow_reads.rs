@@ -6,7 +6,6 @@
 
 use prost::Message as _;
 use quorate_core::error::RequestError;
-use quorate_core::internal::CoreError;
 use quorate_core::mvcc::{Listing, RangeCursor, StreamedListing, View, is_in_order};
 use quorate_core::request::check_range_stream;
 use quorate_core::types::MemberId;
@@ -45,7 +44,7 @@ pub(crate) struct SlowRead {
 
 /// The reason why a response ended early.
 enum Failure {
-    Error(CoreError),
+    Error(RequestError),
     Canceled,
     WrongLength,
 }
@@ -198,12 +197,9 @@ fn finish(
             Ok(found) => Some(show::range_difference(&found, &read.expected).to_string()),
             Err(error) => Some(error.to_string()),
         },
-        Err(Failure::Error(CoreError::Request(RequestError::Compacted))) if is_compacted => None,
+        Err(Failure::Error(RequestError::Compacted)) if is_compacted => None,
         Err(Failure::Error(error)) if process.is_excused(&error) => None,
-        Err(Failure::Error(error)) => Some(format!(
-            "it failed with {}",
-            show::error(&error.into_client_error())
-        )),
+        Err(Failure::Error(error)) => Some(format!("it failed with {}", show::error(&error))),
         Err(Failure::Canceled) => Some("it was canceled without cause".to_owned()),
         Err(Failure::WrongLength) => Some("a message has the wrong length".to_owned()),
     };

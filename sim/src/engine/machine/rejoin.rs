@@ -3,11 +3,11 @@
 
 use quorate_core::checkpoint::{self, DATABASE, MemberRecord};
 use quorate_core::disk::{Disk as _, DiskError};
-use quorate_core::internal::OpenFailure;
 use quorate_core::internal::interface::Config;
 use quorate_core::lifecycle::may_delete_old_files;
 use quorate_core::rejoin::{self, Joiner, Journal, Step};
 use quorate_core::repair::{Cause, PeerState};
+use quorate_core::replica::OpenError;
 use quorate_core::replica::Opened;
 
 use super::{Machine, StartupState};
@@ -35,7 +35,7 @@ pub(crate) enum JoinStep {
 
 impl<S, E> Machine<S, E> {
     /// Opens the data directory. The member's ID comes from its WAL, and not from `config`.
-    pub(crate) fn open_or_rejoin(&mut self, mut config: Config) -> Result<Boot, OpenFailure> {
+    pub(crate) fn open_or_rejoin(&mut self, mut config: Config) -> Result<Boot, OpenError> {
         if let Some(journal) = Journal::load(&mut self.disk)? {
             return Ok(Boot::Joiner(journal));
         }
@@ -81,7 +81,7 @@ impl<S, E> Machine<S, E> {
         now_ns: u64,
         responses: Vec<Option<PeerState>>,
         mut config: Config,
-    ) -> Result<JoinStep, OpenFailure> {
+    ) -> Result<JoinStep, OpenError> {
         let joiner = self.joiner.as_mut().expect("the member is waiting");
         let now = self.clock.read(now_ns);
         Ok(match joiner.on_responses(now, responses, &mut self.disk)? {

@@ -3,7 +3,7 @@
 //! The scrubber runs during node steps. It therefore adds no events and consumes no random values,
 //! and a run without damage is the same with or without it.
 
-use quorate_core::internal::CoreError;
+use quorate_core::error::RequestError;
 use quorate_core::internal::interface::{InFlight, Input};
 use quorate_core::node::Node;
 use quorate_core::repair::{FileDamage, ValueCopy, ValueId, ValueQuery};
@@ -133,8 +133,8 @@ impl<S, E> Machine<S, E> {
 
 impl<S> Process<S> {
     /// Returns whether an injected fault explains `error`, and the node has learned of the damage.
-    pub(crate) fn is_excused(&self, error: &CoreError) -> bool {
-        matches!(error, CoreError::DamagedValue(_)) && self.awaits_values()
+    pub(crate) fn is_excused(&self, error: &RequestError) -> bool {
+        matches!(error, RequestError::DamagedValue { .. }) && self.awaits_values()
     }
 
     /// Returns whether the node has found a value that a fault damaged, and has no copy yet.

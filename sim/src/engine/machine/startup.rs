@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use quorate_core::checkpoint::{self, MemberRecord};
 use quorate_core::internal::interface::{Config, InFlight, RequestIds, Write};
-use quorate_core::internal::{OpenFailure, V2Policy, open_directory_with};
+use quorate_core::internal::{V2Policy, open_directory_with};
 use quorate_core::lease;
 use quorate_core::lifecycle::start_node;
 use quorate_core::node::{LogContents, Recovered};
+use quorate_core::replica::OpenError;
 use quorate_core::replica::{self, Opened, PreloadedCheckpoint, Replica, Work};
 use quorate_core::types::MemberId;
 use quorate_core::wal::{Metadata, WalError};
@@ -75,12 +76,12 @@ impl<S, E> Machine<S, E> {
         &mut self,
         config: Config,
         initial_members: &[MemberRecord],
-    ) -> Result<StartupState, OpenFailure> {
+    ) -> Result<StartupState, OpenError> {
         let directory = self.open_directory(&config)?;
         self.load(directory, config, initial_members)
     }
 
-    pub(super) fn open_directory(&mut self, config: &Config) -> Result<Directory, OpenFailure> {
+    pub(super) fn open_directory(&mut self, config: &Config) -> Result<Directory, OpenError> {
         let lease = lease_config(config);
         checkpoint::remove_temporary_files(&mut self.disk)?;
         // The server loads the checkpoint on another thread, which can be ahead of WAL recovery or
@@ -99,7 +100,7 @@ impl<S, E> Machine<S, E> {
         (opened, preloaded): Directory,
         config: Config,
         initial_members: &[MemberRecord],
-    ) -> Result<StartupState, OpenFailure> {
+    ) -> Result<StartupState, OpenError> {
         let lease = lease_config(&config);
         let initial_state = || match self.joins {
             true => Recovered::joining(lease),

@@ -4,7 +4,7 @@
 //! [`Machine::step`], then [`Machine::execute`] for each output, then [`Machine::finish_step`].
 
 use quorate_core::corruption::Finding;
-use quorate_core::internal::CoreError;
+use quorate_core::error::RequestError;
 use quorate_core::internal::interface::{Input, Output, Peer, Response, StopReason};
 use quorate_core::node::{ETCD_VERSION, Node, ProposalBatcher};
 use quorate_core::repair::PeerState;
@@ -27,7 +27,7 @@ pub(crate) enum Effect {
     Send(MemberId, Message),
     /// The host gets the file from [`Machine::open_snapshot`].
     SendSnapshot(MemberId, Message),
-    Reply(Ticket, Result<Response, CoreError>),
+    Reply(Ticket, Result<Response, RequestError>),
     GatherHashes {
         number: u64,
         revision: Option<Revision>,
@@ -164,11 +164,16 @@ impl<S, E> Machine<S, E> {
                 }
                 process.queued_snapshots.push((to, message));
             }
-            Output::Reply { ticket, result } => match self.process_mut().responses.get_mut(&ticket)
-            {
-                Some(response) => *response = Some(result.map_err(CoreError::into_client_error)),
-                None => return Some(Effect::Reply(ticket, result)),
-            },
+            Output::Reply { ticket, mut result } => {
+                // The checkers know only what a client sees, and it cannot tell these two apart.
+                if result == Err(RequestError::NotProposed) {
+                    result = Err(RequestError::Timeout);
+                }
+                match self.process_mut().responses.get_mut(&ticket) {
+                    Some(response) => *response = Some(result),
+                    None => return Some(Effect::Reply(ticket, result)),
+                }
+            }
             Output::GatherHashes {
                 number,
                 revision,

@@ -14,7 +14,6 @@ use quorate_core::corruption::{
     MemberHash, PeerHash, PeerHashError, compare_at_start, find_divergence,
 };
 use quorate_core::error::RequestError;
-use quorate_core::internal::CoreError;
 use quorate_core::internal::interface::{GatheredHashes, Input};
 use quorate_core::mvcc::View;
 use quorate_core::types::{MemberId, Revision};
@@ -348,7 +347,7 @@ fn check_hash_error(
     member: MemberId,
     hashed: &Result<MemberHash, RequestError>,
 ) -> Checked {
-    let Err(RequestError::Other(error)) = hashed else {
+    let Err(error @ RequestError::DamagedValue { .. }) = hashed else {
         return Ok(());
     };
     let has_bit_rot = cx.machines.has_bit_rot(member);
@@ -408,9 +407,7 @@ fn finish_initial_corruption_check(
 
 fn hash(view: &View, revision: Revision) -> Result<MemberHash, RequestError> {
     let newest = view.revision();
-    let hash = view
-        .compute_hash_kv(revision)
-        .map_err(CoreError::into_client_error)?;
+    let hash = view.compute_hash_kv(revision)?;
     let newest = newest.max(hash.hash_revision);
     Ok(MemberHash { hash, newest })
 }

@@ -1,7 +1,6 @@
 //! The lifecycle of a member's process: startup, recovery, crashes, power loss and pauses.
 
 use quorate_core::apply::RecoverError;
-use quorate_core::internal::OpenFailure;
 use quorate_core::node::LogContents;
 use quorate_core::replica::OpenError;
 use quorate_core::types::MemberId;
@@ -273,12 +272,11 @@ fn start_process(cx: &mut Context, member: MemberId, startup: StartupState) {
 }
 
 /// Returns the code that can leave a data directory in the state that `error` reports.
-fn startup_hint(error: &OpenFailure) -> Option<Hint> {
+fn startup_hint(error: &OpenError) -> Option<Hint> {
     match error {
         // Each file is valid, but several modules decide the order in which they are written.
-        OpenFailure::MissingEntries(_)
-        | OpenFailure::Unusable(OpenError::Recover(RecoverError::Mismatch(_))) => None,
-        OpenFailure::Unusable(OpenError::Log(_)) => Some(Hint::new("recovery", &[WAL, REPLICA])),
-        OpenFailure::Unusable(_) => Some(CHECKPOINT_RECOVERY),
+        OpenError::Recover(RecoverError::MissingEntries(_) | RecoverError::Mismatch(_)) => None,
+        OpenError::Log(_) => Some(Hint::new("recovery", &[WAL, REPLICA])),
+        _ => Some(CHECKPOINT_RECOVERY),
     }
 }

@@ -5,6 +5,7 @@
 use prost::Message as _;
 use quorate_core::availability::Extension;
 use quorate_core::corruption::Finding;
+use quorate_core::error::RequestError;
 use quorate_core::internal::interface::{Response, Write};
 use quorate_core::mvcc::HashKv;
 use quorate_core::types::{MemberId, Ticket};
@@ -301,6 +302,10 @@ fn digest(result: &Reply) -> Vec<u8> {
         Ok(Response::Txn(response)) => response.encode_to_vec(),
         Ok(Response::ReadReady) => Vec::new(),
         Ok(Response::Image(job)) => job.index().0.to_be_bytes().to_vec(),
+        // Only the message reaches a client, as for any error outside etcd's table.
+        Err(error @ RequestError::DamagedValue { .. }) => {
+            digest(&Err(RequestError::Other(error.to_string().into())))
+        }
         rest => format!("{rest:?}").into_bytes(),
     }
 }

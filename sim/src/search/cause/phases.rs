@@ -8,8 +8,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use quorate_core::error::RequestError;
+use quorate_core::internal::PhaseStart;
 use quorate_core::internal::interface::Output;
-use quorate_core::internal::{CoreError, PhaseStart};
 use quorate_core::node::{Node, Phase};
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Entry, EntryType};
@@ -192,9 +192,7 @@ impl Probe {
             return;
         };
         let response = match outputs.last() {
-            Some(Output::Reply { ticket, result }) if ticket.0 == *id => {
-                Some(result.clone().map_err(CoreError::into_client_error))
-            }
+            Some(Output::Reply { ticket, result }) if ticket.0 == *id => Some(result.clone()),
             _ => None,
         };
         let response = response.as_ref();

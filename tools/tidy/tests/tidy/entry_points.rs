@@ -102,7 +102,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ),
     (
         "The server only calls another type's method with this name.",
-        &["Listing::into_response", "Wal::append"],
+        &["Wal::append"],
     ),
     (
         "These decide when a member waits for an operator. Only the server's lifecycle has that state.",

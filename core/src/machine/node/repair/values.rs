@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use crate::files::checkpoint::DATABASE;
 use crate::machine::node::context::Context;
-use crate::primitives::error::core_error::CoreError;
+use crate::primitives::error::RequestError;
 use crate::primitives::repair::{Cause, DamagedData, FileDamage, ValueCopy, ValueId, ValueQuery};
 use crate::primitives::sizes::Size;
 use crate::primitives::types::{MemberId, Time};
@@ -135,7 +135,7 @@ impl ValueRepairs {
         &self,
         cx: &Context,
         data: &Bytes,
-    ) -> Result<(), CoreError> {
+    ) -> Result<(), RequestError> {
         if self.missing.is_empty() {
             return Ok(());
         }

@@ -8,7 +8,7 @@ use quorate_proto::raftpb::{ConfState, Entry, HardState};
 use super::*;
 use crate::files::checkpoint::{DATABASE, DIRECTORY, SnapshotFileWriter, load, write_checkpoint};
 use crate::files::wal::Options;
-use crate::machine::replica::open::OpenFailure;
+use crate::machine::replica::OpenError;
 use crate::primitives::disk::DiskFile as _;
 use crate::primitives::types::{ClusterId, MemberId, Term};
 use crate::protocol::interface::SnapshotRecord;
@@ -22,7 +22,7 @@ const METADATA: Metadata = Metadata {
     cluster: ClusterId(7),
 };
 
-fn opened(disk: &TestDisk) -> Result<Opened<TestDisk>, OpenFailure> {
+fn opened(disk: &TestDisk) -> Result<Opened<TestDisk>, OpenError> {
     let log = Options {
         segment_bytes: 2048,
         ..Options::default()
@@ -115,12 +115,12 @@ fn run_batch(replica: &mut Replica<TestDisk>, mut work: Vec<Work>) -> Result<Vec
 
 /// Writes several WAL segments, takes a checkpoint, purges old segments, installs a snapshot and
 /// then writes more entries. Sets `acknowledged` to the last index that was reported as durable.
-fn run_workload(disk: &TestDisk, acknowledged: &mut u64) -> Result<(), OpenFailure> {
+fn run_workload(disk: &TestDisk, acknowledged: &mut u64) -> Result<(), OpenError> {
     let Opened::Empty(empty) = opened(disk)? else {
         panic!("a new disk must be empty");
     };
     let mut replica = empty.begin(METADATA)?;
-    let mut append = |write: Write| -> Result<(), OpenFailure> {
+    let mut append = |write: Write| -> Result<(), OpenError> {
         let results = run_batch(&mut replica, vec![Work::Append(write)])?;
         let [Input::Written(WriteNumber(last))] = results[..] else {
             panic!("expected exactly one Written: {results:?}");
@@ -329,10 +329,7 @@ fn checkpoint_without_a_wal_is_rejected() {
     let disk = TestDisk::default();
     checkpoint_at(&disk, 9).unwrap();
     let error = opened(&disk).err();
-    assert!(matches!(
-        error,
-        Some(OpenFailure::Unusable(OpenError::ImageWithoutLog))
-    ));
+    assert!(matches!(error, Some(OpenError::ImageWithoutLog)));
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn snap_path(index: u64) -> String {
 }
 
 /// Starts a member, and returns the indexes that it replays.
-fn start(disk: &TestDisk) -> Result<(Vec<u64>, Replica<TestDisk>), OpenFailure> {
+fn start(disk: &TestDisk) -> Result<(Vec<u64>, Replica<TestDisk>), OpenError> {
     let Opened::Ready(found) = opened(disk)? else {
         panic!("the member has run before");
     };

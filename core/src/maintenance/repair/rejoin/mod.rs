@@ -30,7 +30,6 @@ pub(crate) use journal::disposable_files;
 pub use journal::{JOURNAL, Journal, OLD_SUFFIX, old_files, remove_old_files};
 
 use crate::files::wal::{self, Metadata};
-use crate::machine::replica::open::OpenFailure;
 use crate::machine::replica::{self, OpenError, Opened, Replica};
 use crate::maintenance::lifecycle::may_delete_old_files;
 use crate::museum::failpoint;
@@ -402,8 +401,8 @@ impl Joiner {
         cluster: ClusterId,
         member: MemberId,
     ) -> Result<Step<D>, OpenError> {
-        let opened = replica::open_directory(disk.clone(), self.settings.wal.clone());
-        let Opened::Empty(empty) = opened.map_err(OpenFailure::into_open_error)? else {
+        let opened = replica::open_directory(disk.clone(), self.settings.wal.clone())?;
+        let Opened::Empty(empty) = opened else {
             let reason = "another process has written a WAL to the data directory";
             return Ok(Step::Stop(reason.to_owned()));
         };

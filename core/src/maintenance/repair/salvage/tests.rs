@@ -99,7 +99,7 @@ fn run(sources: &[SalvageSource]) -> Result<Salvaged, SalvageError> {
 }
 
 fn is_complete(salvaged: &Salvaged) -> bool {
-    let rows = |state: &Replay| state.view().history((0, 0), usize::MAX);
+    let rows = |state: &Replay| state.view().history((0, 0), usize::MAX).unwrap();
     rows(&salvaged.state) == rows(&state_at(ENTRIES))
 }
 
@@ -147,7 +147,7 @@ fn a_single_member_reports_the_keys_and_entries_that_it_cannot_verify() {
         "{doubts:?}"
     );
     assert_eq!(doubts.last(), Some(&Doubt::Entries(35..41)));
-    assert_eq!(state.view().get(b"k34").unwrap().value, value(34));
+    assert_eq!(state.view().get(b"k34").unwrap().unwrap().value, value(34));
 }
 
 #[test]

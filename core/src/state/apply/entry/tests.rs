@@ -37,7 +37,7 @@ fn accepted_txn_is_decoded_and_applied_at_any_depth() {
         let txn = read.txn.unwrap();
         let (mut store, mut lessor) = (Store::new(), Lessor::default());
         let response = kv::txn(&mut store, &mut lessor, &txn, ResponseMode::Wanted).unwrap();
-        assert_eq!(store.get(b"deep").unwrap().value, "v");
+        assert_eq!(store.view().get(b"deep").unwrap().unwrap().value, "v");
         // Cloning, formatting and encoding also recurse, and must not overflow the stack.
         assert_eq!(txn.clone(), txn);
         assert!(format!("{txn:?}").contains("deep"));

@@ -22,7 +22,6 @@ use std::task::Poll;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::primitives::error::RequestError;
-use crate::primitives::error::core_error::CoreError;
 use crate::primitives::types::{LeaseId, Revision};
 use crate::store::lease::Lessor;
 use crate::store::mvcc::{Budget, Store, header};
@@ -48,7 +47,7 @@ pub(crate) fn poll_put(
     store: &mut Store,
     step: &mut Step<'_>,
     request: &pb::PutRequest,
-) -> Poll<Result<pb::PutResponse, CoreError>> {
+) -> Poll<Result<pb::PutResponse, RequestError>> {
     operations::check_put(store, step.lessor, request)?;
     operations::put_in_txn(&mut store.begin(), step, request)
 }
@@ -70,7 +69,7 @@ pub(crate) fn poll_delete_range(
     store: &mut Store,
     step: &mut Step<'_>,
     request: &pb::DeleteRangeRequest,
-) -> Poll<Result<pb::DeleteRangeResponse, CoreError>> {
+) -> Poll<Result<pb::DeleteRangeResponse, RequestError>> {
     let polled = step.write(store, |step, txn| step.delete_range(txn, request));
     polled.map_ok(|(response, _)| response)
 }
@@ -107,7 +106,7 @@ pub(crate) fn poll_revoke(
     store: &mut Store,
     step: &mut Step<'_>,
     id: LeaseId,
-) -> Poll<Result<pb::LeaseRevokeResponse, CoreError>> {
+) -> Poll<Result<pb::LeaseRevokeResponse, RequestError>> {
     let polled = step.write(store, |step, txn| step.revoke(txn, id));
     polled.map_ok(|((), revision)| pb::LeaseRevokeResponse {
         header: Some(header(revision.0)),
@@ -117,15 +116,14 @@ pub(crate) fn poll_revoke(
 fn in_one_step<T>(
     lessor: &mut Lessor,
     mode: ResponseMode,
-    poll: impl FnOnce(&mut Step<'_>) -> Poll<Result<T, CoreError>>,
+    poll: impl FnOnce(&mut Step<'_>) -> Poll<Result<T, RequestError>>,
 ) -> Result<T, RequestError> {
-    let result = Budget::unlimited(|budget| {
+    Budget::unlimited(|budget| {
         poll(&mut Step {
             lessor,
             mode,
             progress: &mut Progress::default(),
             budget,
         })
-    });
-    result.map_err(CoreError::into_client_error)
+    })
 }

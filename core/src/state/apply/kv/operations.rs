@@ -8,7 +8,6 @@ use quorate_proto::mvccpb::KeyValue;
 
 use crate::museum::failpoint;
 use crate::primitives::error::RequestError;
-use crate::primitives::error::core_error::CoreError;
 use crate::primitives::repair::FileDamage;
 use crate::primitives::types::{LeaseId, Revision};
 use crate::store::lease::Lessor;
@@ -48,10 +47,10 @@ impl Progress {
     /// the read. Failing instead would fork the data, because the other members apply the request.
     pub(super) fn stall_on_damage<T>(
         &mut self,
-        read: Result<T, CoreError>,
-    ) -> Poll<Result<T, CoreError>> {
+        read: Result<T, RequestError>,
+    ) -> Poll<Result<T, RequestError>> {
         match read {
-            Err(CoreError::DamagedValue(damage)) => {
+            Err(RequestError::DamagedValue { damage, .. }) => {
                 self.stalled_on = Some(damage);
                 Poll::Pending
             }
@@ -75,8 +74,8 @@ impl Step<'_> {
     pub(super) fn write<T>(
         &mut self,
         store: &mut Store,
-        body: impl FnOnce(&mut Self, &mut WriteTxn<'_>) -> Poll<Result<T, CoreError>>,
-    ) -> Poll<Result<(T, Revision), CoreError>> {
+        body: impl FnOnce(&mut Self, &mut WriteTxn<'_>) -> Poll<Result<T, RequestError>>,
+    ) -> Poll<Result<(T, Revision), RequestError>> {
         let mut txn = store.resume(std::mem::take(&mut self.progress.txn));
         let Poll::Ready(result) = body(self, &mut txn)? else {
             self.progress.txn = txn.pause();
@@ -89,7 +88,7 @@ impl Step<'_> {
         &mut self,
         txn: &mut WriteTxn<'_>,
         request: &pb::DeleteRangeRequest,
-    ) -> Poll<Result<pb::DeleteRangeResponse, CoreError>> {
+    ) -> Poll<Result<pb::DeleteRangeResponse, RequestError>> {
         let (progress, budget) = (&mut *self.progress, &mut *self.budget);
         if request.prev_kv && self.mode == ResponseMode::Wanted && progress.prev_kvs.is_none() {
             let range = pb::RangeRequest {
@@ -116,7 +115,7 @@ impl Step<'_> {
         &mut self,
         txn: &mut WriteTxn<'_>,
         id: LeaseId,
-    ) -> Poll<Result<(), CoreError>> {
+    ) -> Poll<Result<(), RequestError>> {
         while !self.budget.is_spent() {
             let keys = self.lessor.detach_first(id, self.budget.batch_rows());
             if keys.is_empty() {
@@ -147,12 +146,12 @@ pub(super) fn check_put(
     store: &Store,
     lessor: &Lessor,
     request: &pb::PutRequest,
-) -> Result<(), CoreError> {
+) -> Result<(), RequestError> {
     if request.lease != 0 && !lessor.contains(LeaseId(request.lease)) {
-        return Err(RequestError::LeaseNotFound.into());
+        return Err(RequestError::LeaseNotFound);
     }
     if (request.ignore_value || request.ignore_lease) && !store.contains(&request.key) {
-        return Err(RequestError::KeyNotFound.into());
+        return Err(RequestError::KeyNotFound);
     }
     Ok(())
 }
@@ -163,7 +162,7 @@ pub(super) fn put_in_txn(
     txn: &mut WriteTxn<'_>,
     step: &mut Step<'_>,
     request: &pb::PutRequest,
-) -> Poll<Result<pb::PutResponse, CoreError>> {
+) -> Poll<Result<pb::PutResponse, RequestError>> {
     let (lessor, budget) = (&mut *step.lessor, &mut *step.budget);
     let mut previous = None;
     if request.ignore_value || request.ignore_lease || request.prev_kv {

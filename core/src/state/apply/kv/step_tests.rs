@@ -110,7 +110,7 @@ fn visible(state: &State) -> impl PartialEq + std::fmt::Debug + use<> {
     let view = state.store.view();
     let leases: Vec<_> = state.lessor.export().collect();
     let all = view.read_range(&range_request("\0", "\0"));
-    (all, view.history((0, 0), usize::MAX), leases)
+    (all, view.history((0, 0), usize::MAX).unwrap(), leases)
 }
 
 proptest! {

@@ -58,7 +58,7 @@ impl State {
     }
 
     fn value(&self, key: &str) -> Option<String> {
-        let kv = self.store.get(key.as_bytes())?;
+        let kv = self.store.view().get(key.as_bytes()).unwrap()?;
         Some(String::from_utf8_lossy(&kv.value).into_owned())
     }
 
@@ -130,7 +130,7 @@ fn ignore_flags_keep_value_or_lease_and_increment_version() {
         (&b"w"[..], 7, 2)
     );
     assert_eq!(header_revision(&response.header), 4);
-    let kv = state.store.get(b"k").unwrap();
+    let kv = state.store.view().get(b"k").unwrap().unwrap();
     assert_eq!((&kv.value[..], kv.lease, kv.version), (&b"w"[..], 0, 3));
     assert!(state.leased(7).is_empty(), "the put detaches the key");
 }
@@ -155,7 +155,7 @@ fn revoked_lease_deletes_its_keys_in_byte_order_in_one_revision() {
         state.put(put_request(key, "", 7)).unwrap();
     }
     assert_eq!(state.revoke(7), Revision(5));
-    let rows = state.store.view().history((5, 0), 10);
+    let rows = state.store.view().history((5, 0), 10).unwrap();
     let deleted: Vec<_> = rows
         .iter()
         .map(|row| (row.sub, &row.key_value[2..]))
@@ -209,7 +209,7 @@ fn txn_operations_see_earlier_writes_and_report_their_revision() {
         results,
         [(2, 0), (2, 0), (3, 0), (3, 1), (3, 0), (0, 1), (3, 1)]
     );
-    let rows = state.store.view().history((3, 0), 10);
+    let rows = state.store.view().history((3, 0), 10).unwrap();
     let subs: Vec<_> = rows.iter().map(|row| row.sub).collect();
     assert_eq!(subs, [0, 1], "two changes in one revision");
 }
@@ -308,7 +308,7 @@ fn key_deleted_and_put_in_one_txn_survives_compaction() {
     state.put(put_request("k", "1", 0)).unwrap();
     let request = success(vec![op::delete("a", "\0"), op::put("k", "2")]);
     state.txn(&request).unwrap();
-    let kv = state.store.get(b"k").unwrap();
+    let kv = state.store.view().get(b"k").unwrap().unwrap();
     assert_eq!((kv.create_revision, kv.version), (3, 1));
     state.store.compact(Revision(3)).unwrap();
     while !state.store.compact_step(1) {}

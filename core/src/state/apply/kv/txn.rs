@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::response_op::Response;
 
 use super::operations::{Progress, ResponseMode, Step, check_put, put_in_txn};
 use crate::museum::failpoint;
-use crate::primitives::error::core_error::CoreError;
+use crate::primitives::error::RequestError;
 use crate::store::lease::Lessor;
 use crate::store::mvcc::{Budget, Store, WriteTxn, header};
 
@@ -20,7 +20,7 @@ pub(crate) fn poll_txn(
     store: &mut Store,
     step: &mut Step<'_>,
     request: &pb::TxnRequest,
-) -> Poll<Result<pb::TxnResponse, CoreError>> {
+) -> Poll<Result<pb::TxnResponse, RequestError>> {
     let (progress, budget) = (&mut *step.progress, &mut *step.budget);
     let branch = ready!(choose_branch(store, request, progress, &mut 0, budget))?;
     failpoint!(let branch = hook storage::skip_ranges(branch, step.mode));
@@ -55,7 +55,7 @@ fn choose_branch<'a>(
     progress: &mut Progress,
     passed: &mut usize,
     budget: &mut Budget,
-) -> Poll<Result<Branch<'a>, CoreError>> {
+) -> Poll<Result<Branch<'a>, RequestError>> {
     let mut succeeded = true;
     for compare in &request.compare {
         if *passed == progress.compared.len() {
@@ -92,7 +92,7 @@ fn choose_branch<'a>(
     }))
 }
 
-fn check_branch(store: &Store, lessor: &Lessor, branch: &Branch<'_>) -> Result<(), CoreError> {
+fn check_branch(store: &Store, lessor: &Lessor, branch: &Branch<'_>) -> Result<(), RequestError> {
     for operation in &branch.operations {
         match operation {
             Operation::Range(range) => store.check_txn_range(range)?,
@@ -108,7 +108,7 @@ fn execute(
     txn: &mut WriteTxn<'_>,
     step: &mut Step<'_>,
     branch: &Branch<'_>,
-) -> Poll<Result<pb::TxnResponse, CoreError>> {
+) -> Poll<Result<pb::TxnResponse, RequestError>> {
     let saved = step.progress.responses.pop();
     let mut responses = saved.unwrap_or_else(|| Vec::with_capacity(branch.operations.len()));
     for operation in &branch.operations[responses.len()..] {
@@ -138,7 +138,7 @@ fn execute_leaf(
     txn: &mut WriteTxn<'_>,
     step: &mut Step<'_>,
     operation: &Operation<'_>,
-) -> Poll<Result<Response, CoreError>> {
+) -> Poll<Result<Response, RequestError>> {
     match operation {
         Operation::Range(_) if step.mode == ResponseMode::Unwanted => {
             Poll::Ready(Ok(Response::ResponseRange(pb::RangeResponse {

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::{history, put, range};
 use crate::primitives::disk::{Content, Pager};
-use crate::primitives::error::core_error::CoreError;
+use crate::primitives::error::RequestError;
 use crate::primitives::types::{Index, Revision};
 use crate::store::mvcc::{BackingFile, Budget, Store};
 use crate::store::watch::{Hub, HubConfig};
@@ -153,7 +153,9 @@ fn watches_wait_for_cold_values_without_blocking() {
 fn an_unreadable_value_is_reported_for_repair() {
     let (store, _) = store();
     let error = store.view().read_range(&range("u", "")).unwrap_err();
-    assert!(matches!(&error, CoreError::DamagedValue(it) if it.problem.contains("cannot be read")));
+    assert!(
+        matches!(&error, RequestError::DamagedValue { damage, .. } if damage.problem.contains("cannot be read"))
+    );
     assert_eq!(store.view().compute_hash_kv(Revision(0)), Err(error));
     assert_eq!(store.damage().count(), 1);
 }

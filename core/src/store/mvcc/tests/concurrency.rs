@@ -64,10 +64,10 @@ fn read(view: &View, done: &AtomicBool) -> usize {
             });
             assert!(
                 matches!(&count, Ok(count) if count.count == KEYS as i64)
-                    || count == Err(RequestError::Compacted.into())
+                    || count == Err(RequestError::Compacted)
             );
         }
-        let history = view.history((revision, 0), 2 * KEYS);
+        let history = view.history((revision, 0), 2 * KEYS).unwrap();
         let puts = history
             .iter()
             .filter(|row| row.main == revision && !row.tombstone)

@@ -28,7 +28,7 @@ fn delete(store: &mut Store, key: &str) -> Revision {
 
 /// Returns all rows of the store.
 fn history(store: &Store) -> Vec<Row> {
-    store.view().history((0, 0), usize::MAX)
+    store.view().history((0, 0), usize::MAX).unwrap()
 }
 
 /// Reads all keys at the current revision.

@@ -129,7 +129,7 @@ fn encode_incrementally(mut listing: Listing) -> Vec<u8> {
     let end = out.len() + listing.encoded_len();
     while !listing.is_empty() {
         let bytes = out.len() + 100;
-        listing.write(&mut out, bytes);
+        listing.encode_into(&mut out, bytes).unwrap();
     }
     assert_eq!(out.len(), end, "the encoded length matches `encoded_len`");
     tail.encode(&mut out).unwrap();
@@ -306,7 +306,7 @@ impl Harness {
             "a pin omits the rows that are being compacted"
         );
         let first = self.model.compacted + 1;
-        let above = self.store.view().history((first, 0), usize::MAX);
+        let above = self.store.view().history((first, 0), usize::MAX).unwrap();
         let expected: Vec<_> = rows.into_iter().filter(|row| row.main >= first).collect();
         assert_eq!(above, expected, "all rows above the compact revision exist");
     }
@@ -316,7 +316,7 @@ fn all_rows(pin: &Pin) -> Vec<Row> {
     let mut rows: Vec<Row> = Vec::new();
     loop {
         let from = rows.last().map_or((0, 0), |row| (row.main, row.sub + 1));
-        let more = pin.history(from, 7).unwrap();
+        let more = pin.history(from, 7).unwrap().unwrap();
         if more.is_empty() {
             return rows;
         }

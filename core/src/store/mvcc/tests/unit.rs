@@ -68,7 +68,7 @@ fn hash_kv_matches_etcd_before_and_after_compactions() {
     assert_eq!(hash(7), (2_610_168_427, 5));
     assert_eq!(
         view.compute_hash_kv(Revision(6)),
-        Err(RequestError::Compacted.into())
+        Err(RequestError::Compacted)
     );
     delete(&mut store, "c");
     assert_eq!([hash(0), hash(8)], [(2_025_187_693, 7); 2]);
@@ -95,7 +95,7 @@ fn first_write_makes_revision_2_and_versions_start_over_after_a_delete() {
         Revision(3),
         "writing the same value creates a revision"
     );
-    let kv = store.get(b"k").unwrap();
+    let kv = store.view().get(b"k").unwrap().unwrap();
     assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (2, 3, 2));
     assert_eq!(delete(&mut store, "k"), Revision(4));
     assert_eq!(
@@ -103,9 +103,9 @@ fn first_write_makes_revision_2_and_versions_start_over_after_a_delete() {
         Revision(4),
         "deleting a missing key creates no revision"
     );
-    assert_eq!(store.get(b"k"), None);
+    assert_eq!(store.view().get(b"k").unwrap(), None);
     put(&mut store, "k", "2");
-    let kv = store.get(b"k").unwrap();
+    let kv = store.view().get(b"k").unwrap().unwrap();
     assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (5, 5, 1));
 }
 
@@ -210,9 +210,9 @@ fn reads_at_the_compact_revision_work_and_below_it_do_not() {
             ..range("k", "")
         })
     };
-    assert_eq!(at(2), Err(RequestError::Compacted.into()));
+    assert_eq!(at(2), Err(RequestError::Compacted));
     assert_eq!(&at(3).unwrap().kvs[0].value[..], b"2");
-    assert_eq!(at(4), Err(RequestError::FutureRev.into()));
+    assert_eq!(at(4), Err(RequestError::FutureRev));
     assert_eq!(&at(-7).unwrap().kvs[0].value[..], b"2");
 }
 
@@ -246,7 +246,7 @@ fn lone_tombstone_is_restored_into_the_index() {
     compact_fully(&mut store, 3);
     let mut store = restored(history(&store), Some(3), Some(3));
     assert_eq!(rows(&store), [(3, 0, true)]);
-    assert_eq!(store.get(b"k"), None);
+    assert_eq!(store.view().get(b"k").unwrap(), None);
     put(&mut store, "other", "");
     compact_fully(&mut store, 4);
     assert_eq!(
@@ -395,11 +395,11 @@ fn read_only_txn_reads_one_revision_and_rejects_negative_revisions() {
     assert_eq!(response.header.unwrap().revision, 2);
     assert_eq!(
         store.view().read_transaction(&txn(3)),
-        Err(RequestError::FutureRev.into())
+        Err(RequestError::FutureRev)
     );
     assert_eq!(
         store.view().read_transaction(&txn(-2)),
-        Err(RequestError::Compacted.into())
+        Err(RequestError::Compacted)
     );
 }
 

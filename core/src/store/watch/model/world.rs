@@ -12,6 +12,7 @@ use super::super::*;
 use super::{Create, Entry, Step};
 use crate::primitives::types::{LeaseId, Revision};
 use crate::store::mvcc::Store;
+use crate::store::mvcc::{Budget, WriteTxn};
 
 /// An event in the model's history, with the key's previous value.
 #[derive(Clone, Debug)]
@@ -102,7 +103,7 @@ impl World {
                     if earlier.any(|it| it.1.is_some() || value.is_none()) {
                         continue;
                     }
-                    let previous = txn.get(&key);
+                    let previous = current(&mut txn, &key);
                     match value {
                         Some(value) => {
                             txn.put(&key, &vec![*value; usize::from(*value) / 4], LeaseId(0));
@@ -118,7 +119,7 @@ impl World {
                             mod_revision: main,
                             ..Default::default()
                         };
-                        let kv = txn.get(&key).unwrap_or(deleted);
+                        let kv = current(&mut txn, &key).unwrap_or(deleted);
                         history.push(ModelEvent {
                             main,
                             key,
@@ -391,4 +392,9 @@ impl World {
             );
         }
     }
+}
+
+/// Returns the version of `key` that the transaction sees.
+fn current(txn: &mut WriteTxn<'_>, key: &[u8]) -> Option<mvccpb::KeyValue> {
+    Budget::unlimited(|budget| txn.poll_get(key, true, budget)).unwrap()
 }

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::task::{Poll, Waker};
 
 use quorate_core::error::RequestError;
-use quorate_core::internal::CoreError;
 use quorate_core::internal::interface::Response;
 use quorate_core::types::MemberId;
 use quorate_core::watch::StreamId;
@@ -204,8 +203,7 @@ impl World {
             return;
         }
         let view = self.cx.machines.process(member).node.view();
-        let reply = reply.clone().map_err(CoreError::Request);
-        let message = reply.and_then(|response| match call {
+        let message = reply.clone().and_then(|response| match call {
             Call::Read(range) | Call::SerializableRead(range) => {
                 view.read_range(range).map(Message::Range)
             }
@@ -217,7 +215,7 @@ impl World {
         });
         self.transmit(ApplicationEvent::Deliver(
             id,
-            message.unwrap_or_else(|it| Message::Error(it.into_client_error())),
+            message.unwrap_or_else(Message::Error),
         ));
     }
 

@@ -1,8 +1,8 @@
 //! The start of a member that may have no usable data, and the exit of one that has lost state.
 
-use quorate_core::internal::OpenFailure;
 use quorate_core::rejoin::{JOURNAL, Journal};
 use quorate_core::repair::Cause;
+use quorate_core::replica::OpenError;
 use quorate_core::types::MemberId;
 
 use super::safety::{check_amnesia, check_cause, has_promised};
@@ -243,7 +243,7 @@ impl Rejoins {
     }
 }
 
-fn on_rejoin_error(cx: &mut Context, member: MemberId, error: &OpenFailure) -> Checked<Commands> {
+fn on_rejoin_error(cx: &mut Context, member: MemberId, error: &OpenError) -> Checked<Commands> {
     if cx.machines[&member].disk.is_powered_off() {
         cx.count("loses power during a rejoin");
         return Ok(vec![Command::LosePower(member)]);

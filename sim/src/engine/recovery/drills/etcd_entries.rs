@@ -57,7 +57,7 @@ impl Drill<'_> {
         )?;
         let is_named = learner(&solo.node().status()).is_some_and(|it| it.name == "old");
         self.expect(is_named, "a member's name from a v2 entry was lost")?;
-        let has_empty_key = solo.node().view().get(b"").is_some();
+        let has_empty_key = solo.node().view().get(b"").is_ok_and(|it| it.is_some());
         self.expect(!has_empty_key, "a v2 read was applied as a put")
     }
 

@@ -137,7 +137,7 @@ impl Member {
         let all = |store: &Store| -> (Vec<Row>, _) {
             let view = store.view();
             (
-                view.history((0, 0), usize::MAX),
+                view.history((0, 0), usize::MAX).unwrap(),
                 view.compute_hash_kv(Revision(0)),
             )
         };

@@ -155,7 +155,10 @@ fn history_that_a_watch_retains_keeps_replaced_checkpoints_only_beyond_its_share
         let mut member = Member::with_file_backed_values();
         member.offloader.set_budget(CacheBudget::new(budget));
         let view = member.store.view();
-        let (_pin, retained) = (view.pin_current(), view.history((0, 0), usize::MAX));
+        let (_pin, retained) = (
+            view.pin_current(),
+            view.history((0, 0), usize::MAX).unwrap(),
+        );
         for key in ["38", "39", "40"] {
             member.put(key, b"");
             member.store.compact(member.store.revision()).unwrap();
@@ -167,7 +170,7 @@ fn history_that_a_watch_retains_keeps_replaced_checkpoints_only_beyond_its_share
             true => assert!(replaced_bytes > KEYS * VALUE_BYTES),
             false => assert_eq!(replaced_bytes, 0),
         }
-        assert!(view.history((0, 0), KEYS) == retained);
+        assert!(view.history((0, 0), KEYS).unwrap() == retained);
     }
 }
 

@@ -141,6 +141,7 @@ impl Consensus {
         self.wait_until_idle();
         self.follower.node.check_content();
         let rows = self.follower.node.view().history((0, 0), usize::MAX);
+        let rows = rows.expect("no value is damaged");
         let expected = self.oracle.rows(self.oracle.newest());
         expect_equal("Data corruption", "the final history", rows, expected);
         self.checkpointer.stop();

@@ -5,7 +5,6 @@ use std::rc::Rc;
 
 use prost::Message as _;
 use quorate_core::auth::{AuthView, Identity};
-use quorate_core::internal::CoreError;
 use quorate_core::mvcc::{HashKv, RangeCursor, Row, StreamedListing, View};
 use quorate_core::testing::Random;
 use quorate_core::{RequestError, Revision};
@@ -17,6 +16,8 @@ use quorate_sim_threads::scheduler::{exercises, fail, spawn};
 use super::oracle::{Oracle, expect_equal};
 use super::script::{State, USER, key, operation};
 use crate::model::{AuthCaller, Model};
+
+const INTACT: &str = "no value is damaged";
 
 /// The name of a component, and a read that exercises it.
 type Read = (&'static str, fn(&mut Reader));
@@ -111,11 +112,7 @@ impl Reader {
     fn range(&mut self) {
         let request = self.request();
         let expected = |it: State| self.model().range(&request, it.revision, it.compacted);
-        let read = || {
-            self.view
-                .read_range(&request)
-                .map_err(CoreError::into_client_error)
-        };
+        let read = || self.view.read_range(&request);
         self.oracle.check(&|| describe(&request), read, expected);
     }
 
@@ -123,15 +120,11 @@ impl Reader {
     fn paginate(&mut self) {
         let (request, keys) = (self.request(), 1 + self.random.below(8) as i64);
         let mut cursor = RangeCursor::with_first_chunk(request.clone(), 1 << 10, keys);
-        let (mut chunk, window) = self.oracle.observe(|| {
-            cursor
-                .read_chunk(&self.view)
-                .map_err(CoreError::into_client_error)
-        });
+        let (mut chunk, window) = self.oracle.observe(|| cursor.read_chunk(&self.view));
         let mut kvs = Vec::new();
         let got = loop {
             let (header, mut response) = match chunk {
-                Ok((header, rows)) => (header, rows.into_response()),
+                Ok((header, rows)) => (header, rows.decode_all().expect(INTACT)),
                 Err(RequestError::Compacted) if !kvs.is_empty() => {
                     return self.check_canceled(&request, *window.start());
                 }
@@ -145,9 +138,7 @@ impl Reader {
                     ..response
                 });
             }
-            chunk = cursor
-                .read_chunk(&self.view)
-                .map_err(CoreError::into_client_error);
+            chunk = cursor.read_chunk(&self.view);
         };
         self.check_stream(&request, &got, window);
     }
@@ -156,7 +147,8 @@ impl Reader {
         let (key, _) = self.oracle.script.keys.range(&mut self.random);
         let expected = |state: State| self.model().get(&key, state.revision).cloned();
         let name = || format!("a read of key {}", key.escape_ascii());
-        self.oracle.check(&name, || self.view.get(&key), expected);
+        self.oracle
+            .check(&name, || self.view.get(&key).expect(INTACT), expected);
     }
 
     /// A published revision must be readable, and a revision that was read must be published.
@@ -187,25 +179,14 @@ impl Reader {
         }
         let expected = |it: State| self.model().read_txn(&request, it.revision, it.compacted);
         let name = || "a read-only transaction".to_owned();
-        self.oracle.check(
-            &name,
-            || {
-                self.view
-                    .read_transaction(&request)
-                    .map_err(CoreError::into_client_error)
-            },
-            expected,
-        );
+        self.oracle
+            .check(&name, || self.view.read_transaction(&request), expected);
     }
 
     /// Sends a range response to a slow client, while the offloader relocates its unsent values.
     fn stream(&mut self) {
         let request = self.request();
-        let (listed, window) = self.oracle.observe(|| {
-            self.view
-                .list_range(&request)
-                .map_err(CoreError::into_client_error)
-        });
+        let (listed, window) = self.oracle.observe(|| self.view.list_range(&request));
         let got = match listed {
             Err(error) => Err(error),
             Ok(listing) => {
@@ -282,11 +263,9 @@ impl Reader {
             .check(&name, read, |state| has_keys && state.compacted <= revision);
 
         let requested = self.revision();
-        let (got, window) = self.oracle.observe(|| {
-            self.view
-                .compute_hash_kv(Revision(requested))
-                .map_err(CoreError::into_client_error)
-        });
+        let (got, window) = self
+            .oracle
+            .observe(|| self.view.compute_hash_kv(Revision(requested)));
         let name = || format!("HashKV at revision {requested}");
         if let Ok(hash) = got {
             // As in etcd, the hash of a store without keys depends on the timing of compactions.
@@ -356,14 +335,19 @@ impl Reader {
         self.oracle.wait_for_flushes(self.random.below(4));
         if let Some(rows) = pin.history((0, 0), usize::MAX) {
             let subject = "the history under a pin";
-            expect_equal("Inconsistent read", subject, rows, self.oracle.rows(state));
+            expect_equal(
+                "Inconsistent read",
+                subject,
+                rows.expect(INTACT),
+                self.oracle.rows(state),
+            );
         }
         drop(pin);
 
         let first = self.oracle.oldest().revision;
         let (rows, window) = self
             .oracle
-            .observe(|| self.view.history((first, 0), usize::MAX));
+            .observe(|| self.view.history((first, 0), usize::MAX).expect(INTACT));
         if self.view.compact_revision().0 <= first {
             let name = || format!("a scan of the history from revision {first}");
             self.oracle.find(&name, &rows, window, |index| -> Vec<Row> {
