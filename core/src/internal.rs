@@ -2,14 +2,13 @@
 
 pub use crate::files::wal::salvage::{last_intact_index, owner_of};
 pub use crate::machine::node::phases::PhaseStart;
-pub use crate::machine::node::purges::PurgeDelay;
 pub use crate::machine::node::space::plan::{SpaceState, migration_bytes_min, volume_bytes_min};
 pub use crate::machine::node::space::{Shortage, SpaceStatus};
 pub use crate::machine::replica::checkpoints::run_repairing_checkpoint;
 pub use crate::machine::replica::open::open_directory_with;
 pub use crate::maintenance::space::SpaceMonitor;
 pub use crate::maintenance::space::migration::{MissingSpace, check_migration_space};
-pub use crate::protocol::interface::DiskSpace;
+pub use crate::protocol::interface::{DiskSpace, PurgeDelay};
 pub use crate::state::apply::v2_data::{V2DataError, V2Policy};
 pub use crate::store::mvcc::prefixes::{PrefixSet, PrefixSizes};
 pub use crate::store::mvcc::transaction::ListedTxn;

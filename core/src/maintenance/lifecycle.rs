@@ -1,21 +1,8 @@
 //! The decisions that a host makes when it starts or stops a member. The server and the simulator
 //! both call these functions, so that the simulator tests the server's policy and not a copy.
 
-use crate::machine::node::{Node, Recovered, Status};
+use crate::machine::node::Status;
 use crate::primitives::repair::{Cause, is_restored};
-use crate::primitives::types::Time;
-use crate::protocol::interface::Config;
-
-/// Creates the node of a starting member. `advances_ticks` is `--initial-election-tick-advance`,
-/// which also lets a former leader campaign at once.
-pub fn start_node(config: Config, recovered: Recovered, now: Time, advances_ticks: bool) -> Node {
-    if !advances_ticks {
-        return Node::without_tick_advance(config, recovered, now);
-    }
-    let mut node = Node::new(config, recovered, now);
-    node.campaign_on_restart();
-    node
-}
 
 /// Returns whether only an operator may discard the member's data, even with `--auto-rejoin`.
 pub fn needs_operator(cause: &Cause) -> bool {

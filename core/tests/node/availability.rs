@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_core::availability::{Condition, Extension};
-use quorate_core::internal::interface::{Input, Request, Response};
+use quorate_core::internal::interface::{Config, Input, Request, Response};
 use quorate_core::node::Recovered;
 use quorate_core::{MemberId, RequestError, Revision, Ticket};
 
@@ -14,7 +14,10 @@ pub(crate) const CUT: Duration = Duration::from_secs(3600);
 
 /// Starts a cluster that member 1 leads.
 pub(crate) fn mixed_cluster(size: u64, adaptive: &[u64]) -> Cluster {
-    let mut cluster = Cluster::new(size);
+    restart_under_first(Cluster::new(size), adaptive)
+}
+
+fn restart_under_first(mut cluster: Cluster, adaptive: &[u64]) -> Cluster {
     cluster.adaptive = adaptive.to_vec();
     let leader = cluster.restart_all();
     cluster.run_for(SECOND);
@@ -24,7 +27,11 @@ pub(crate) fn mixed_cluster(size: u64, adaptive: &[u64]) -> Cluster {
 }
 
 pub(crate) fn cluster(size: u64) -> Cluster {
-    mixed_cluster(size, &[1, 2, 3, 4, 5])
+    cluster_with(size, |_| {})
+}
+
+pub(crate) fn cluster_with(size: u64, configure: fn(&mut Config)) -> Cluster {
+    restart_under_first(Cluster::with_config(size, configure), &[1, 2, 3, 4, 5])
 }
 
 impl Cluster {

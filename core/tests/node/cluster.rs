@@ -10,8 +10,8 @@ use quorate_core::checkpoint::{self, DATABASE, MemberRecord, SnapshotFileWriter}
 use quorate_core::corruption::{Finding, MemberHash, PeerHash, PeerHashError};
 use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::internal::interface::{
-    APPEND_BYTES_MAX, Applied, Config, GatheredHashes, Input, Output, RequestIds, Response,
-    SnapshotRecord, SpaceCommand, StopReason, Write,
+    Applied, Config, GatheredHashes, Input, Output, RequestIds, Response, SnapshotRecord,
+    SpaceCommand, StopReason, Write,
 };
 use quorate_core::internal::run_repairing_checkpoint;
 use quorate_core::lease;
@@ -69,6 +69,8 @@ pub(crate) struct Cluster {
     pub(crate) delayed: Vec<(Time, raftpb::Message)>,
     /// The members that start with adaptive availability.
     pub(crate) adaptive: Vec<u64>,
+    /// Changes the configuration of each member that starts.
+    pub(crate) configure: Option<fn(&mut Config)>,
     /// The size of each member's volume, if it reports one.
     pub(crate) volumes: BTreeMap<u64, u64>,
     /// The exit reason of each member that has stopped.
@@ -111,6 +113,10 @@ pub(crate) fn member(id: u64) -> MemberRecord {
 
 impl Cluster {
     pub(crate) fn new(size: u64) -> Self {
+        Self::with_config(size, |_| {})
+    }
+
+    pub(crate) fn with_config(size: u64, configure: fn(&mut Config)) -> Self {
         let members: Vec<_> = (1..=size).map(member).collect();
         let mut cluster = Self {
             now: Time(1_000_000_000),
@@ -121,6 +127,7 @@ impl Cluster {
             tick: TICK,
             strict_reconfig_check: true,
             next_ticket: 1 << 32,
+            configure: Some(configure),
             ..Self::default()
         };
         for id in 1..=size {
@@ -134,42 +141,43 @@ impl Cluster {
     }
 
     pub(crate) fn start(&mut self, id: u64, recovered: Recovered) {
-        let mut node = Node::new(self.config(id), recovered, self.now);
-        if self.adaptive.contains(&id) {
-            node.enable_adaptive_availability();
-        }
+        let node = Node::new(self.config(id), recovered, self.now);
         self.nodes.insert(id, node);
     }
 
     pub(crate) fn config(&self, id: u64) -> Config {
-        Config {
-            member: MemberId(id),
-            cluster: ClusterId(7),
+        let mut config = Config {
             seed: 42,
             tick: self.tick,
-            election_ticks: 10,
-            pre_vote: true,
-            request_bytes_max: 1 << 20,
+            adaptive_availability: self.adaptive.contains(&id),
             quota_bytes: self.quota_bytes,
             learners_max: LEARNERS_MAX,
             corrupt_check_interval: Duration::from_secs(u64::from(self.corrupt_check)),
             compact_hash_check_interval: self.compact_hash_check.then_some(Duration::from_secs(1)),
             strict_reconfig_check: self.strict_reconfig_check,
-            lease_checkpoint: false,
             checkpoint_bytes_min: self.checkpoint_bytes_min,
             log_bytes_in_memory_max: self.log_bytes_in_memory_max,
-            append_bytes_max: APPEND_BYTES_MAX,
-            request_timeout: Duration::from_secs(7),
-            name: format!("m{id}"),
             client_urls: vec![format!("http://10.0.0.{id}:2379")],
             request_ids: RequestIds::new(MemberId(id), self.now.0 / 1_000_000, 0, 2),
+            ..Config::minimal(MemberId(id), ClusterId(7))
+        };
+        if let Some(configure) = self.configure {
+            configure(&mut config);
         }
+        config
     }
 
     /// Restarts a member from its disk, discarding its in-memory state.
     pub(crate) fn restart(&mut self, id: u64) {
-        let recovered = self.recovered(id);
-        self.start(id, recovered);
+        self.restart_with(id, |_| {});
+    }
+
+    /// Like [`Self::restart`], with a configuration that lasts until the next restart.
+    pub(crate) fn restart_with(&mut self, id: u64, configure: impl FnOnce(&mut Config)) {
+        let (recovered, mut config) = (self.recovered(id), self.config(id));
+        configure(&mut config);
+        self.nodes
+            .insert(id, Node::new(config, recovered, self.now));
     }
 
     /// Restarts every running member, so that changed `Cluster` settings take effect. Waits for an

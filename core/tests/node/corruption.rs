@@ -20,7 +20,16 @@ use super::cluster::Cluster;
 /// Returns a three-member cluster with a few keys, a checkpoint on each member, and the given
 /// corruption checks enabled.
 fn cluster_with_checks(corrupt_check: bool, compact_hash_check: bool) -> Cluster {
-    let mut cluster = Cluster::new(3);
+    with_checks(Cluster::new(3), corrupt_check, compact_hash_check)
+}
+
+/// Like [`cluster_with_checks`], with members that stop if the others outvote their hash.
+fn self_checking_cluster(corrupt_check: bool, compact_hash_check: bool) -> Cluster {
+    let cluster = Cluster::with_config(3, |it| it.auto_rejoin = true);
+    with_checks(cluster, corrupt_check, compact_hash_check)
+}
+
+fn with_checks(mut cluster: Cluster, corrupt_check: bool, compact_hash_check: bool) -> Cluster {
     (cluster.corrupt_check, cluster.compact_hash_check) = (corrupt_check, compact_hash_check);
     cluster.put_keys(5, "value");
     for id in 1..=3 {
@@ -173,13 +182,12 @@ fn slow_full_checks_do_not_starve_the_compaction_check() {
 
 #[test]
 fn only_the_outvoted_member_stops_even_if_the_alarm_names_another() {
-    let mut cluster = cluster_with_checks(true, false);
+    let mut cluster = self_checking_cluster(true, false);
     corrupt(&mut cluster, 3);
     let leader = cluster.wait_for_leader();
     if leader != 3 {
         cluster.assert_transfers(leader, 3);
     }
-    (1..=3).for_each(|id| cluster.node(id).stop_if_diverged());
     let reason = cluster.wait_for_exit(3).to_string();
     assert!(reason.contains("a quorum of voters has"), "{reason}");
     cluster.run_for(Duration::from_secs(10));
@@ -189,7 +197,7 @@ fn only_the_outvoted_member_stops_even_if_the_alarm_names_another() {
 
 #[test]
 fn a_member_is_outvoted_although_it_has_no_revision_after_its_compaction() {
-    let mut cluster = cluster_with_checks(false, true);
+    let mut cluster = self_checking_cluster(false, true);
     let (leader, diverged) = (cluster.leader(), cluster.follower());
     cluster.wait_until_caught_up(diverged);
     cluster.checkpoint(diverged);
@@ -201,7 +209,6 @@ fn a_member_is_outvoted_although_it_has_no_revision_after_its_compaction() {
     assert_eq!(cluster.node(diverged).view().revision(), Revision(6));
     assert_eq!(cluster.node(leader).view().revision(), Revision(7));
 
-    (1..=3).for_each(|id| cluster.node(id).stop_if_diverged());
     let reason = cluster.wait_for_exit(diverged).to_string();
     assert!(reason.contains("a quorum of voters has"), "{reason}");
     cluster.run_for(Duration::from_secs(10));
@@ -210,10 +217,11 @@ fn a_member_is_outvoted_although_it_has_no_revision_after_its_compaction() {
 
 #[test]
 fn a_leader_that_checks_itself_clears_the_alarm_only_once_all_members_agree() {
-    let mut cluster = cluster_with_checks(true, false);
+    let mut cluster = self_checking_cluster(true, false);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let intact = cluster.disk(follower).files.copy();
-    cluster.node(leader).stop_if_diverged();
+    // The follower restarts without `auto_rejoin`, so it does not stop.
+    cluster.configure = None;
     corrupt(&mut cluster, follower);
     wait_for_alarm(&mut cluster, follower);
     for _ in 0..500 {

@@ -88,7 +88,9 @@ fn apply_latency_is_reported_only_with_a_stopwatch() {
     let mut cluster = Cluster::new(1);
     cluster.put(1, "a", "1").unwrap();
     assert_eq!(cluster.latencies, []);
-    cluster.node(1).set_stopwatch(ticks);
+    cluster.restart_with(1, |it| it.stopwatch = Some(ticks));
+    cluster.wait_until_published(1);
+    cluster.latencies.clear();
     cluster.put(1, "a", "2").unwrap();
     cluster.flush(1);
     let applied = cluster.latencies;

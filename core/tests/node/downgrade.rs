@@ -42,7 +42,7 @@ impl Cluster {
     fn with_current_storage_version() -> Self {
         let mut cluster = Self::new(1);
         assert_eq!(cluster.status(1).storage_version, None);
-        cluster.node(1).keep_storage_version_current();
+        cluster.restart_with(1, |it| it.keeps_storage_version_current = true);
         assert_eq!(cluster.wait_for_storage_version(1, 7).unwrap(), "3.7.0");
         cluster
     }
@@ -170,7 +170,8 @@ fn an_old_checkpoint_does_not_count_while_the_wal_has_entries_of_a_newer_version
 fn a_downgrade_checkpoint_whose_wal_record_was_lost_is_written_again() {
     let mut cluster = Cluster::with_current_storage_version();
     let (time, bytes) = (Duration::from_secs(600), u64::MAX);
-    cluster.node(1).set_purge_delay(PurgeDelay { time, bytes });
+    cluster.restart_with(1, |it| it.purge_delay = PurgeDelay { time, bytes });
+    cluster.wait_until_published(1);
     let old_record = cluster.disk(1).snapshot_record.clone();
     cluster.downgrade_to("3.6.0");
     cluster.wait_for_storage_version(1, 6);
@@ -182,7 +183,8 @@ fn a_downgrade_checkpoint_whose_wal_record_was_lost_is_written_again() {
 
 #[test]
 fn a_checkpoint_suits_etcd_3_6_while_the_cluster_version_is_undecided_or_older() {
-    let (mut cluster, leader) = Cluster::with_leader(3);
+    let mut cluster = Cluster::with_config(3, |it| it.keeps_storage_version_current = true);
+    let leader = cluster.leader();
     cluster.call(leader, Request::Checkpoint).unwrap();
     assert_eq!(
         cluster.wait_for_storage_version(leader, 6).unwrap(),
@@ -190,6 +192,5 @@ fn a_checkpoint_suits_etcd_3_6_while_the_cluster_version_is_undecided_or_older()
     );
     let (other, last) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.report_versions([(other, "3.5.0"), (last, "3.5.0")]);
-    cluster.node(leader).keep_storage_version_current();
     assert_eq!(cluster.wait_for_storage_version(leader, 5), None);
 }

@@ -2,22 +2,22 @@
 
 use std::time::Duration;
 
-use quorate_core::internal::interface::{Config, Input, Output};
-use quorate_core::node::{Node, Recovered};
-use quorate_core::{MemberId, Time};
+use quorate_core::MemberId;
+use quorate_core::internal::interface::{Input, Output};
+use quorate_core::node::Node;
 use quorate_proto::raftpb::MessageType;
 
 use super::cluster::{Cluster, TICK};
 
 const HALF_ELECTION_TIMEOUT: Duration = TICK.saturating_mul(5);
 
-/// Restarts a member with the constructor `new_node`, delivers no messages to it, and returns the
-/// number of Raft ticks until it requests pre-votes.
-fn ticks_until_pre_vote(new_node: fn(Config, Recovered, Time) -> Node) -> u32 {
+/// Restarts a member that receives no messages, and returns the number of Raft ticks until it
+/// requests pre-votes.
+fn ticks_until_pre_vote(advances_ticks: bool) -> u32 {
     let mut cluster = Cluster::new(3);
-    let recovered = cluster.recovered(1);
+    cluster.restart_with(1, |it| it.advances_election_ticks = advances_ticks);
     let mut now = cluster.now;
-    let mut node = new_node(cluster.config(1), recovered, now);
+    let node = cluster.node(1);
     let mut outputs = Vec::new();
     let is_pre_vote = |output: &Output| matches!(output, Output::Send { message, .. } if message.r#type() == MessageType::MsgPreVote);
     for tick in 0..100 {
@@ -33,23 +33,22 @@ fn ticks_until_pre_vote(new_node: fn(Config, Recovered, Time) -> Node) -> u32 {
 
 #[test]
 fn tick_advance_shortens_the_first_election_timeout() {
-    let with_advance = ticks_until_pre_vote(Node::new);
-    let without_advance = ticks_until_pre_vote(Node::without_tick_advance);
-    // An election timeout is 10 to 19 ticks. `Node::new` skips nine of them at startup, like etcd's
-    // `--initial-election-tick-advance`.
+    let with_advance = ticks_until_pre_vote(true);
+    let without_advance = ticks_until_pre_vote(false);
+    // An election timeout is 10 to 19 ticks. The advance skips nine of them, as in etcd.
     assert!(
         with_advance < 10 && without_advance >= 10,
         "{with_advance} ticks with tick advance, {without_advance} without"
     );
 }
 
-/// Restarts a member as the server does: if the member was probably the leader, it campaigns
-/// without waiting for an election timeout.
+/// Restarts a member that campaigns at once if it was probably the leader, and otherwise waits for
+/// a whole election timeout.
 fn restart(cluster: &mut Cluster, id: u64) {
-    let recovered = cluster.recovered(id);
-    let mut node = Node::without_tick_advance(cluster.config(id), recovered, cluster.now);
-    node.campaign_on_restart();
-    cluster.nodes.insert(id, node);
+    cluster.restart_with(id, |config| {
+        config.advances_election_ticks = false;
+        config.campaigns_on_restart = true;
+    });
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::LeaseId;
 use quorate_core::checkpoint::DATABASE;
-use quorate_core::internal::interface::{Input, MemoryPressure, Request, Response};
+use quorate_core::internal::interface::{Config, Input, MemoryPressure, Request, Response};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
 
@@ -28,12 +28,14 @@ fn fill(cluster: &mut Cluster, lease: i64) {
 
 /// Returns a cluster in which a request that visits all keys takes about five simulated seconds.
 fn slow_cluster() -> (Cluster, u64) {
-    let (mut cluster, leader) = Cluster::with_leader(3);
+    filled_cluster(|it| it.rows_per_flush = NonZeroUsize::new(10).unwrap())
+}
+
+fn filled_cluster(configure: fn(&mut Config)) -> (Cluster, u64) {
+    let mut cluster = Cluster::with_config(3, configure);
+    let leader = cluster.leader();
     cluster.grant(leader, LEASE, 3600);
     fill(&mut cluster, LEASE);
-    for node in cluster.nodes.values_mut() {
-        node.set_rows_per_flush(NonZeroUsize::new(10).unwrap());
-    }
     (cluster, leader)
 }
 
@@ -180,10 +182,19 @@ fn checkpoint_does_not_depend_on_the_progress_of_a_compaction() {
 
 #[test]
 fn request_times_out_between_two_steps_of_its_apply() {
-    let (mut cluster, leader) = slow_cluster();
-    let ticket = cluster.propose(leader, |it| it.delete_range = Some(delete_all()));
-    cluster.run_until("a backlog", |it| it.nodes[&leader].has_apply_backlog());
-    cluster.node(leader).set_rows_per_flush(NonZeroUsize::MAX);
+    let start = || {
+        let (mut cluster, leader) = slow_cluster();
+        let ticket = cluster.propose(leader, |it| it.delete_range = Some(delete_all()));
+        cluster.run_until("a backlog", |it| it.nodes[&leader].has_apply_backlog());
+        (cluster, leader, ticket)
+    };
+    // An identical cluster shows which flush is the last, so that the timeout comes just before it.
+    let ((mut ahead, ..), (mut cluster, leader, ticket)) = (start(), start());
+    ahead.node(leader).flush_outputs(&mut Vec::new());
+    while ahead.node(leader).has_apply_backlog() {
+        ahead.node(leader).flush_outputs(&mut Vec::new());
+        cluster.node(leader).flush_outputs(&mut Vec::new());
+    }
     cluster.now = cluster.now.after(cluster.config(leader).request_timeout);
     cluster.handle(leader, Input::Wake);
     let error = cluster.response(ticket).unwrap_err();
@@ -192,8 +203,10 @@ fn request_times_out_between_two_steps_of_its_apply() {
 
 #[test]
 fn alarm_that_is_applied_after_the_request_timeout_still_ends_by_itself() {
-    let (mut cluster, leader) = slow_cluster();
-    cluster.node(leader).set_rows_per_flush(NonZeroUsize::MIN);
+    let (mut cluster, leader) =
+        filled_cluster(|it| it.rows_per_flush = NonZeroUsize::new(2).unwrap());
+    let follower = cluster.follower();
+    cluster.restart_with(follower, |it| it.rows_per_flush = NonZeroUsize::MAX);
     cluster.start_put(leader, "a", "b");
     cluster.propose(leader, |it| it.delete_range = Some(delete_all()));
     cluster.handle(leader, Input::AlarmRecorded(true));
@@ -202,9 +215,7 @@ fn alarm_that_is_applied_after_the_request_timeout_still_ends_by_itself() {
     cluster.handle(leader, Input::MemoryMeasured(MemoryPressure::None));
     cluster.run_for(2 * cluster.config(leader).request_timeout);
     assert!(cluster.node(leader).has_apply_backlog());
-    let follower = cluster.follower();
     assert!(!cluster.status(follower).alarms.is_empty());
-    cluster.node(leader).set_rows_per_flush(NonZeroUsize::MAX);
     cluster.run_until("the alarm's end", |it| {
         it.status(follower).alarms.is_empty()
     });

@@ -60,8 +60,7 @@ fn the_placeholder_is_not_complete_and_never_replaces_a_checkpoint() {
     let freshness = checkpoint::freshness(disk.bytes(DATABASE).into());
     assert_eq!(freshness.unwrap(), Freshness::Unknown);
 
-    let mut cluster = Cluster::new(1);
-    cluster.node(1).keep_storage_version_current();
+    let mut cluster = Cluster::with_config(1, |it| it.keeps_storage_version_current = true);
     cluster.run_until("a checkpoint", |it| it.status(1).storage_version.is_some());
     let disk = &mut cluster.disk(1).files;
     let before = disk.bytes(DATABASE);

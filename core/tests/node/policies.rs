@@ -3,19 +3,13 @@
 
 use std::time::Duration;
 
-use quorate_core::policy::{Policies, Step};
+use quorate_core::policy::Step;
 use quorate_core::{MemberId, RequestError};
 
 use super::cluster::{Cluster, TICK};
 use super::members::{add, promote};
 
 impl Cluster {
-    pub(crate) fn set_policies(&mut self, policies: Policies) {
-        for node in self.nodes.values_mut() {
-            node.set_policies(policies);
-        }
-    }
-
     /// Runs the cluster, starting one put per step, until `done` returns true. The puts are needed
     /// because a leader can detect a slow disk only while it writes entries.
     fn run_with_writes_until(&mut self, condition: &str, mut done: impl FnMut(&mut Self) -> bool) {
@@ -49,25 +43,23 @@ fn learner_is_promoted_automatically() {
     cluster.join(4);
     cluster.run_for(Duration::from_secs(20));
     assert!(cluster.status(4).is_learner);
-    cluster.set_policies(Policies {
-        promote_learners_after: Duration::from_secs(3),
-        ..Policies::default()
-    });
+    cluster.configure = Some(|it| it.policies.promote_learners_after = Duration::from_secs(3));
+    cluster.restart_all();
+    cluster.connect_all();
     cluster.run_until("the learner votes", |cluster| !cluster.status(4).is_learner);
     assert_eq!(cluster.take_steps(), [Step::Promote(MemberId(4))]);
 }
 
 #[test]
 fn standby_learner_replaces_a_failed_member() {
-    let (mut cluster, leader) = Cluster::with_leader(3);
+    let mut cluster = Cluster::with_config(3, |it| {
+        it.policies.replace_members_after = Duration::from_secs(5)
+    });
+    let leader = cluster.leader();
     cluster.connect_all();
     cluster.change_members(leader, add(4, true)).unwrap();
     cluster.join(4);
     cluster.connect_all();
-    cluster.set_policies(Policies {
-        replace_members_after: Duration::from_secs(5),
-        ..Policies::default()
-    });
     let lost = leader % 3 + 1;
     cluster.nodes.remove(&lost);
     for id in cluster.ids() {
@@ -89,11 +81,7 @@ fn standby_learner_replaces_a_failed_member() {
 
 #[test]
 fn leader_with_a_stalled_disk_transfers_leadership() {
-    let mut cluster = Cluster::new(3);
-    cluster.set_policies(Policies {
-        leave_slow_disk_after: TICK * 5,
-        ..Policies::default()
-    });
+    let mut cluster = Cluster::with_config(3, |it| it.policies.leave_slow_disk_after = TICK * 5);
     let leader = cluster.leader();
     cluster.stalled_disks.push(leader);
     cluster.run_with_writes_until("another leader", |cluster| {

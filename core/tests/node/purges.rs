@@ -14,8 +14,7 @@ const DELAY: PurgeDelay = PurgeDelay {
 
 /// Returns a member with two checkpoints, whose WAL is still complete.
 fn checkpointed() -> Cluster {
-    let mut cluster = Cluster::new(1);
-    cluster.node(1).set_purge_delay(DELAY);
+    let mut cluster = Cluster::with_config(1, |it| it.purge_delay = DELAY);
     cluster.volumes = [(1, 1 << 30)].into();
     for _ in 0..2 {
         cluster.put_keys(10, &"v".repeat(4000));

@@ -124,8 +124,7 @@ fn replayed_request_that_outlasts_a_compaction_raises_no_alarm() {
     // The next write makes the transaction's commit durable, so the replay includes it.
     cluster.put(leader, "last", "").unwrap();
     let follower = leader % 3 + 1;
-    cluster.restart(follower);
-    cluster.node(follower).set_rows_per_flush(NonZeroUsize::MIN);
+    cluster.restart_with(follower, |it| it.rows_per_flush = NonZeroUsize::MIN);
     cluster.run_for(Duration::from_secs(5));
     assert!(cluster.status(leader).alarms.is_empty());
 }

@@ -148,15 +148,15 @@ fn removed_leader_serves_no_reads_when_one_voter_remains() {
 fn only_a_sole_member_that_has_caught_up_skips_read_index() {
     let (mut cluster, id) = Cluster::with_leader(1);
     cluster.put(id, "key", "value").unwrap();
-    assert!(cluster.node(id).can_skip_read_index());
+    assert!(cluster.status(id).can_skip_read_index);
     cluster.restart(id);
-    assert!(!cluster.node(id).can_skip_read_index());
+    assert!(!cluster.status(id).can_skip_read_index);
     cluster.run_until("the member skips ReadIndex", |it| {
-        it.nodes[&id].can_skip_read_index()
+        it.status(id).can_skip_read_index
     });
     assert_eq!(cluster.read_locally(id, "key").as_deref(), Some("value"));
     // A learner can apply an entry before the leader does.
     cluster.wait_until_published(id);
     cluster.change_members(id, add(2, true)).unwrap();
-    assert!(!cluster.node(id).can_skip_read_index());
+    assert!(!cluster.status(id).can_skip_read_index);
 }

@@ -6,7 +6,6 @@ use quorate_core::checkpoint::DATABASE;
 use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::internal::interface::StopReason;
 use quorate_core::node::{LogContents, Recovered};
-use quorate_core::policy::Policies;
 use quorate_core::repair::Cause;
 use quorate_core::{Term, lease};
 use quorate_proto::etcdserverpb as pb;
@@ -27,7 +26,7 @@ impl Cluster {
 
     /// Returns three members. The first leads and has a wrong value.
     fn with_diverged_leader() -> Self {
-        let mut cluster = Self::new(3);
+        let mut cluster = Self::with_config(3, |it| it.auto_rejoin = true);
         cluster.put(1, "key", "value").unwrap();
         cluster.checkpoint(1);
         corrupt(&mut cluster, 1);
@@ -37,12 +36,17 @@ impl Cluster {
     }
 
     fn led_by_first(size: u64) -> Self {
-        let (mut cluster, leader) = Self::with_leader(size);
-        if leader != 1 {
-            cluster.assert_transfers(leader, 1);
-        }
-        cluster.connect_all();
+        let mut cluster = Self::new(size);
+        cluster.make_first_lead();
         cluster
+    }
+
+    fn make_first_lead(&mut self) {
+        let leader = self.leader();
+        if leader != 1 {
+            self.assert_transfers(leader, 1);
+        }
+        self.connect_all();
     }
 }
 
@@ -173,10 +177,6 @@ fn a_disputed_leader_replaces_no_member_even_without_an_alarm() {
 #[test]
 fn a_disputed_leader_sends_no_snapshot_that_would_outvote_the_correct_member() {
     let mut cluster = Cluster::with_diverged_leader();
-    cluster
-        .nodes
-        .values_mut()
-        .for_each(|it| it.stop_if_diverged());
     cluster.partitioned = vec![3];
     cluster.put_keys(30, &"v".repeat(100_000));
     let alarm = pb::AlarmRequest {
@@ -198,11 +198,10 @@ fn a_disputed_leader_sends_no_snapshot_that_would_outvote_the_correct_member() {
 
 #[test]
 fn a_rejoin_does_not_make_the_leader_remove_a_stopped_voter() {
-    let mut cluster = Cluster::led_by_first(5);
-    cluster.set_policies(Policies {
-        replace_members_after: Duration::from_secs(4),
-        ..Policies::default()
+    let mut cluster = Cluster::with_config(5, |it| {
+        it.policies.replace_members_after = Duration::from_secs(4)
     });
+    cluster.make_first_lead();
     cluster.nodes.remove(&5);
     cluster.set_connected(1, 5, false);
     cluster.run_for(Duration::from_secs(10));

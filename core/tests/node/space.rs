@@ -13,7 +13,7 @@ use quorate_core::internal::interface::{
 use quorate_core::internal::{DiskSpace, PurgeDelay, Shortage, SpaceState};
 use quorate_proto::etcdserverpb as pb;
 
-use super::availability::{CUT, cluster};
+use super::availability::{CUT, cluster, cluster_with};
 use super::cluster::Cluster;
 use super::members::{add, promote};
 
@@ -84,15 +84,14 @@ fn equal_volumes_raise_an_alarm_that_ends_after_a_deletion() {
 
 #[test]
 fn one_small_volume_stops_only_its_member_until_the_data_shrinks() {
-    let mut cluster = cluster(3);
-    cluster.volumes = [(1, SMALL), (2, 100 * SMALL), (3, 100 * SMALL)].into();
     // The WAL that the leader keeps for copies must not hold back the snapshot.
-    for node in cluster.nodes.values_mut() {
-        node.set_purge_delay(PurgeDelay {
+    let mut cluster = cluster_with(3, |it| {
+        it.purge_delay = PurgeDelay {
             time: 600 * SECOND,
             bytes: u64::MAX,
-        });
-    }
+        }
+    });
+    cluster.volumes = [(1, SMALL), (2, 100 * SMALL), (3, 100 * SMALL)].into();
     for number in 0..150 {
         cluster.put(2, &format!("key{number}"), &value()).unwrap();
     }
@@ -320,8 +319,7 @@ fn an_alarm_that_arrives_long_after_its_shortage_still_ends() {
         cluster.handle(3, Input::MemoryMeasured(MemoryPressure::None));
         cluster.delays.clear();
         if restarts {
-            cluster.restart(3);
-            cluster.node(3).adopt_alarm();
+            cluster.restart_with(3, |it| it.owns_space_alarm = true);
         }
         cluster.put(1, "key", "value").unwrap();
         cluster.run_for(2 * cluster.config(3).request_timeout);
@@ -332,8 +330,7 @@ fn an_alarm_that_arrives_long_after_its_shortage_still_ends() {
 }
 
 /// Returns a cluster whose member 3 has space for more entries, but not for a checkpoint.
-fn cluster_with_an_overdrawn_follower() -> Cluster {
-    let mut cluster = cluster(3);
+fn with_an_overdrawn_follower(mut cluster: Cluster) -> Cluster {
     cluster.put_keys(80, &value());
     cluster.run_for(SECOND);
     cluster.checkpoint(3);
@@ -372,7 +369,7 @@ fn every_full_state_ends_when_space_returns_or_data_is_deleted() {
     use SpaceState::*;
     for state in [Full, Overdrawn, Aside, LastResort] {
         for deletes in [false, true] {
-            let mut cluster = cluster_with_an_overdrawn_follower();
+            let mut cluster = with_an_overdrawn_follower(cluster(3));
             match state {
                 Full => {
                     cluster.volumes = [(3, cluster.status(3).size_bytes * 22 / 10 + 30_000)].into()
@@ -399,7 +396,7 @@ fn every_full_state_ends_when_space_returns_or_data_is_deleted() {
 
 #[test]
 fn a_follower_that_no_snapshot_fits_keeps_storing_entries() {
-    let mut cluster = cluster_with_an_overdrawn_follower();
+    let mut cluster = with_an_overdrawn_follower(cluster(3));
     cluster.churn(20);
     cluster.wait_until_caught_up(3);
     cluster.checkpoint(1);
@@ -411,11 +408,11 @@ fn a_follower_that_no_snapshot_fits_keeps_storing_entries() {
 fn a_member_that_only_its_wal_keeps_full_rejoins_if_it_may_and_is_not_needed() {
     for bits in 0..8 {
         let [may_rejoin, has_peer, data_fits] = [1, 2, 4].map(|it| bits & it != 0);
-        let mut cluster = cluster_with_an_overdrawn_follower();
+        let mut cluster = with_an_overdrawn_follower(match may_rejoin {
+            true => cluster_with(3, |it| it.auto_rejoin = true),
+            false => cluster(3),
+        });
         cluster.churn(80);
-        if may_rejoin {
-            cluster.node(3).enable_rejoin_for_space();
-        }
         cluster.nodes.retain(|id, _| has_peer || *id != 2);
         if data_fits {
             cluster.volumes = [(3, cluster.status(3).size_bytes * 22 / 10 + 45_000)].into();
@@ -500,8 +497,7 @@ fn the_marker_of_an_older_version_ends_its_alarm() {
     let mut cluster = Cluster::new(1);
     // Version 0.1.2 raises its alarm with the same entry as an operator.
     cluster.set_no_space(1, 1, true);
-    cluster.restart(1);
-    cluster.node(1).adopt_alarm();
+    cluster.restart_with(1, |it| it.owns_space_alarm = true);
     cluster.run_for(5 * SECOND);
     assert!(!cluster.has_alarm(1));
     assert!(

@@ -120,7 +120,7 @@ impl Worker for Consensus {
 
 impl Consensus {
     pub(crate) fn new(
-        mut node: Node,
+        node: Node,
         clock: Clock,
         state: Arc<ServerState>,
         sinks: OutputSinks,
@@ -133,7 +133,6 @@ impl Consensus {
         let published = node.status();
         events::log_election(state.member, None, &published);
         events::log_alarms(&[], &published.alarms);
-        node.set_stopwatch(stopwatch);
         let space = node.space();
         state.vitals.space.publish(space);
         Self {
@@ -187,7 +186,7 @@ impl Consensus {
         self.apply_token_changes(&mut outputs);
         self.submit_wal_work(&mut outputs);
         self.publish();
-        let can_skip = self.node.can_skip_read_index();
+        let can_skip = self.published.can_skip_read_index;
         let skips_read_index = &self.state.skips_read_index;
         skips_read_index.store(can_skip, Ordering::Release);
         space::publish(self.node.space(), &mut self.space, &self.state);
@@ -200,8 +199,7 @@ impl Consensus {
         };
         let compacted_size = &self.state.compacted_size_bytes;
         compacted_size.store(size, Ordering::Release);
-        let (leases, _) = self.node.leases().size_hint();
-        self.state.metrics.checks.leases.set(leases as i64);
+        self.state.metrics.checks.leases.set(counts.leases as i64);
         self.heartbeats.after_step(now, counts.heartbeats_late);
         if let Some(took) = self.state.metrics.work.publish(counts) {
             lines::finished_compaction(self.state.view.compact_revision(), took);

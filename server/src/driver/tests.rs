@@ -31,13 +31,15 @@ fn follower(state: &Arc<ServerState>) -> Consensus {
     let mut config = config("");
     // Prevent an election timeout, however slow the test machine is.
     config.heartbeat_interval = Duration::from_secs(3600);
+    config.initial_election_tick_advance = false;
+    config.repair.adaptive_availability = false;
     let members = [MEMBER, LEADER, MemberId(3)].map(|id| MemberRecord {
         id,
         ..MemberRecord::default()
     });
     let recovered = Recovered::fresh(&members, lease_config(&config));
     let ids = RequestIds::new(MEMBER, 0, 0, 1);
-    let config = node_config(&config, METADATA, ids);
+    let config = node_config(&config, METADATA, ids, false);
     let clock = Clock::start();
     let identity = Identity {
         member: MEMBER,
@@ -61,7 +63,7 @@ fn follower(state: &Arc<ServerState>) -> Consensus {
         stop: unbounded_channel().0,
     };
     let wal_queue = Arc::clone(&sinks.wal);
-    let node = Node::without_tick_advance(config, recovered, clock.now());
+    let node = Node::new(config, recovered, clock.now());
     let mut consensus = Consensus::new(node, clock, Arc::clone(state), sinks);
     let message = Message {
         r#type: MessageType::MsgHeartbeat.into(),

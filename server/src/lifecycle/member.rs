@@ -23,7 +23,6 @@ use quorate_core::internal::V2Policy;
 use quorate_core::internal::interface::{self, Input, RequestIds, SpaceCommand, StopReason};
 use quorate_core::internal::{PurgeDelay, SpaceMonitor};
 use quorate_core::lease;
-use quorate_core::lifecycle::start_node;
 use quorate_core::node::Node;
 use quorate_core::replica::{self, Copied, Replica};
 use quorate_core::scrub::Scrubber;
@@ -177,24 +176,13 @@ impl Member {
         let io_count = crate::state::io_thread_count();
         let tickets = TicketSlots::new(metadata, ids_start_ms, io_count);
         let clock = Clock::start();
-        let node_config = node_config(config, metadata, tickets.node_generator());
-        let advances_ticks = config.initial_election_tick_advance;
-        if !advances_ticks {
+        let ids = tickets.node_generator();
+        let node_config = node_config(config, metadata, ids, SpaceMonitor::owns_alarm(&disk));
+        if !config.initial_election_tick_advance {
             lines::skipping_tick_advance(config.election_ticks);
         }
-        let mut node = start_node(node_config, recovered, clock.now(), advances_ticks);
+        let mut node = Node::new(node_config, recovered, clock.now());
         let (recovered_index, _) = node.status().last;
-        node.set_policies(config.policies);
-        node.set_purge_delay(purge_delay(config));
-        node.keep_storage_version_current();
-        if config.repair.adaptive_availability {
-            node.enable_adaptive_availability();
-        }
-        if config.repair.auto_rejoin {
-            node.stop_if_diverged();
-            node.enable_rejoin_for_space();
-            node.pre_vote_at_bootstrap();
-        }
         if let Some(peer) = mismatched_peer {
             node.handle_input(clock.now(), Input::HashMismatch(peer));
         }
@@ -352,7 +340,7 @@ impl LoopPartsFactory {
 
 impl Driver {
     fn start<D: SharedDisk>(
-        mut node: Node,
+        node: Node,
         replica: Replica<D>,
         disk: D,
         factory: &LoopPartsFactory,
@@ -391,9 +379,6 @@ impl Driver {
         let mut planned = replica.wal_options().clone();
         planned.segment_bytes = planned_segment_bytes(planned.segment_bytes);
         let monitor = SpaceMonitor::new(disk.clone(), planned);
-        if monitor.owns_alarm() {
-            node.adopt_alarm();
-        }
         let consensus = Consensus::new(node, factory.parts.clock, Arc::clone(&state), sinks);
         let (wal_inbox, wal_state) = (Arc::clone(&inbox), Arc::clone(&state));
         let writer =
@@ -574,6 +559,7 @@ pub(crate) fn node_config(
     config: &MemberConfig,
     metadata: Metadata,
     request_ids: RequestIds,
+    owns_space_alarm: bool,
 ) -> interface::Config {
     interface::Config {
         member: metadata.member,
@@ -582,6 +568,11 @@ pub(crate) fn node_config(
         tick: config.heartbeat_interval,
         election_ticks: config.election_ticks,
         pre_vote: config.pre_vote,
+        advances_election_ticks: config.initial_election_tick_advance,
+        campaigns_on_restart: config.initial_election_tick_advance,
+        adaptive_availability: config.repair.adaptive_availability,
+        auto_rejoin: config.repair.auto_rejoin,
+        policies: config.policies,
         request_bytes_max: config.max_request_bytes,
         quota_bytes: config.quota_bytes,
         learners_max: config.max_learners,
@@ -593,11 +584,16 @@ pub(crate) fn node_config(
             .then_some(config.compact_hash_check_interval),
         lease_checkpoint: config.gates.enabled("LeaseCheckpoint"),
         checkpoint_bytes_min: config.tuning.checkpoint_bytes_min,
+        keeps_storage_version_current: true,
+        purge_delay: purge_delay(config),
+        owns_space_alarm,
+        rows_per_flush: interface::ROWS_PER_FLUSH,
         log_bytes_in_memory_max: config.tuning.log_bytes_in_memory_max,
         append_bytes_max: tunable("append", interface::APPEND_BYTES_MAX as usize, 200) as u64,
         request_timeout: config.request_timeout(),
         name: config.name.clone(),
         client_urls: texts(&config.advertise_client_urls),
         request_ids,
+        stopwatch: Some(host::clock::stopwatch),
     }
 }

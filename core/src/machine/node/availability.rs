@@ -11,7 +11,7 @@ use crate::decisions::availability::{Availability, Condition, Extension};
 use crate::decisions::policy::health::{HealthMonitor, LocalSample, Report, is_hung};
 use crate::machine::node::space::plan::SpaceState;
 use crate::primitives::types::{MemberId, Term};
-use crate::protocol::interface::Output;
+use crate::protocol::interface::{Config, Output};
 
 const REPORTS_PER_ELECTION_TIMEOUT: u32 = 5;
 
@@ -25,6 +25,17 @@ pub(super) struct Adaptive {
 }
 
 impl Adaptive {
+    pub(super) fn new(config: &Config) -> Self {
+        let ticks_per_round = (config.election_ticks / REPORTS_PER_ELECTION_TIMEOUT).max(1);
+        let interval = config.tick * ticks_per_round;
+        Self {
+            monitor: HealthMonitor::new(config.member, interval, config.election_timeout()),
+            ticks_per_round,
+            ticks_until_round: 0,
+            status: Availability::default(),
+        }
+    }
+
     pub(super) fn on_tick(&mut self) {
         self.ticks_until_round = self.ticks_until_round.saturating_sub(1);
     }
@@ -48,20 +59,6 @@ impl Adaptive {
 }
 
 impl Node {
-    /// Enables [`crate::decisions::availability`]. Call this before the first input.
-    pub fn enable_adaptive_availability(&mut self) {
-        let config = &self.cx.config;
-        let ticks_per_round = (config.election_ticks / REPORTS_PER_ELECTION_TIMEOUT).max(1);
-        let interval = config.tick * ticks_per_round;
-        self.adaptive = Some(Adaptive {
-            monitor: HealthMonitor::new(config.member, interval, config.election_timeout()),
-            ticks_per_round,
-            ticks_until_round: 0,
-            status: Availability::default(),
-        });
-        self.cx.consensus.enable_adaptive_availability();
-    }
-
     pub(super) fn on_peer_disconnected(&mut self, peer: MemberId) {
         self.reconfiguration.on_peer_disconnected(peer);
         self.cx.consensus.on_connection_lost(peer);
@@ -85,7 +82,7 @@ impl Node {
     }
 
     /// Returns the member's condition and its counters. Without
-    /// [`Self::enable_adaptive_availability`], the node detects only [`Condition::DiskHung`].
+    /// [`Config::adaptive_availability`], the node detects only [`Condition::DiskHung`].
     pub fn availability(&self) -> Availability {
         let cx = &self.cx;
         let status = match &self.adaptive {

@@ -19,8 +19,6 @@ use crate::state::apply::kv::ResponseMode;
 use crate::state::apply::{Applying, entry};
 use crate::store::mvcc::Budget;
 
-/// The number of rows that one flush may scan or delete, which takes a millisecond or two.
-const ROWS_PER_FLUSH: usize = 4096;
 /// Each entry adds this many rows to the budget, so that ordinary requests never use it up.
 const ROWS_PER_ENTRY: usize = 32;
 
@@ -53,23 +51,17 @@ pub(super) struct PausedRequest {
     pub(super) was_compacting: bool,
 }
 
-impl Default for Backlog {
-    fn default() -> Self {
+impl Backlog {
+    pub(super) fn new(rows_per_flush: usize) -> Self {
         Self {
-            rows_per_flush: ROWS_PER_FLUSH,
-            budget: Budget::new(ROWS_PER_FLUSH),
+            rows_per_flush,
+            budget: Budget::new(rows_per_flush),
             paused: None,
             request: None,
             waiting: Vec::new(),
             last: Index(0),
             revocations: BTreeMap::new(),
         }
-    }
-}
-
-impl Backlog {
-    pub(super) fn set_rows_per_flush(&mut self, rows: usize) {
-        self.rows_per_flush = rows;
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -381,7 +381,7 @@ impl Checkpoints {
             DamagedData::Segment(next_first) if next_first <= index => Some(next_first.next()),
             _ => None,
         });
-        let purge_before = segments.fold(self.purges.schedule(cx.now, purge_before), Index::max);
+        let purge_before = segments.fold(self.purges.schedule(cx, purge_before), Index::max);
         self.forget_repaired_damage();
         cx.consensus
             .write_snapshot_record(record, purge_before, &mut cx.out);

@@ -65,6 +65,7 @@ impl Context {
         }
         Self {
             ids: config.request_ids.clone(),
+            metrics: NodeMetrics::new(config.stopwatch),
             config,
             now,
             consensus,
@@ -74,7 +75,6 @@ impl Context {
             proposals: Proposals::default(),
             reads: Reads::default(),
             lifecycle,
-            metrics: NodeMetrics::default(),
             out,
         }
     }

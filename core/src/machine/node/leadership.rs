@@ -49,9 +49,13 @@ struct Transfer {
 }
 
 impl Leadership {
-    pub(super) fn new(now: Time) -> Self {
+    pub(super) fn new(cx: &Context) -> Self {
         Self {
-            elected_at: now,
+            elected_at: cx.now,
+            restart_campaign: match cx.config.pre_vote && cx.config.campaigns_on_restart {
+                true => RestartCampaign::Due,
+                false => RestartCampaign::None,
+            },
             ..Self::default()
         }
     }
@@ -68,10 +72,6 @@ impl Leadership {
     /// The number of leader changes observed, counting the first leader.
     pub(super) fn changes(&self) -> u64 {
         self.changes
-    }
-
-    pub(super) fn campaign_on_restart(&mut self) {
-        self.restart_campaign = RestartCampaign::Due;
     }
 
     pub(super) fn on_peer_connected(&mut self) {

@@ -2,7 +2,7 @@
 //! behavior.
 //!
 //! This crate does not read a clock itself. It measures latencies only if the caller supplies a
-//! clock through [`Node::set_stopwatch`](super::Node::set_stopwatch).
+//! clock through `Config::stopwatch`.
 
 use std::time::Duration;
 
@@ -16,12 +16,14 @@ use crate::store::mvcc;
 /// bucket's upper bound is a power of two, in seconds.
 pub const LEASE_TTL_BOUNDS: usize = 24;
 
-/// A node's counters since startup. The counters never decrease. [`Counts::is_compacting`] is a
-/// flag, not a counter.
+/// A node's counters since startup. They never decrease, except for the gauges
+/// [`Counts::leases`] and [`Counts::is_compacting`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// The store's counters.
     pub store: mvcc::Counts,
+    /// The leases that exist now.
+    pub leases: u64,
     /// Leases granted.
     pub leases_granted: u64,
     /// Leases revoked, including expired ones.
@@ -59,8 +61,11 @@ pub(super) struct NodeMetrics {
 }
 
 impl NodeMetrics {
-    pub(super) fn set_stopwatch(&mut self, stopwatch: fn() -> Duration) {
-        self.stopwatch = Some(stopwatch);
+    pub(super) fn new(stopwatch: Option<fn() -> Duration>) -> Self {
+        Self {
+            stopwatch,
+            ..Self::default()
+        }
     }
 
     pub(super) fn take_applied(&mut self) -> impl Iterator<Item = Applied> + '_ {

@@ -42,7 +42,7 @@ pub(crate) mod phases;
 mod policies;
 mod promotion;
 mod proposals;
-pub(crate) mod purges;
+mod purges;
 mod queries;
 pub(crate) mod reads;
 mod recover;
@@ -54,7 +54,6 @@ mod storage_version;
 mod upkeep;
 mod versions;
 
-use std::num::NonZeroUsize;
 use std::time::Duration;
 
 pub use quorate_proto::ETCD_VERSION;
@@ -68,7 +67,6 @@ pub use recover::Recovered;
 pub use status::Status;
 
 use crate::decisions::availability::Extension;
-use crate::decisions::policy::Policies;
 use crate::museum::failpoint;
 use crate::primitives::error::RequestError;
 use crate::primitives::types::{MemberId, Ticket, Time};
@@ -131,35 +129,22 @@ pub struct Node {
 }
 
 impl Node {
-    /// Creates a node from its recovered or initial state. With pre-vote, the first election
-    /// timeout is shortened.
-    pub fn new(config: Config, recovered: Recovered, now: Time) -> Self {
-        let mut node = Self::without_tick_advance(config, recovered, now);
-        // Advance the election timer to one tick before the election timeout, because the member's
-        // downtime already counts as time without contact with a leader. This is safe only with
-        // pre-vote, which keeps an early campaign from disrupting an existing leader.
-        if node.cx.config.pre_vote {
-            for _ in 1..node.cx.config.election_ticks {
-                node.cx.consensus.tick();
-            }
-        }
-        node
-    }
-
-    /// Like [`Self::new`], but never shortens the first election timeout after startup. This
-    /// implements `--initial-election-tick-advance=false`.
-    pub fn without_tick_advance(config: Config, mut recovered: Recovered, now: Time) -> Self {
+    /// Creates a node from its recovered or initial state.
+    pub fn new(config: Config, mut recovered: Recovered, now: Time) -> Self {
         let reconciliation = recovered.reconciliation.take();
         let mut cx = Context::new(config, recovered, now);
-        Self {
+        let mut node = Self {
             tick_due: now.after(cx.config.tick),
-            adaptive: None,
+            adaptive: cx
+                .config
+                .adaptive_availability
+                .then(|| Adaptive::new(&cx.config)),
             announcer: Announcer::new(&mut cx),
-            automation: Automation::default(),
-            backlog: Backlog::default(),
+            automation: Automation::new(&cx.config),
+            backlog: Backlog::new(cx.config.rows_per_flush.get()),
             checkpoints: Checkpoints::new(&mut cx, reconciliation.as_ref()),
             corruption_checks: CorruptionChecks::new(&cx),
-            leadership: Leadership::new(now),
+            leadership: Leadership::new(&cx),
             leases: Leases::default(),
             observer: None,
             promotion: Promotion::new(&cx),
@@ -167,48 +152,35 @@ impl Node {
             reconfiguration: Reconfiguration::default(),
             replacements: Replacements::default(),
             snapshots: Snapshots::default(),
-            space: Space::default(),
+            space: Space::new(&cx),
             upkeep: Upkeep::default(),
             value_repairs: ValueRepairs::default(),
             versions: Versions::new(&cx),
             cx,
+        };
+        node.prepare_first_election();
+        node
+    }
+
+    fn prepare_first_election(&mut self) {
+        let Context {
+            config, consensus, ..
+        } = &mut self.cx;
+        if config.pre_vote && config.advances_election_ticks {
+            // Leave one tick of the election timeout.
+            for _ in 1..config.election_ticks {
+                consensus.tick();
+            }
         }
-    }
-
-    /// Makes a restarted member campaign as soon as it can reach its peers, if its last vote was
-    /// for itself. Such a member was probably the leader. After a restart of the whole cluster,
-    /// this avoids waiting for an election timeout.
-    ///
-    /// Has no effect if pre-vote is disabled, because the campaign could then disrupt an existing
-    /// leader.
-    pub fn campaign_on_restart(&mut self) {
-        if self.cx.config.pre_vote {
-            self.leadership.campaign_on_restart();
+        if config.auto_rejoin {
+            consensus.pre_vote_at_bootstrap();
         }
-    }
-
-    /// Sets the policies for automatic cluster management, such as learner promotion. This member
-    /// follows them only while it is the leader. A new node has no policies.
-    pub fn set_policies(&mut self, policies: Policies) {
-        self.automation.set_policies(policies, &self.cx.config);
-    }
-
-    /// Sets how many keys one [`Self::flush_outputs`] may scan or delete while it applies requests.
-    /// The default suits production. A small number lets tests interrupt small requests.
-    pub fn set_rows_per_flush(&mut self, rows: NonZeroUsize) {
-        self.backlog.set_rows_per_flush(rows.get());
     }
 
     /// Returns whether committed entries are waiting for later calls to [`Self::flush_outputs`],
     /// because a request needs more work than one call may do.
     pub fn has_apply_backlog(&self) -> bool {
         !self.backlog.is_empty()
-    }
-
-    /// Sets a monotonic clock for measuring apply latency. The node reports the samples in
-    /// [`Output::Measured`].
-    pub fn set_stopwatch(&mut self, stopwatch: fn() -> Duration) {
-        self.cx.metrics.set_stopwatch(stopwatch);
     }
 
     /// Handles one input. Any resulting outputs are buffered until [`Node::flush_outputs`].

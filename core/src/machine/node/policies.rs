@@ -6,13 +6,13 @@ use super::context::Context;
 use super::membership::Reconfiguration;
 use crate::decisions::availability::Condition;
 use crate::decisions::policy::health::HealthMonitor;
-use crate::decisions::policy::{Decision, MemberSample, Policies, PolicyMonitor, Step};
+use crate::decisions::policy::{Decision, MemberSample, PolicyMonitor, Step};
 use crate::primitives::types::{Index, MemberId};
 use crate::protocol::interface::{Config, MembersChange};
 
 /// Runs the leader's automatic cluster management, such as promoting learners. It also collects the
 /// decisions that it makes, so that the server or simulator can log them.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Automation {
     /// Decides when to promote a learner, replace a dead voter or transfer leadership. `None` if
     /// all these automatic actions are disabled.
@@ -21,9 +21,16 @@ pub(super) struct Automation {
 }
 
 impl Automation {
-    pub(super) fn set_policies(&mut self, policies: Policies, config: &Config) {
-        self.monitor =
-            PolicyMonitor::new(policies, config.member, config.tick, config.election_ticks);
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            monitor: PolicyMonitor::new(
+                config.policies,
+                config.member,
+                config.tick,
+                config.election_ticks,
+            ),
+            decisions: Vec::new(),
+        }
     }
 
     pub(super) fn take_decisions(&mut self) -> impl Iterator<Item = Decision> + '_ {

@@ -4,33 +4,13 @@
 //! copy has the previous `db` file, and needs the entries that the new checkpoint covers.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use super::context::Context;
 use crate::primitives::types::{Index, Time};
 
-/// How long a member keeps the WAL that a checkpoint has covered. The first limit that is reached
-/// ends the delay, as does a shortage of disk space. By default, there is no delay.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PurgeDelay {
-    /// The time since the checkpoint.
-    pub time: Duration,
-    /// The size of the entries that were applied since the checkpoint.
-    pub bytes: u64,
-}
-
-impl super::Node {
-    /// Sets how long the WAL stays after each further checkpoint.
-    #[doc(hidden, alias = "unstable")]
-    pub fn set_purge_delay(&mut self, delay: PurgeDelay) {
-        self.checkpoints.purges.delay = delay;
-    }
-}
-
 /// The purges that wait for their delay to end.
 #[derive(Debug, Default)]
 pub(super) struct Purges {
-    pub(super) delay: PurgeDelay,
     /// Whether the latest plan for disk space has no room for a delay.
     pub(super) is_space_short: bool,
     applied_bytes: u64,
@@ -52,15 +32,16 @@ impl Purges {
 
     /// Records that only a copy still needs the entries before `before`. Returns the index before
     /// which the WAL can be purged now.
-    pub(super) fn schedule(&mut self, now: Time, before: Index) -> Index {
-        if self.delay.bytes == 0 || self.is_space_short {
+    pub(super) fn schedule(&mut self, cx: &Context, before: Index) -> Index {
+        let delay = cx.config.purge_delay;
+        if delay.bytes == 0 || self.is_space_short {
             return before;
         }
         self.delayed.push_back(DelayedPurge {
             // A later copy needs the snapshot record, which can share a segment with its entry.
             before: Index(before.0.saturating_sub(1)),
-            due_at: now.after(self.delay.time),
-            due_at_bytes: self.applied_bytes.saturating_add(self.delay.bytes),
+            due_at: cx.now.after(delay.time),
+            due_at_bytes: self.applied_bytes.saturating_add(delay.bytes),
         });
         Index(0)
     }

@@ -55,6 +55,10 @@ pub struct Status {
     pub proposals_pending: usize,
     /// The number of leader changes observed, counting the first leader.
     pub leader_changes: u64,
+    /// Whether the store can serve linearizable reads without ReadIndex, until the outputs of the
+    /// next flush take effect. That is so in a cluster of one member that has caught up: no other
+    /// member can lead, or apply an entry first.
+    pub can_skip_read_index: bool,
 }
 
 impl Node {
@@ -92,6 +96,7 @@ impl Node {
             size_in_use_bytes: cx.state.size_bytes(),
             proposals_pending: cx.proposals.open_count(),
             leader_changes: self.leadership.changes(),
+            can_skip_read_index: self.can_skip_read_index(),
         }
     }
 
@@ -101,11 +106,7 @@ impl Node {
         self.cx.state.size_bytes()
     }
 
-    /// Returns whether the store can serve linearizable reads without ReadIndex, until the outputs
-    /// of the next flush take effect. That is so in a cluster of one member that has caught up: no
-    /// other member can lead, or apply an entry first.
-    #[doc(hidden, alias = "unstable")]
-    pub fn can_skip_read_index(&self) -> bool {
+    fn can_skip_read_index(&self) -> bool {
         let cx = &self.cx;
         cx.state.membership.members().count() == 1
             && cx.consensus.is_leader()
@@ -159,6 +160,7 @@ impl Node {
     pub fn counts(&self) -> Counts {
         Counts {
             store: self.cx.state.store.counts(),
+            leases: self.cx.state.lessor.len() as u64,
             is_compacting: self.cx.state.store.is_compacting(),
             ..self.cx.metrics.counts
         }

@@ -3,20 +3,10 @@
 //! A checkpoint's version counts only once the WAL has a durable snapshot record for it. Until
 //! then, etcd would replay the entries of a newer cluster version.
 
-use super::Node;
 use super::context::Context;
 use super::versions::is_at_downgrade_target;
 use crate::primitives::types::{Index, WriteNumber};
 use crate::state::member::version::MajorMinor;
-
-impl Node {
-    /// Makes a checkpoint due whenever the `db` file has another storage version than the cluster
-    /// version calls for, as in a new cluster or after an upgrade. A downgrade always does that.
-    #[doc(hidden, alias = "unstable")]
-    pub fn keep_storage_version_current(&mut self) {
-        self.checkpoints.version.is_kept_current = true;
-    }
-}
 
 #[derive(Clone, Copy, Debug, Default)]
 struct File {
@@ -28,7 +18,6 @@ struct File {
 /// The storage versions of the member's checkpoints.
 #[derive(Debug, Default)]
 pub(super) struct StorageVersion {
-    is_kept_current: bool,
     /// The checkpoint that is being written.
     next: File,
     /// The current `db` file.
@@ -79,7 +68,8 @@ impl StorageVersion {
     pub(super) fn needs_checkpoint(&self, cx: &Context) -> bool {
         let wanted = cx.state.wanted_storage_version();
         let is_outdated = wanted.is_some() && wanted != self.latest.version;
-        self.latest.index < self.downgrade_index || (self.is_kept_current && is_outdated)
+        let is_kept_current = cx.config.keeps_storage_version_current;
+        self.latest.index < self.downgrade_index || (is_kept_current && is_outdated)
     }
 
     /// Records that the entry at `index` lowered the cluster version.

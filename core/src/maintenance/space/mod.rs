@@ -34,9 +34,9 @@ impl<D: Disk> SpaceMonitor<D> {
     }
 
     /// Returns whether the member had raised NOSPACE for a shortage when it last ran. The driver
-    /// must then call `Node::adopt_alarm`.
-    pub fn owns_alarm(&self) -> bool {
-        self.disk.file_bytes(ALARM_MARKER).is_some()
+    /// passes that on as `Config::owns_space_alarm`.
+    pub fn owns_alarm(disk: &D) -> bool {
+        disk.file_bytes(ALARM_MARKER).is_some()
     }
 
     /// Executes `SpaceCommand::RecordAlarm`.

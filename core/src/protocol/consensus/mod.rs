@@ -210,7 +210,7 @@ impl Consensus {
             election_ticks: u64::from(config.election_ticks),
             election_timeout: config.election_timeout(),
             now: Time(0),
-            is_adaptive: false,
+            is_adaptive: config.adaptive_availability,
             tie_break_until: Time(0),
             is_pre_vote_temporary: false,
             delivery: Delivery::default(),
@@ -236,10 +236,6 @@ impl Consensus {
 
     pub(crate) fn set_time(&mut self, now: Time) {
         self.now = now;
-    }
-
-    pub(crate) fn enable_adaptive_availability(&mut self) {
-        self.is_adaptive = true;
     }
 
     pub(crate) fn term(&self) -> Term {

@@ -274,7 +274,7 @@ fn read_needs_no_heartbeats_if_its_sender_completes_a_quorum_in_this_term() {
         (ConfChangeAddNode, 2, 2, false),
     ] {
         let mut leader = leader(10);
-        leader.enable_adaptive_availability();
+        leader.is_adaptive = true;
         leader.written(2);
         leader.deliver(acknowledgment(2, 11));
         let change = raftpb::ConfChange::new(0, joiner, 4, Bytes::new());
@@ -296,7 +296,7 @@ fn read_needs_no_heartbeats_if_its_sender_completes_a_quorum_in_this_term() {
 #[test]
 fn follower_names_its_term_in_a_read() {
     let mut follower = member(1);
-    follower.enable_adaptive_availability();
+    follower.is_adaptive = true;
     follower.deliver(message(MessageType::MsgHeartbeat, 2, 1));
     follower.read_index(b"context".to_vec());
     let out = follower.drain();

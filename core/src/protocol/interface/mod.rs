@@ -15,7 +15,7 @@ mod input;
 mod output;
 mod request;
 
-pub use config::{APPEND_BYTES_MAX, Config};
+pub use config::{APPEND_BYTES_MAX, Config, PurgeDelay, ROWS_PER_FLUSH};
 pub use in_flight::InFlight;
 pub use input::{DiskSpace, GatheredHashes, Input, MemoryPressure};
 pub use output::{Applied, Output, REMOVED, SpaceCommand, StopReason};

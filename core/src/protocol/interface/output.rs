@@ -85,7 +85,7 @@ pub enum Output {
     RejoinReply(Ticket, Box<PeerState>),
     /// Log an automatic action, such as a learner promotion, that this member took as leader.
     Decided(Decision),
-    /// Record the latencies of these applied requests. They need `Node::set_stopwatch`.
+    /// Record the latencies of these applied requests. They need `Config::stopwatch`.
     Measured(Vec<Applied>),
     /// Manage the disk space.
     Space(SpaceCommand),

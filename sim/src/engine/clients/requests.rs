@@ -218,7 +218,7 @@ impl World {
             expect_valid(&mut self.cx, &call, entry::check(entry))?;
         }
         let process = self.cx.machines.process(member);
-        if matches!(request, Request::ReadIndex) && process.node.can_skip_read_index() {
+        if matches!(request, Request::ReadIndex) && process.node.status().can_skip_read_index {
             // The server would read now. The read then also takes the path through ReadIndex.
             self.cx.checks.immediate_read(process, &call)?;
         }

@@ -201,6 +201,11 @@ impl<S, E> Machine<S, E> {
         self.variation.purge_delay
     }
 
+    /// Sets the purge delay of the machine's later processes.
+    pub(crate) fn set_purge_delay(&mut self, delay: PurgeDelay) {
+        self.variation.purge_delay = delay;
+    }
+
     pub(crate) fn is_up(&self) -> bool {
         self.process.is_some()
     }

@@ -5,7 +5,6 @@
 
 use quorate_core::internal::interface::{Input, MemoryPressure, SpaceCommand};
 use quorate_core::internal::{DiskSpace, SpaceMonitor};
-use quorate_core::node::Node;
 use quorate_core::replica::Work;
 use quorate_core::types::Time;
 use quorate_core::wal::{self, WalError};
@@ -31,13 +30,9 @@ pub(crate) struct SpaceThread {
 }
 
 impl SpaceThread {
-    pub(super) fn new(disk: &SimDisk, wal: wal::Options, node: &mut Node) -> Self {
-        let monitor = SpaceMonitor::new(disk.clone(), wal);
-        if monitor.owns_alarm() {
-            node.adopt_alarm();
-        }
+    pub(super) fn new(disk: &SimDisk, wal: wal::Options) -> Self {
         Self {
-            monitor,
+            monitor: SpaceMonitor::new(disk.clone(), wal),
             measured: None,
             disk_version: (0, None),
             memory: MemoryPressure::None,

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use quorate_core::checkpoint::{self, MemberRecord};
 use quorate_core::internal::interface::{Config, InFlight, RequestIds, Write};
-use quorate_core::internal::{V2Policy, open_directory_with};
+use quorate_core::internal::{SpaceMonitor, V2Policy, open_directory_with};
 use quorate_core::lease;
-use quorate_core::lifecycle::start_node;
-use quorate_core::node::{LogContents, Recovered};
+use quorate_core::node::{LogContents, Node, Recovered};
 use quorate_core::replica::OpenError;
 use quorate_core::replica::{self, Opened, PreloadedCheckpoint, Replica, Work};
 use quorate_core::types::MemberId;
@@ -28,7 +27,7 @@ type Directory = (Opened<SimDisk>, Option<PreloadedCheckpoint>);
 
 /// The state that a member has loaded from its data directory, from which its node starts.
 pub(crate) struct StartupState {
-    config: Config,
+    pub(crate) config: Config,
     pub(crate) recovered: Recovered,
     replica: Replica<SimDisk>,
     /// The recovered WAL contents, or `None` if the data directory was empty.
@@ -71,7 +70,7 @@ impl<S, E> Machine<S, E> {
     /// Recovers the member's state from its WAL and checkpoint. If the directory has no data, the
     /// member bootstraps a cluster of `initial_members`, or prepares to join one.
     ///
-    /// [`Self::start`] replaces the request IDs in `config`.
+    /// [`Self::start`] replaces the parts of `config` that depend on the machine.
     pub(crate) fn open(
         &mut self,
         config: Config,
@@ -145,7 +144,7 @@ impl<S, E> Machine<S, E> {
     /// Starts the member's process and schedules the node's first step.
     pub(crate) fn start(&mut self, now_ns: u64, startup: StartupState, host: S) {
         let StartupState {
-            mut config,
+            config,
             recovered,
             mut replica,
             wal_contents,
@@ -157,7 +156,14 @@ impl<S, E> Machine<S, E> {
         let entropy = Stream::new(seed, Purpose::RequestIds, process_number).next_u64();
         let unix_ms = self.clock.unix_ms(now_ns);
         let ids_begin_ms = recovered.request_ids_begin_ms(member, unix_ms, entropy);
-        config.request_ids = RequestIds::new(member, ids_begin_ms, 0, 2);
+        let config = Config {
+            advances_election_ticks: self.variation.advances_ticks,
+            campaigns_on_restart: self.variation.advances_ticks,
+            purge_delay: self.purge_delay(),
+            owns_space_alarm: SpaceMonitor::owns_alarm(&self.disk),
+            request_ids: RequestIds::new(member, ids_begin_ms, 0, 2),
+            ..config
+        };
         let (tick, lease) = (config.tick, lease_config(&config));
         let hub = Hub::new(HubConfig {
             response_bytes_max: self.settings.watch_response_bytes_max,
@@ -165,10 +171,8 @@ impl<S, E> Machine<S, E> {
             seed: config.seed,
         });
         let now = self.clock.read(now_ns);
-        let mut node = start_node(config, recovered, now, self.variation.advances_ticks);
-        node.set_purge_delay(self.purge_delay());
+        let node = Node::new(config, recovered, now);
         // Computation takes no simulated time.
-        node.set_stopwatch(|| Duration::ZERO);
         replica.set_stopwatch(|| Duration::ZERO);
         if self.variation.defers_purges {
             replica.defer_purges();
@@ -179,7 +183,7 @@ impl<S, E> Machine<S, E> {
         self.process = Some(Process {
             member,
             damage_search,
-            space: SpaceThread::new(&self.disk, wal_options.clone(), &mut node),
+            space: SpaceThread::new(&self.disk, wal_options.clone()),
             eviction: Eviction::new(seed, &node.view(), &self.disk, wal_options, self.offloads),
             recovered_term: node.status().last.1.0,
             node,

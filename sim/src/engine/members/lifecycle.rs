@@ -245,29 +245,17 @@ pub(crate) fn start(cx: &mut Context, member: MemberId, startup: StartupState) -
     cx.checks.on_start(&cx.machines[&member])
 }
 
-fn start_process(cx: &mut Context, member: MemberId, startup: StartupState) {
+fn start_process(cx: &mut Context, member: MemberId, mut startup: StartupState) {
     if cx.setup.options.clocks.forget {
         cx.count(WALL_CLOCK_RESET);
         cx.machines[&member].clock.reset_wall(cx.now_ns);
     }
+    startup.config = cx
+        .setup
+        .with_member_features(startup.config, member, &cx.machines[&member]);
     cx.drive(member, |it, now_ns| {
         it.start(now_ns, startup, ProcessState::default())
     });
-    let policies = cx.setup.policies_of(&cx.machines[&member]);
-    let is_adaptive = cx.setup.is_adaptive(&cx.machines[&member]);
-    let node = &mut cx.machines.process_mut(member).node;
-    if is_adaptive {
-        node.enable_adaptive_availability();
-    }
-    node.set_policies(policies);
-    if cx.setup.auto_rejoin {
-        node.stop_if_diverged();
-        node.enable_rejoin_for_space();
-        node.pre_vote_at_bootstrap();
-    }
-    if let Some(rows) = cx.setup.rows_per_flush(member) {
-        node.set_rows_per_flush(rows);
-    }
     auto_compaction::start(cx, member);
 }
 

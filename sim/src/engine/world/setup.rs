@@ -1,9 +1,10 @@
 //! The settings of a run, and the member configuration that follows from them.
 
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
 use quorate_core::checkpoint::MemberRecord;
-use quorate_core::internal::interface::{Config, RequestIds};
+use quorate_core::internal::interface::{Config, PurgeDelay, ROWS_PER_FLUSH, RequestIds};
 use quorate_core::member::cluster_id;
 use quorate_core::mvcc::Store;
 use quorate_core::offline::RestorePlan;
@@ -165,6 +166,8 @@ impl Setup {
         lease::Config::new(options.tick, options.election_ticks, self.lease_checkpoints)
     }
 
+    /// Returns the configuration of any node. A member of the simulated cluster also needs
+    /// [`Self::with_member_features`].
     pub(crate) fn node_config(
         &self,
         member: MemberId,
@@ -179,6 +182,11 @@ impl Setup {
             tick: self.options.tick,
             election_ticks: self.options.election_ticks,
             pre_vote: self.has_pre_vote(machine),
+            advances_election_ticks: true,
+            campaigns_on_restart: true,
+            adaptive_availability: false,
+            auto_rejoin: false,
+            policies: Policies::default(),
             request_bytes_max: 1 << 20,
             quota_bytes: self.quota_bytes(),
             learners_max: self.learners_max,
@@ -187,12 +195,33 @@ impl Setup {
             strict_reconfig_check: self.strict_reconfig_check,
             lease_checkpoint: self.lease_checkpoints,
             checkpoint_bytes_min: storage.checkpoint_bytes_min,
+            keeps_storage_version_current: false,
+            purge_delay: PurgeDelay::default(),
+            owns_space_alarm: false,
+            rows_per_flush: ROWS_PER_FLUSH,
             log_bytes_in_memory_max: storage.log_bytes_in_memory_max,
             append_bytes_max: storage.append_bytes_max,
             request_timeout: self.options.request_timeout,
             name: format!("m{}", machine.number),
             client_urls: vec![format!("http://10.0.0.{}:2379", machine.number)],
             request_ids: RequestIds::new(member, ids_begin_ms, 0, 2),
+            stopwatch: Some(|| Duration::ZERO),
+        }
+    }
+
+    /// Adds the features that a node lacks when it runs in a drill or in a second cluster.
+    pub(crate) fn with_member_features(
+        &self,
+        config: Config,
+        member: MemberId,
+        machine: &Machine,
+    ) -> Config {
+        Config {
+            adaptive_availability: self.is_adaptive(machine),
+            auto_rejoin: self.auto_rejoin,
+            policies: self.policies_of(machine),
+            rows_per_flush: self.rows_per_flush(member).unwrap_or(ROWS_PER_FLUSH),
+            ..config
         }
     }
 

@@ -91,7 +91,6 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         "They keep the `db` file as other programs expect it. `sim/server` runs them with the server.",
         &[
             "EmptyDisk::with_placeholder",
-            "Node::keep_storage_version_current",
             "checkpoint::create_placeholder",
             "checkpoint::is_placeholder",
         ],

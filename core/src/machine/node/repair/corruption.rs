@@ -84,19 +84,15 @@ impl CorruptionChecks {
             request_number: 0,
             stage: Stage::Idle,
             verified_revision: Revision(0),
-            self_check: None,
+            self_check: cx.config.auto_rejoin.then_some((Time(0), 0)),
             disputed_by: None,
             own_hash: None,
             agreement: Agreement::default(),
         }
     }
 
-    pub(in crate::machine::node) fn enable_self_check(&mut self) {
-        self.self_check = Some((Time(0), 0));
-    }
-
     pub(in crate::machine::node) fn on_dispute(&mut self, peer: MemberId) {
-        self.enable_self_check();
+        self.self_check = Some((Time(0), 0));
         self.disputed_by = Some(peer);
     }
 

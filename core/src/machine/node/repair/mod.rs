@@ -65,18 +65,6 @@ impl Node {
         }
     }
 
-    /// Makes this member compare its KV hash with those of the voters while a CORRUPT alarm is
-    /// active. If they outvote it, the node stops with `Cause::Diverged`.
-    pub fn stop_if_diverged(&mut self) {
-        self.corruption_checks.enable_self_check();
-    }
-
-    /// Uses pre-vote for a new cluster's first election, even with `--pre-vote=false`. If this member
-    /// raised its term alone, a peer that has yet to bootstrap would take it for an old cluster.
-    pub fn pre_vote_at_bootstrap(&mut self) {
-        self.cx.consensus.pre_vote_at_bootstrap();
-    }
-
     pub(super) fn serve_rejoin(
         &mut self,
         request: &RejoinRequest,

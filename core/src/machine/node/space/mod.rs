@@ -113,20 +113,6 @@ impl Node {
         self.space.status
     }
 
-    /// Declares, before the first input, that the marker of [`SpaceCommand::RecordAlarm`] exists.
-    #[doc(hidden, alias = "unstable")]
-    pub fn adopt_alarm(&mut self) {
-        self.space.alarm.adopt(self.cx.now);
-    }
-
-    /// Lets the node stop for a rejoin if its data fits its volume, but no longer beside its WAL.
-    #[doc(hidden, alias = "unstable")]
-    pub fn enable_rejoin_for_space(&mut self) {
-        self.space.rejoin = Rejoin::Enabled {
-            viable_at: self.cx.now,
-        };
-    }
-
     /// Makes a new plan, frees the space that it needs, and updates the status.
     pub(super) fn on_space_measured(&mut self, measured: DiskSpace) {
         if self.checkpoints.is_writing() || self.cx.consensus.is_restoring() {
@@ -378,6 +364,17 @@ impl Node {
 }
 
 impl Space {
+    pub(super) fn new(cx: &Context) -> Self {
+        let mut space = Self::default();
+        if cx.config.auto_rejoin {
+            space.rejoin = Rejoin::Enabled { viable_at: cx.now };
+        }
+        if cx.config.owns_space_alarm {
+            space.alarm.adopt(cx.now);
+        }
+        space
+    }
+
     /// Records that a checkpoint or a purge makes the latest plan outdated.
     pub(super) fn on_files_replaced(&mut self, cx: &Context) {
         self.planner.on_replacing(cx.now, cx.state.size_bytes());

@@ -33,7 +33,7 @@ const USER: &str = "drill";
 
 impl Drill<'_> {
     /// Restarts the member from a new checkpoint.
-    fn restart(&mut self, solo: &mut Solo) -> Checked {
+    pub(super) fn restart(&mut self, solo: &mut Solo) -> Checked {
         succeed("a checkpoint", solo.request(Request::Checkpoint))?;
         solo.stop();
         let startup = self.open(&mut solo.machine)?;

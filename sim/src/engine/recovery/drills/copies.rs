@@ -18,10 +18,11 @@ use crate::runtime::disk::SimDisk;
 impl Drill<'_> {
     /// In either order, the copy must start with every write from before the second directory.
     pub(super) fn copy_while_running(&mut self, solo: &mut Solo) -> Checked {
-        solo.machine.process_mut().node.set_purge_delay(PurgeDelay {
+        solo.machine.set_purge_delay(PurgeDelay {
             time: Duration::from_secs(600),
             bytes: u64::MAX,
         });
+        self.restart(solo)?;
         write_and_checkpoint(solo)?;
         let earlier = solo.machine.disk.durable_copy();
         for _ in 0..self.stream.between(2, 6) {

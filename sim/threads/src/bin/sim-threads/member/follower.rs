@@ -1,12 +1,10 @@
 //! A real node that follows a scripted leader. Its clock never advances, so it never campaigns.
 
-use std::time::Duration;
+use std::num::NonZeroUsize;
 
 use bytes::Bytes;
 use quorate_core::checkpoint::{Job, MemberRecord, SnapshotFileWriter};
-use quorate_core::internal::interface::{
-    APPEND_BYTES_MAX, Config, Input, Output, Request, RequestIds,
-};
+use quorate_core::internal::interface::{Config, Input, Output, Request};
 use quorate_core::node::{Node, Recovered};
 use quorate_core::replica::{self, Opened, Replica, Work};
 use quorate_core::testing::TestDisk;
@@ -48,7 +46,7 @@ pub(super) fn wal_options() -> wal::Options {
 }
 
 impl Follower {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(rows_per_flush: NonZeroUsize) -> Self {
         let disk = TestDisk::default();
         let Ok(Opened::Empty(empty)) = replica::open_directory(disk.clone(), wal_options()) else {
             panic!("the disk is empty")
@@ -63,8 +61,12 @@ impl Follower {
             ..MemberRecord::default()
         });
         let recovered = Recovered::fresh(&members, lease::Config::default());
+        let config = Config {
+            rows_per_flush,
+            ..Config::minimal(MEMBER, CLUSTER)
+        };
         let mut follower = Self {
-            node: Node::new(config(), recovered, Time(0)),
+            node: Node::new(config, recovered, Time(0)),
             replica: empty.begin(metadata).expect("the disk has no faults"),
             disk,
             received: BOOTSTRAP_INDEX,
@@ -162,30 +164,5 @@ fn message(kind: MessageType) -> Message {
         to: MEMBER.0,
         term: TERM,
         ..Message::default()
-    }
-}
-
-fn config() -> Config {
-    Config {
-        member: MEMBER,
-        cluster: CLUSTER,
-        seed: 1,
-        tick: Duration::from_millis(100),
-        election_ticks: 10,
-        pre_vote: true,
-        request_bytes_max: 1 << 20,
-        quota_bytes: 1 << 30,
-        learners_max: 1,
-        strict_reconfig_check: true,
-        corrupt_check_interval: Duration::ZERO,
-        compact_hash_check_interval: None,
-        lease_checkpoint: false,
-        checkpoint_bytes_min: 1 << 30,
-        log_bytes_in_memory_max: 1 << 20,
-        append_bytes_max: APPEND_BYTES_MAX,
-        request_timeout: Duration::from_secs(7),
-        name: "m2".to_owned(),
-        client_urls: Vec::new(),
-        request_ids: RequestIds::new(MEMBER, 0, 0, 1),
     }
 }

@@ -15,6 +15,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::internal::interface::ROWS_PER_FLUSH;
 use quorate_core::testing::Random;
 use quorate_sim_threads::random::fork;
 use quorate_sim_threads::scheduler::{exercises, fail, sleep, wait_until, yield_now};
@@ -39,9 +40,8 @@ struct Consensus {
 pub(crate) fn run(mut random: Random) {
     let script = Script::new(&mut fork(&mut random));
     let mut snapshots = snapshots(&script, &mut random);
-    let mut follower = Follower::new();
     let rows_per_flush = NonZeroUsize::MIN.saturating_add(2 << random.below(8));
-    follower.node.set_rows_per_flush(rows_per_flush);
+    let follower = Follower::new(rows_per_flush);
     let (oracle, view) = (Rc::new(Oracle::new(script)), follower.node.view());
     let mut consensus = Consensus {
         checkpointer: Checkpointer::start(&oracle, &follower.disk),
@@ -157,7 +157,7 @@ fn snapshots(script: &Script, random: &mut Random) -> BTreeMap<usize, (usize, Sn
         let previous = last + 1 + random.below(12);
         last = previous + 1 + random.below(8);
         if last <= script.last_index() && exercises("snapshot installation") {
-            let leader = leader.get_or_insert_with(Follower::new);
+            let leader = leader.get_or_insert_with(|| Follower::new(ROWS_PER_FLUSH));
             snapshots.insert(previous, (last, leader.snapshot_at(script, last)));
         }
     }
