@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use super::source::Parsed;
 use super::table::Table;
 use crate::case::points::POINTS;
-use crate::check::{Facts, PROPERTIES};
+use crate::properties::{PROPERTIES, Property};
 
 /// The coverage that a scenario requires: the properties to check, the situations to reach and the
 /// faults to inject. Each requirement must be met in at least one run of the scenario.
@@ -31,7 +31,7 @@ pub struct Expectations {
 #[derive(Clone, Copy, Debug)]
 pub struct ObservedCoverage<'a> {
     /// How many times each property was checked.
-    pub facts: &'a Facts,
+    pub facts: &'a BTreeMap<&'static str, u64>,
     /// How many times each kind of fault was injected, and how many times each named situation,
     /// such as `leader.changed`, occurred.
     pub counts: &'a BTreeMap<&'static str, u64>,
@@ -53,7 +53,7 @@ impl Expectations {
             for item in value.array(expected)? {
                 let pattern = item.text("a property ID or pattern such as \"watch.*\"")?;
                 if matching_properties(pattern).next().is_none() {
-                    let known: Vec<_> = PROPERTIES.iter().map(|(name, _)| *name).collect();
+                    let known: Vec<_> = PROPERTIES.iter().map(Property::id).collect();
                     return Err(item.error(format!(
                         "\"{pattern}\" matches no property: expected a prefix followed by `*`, or one of {}",
                         known.join(", ")
@@ -74,58 +74,25 @@ impl Expectations {
 
     /// Returns one message for each requirement that was not met.
     pub fn unmet(&self, observed: &ObservedCoverage<'_>) -> Vec<String> {
-        let facts: BTreeMap<_, _> = observed.facts.iter().collect();
         let count = |kind: &str| observed.counts.get(kind).copied().unwrap_or_default();
         let unchecked = self.pass.iter().flat_map(|it| matching_properties(it));
         let unchecked = unchecked
-            .filter(|name| facts.get(name).copied().unwrap_or_default() == 0)
+            .filter(|name| observed.facts.get(name).copied().unwrap_or_default() == 0)
             .map(|name| format!("property {name} was never checked"));
         let absent = self.faults.iter().filter(|kind| count(kind) == 0);
         let absent = absent.map(|kind| format!("fault {kind} was never injected"));
         let required = POINTS.iter().filter(|it| self.sometimes.contains(&it.name));
-        let is_waived = self.waiver(observed).is_some();
-        let required = required.filter(|it| !(is_waived && it.name == MOVE));
         let unreached = required.filter(|it| count(it.count) == 0).map(|it| {
             let (name, meaning) = (it.name, it.meaning);
             format!("coverage point {name} was never reached ({meaning})")
         });
         unchecked.chain(absent).chain(unreached).collect()
     }
-
-    /// A scenario that was written for release 0.1.3 may require a leadership move that its faults
-    /// no longer cause. Returns the notice for the user if that requirement is waived.
-    #[doc(hidden, alias = "unstable")]
-    pub fn waiver(&self, observed: &ObservedCoverage<'_>) -> Option<String> {
-        let occurred = |kind: &str| observed.counts.get(kind).is_some_and(|it| *it > 0);
-        let has_moved = POINTS
-            .iter()
-            .any(|it| it.name == MOVE && occurred(it.count));
-        let faults = [
-            "slow-disk",
-            "slow-links",
-            "cut-link",
-            "partition",
-            "flap",
-            "stalled-disk",
-            "lossy-links",
-            "narrow-links",
-        ];
-        let lacks_required_move = self.sometimes.contains(&MOVE) && !has_moved;
-        let had_such_fault = faults.into_iter().any(occurred);
-        (lacks_required_move && had_such_fault).then(|| {
-            format!(
-                "coverage point {MOVE} was not reached and is not required: leadership no longer \
-                 moves for latency, or for a fault that heals before requests fail"
-            )
-        })
-    }
 }
-
-const MOVE: &str = "adaptive.move";
 
 /// Returns the property IDs that match `pattern`, which is an ID or a prefix followed by `*`.
 fn matching_properties(pattern: &str) -> impl Iterator<Item = &'static str> {
-    let names = PROPERTIES.iter().map(|(name, _)| *name);
+    let names = PROPERTIES.iter().map(Property::id);
     names.filter(move |name| match pattern.strip_suffix('*') {
         Some(prefix) => name.starts_with(prefix),
         None => *name == pattern,
