@@ -14,7 +14,7 @@
 //! member/snap/tmp.<n>, *.snap.db    a snapshot received from the leader
 //! ```
 
-pub(crate) mod bolt;
+pub mod bolt;
 mod error;
 mod install;
 mod job;

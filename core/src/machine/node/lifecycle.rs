@@ -14,7 +14,7 @@ const EXIT_DELAY: Duration = Duration::from_secs(1);
 pub(super) struct Lifecycle {
     /// When this member will exit, if it was removed.
     exit_at: Option<Time>,
-    stop_reason: Option<StopReason>,
+    is_stopped: bool,
 }
 
 impl Lifecycle {
@@ -26,7 +26,7 @@ impl Lifecycle {
 
     /// Whether the node has stopped for good and ignores all input.
     pub(super) fn is_stopped(&self) -> bool {
-        self.stop_reason.is_some()
+        self.is_stopped
     }
 
     pub(super) fn deadline(&self) -> Time {
@@ -44,12 +44,8 @@ impl Lifecycle {
         }
     }
 
-    pub(super) fn stop_reason(&self) -> Option<&StopReason> {
-        self.stop_reason.as_ref()
-    }
-
     pub(super) fn stop(&mut self, reason: StopReason, out: &mut Vec<Output>) {
-        out.push(Output::Stop(reason.clone()));
-        self.stop_reason = Some(reason);
+        out.push(Output::Stop(reason));
+        self.is_stopped = true;
     }
 }

@@ -10,8 +10,8 @@
 //! Each request is checked in the same order as in etcd: admin permission, the CORRUPT alarm, the
 //! NOSPACE alarm, key permissions, the quota, and finally the store's own validation.
 
-pub(crate) mod entry;
-pub(crate) mod kv;
+pub mod entry;
+pub mod kv;
 pub(crate) mod reconcile;
 mod restore;
 mod storage_version;

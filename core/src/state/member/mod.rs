@@ -11,7 +11,7 @@
 
 mod escape;
 pub mod url;
-pub(crate) mod version;
+pub mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,9 +4,9 @@
 //! Even a large response therefore needs little memory, and the sender reads values only as
 //! fast as the client accepts them.
 //!
-//! To send a `RangeResponse`, the caller encodes `header`, calls [`Listing::encode_into`] repeatedly for
-//! the `kvs` field, and finally encodes `more` and `count`. The store keeps `KeyValue`s in protobuf
-//! encoding, so they are copied without re-encoding.
+//! To send a `RangeResponse`, the caller encodes `header`, calls [`Listing::encode_into`]
+//! repeatedly for the `kvs` field, and finally encodes `more` and `count`. The store keeps
+//! `KeyValue`s in protobuf encoding, so they are copied without re-encoding.
 
 use crate::primitives::error::RequestError;
 use std::sync::Arc;

@@ -245,6 +245,6 @@ impl Setup {
 }
 
 /// Returns the interval of periodic watch progress notifications.
-pub(crate) fn progress_interval(options: &Options) -> std::time::Duration {
+pub(crate) fn progress_interval(options: &Options) -> Duration {
     (options.tick * 20).max(quorate_core::watch::PROGRESS_INTERVAL_MIN)
 }

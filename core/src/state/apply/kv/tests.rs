@@ -1,5 +1,6 @@
 //! Tests for applying key-value requests, one rule per test.
 
+use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::CompareResult::{self, Equal, Greater, Less, NotEqual};
 use quorate_proto::etcdserverpb::compare::CompareTarget;

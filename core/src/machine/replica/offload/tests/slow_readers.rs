@@ -23,7 +23,9 @@ impl Reader {
         };
         let list = |store: &Store| store.view().list_range(&all).unwrap();
         let mut expected = Vec::new();
-        list(&member.oracle).write(&mut expected, usize::MAX);
+        list(&member.oracle)
+            .encode_into(&mut expected, usize::MAX)
+            .unwrap();
         let mut stream = StreamedListing::new(list(&member.store));
         stream.track(&member.store.view());
         Self {
@@ -35,7 +37,7 @@ impl Reader {
 
     fn read_row(&mut self) {
         let until = self.received.len() + 1;
-        let read = |rows: &mut Listing| rows.write(&mut self.received, until);
+        let read = |rows: &mut Listing| rows.encode_into(&mut self.received, until).unwrap();
         self.stream.with_rows(read).unwrap();
     }
 

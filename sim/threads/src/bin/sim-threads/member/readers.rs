@@ -206,7 +206,7 @@ impl Reader {
                     }
                     let end = bytes.len() + 1 + self.random.below(length / 3 + 1);
                     let sent = stream.with_rows(|rows| {
-                        rows.write(&mut bytes, end);
+                        rows.encode_into(&mut bytes, end).expect(INTACT);
                         rows.is_empty()
                     });
                     match sent {
