@@ -27,6 +27,7 @@ check gate processes     slow-tests         slow_tests
 check gate processes     ignored-tests      ignored_tests
 check gate processes     ipv6-tests         ipv6_tests
 check gate compatibility differential       with_test_build OPERATIONS=5000 ci/against-etcd.sh differential
+check gate compatibility documented         with_test_build ci/compatibility/documented.sh
 check gate processes     kill               with_test_build ci/kill.sh
 check gate processes     repair             with_test_build ci/lifecycle.sh repair
 check gate processes     storage            with_test_build ci/processes/storage.sh
@@ -46,6 +47,7 @@ check full simulations   model              ci/simulations/model.sh
 check full simulations   long-simulation    with_release_simulator ci/simulations/long-simulation.sh
 check full simulations   server-simulation  ci/simulations/server-simulation.sh
 check full simulations   coverage           ci/simulations/coverage.sh
+check full compatibility documented-bugs    with_release_simulator with_test_build ci/compatibility/documented.sh injected_bugs
 check full compatibility upgrade            with_test_build ci/compatibility/upgrade.sh
 check full compatibility rolling-migration  with_test_build ci/lifecycle.sh migration
 check full compatibility seeded-migration   with_test_build ci/lifecycle.sh seeded
