@@ -163,8 +163,8 @@ compare() {
 }
 
 life_cycle() {
-    [ -n "${RELEASED:-}" ] || require_releases
-    RELEASED=$(realpath "${RELEASED:-$(ci/lib/released.sh "${RELEASES[-1]}")}")
+    [ -n "${RELEASED:-}" ] || require_previous_release
+    RELEASED=$(realpath "${RELEASED:-$(ci/lib/released.sh "$PREVIOUS_RELEASE")}")
     OLD_ETCD=$(ci/etcd.sh 3.6.17)
     export RELEASED OLD_ETCD
     control_plane TestLifeCycle "$@"

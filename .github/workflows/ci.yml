@@ -36,7 +36,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The upgrade check builds the released commits.
+          # The upgrade check builds the previous release.
           fetch-depth: 0
       - uses: actions/setup-go@v5
         with:

@@ -16,10 +16,9 @@ if [ ! -x "$directory/quorate" ]; then
     mkdir -p "$directory/source"
     # Cargo compares modification times, so the files must be newer than the build of another commit.
     git archive "$commit" | tar --extract --touch --directory "$directory/source"
-    # With today's profiles and build directory, the dependencies that `cargo test` built are reused.
+    # The release keeps its own profiles, because today's can name packages that it lacks. In today's build directory,
+    # it reuses each dependency that `cargo test` built with the same version and settings.
     manifest=$directory/source/Cargo.toml
-    sed -i '/^\[profile\./,$d' "$manifest"
-    sed -n '/^\[profile\./,$p' Cargo.toml >>"$manifest"
     # Cargo hashes the wrapper into the file names of workspace crates. Without one, the old crates would replace today's.
     RUSTC_WORKSPACE_WRAPPER=$(command -v env) CARGO_BUILD_BUILD_DIR=$target \
         cargo build --quiet --locked --manifest-path "$manifest" --target-dir "$directory/target" --bin quorate

@@ -1,15 +1,8 @@
 # shellcheck shell=bash
 # Shared by the scripts: released versions, skip reporting and tool installation.
 
-# The released commits, oldest first. Upgrades are checked against each.
-RELEASES=(
-    e350bcda07ca4f74ba04436d8ec7877515a821b1
-    d44223abc297c97c10330005065ac43456d49e86
-    e6b4df523912799e15f83d2b4e05678d71807223
-    aeb04cbe182ea60dc473a4dea65fd4d6e48f9261
-    991e64a44c9bbb6033cafbd2e5cfd0727eb4a509
-    dc44e9e2ef8714b0fef767cbe6a54dbc993c17b8
-)
+# The commit of the previous release, 0.1.4. Upgrades are checked against it.
+PREVIOUS_RELEASE=15ef5adc02c9f4726e5a9999c5e2380caf6d756e
 
 # The version of etcd that Quorate implements.
 REFERENCE_ETCD=3.7.5
@@ -68,12 +61,9 @@ can_lock_memory() {
     [ "$(ulimit -l)" = unlimited ] || ((capabilities & (1 << cap_ipc_lock)))
 }
 
-require_releases() {
-    local commit
-    for commit in "${RELEASES[@]}"; do
-        git cat-file -e "$commit^{commit}" 2>/dev/null ||
-            skip "this checkout lacks the released commit ${commit:0:7}; fetch the full Git history"
-    done
+require_previous_release() {
+    git cat-file -e "$PREVIOUS_RELEASE^{commit}" 2>/dev/null ||
+        skip "this checkout lacks the released commit ${PREVIOUS_RELEASE:0:7}; fetch the full Git history"
 }
 
 # Debian's Go is too old to build etcd.
