@@ -2,7 +2,6 @@
 
 use std::error::Error;
 
-pub use crate::compat::http_get::*;
 use bytes::Bytes;
 use http::{Request, Response, header};
 use http_body_util::{BodyExt as _, Full};

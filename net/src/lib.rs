@@ -43,7 +43,6 @@
 
 #[doc(hidden)]
 pub mod client;
-mod compat;
 #[doc(hidden)]
 pub mod diagnostics;
 mod export;
@@ -73,4 +72,3 @@ pub mod text;
 pub mod tls;
 #[doc(hidden)]
 pub mod upload;
-pub use self::compat::root::*;

@@ -4,7 +4,6 @@
 //! passwords. Invalid input causes an error that includes the line number. The decoder never
 //! guesses at another encoding.
 
-pub use crate::compat::text::*;
 use std::borrow::Cow;
 
 /// Error for input that is neither valid UTF-8 nor valid UTF-16.

@@ -1,8 +1,8 @@
 //! The API through which the simulator starts, controls and observes a member under madsim.
 
+use quorate_core::internal::interface::StopReason;
 use tokio::time::{Instant, sleep};
 
-pub use crate::compat::run::run;
 use crate::config::MemberConfig;
 pub use crate::config::tuning::Tuning;
 use crate::host;
@@ -10,7 +10,7 @@ pub use crate::host::backup::BackupTarget;
 pub use crate::host::director::{Director, EXITED, ThreadBody, UsageProbe, direct};
 use crate::lifecycle::shutdown::SHUTDOWN_TIMEOUT;
 pub use crate::lifecycle::start_error::StartError;
-use crate::lifecycle::{self, Control, Stage};
+use crate::lifecycle::{self, Control, Exit, Stage};
 use crate::telemetry::log::lines;
 
 /// The error of a member whose graceful shutdown took so long that a real process would exit.
@@ -54,5 +54,8 @@ where
         // A real member drops its runtimes. Only a restart of the machine ends madsim's tasks.
         host::exit(0);
     }
-    result?.into_result()
+    match result? {
+        Exit::Requested | Exit::Stopped(StopReason::Removed) => Ok(()),
+        Exit::Stopped(reason) => Err(StartError::Stopped(reason.to_string())),
+    }
 }

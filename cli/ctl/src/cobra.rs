@@ -51,7 +51,7 @@ pub(crate) fn take_command_path(
             break;
         };
         let word = &*texts[index];
-        // Released versions accept `h` for `help`, although `history` starts with it too.
+        // etcdctl accepts `h` for `help`, although `history` starts with it too.
         if word == "h" && path.is_empty() {
             words[index] = "help".into();
             break;

@@ -45,7 +45,6 @@
 #![forbid(unsafe_code)]
 
 mod catalog;
-mod compat;
 mod head;
 mod inventory;
 mod label;
@@ -66,7 +65,6 @@ mod timestamps;
 #[cfg_attr(doc, doc(hidden))]
 pub mod writer;
 
-pub use self::compat::root::*;
 #[cfg_attr(doc, doc(hidden))]
 pub use catalog::{Catalog, Cluster, Timeline};
 #[cfg_attr(doc, doc(hidden))]

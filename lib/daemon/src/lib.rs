@@ -26,7 +26,6 @@
 //! ```
 #![forbid(unsafe_code)]
 
-mod compat;
 #[cfg_attr(doc, doc(hidden))]
 pub mod http_endpoints;
 #[cfg_attr(doc, doc(hidden))]
@@ -39,7 +38,6 @@ pub mod open_files;
 #[cfg_attr(doc, doc(hidden))]
 pub mod profile;
 mod signals;
-pub use self::compat::root::*;
 
 /// Internal: the items that only this workspace uses. They can change in any release.
 #[doc(hidden, alias = "unstable")]

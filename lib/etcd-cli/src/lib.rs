@@ -35,7 +35,6 @@
 mod changes;
 #[cfg_attr(doc, doc(hidden))]
 pub mod cobra;
-mod compat;
 #[doc(hidden)]
 pub mod config_file;
 #[cfg_attr(doc, doc(hidden))]

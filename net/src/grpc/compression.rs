@@ -5,7 +5,6 @@ use http::{HeaderMap, HeaderValue};
 use tonic::Status;
 
 use super::metadata::find;
-pub use crate::compat::grpc_compression::*;
 
 const ENCODING: &str = "grpc-encoding";
 /// Name of the request header in which the client lists the encodings that it accepts.

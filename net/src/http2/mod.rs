@@ -11,7 +11,6 @@ pub(crate) mod stream;
 
 use std::sync::Arc;
 
-pub use crate::compat::http2::*;
 use http::{Request, Response, StatusCode};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;

@@ -1,7 +1,6 @@
 //! Size limits, timeouts and intervals of the peer transport. Most are effectively part of the
 //! protocol, because peers assume the same values.
 
-pub use crate::compat::peer_limits::*;
 use std::time::Duration;
 
 /// Maximum number of messages in one send queue. Further messages are dropped and the peer is

@@ -42,7 +42,6 @@ mod snapshot;
 mod status;
 mod transport;
 
-pub use crate::compat::peer::*;
 pub use client::{CallError, PeerClient};
 pub use codec::{DecodeError, Decoder, Stream};
 pub use config::TransportConfig;

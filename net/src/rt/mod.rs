@@ -34,7 +34,6 @@ pub(crate) use self::runtime::{MovableStream, dial_from, dial_unix, dial_unix_na
 pub(crate) use self::simulated as runtime;
 pub(crate) use self::socket::BoxedStream;
 pub use self::socket::{Listener, Remote, Stream};
-pub use crate::compat::rt::*;
 
 /// Connects to the first address of `host:port` that accepts. The caller sets the timeout.
 pub async fn dial(address: &str) -> std::io::Result<TcpStream> {

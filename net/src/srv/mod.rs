@@ -13,7 +13,6 @@ use std::net::{IpAddr, SocketAddr};
 use hickory_resolver::proto::rr::{RData, RecordType};
 
 use self::query::StubResolver;
-pub use crate::compat::srv::*;
 
 /// A DNS resolver for SRV records.
 #[derive(Debug)]

@@ -21,7 +21,6 @@ pub(crate) use self::keys::KeyId;
 pub use self::options::{AuthOptionsError, TokenKind};
 pub(crate) use self::password::{PasswordHasher, stored_hash};
 use self::tokens::SimpleTokens;
-pub use crate::compat::auth::*;
 use crate::config::MemberConfig;
 use crate::host::clock::Clock;
 
@@ -57,7 +56,7 @@ pub(crate) enum TokenLookup {
 
 impl Authenticator {
     /// Creates an authenticator with the token type, token TTL and bcrypt cost in `config`.
-    pub(crate) fn for_member(
+    pub(crate) fn new(
         config: &MemberConfig,
         rules: AuthView,
         clock: Clock,

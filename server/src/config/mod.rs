@@ -53,14 +53,13 @@ pub use self::gates::{FeatureGates, GATES, Gate, Stage};
 pub use self::help::version_text;
 pub(crate) use self::member::{MemberConfig, go_duration};
 pub use self::notice::{Notice, NoticeLevel};
-pub use self::security::{Security, Security as ClientSecurity, Security as PeerSecurity};
+pub use self::security::Security;
 pub use self::sources::ConfigRejection;
 pub(crate) use self::sources::{NotRunnable, load};
 pub use self::tracing::Tracing;
 pub use self::url::{Scheme, Url, texts};
 pub(crate) use self::url::{has_duplicate_url, parse_cluster};
 
-pub use crate::compat::config::*;
 pub use quorate_daemon::log::{LogConfig, LogLevel, LogOutput, Rotation};
 /// Formats a duration as Go does, for log fields: `1h15m0s`, `300ms`.
 pub use quorate_etcd_cli::go::duration::format as duration_text;

@@ -18,9 +18,9 @@ pub enum NoticeLevel {
     Info,
     /// A warning about a probable misconfiguration.
     Warn,
+    /// A security setting that has no effect.
+    Error,
 }
-
-const UNENFORCED: &str = "a security setting has no effect";
 
 impl Notice {
     pub(super) fn info(message: &str) -> Self {
@@ -40,14 +40,11 @@ impl Notice {
 
     /// Reports a security setting that has no effect.
     pub(super) fn unenforced(key: &str, reason: &str) -> Self {
-        Self::warn(UNENFORCED)
-            .with("key", key)
-            .with("reason", reason)
-    }
-
-    /// Whether to log at error level, for which the released [`NoticeLevel`] has no variant.
-    pub(crate) fn is_error(&self) -> bool {
-        self.message == UNENFORCED
+        let notice = Self {
+            level: NoticeLevel::Error,
+            ..Self::info("a security setting has no effect")
+        };
+        notice.with("key", key).with("reason", reason)
     }
 
     /// Adds a structured log field.

@@ -11,7 +11,7 @@ fn warnings(config: &MemberConfig) -> Vec<&str> {
     let warnings = config
         .notices
         .iter()
-        .filter(|notice| notice.level == NoticeLevel::Warn);
+        .filter(|notice| notice.level != NoticeLevel::Info);
     warnings.map(|notice| notice.message.as_str()).collect()
 }
 

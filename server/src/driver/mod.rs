@@ -19,5 +19,3 @@ pub(crate) mod space;
 mod tests;
 pub mod tickets;
 pub(crate) mod wal_writer;
-
-pub use crate::compat::driver::*;

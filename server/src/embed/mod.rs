@@ -54,7 +54,6 @@ pub use self::error::{Error, ErrorKind};
 use self::supervisor::Supervisor;
 use crate::config::MemberConfig;
 use crate::lifecycle::Stage;
-use crate::lifecycle::start_error::StartError;
 
 /// The usual stack size of a process's first thread. Recovery decodes nested transactions.
 const STACK_BYTES: usize = 8 << 20;
@@ -67,7 +66,7 @@ const STACK_BYTES: usize = 8 << 20;
 pub struct Member {
     name: String,
     supervisor: Arc<Supervisor>,
-    thread: Mutex<Option<JoinHandle<Result<(), StartError>>>>,
+    thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Member {
@@ -170,7 +169,7 @@ impl Member {
         self.request_stop();
         let stuck = self.supervisor.released.wait().await;
         // The thread has nothing left to do, and `stopped` has its result.
-        let _ = self.join();
+        self.join();
         self.stopped().await?;
         if stuck.is_empty() {
             return Ok(());
@@ -188,18 +187,20 @@ impl Member {
         self.supervisor.control.stage.subscribe()
     }
 
-    /// Blocks until the member's main thread has exited. Only the first call returns its error.
-    pub(crate) fn join(&self) -> Result<(), StartError> {
+    /// Blocks until the member's main thread has exited.
+    fn join(&self) {
         let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
-        let result = thread.take().and_then(|thread| thread.join().ok());
-        result.unwrap_or(Ok(()))
+        if let Some(thread) = thread.take() {
+            // The supervisor has already recorded a panic as the member's failure.
+            let _ = thread.join();
+        }
     }
 }
 
 impl Drop for Member {
     fn drop(&mut self) {
         self.request_stop();
-        let _ = self.join();
+        self.join();
     }
 }
 

@@ -35,11 +35,7 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     /// Runs the member on the calling thread until it stops for good.
-    pub(super) fn run(
-        &self,
-        config: &MemberConfig,
-        arguments: &[String],
-    ) -> Result<(), StartError> {
+    pub(super) fn run(&self, config: &MemberConfig, arguments: &[String]) {
         self.threads.enter();
         let result = self.threads.catch(|| self.restart_loop(config, arguments));
         let result = match self.threads.failure() {
@@ -52,7 +48,6 @@ impl Supervisor {
             Err(error) => Err(Error::from_start(error, config)),
         });
         let _ = self.released.set(self.release());
-        result?.into_result()
     }
 
     /// Waits until the member serves clients, and returns the threads that do so.

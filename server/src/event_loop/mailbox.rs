@@ -33,7 +33,7 @@ pub(crate) struct Delivery {
 
 /// The channel through which other threads deliver replies and notifications to one event loop.
 #[derive(Debug, Default)]
-pub struct Mailbox {
+pub(crate) struct Mailbox {
     inner: Mutex<Inner>,
     tick: Notify,
 }
@@ -72,7 +72,7 @@ impl Mailbox {
     }
 
     /// Notifies the event loop that the Raft node has stopped.
-    pub fn stopped(&self) {
+    pub(crate) fn stopped(&self) {
         let mut inner = self.lock();
         inner.delivery.stopped = true;
         self.wake(inner);

@@ -64,10 +64,10 @@ pub(crate) fn state_with_store(view: View, limits: Limits) -> Arc<ServerState> {
         METADATA,
         limits,
         view,
-        Authenticator::for_member(&config, Auth::default().view(), Clock::start()).unwrap(),
+        Authenticator::new(&config, Auth::default().view(), Clock::start()).unwrap(),
         status(),
         Arc::clone(&metrics),
-        HttpEndpoints::for_member(&config, metrics, Vec::new()),
+        HttpEndpoints::new(&config, metrics, Vec::new()),
         std::path::PathBuf::new(),
     ))
 }

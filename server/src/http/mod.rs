@@ -38,7 +38,6 @@ use tracing::warn;
 
 use self::gateway::{Gateway, Services};
 use crate::admission::accounting::charge_to_current_client;
-pub use crate::compat::http::*;
 use crate::config::secrets::public_arguments;
 use crate::config::{ETCD_VERSION, MemberConfig};
 use crate::telemetry::history::History;
@@ -109,7 +108,7 @@ const WILDCARD: &str = "*";
 
 impl HttpEndpoints {
     /// Creates the endpoints. `arguments` is the command line that the debug endpoints report.
-    pub(crate) fn for_member(
+    pub(crate) fn new(
         config: &MemberConfig,
         metrics: Arc<Metrics>,
         arguments: Vec<String>,

@@ -58,7 +58,7 @@ fn with_alarm(alarm: &'static str) -> FakeMember {
 
 fn endpoints_with(flags: &str) -> HttpEndpoints {
     let metrics = Arc::new(Metrics::for_test());
-    HttpEndpoints::for_member(&config(flags), metrics, arguments("quorate --name"))
+    HttpEndpoints::new(&config(flags), metrics, arguments("quorate --name"))
 }
 
 /// Builds a request from a line such as `GET /health`, followed by one line per header.
@@ -352,7 +352,7 @@ fn debug_variables_are_json() {
 fn command_line_reveals_no_key_prefix_or_backup_target() {
     let line = "quorate --prefix-quota-bytes /payroll/=9 -backup-dir=s3://vault/a --name a";
     let metrics = Arc::new(Metrics::for_test());
-    let endpoints = HttpEndpoints::for_member(&config(""), metrics, arguments(line));
+    let endpoints = HttpEndpoints::new(&config(""), metrics, arguments(line));
     let shown = endpoints.shared.arguments.join(" ");
     let expected = "quorate --prefix-quota-bytes *** -backup-dir=*** --name a";
     assert_eq!(shown, expected);

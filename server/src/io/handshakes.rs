@@ -23,7 +23,6 @@ use tracing::debug;
 use super::{ClientIdentity, ConnectionSetup, IoThreadSender, Traffic, dispatch};
 use crate::admission::holder::{self, Holder};
 use crate::admission::{self, accounting};
-pub use crate::compat::io_handshakes::*;
 use crate::event_loop::TlsSession;
 use crate::host::priority::ThreadPriority;
 use crate::host::{self, Runtime};

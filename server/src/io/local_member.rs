@@ -31,11 +31,11 @@ impl Member for LocalMember<'_> {
             copy_peer_metrics(&state.metrics, link);
         }
         let probes = self.0.peers().map(|it| it.probe_summaries());
-        state.sample_checks(&links, probes.unwrap_or_default());
         let status = state.status();
         let compact_revision = state.view.compact_revision().0;
         let watches = state.watch_counts();
         Gauges {
+            checks: state.sample_checks(&links, probes.unwrap_or_default()),
             has_leader: status.leader.is_some(),
             is_leader: status.leader == Some(state.member),
             is_learner: status.is_learner,

@@ -14,7 +14,6 @@ mod local_member;
 pub(crate) mod peer;
 mod stream_limit;
 mod streams;
-pub use crate::compat::io::*;
 #[cfg(test)]
 mod tests;
 
@@ -103,24 +102,12 @@ pub struct IoThread {
 impl IoThread {
     /// Starts the IO thread with the given number.
     pub(crate) fn spawn(number: usize, parts: event_loop::LoopParts) -> std::io::Result<Self> {
-        Self::spawn_with(number, parts, async {})
-    }
-
-    /// Like [`Self::spawn`], but the thread also runs `task`.
-    pub(crate) fn spawn_with(
-        number: usize,
-        parts: event_loop::LoopParts,
-        task: impl Future<Output = ()> + Send + 'static,
-    ) -> std::io::Result<Self> {
         let (connections, accepted) = mpsc::channel(ACCEPT_QUEUE_MAX);
         let (closing, closing_receiver) = watch::channel(false);
         let live = Arc::new(AtomicUsize::new(0));
         let thread = Runtime::new()?.start(&format!("io-{number}"), ThreadPriority::Normal, {
             let live = Arc::clone(&live);
-            move || {
-                host::spawn(task);
-                run(parts, accepted, live, closing_receiver)
-            }
+            move || run(parts, accepted, live, closing_receiver)
         })?;
         Ok(Self {
             entry: IoThreadSender { connections, live },

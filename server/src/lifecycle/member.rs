@@ -202,7 +202,7 @@ impl Member {
             let version = Some(version);
             node.handle_input(clock.now(), Input::PeerVersion { member, version });
         }
-        let authenticator = Authenticator::for_member(config, node.auth(), clock)?;
+        let authenticator = Authenticator::new(config, node.auth(), clock)?;
         let state = Arc::new(server_state(launch, metadata, &node, authenticator)?);
         let mut factory = LoopPartsFactory::new(tickets, clock, state);
 
@@ -499,7 +499,7 @@ fn server_state(
         authenticator,
         node.status(),
         Arc::clone(&metrics),
-        HttpEndpoints::for_member(config, metrics, launch.arguments.to_vec()),
+        HttpEndpoints::new(config, metrics, launch.arguments.to_vec()),
         config.data_dir.join(checkpoint::DATABASE),
     );
     state.prefix_quotas = PrefixQuotas::new(&config.prefix_quotas);

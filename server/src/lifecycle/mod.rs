@@ -61,16 +61,6 @@ pub(crate) enum Exit {
     Stopped(StopReason),
 }
 
-impl Exit {
-    /// Returns an error unless the member's process should exit successfully.
-    pub(crate) fn into_result(self) -> Result<(), StartError> {
-        match self {
-            Self::Requested | Self::Stopped(StopReason::Removed) => Ok(()),
-            Self::Stopped(reason) => Err(StartError::Stopped(reason.to_string())),
-        }
-    }
-}
-
 /// Runs a member until `control` requests a stop or the member stops itself. `open_disk` is called
 /// once the listeners are bound, and is all that differs for a simulated member.
 pub(crate) async fn run<D: SharedDisk>(

@@ -20,11 +20,9 @@ pub enum StartError {
     #[error("quorate: listening on {0} is not supported")]
     NotOffered(String),
     /// The client TLS configuration is invalid or cannot be loaded.
-    #[cfg(not(madsim))]
     #[error("{0}")]
     ClientSecurity(quorate_net::tls::TlsError),
     /// The peer TLS configuration is invalid or cannot be loaded.
-    #[cfg(not(madsim))]
     #[error("{0}")]
     PeerSecurity(quorate_net::tls::TlsError),
     /// The data directory cannot be used.
@@ -56,19 +54,6 @@ pub enum StartError {
     /// The operating system failed to create a thread or an event queue.
     #[error("cannot create a thread or an event queue: {0}")]
     System(#[from] std::io::Error),
-}
-
-/// The type was released without its TLS variants under madsim.
-#[cfg(madsim)]
-#[expect(non_snake_case, reason = "these replace the missing variants")]
-impl StartError {
-    pub(crate) fn ClientSecurity(error: quorate_net::tls::TlsError) -> Self {
-        Self::NotOffered(format!("TLS ({error})"))
-    }
-
-    pub(crate) fn PeerSecurity(error: quorate_net::tls::TlsError) -> Self {
-        Self::ClientSecurity(error)
-    }
 }
 
 impl From<BootstrapError> for StartError {

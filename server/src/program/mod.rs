@@ -1,6 +1,6 @@
 //! The entry point of the `quorate` binary: parses the arguments and runs a member or a proxy.
 
-pub(crate) mod foreground;
+mod foreground;
 
 use std::io::Write as _;
 use std::path::Path;

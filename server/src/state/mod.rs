@@ -43,7 +43,6 @@ pub use self::watch_counts::WatchCounts;
 pub(crate) use self::watch_counts::WatchGauges;
 use crate::admission::Gates;
 use crate::auth::Authenticator;
-pub use crate::compat::state::*;
 use crate::host::lock;
 use crate::host::queue::Queue;
 use crate::http::HttpEndpoints;
@@ -161,7 +160,6 @@ impl ServerState {
             limits,
             view,
             guard,
-            // This released signature cannot take the vitals as an argument.
             vitals: Arc::clone(&metrics.vitals),
             metrics,
             pages,
@@ -301,17 +299,21 @@ impl ServerState {
         counts
     }
 
-    /// Updates the metrics that only a scrape needs.
-    pub(crate) fn sample_checks(&self, links: &[PeerStatus], probe_summaries: Vec<ProbeSummary>) {
+    /// Returns the values that only a scrape needs.
+    pub(crate) fn sample_checks(
+        &self,
+        links: &[PeerStatus],
+        probe_summaries: Vec<ProbeSummary>,
+    ) -> CheckSample {
         let quotas = self.prefix_quotas.usage();
         let ratios = quotas.map(|(_, used, quota)| used as f64 / quota.max(1) as f64);
-        self.metrics.checks.set(CheckSample {
+        CheckSample {
             settings_hash: self.settings.hash(),
             prefix_quota_ratio: ratios.fold(0.0, f64::max),
             awaits_auth: self.guard.is_required && !self.guard.rules.is_enabled(),
             probes: links.iter().map(|it| (it.member, it.healthy)).collect(),
             probe_summaries,
-        });
+        }
     }
 
     fn copy_hot_fields(&self, status: &Status) {

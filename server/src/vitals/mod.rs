@@ -28,7 +28,6 @@ pub use self::start::{Activity, Phase, STARTUP_STALL_TIMEOUT, StartupProgress};
 pub use self::syncs::SyncLatency;
 pub(crate) use self::tls::TlsFiles;
 pub(crate) use self::watchdog::Watchdog;
-pub use crate::compat::vitals::*;
 use crate::host::lock;
 
 /// The number of samples in a one-minute sliding window. One sample is taken per second.

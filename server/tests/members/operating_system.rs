@@ -66,7 +66,7 @@ pub(crate) fn proc_status_kb(process_id: u32, name: &str) -> u64 {
 async fn mlock_locks_memory_or_fails_startup_if_not_permitted() {
     let mut member = Member::single().with_args(&["--memory-mlock"]);
     member.launch();
-    if let Err(rejected) = quorate_server::memory::check() {
+    if let Err(rejected) = quorate_server::background::memory::check() {
         let (status, log) = member.wait_exit();
         assert_eq!(status.code(), Some(1));
         assert_contains(&log, "cannot start");
@@ -87,7 +87,7 @@ async fn mlock_locks_memory_or_fails_startup_if_not_permitted() {
 #[tokio::test]
 #[ignore = "needs CAP_IPC_LOCK or an unlimited memlock limit"]
 async fn mlock_pins_neither_freed_memory_nor_mapped_files() {
-    quorate_server::memory::check().unwrap();
+    quorate_server::background::memory::check().unwrap();
     let flags = ["--memory-mlock", "--unsafe-no-fsync", "--max-txn-ops=1000"];
     let member = Member::single().with_args(&flags).started();
     for batch in 0..100 {

@@ -4,7 +4,6 @@
 pub mod profiles;
 pub mod query;
 
-pub use crate::compat::http_endpoints::*;
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};

@@ -12,7 +12,6 @@ use http_body_util::Full;
 
 use super::query::values;
 use super::{HttpResponse, error};
-pub use crate::compat::http_endpoints_profiles::*;
 use crate::profile::{self, ProfileError};
 
 /// The path of the index page, and the prefix of all profile paths.

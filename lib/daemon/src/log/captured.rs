@@ -5,7 +5,6 @@ use std::sync::OnceLock;
 use tracing::Dispatch;
 
 use super::{LogConfig, Logger};
-pub use crate::compat::log_captured::*;
 
 /// Runs `work` and returns the lines that it logs on the current thread.
 pub fn logged(config: &LogConfig, work: impl FnOnce()) -> Vec<String> {

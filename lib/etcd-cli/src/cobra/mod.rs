@@ -15,7 +15,6 @@ mod usage;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub use crate::compat::cobra::*;
 use crate::go::duration;
 use crate::go::number::{parse_bool, parse_int, parse_uint};
 

@@ -36,7 +36,7 @@ fn effective(outcome: Outcome) -> Json {
 
 fn warns(outcome: &Outcome, key: &str) -> bool {
     let mut notices = outcome.as_ref().unwrap().notices.iter();
-    notices.any(|it| it.level == NoticeLevel::Warn && it.fields.contains(&("key", key.to_owned())))
+    notices.any(|it| it.level != NoticeLevel::Info && it.fields.contains(&("key", key.to_owned())))
 }
 
 #[track_caller]

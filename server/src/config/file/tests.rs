@@ -3,7 +3,7 @@
 use super::super::checks::Origin;
 use super::super::flags::FLAGS;
 use super::super::testing::{outcome, rejection};
-use super::super::{MemberConfig, texts};
+use super::super::{MemberConfig, NoticeLevel, texts};
 use super::*;
 
 fn config(text: &str) -> Result<MemberConfig, ConfigError> {
@@ -342,7 +342,7 @@ fn treatment(path: &str, value: &str) -> &'static str {
         (Err(error), _) if error.0.contains("is not supported") => "refused",
         // A type error also shows that the key is read.
         (_, []) => "read",
-        (_, [notice]) if notice.is_error() => "error",
+        (_, [notice]) if notice.level == NoticeLevel::Error => "error",
         (_, [_]) => "warning",
         _ => panic!("{path} is reported twice: {notices:?}"),
     }
@@ -388,7 +388,10 @@ fn a_discarded_security_section_is_an_error() {
     ] {
         let mut notices = Vec::new();
         parse(&text, &mut notices).unwrap();
-        assert!(matches!(&notices[..], [it] if it.is_error()), "{notices:?}");
+        assert!(
+            matches!(&notices[..], [it] if it.level == NoticeLevel::Error),
+            "{notices:?}"
+        );
     }
 }
 

@@ -178,20 +178,20 @@ macro_rules! define_allocator_hooks {
             static BEFORE_MAIN: extern "C" fn() = adapt_allocators;
 
             extern "C" fn adapt_allocators() {
-                $crate::sys::adapt_allocators_to_rlimits();
-                $crate::sys::adapt_allocator_to_seccomp();
+                $crate::host::sys::adapt_allocators_to_rlimits();
+                $crate::host::sys::adapt_allocator_to_seccomp();
             }
 
             #[unsafe(no_mangle)]
             unsafe extern "C" fn sysinfo(info: *mut c_void) -> c_int {
                 // SAFETY: The argument is the caller's.
-                unsafe { $crate::sys::sysinfo(info) }
+                unsafe { $crate::host::sys::sysinfo(info) }
             }
 
             #[unsafe(no_mangle)]
             unsafe extern "C" fn madvise(start: *mut c_void, bytes: usize, advice: c_int) -> c_int {
                 // SAFETY: The arguments are the caller's.
-                unsafe { $crate::sys::madvise(start, bytes, advice) }
+                unsafe { $crate::host::sys::madvise(start, bytes, advice) }
             }
         };
     };

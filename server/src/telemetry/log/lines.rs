@@ -12,7 +12,6 @@ use quorate_core::wal::Metadata;
 use tracing::{error, info, warn};
 
 pub(crate) use super::starting::starting_server;
-pub use crate::compat::log_lines::*;
 pub use quorate_daemon::log::running;
 
 use super::FATAL;
@@ -51,9 +50,9 @@ pub fn notices(notices: &[Notice]) {
             .collect();
         let more = serde_json::Value::Object(fields).to_string();
         match notice.level {
-            _ if notice.is_error() => error!(more, "{}", notice.message),
             NoticeLevel::Info => info!(more, "{}", notice.message),
             NoticeLevel::Warn => warn!(more, "{}", notice.message),
+            NoticeLevel::Error => error!(more, "{}", notice.message),
         }
     }
 }

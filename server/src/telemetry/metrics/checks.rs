@@ -26,7 +26,6 @@ pub(crate) struct CheckMetrics {
     pub(crate) elections: RecentEvents,
     pub(crate) force_new_cluster: Gauge,
     client_limit: Mutex<Option<ConnectionLimit>>,
-    sample: Mutex<CheckSample>,
 }
 
 /// Counts events in a sliding window. `check health` scrapes once, so it cannot use a counter.
@@ -45,9 +44,8 @@ impl RecentEvents {
     }
 }
 
-/// The values that each scrape reads from the member. They would be in `Gauges`, which is released
-/// and cannot grow.
-#[derive(Debug, Default)]
+/// The values of these metrics that each scrape reads from the member.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct CheckSample {
     pub(crate) settings_hash: u16,
     pub(crate) prefix_quota_ratio: f64,
@@ -58,16 +56,11 @@ pub(crate) struct CheckSample {
 }
 
 impl CheckMetrics {
-    pub(crate) fn set(&self, sample: CheckSample) {
-        *lock(&self.sample) = sample;
-    }
-
     pub(crate) fn set_client_limit(&self, limit: ConnectionLimit) {
         *lock(&self.client_limit) = Some(limit);
     }
 
-    pub(super) fn write(&self, out: &mut Exposition) {
-        let sample = lock(&self.sample);
+    pub(super) fn write(&self, sample: &CheckSample, out: &mut Exposition) {
         out.metric("quorate_leases")
             .help("Number of leases.")
             .gauge(&self.leases);

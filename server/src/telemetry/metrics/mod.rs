@@ -42,7 +42,6 @@ pub use self::per_thread::{REQUEST_TYPES, ThreadMetrics};
 pub use self::render::render_start;
 pub use self::value::{Buckets, Counter, Gauge, Histogram, HistogramSnapshot};
 pub use self::work::WorkMetrics;
-pub use crate::compat::metrics::*;
 pub use crate::host::process::file_descriptor_limit;
 
 /// Exponential latency buckets from 1 ms to 8 s.
@@ -294,6 +293,7 @@ pub struct Gauges {
     pub members: Vec<MemberId>,
     /// The active alarms, as (member, alarm name).
     pub alarms: Vec<(MemberId, &'static str)>,
+    pub(crate) checks: CheckSample,
 }
 
 impl Metrics {

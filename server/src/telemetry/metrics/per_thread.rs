@@ -118,7 +118,8 @@ impl ThreadMetrics {
 
     /// Returns the metrics of the gRPC method at `path`, such as `/etcdserverpb.KV/Put`. Returns
     /// `None` if no metrics are kept for that method.
-    pub fn method_at(&self, path: &str) -> Option<&MethodMetrics> {
+    #[cfg(test)]
+    pub(crate) fn method_at(&self, path: &str) -> Option<&MethodMetrics> {
         method_index(path).map(|index| self.method(index))
     }
 

@@ -20,7 +20,6 @@ pub use self::operations::{OperationSpan, StreamedRange, TraceContext};
 pub use self::otlp::{CallSpan, CallTracer};
 #[cfg(madsim)]
 pub use self::simulated::{CallSpan, CallTracer, OperationSpan, StreamedRange, TraceContext};
-pub use crate::compat::spans::*;
 
 #[cfg(madsim)]
 mod simulated {

@@ -163,6 +163,6 @@ async fn member_locks_its_wal_with_flock_if_the_kernel_has_no_ofd_locks() {
 fn forbidden_mlock_fails_startup_with_a_message() {
     let mut member =
         filter(SECCOMP_RET_KILL_PROCESS)(Member::single()).with_args(&["--memory-mlock"]);
-    let over_limit = quorate_server::memory::check().err();
+    let over_limit = quorate_server::background::memory::check().err();
     member.assert_start_fails(over_limit.as_deref().unwrap_or("must allow mlockall"));
 }

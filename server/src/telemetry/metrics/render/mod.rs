@@ -28,7 +28,7 @@ impl Metrics {
         self.write_store(gauges, &mut out);
         self.write_work(gauges, &mut out);
         vitals::write_vitals(&self.vitals, &mut out);
-        self.checks.write(&mut out);
+        self.checks.write(&gauges.checks, &mut out);
         self.write_peers(gauges, &mut out);
         self.write_grpc(&mut out);
         self.write_scrapes(&mut out);

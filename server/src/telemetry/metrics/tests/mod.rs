@@ -111,7 +111,7 @@ fn populated_metrics() -> (Metrics, Gauges) {
         ends: 2,
     }]);
     metrics.vitals.tls.set_unusable("client", false);
-    metrics.checks.set(CheckSample {
+    let checks = CheckSample {
         probes: vec![(MemberId(2), true)],
         probe_summaries: vec![quorate_net::internal::ProbeSummary {
             member: MemberId(2),
@@ -119,7 +119,7 @@ fn populated_metrics() -> (Metrics, Gauges) {
             ..Default::default()
         }],
         ..CheckSample::default()
-    });
+    };
     let request = r#"{"name":"b","peer_urls":[],"cause":"missing","new_id":1,
         "has_checked_peers":false}"#;
     let (request, verdict) = (serde_json::from_str(request), Verdict::NotLeader);
@@ -166,6 +166,7 @@ fn populated_metrics() -> (Metrics, Gauges) {
         slow_watchers: Some(1),
         members: vec![member, MemberId(2)],
         alarms: vec![(member, "NOSPACE")],
+        checks,
         ..Gauges::default()
     };
     (metrics, gauges)

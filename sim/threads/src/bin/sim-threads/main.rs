@@ -8,7 +8,7 @@ mod report;
 
 // Source files of the server, which are compiled here against the simulated `sync` module.
 #[path = "../../../../../server/src/event_loop/mailbox.rs"]
-#[expect(unreachable_pub, dead_code, reason = "the server exports these items")]
+#[expect(dead_code, reason = "the server uses these items")]
 mod mailbox;
 #[path = "../../../../../server/src/host/queue.rs"]
 #[expect(unreachable_pub, dead_code, reason = "the server exports these items")]
