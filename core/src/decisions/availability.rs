@@ -142,7 +142,7 @@ impl fmt::Display for Condition {
 /// A peer message that is not part of Raft.
 ///
 /// It travels as a `MsgBeat`, with its kind in `reject_hint`. That type is local to a Raft node, so
-/// etcd and older members drop the message.
+/// etcd drops the message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Extension {

@@ -46,7 +46,7 @@ pub struct PeerMembers {
     pub cluster: ClusterId,
     /// The members, as known to the peer.
     pub members: Vec<pb::Member>,
-    /// The token in the peer's configuration. etcd, and Quorate before 0.1.4, do not report it.
+    /// The token in the peer's configuration. etcd does not report it.
     pub token: Option<TokenDigest>,
 }
 

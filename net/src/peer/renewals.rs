@@ -18,7 +18,7 @@ use super::client::{CallError, PeerClient};
 use super::limits::LEASE_REQUEST_BYTES_MAX;
 use super::picker::EndpointPicker;
 
-/// The path of a batch, which etcd and Quorate before 0.1.4 lack.
+/// The path of a batch, which etcd lacks.
 pub(super) const BATCH_PATH: &str = "/leases/batch";
 
 const BATCH_RENEWALS_MAX: usize = LEASE_REQUEST_BYTES_MAX / size_of::<i64>();

@@ -1,8 +1,5 @@
 //! A member with an empty data directory starts next to another cluster that lists its peer URL.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpListener;
-
 use quorate_testkit::{Cluster, Member, quorate};
 
 async fn replace_host_by_host(mut members: Cluster) {
@@ -51,26 +48,4 @@ async fn an_added_member_never_bootstraps_whatever_its_token() {
     members[0].add_member(&added, true).await;
     added.initial_cluster_state = "new";
     added.assert_start_fails("start it with --initial-cluster-state=existing");
-}
-
-#[test]
-fn a_peer_that_reports_no_token_may_have_been_restored() {
-    let mut members = Cluster::temporary(2);
-    let list = format!(
-        r#"[{{"id":7,"name":"m0","peerURLs":["{0}"],"clientURLs":["{0}"]}}]"#,
-        members[0].peer_url
-    );
-    // The peer responds as Quorate 0.1.3 does.
-    let peer = TcpListener::bind(members[1].peer_address()).unwrap();
-    std::thread::spawn(move || {
-        for mut stream in peer.incoming().map(Result::unwrap) {
-            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
-            let head = Vec::from_iter(lines.take_while(|line| !line.is_empty())).concat();
-            let is_list = head.starts_with("GET /members ");
-            let status = if is_list { 200 } else { 405 };
-            let headers = "x-etcd-cluster-id: 1\r\nconnection: close";
-            let _ = write!(stream, "HTTP/1.1 {status} X\r\n{headers}\r\n\r\n{list}");
-        }
-    });
-    members[0].assert_start_fails("has already been bootstrapped");
 }

@@ -31,10 +31,10 @@ pub(super) fn check(
         let id = u64::from_str_radix(id, 16).unwrap_or_default();
         let peer = all.iter().find(|it| it.id == id);
         let is_open = reachable > 0.0;
-        // An older release reports only its last probe.
         let failures = own.probe("quorate_peer_connect_failures", id);
-        let is_lasting = failures.is_none_or(|it| it >= ProbeSummary::OUTAGE_FAILURES as f64);
-        if is_open && failures.is_none_or(|it| it == 0.0) {
+        let failures = failures.unwrap_or_default();
+        let is_lasting = failures >= ProbeSummary::OUTAGE_FAILURES as f64;
+        if is_open && failures == 0.0 {
             continue;
         }
         if is_young(&own) || peer.is_some_and(is_young) {
@@ -133,8 +133,8 @@ mod tests {
 
     #[test]
     fn a_link_is_broken_only_after_several_failures() {
-        let outcome = |reachable, failures: Option<i64>| {
-            let failures = Vec::from_iter(failures.map(|it| ('b', it)));
+        let outcome = |reachable, failures: i64| {
+            let failures = [('b', failures)];
             let metrics =
                 probes("reachable", &[('b', reachable)]) + &probes("connect_failures", &failures);
             let report = MemberReport::default();
@@ -143,12 +143,11 @@ mod tests {
             let problems = findings.into_iter().map(|it| it.problem);
             problems.chain(gap.map(|it| it.reason)).collect::<String>()
         };
-        assert_eq!(outcome(1, Some(0)) + &outcome(1, None), "");
-        assert!(outcome(0, Some(2)).starts_with("a probe has just failed"));
-        assert!(outcome(1, Some(1)).starts_with("a probe has just failed"));
-        assert!(outcome(0, Some(3)).starts_with("broken peer link"));
-        assert!(outcome(0, None).starts_with("broken peer link"));
-        assert!(outcome(1, Some(3)).starts_with("cannot reconnect"));
+        assert_eq!(outcome(1, 0), "");
+        assert!(outcome(0, 2).starts_with("a probe has just failed"));
+        assert!(outcome(1, 1).starts_with("a probe has just failed"));
+        assert!(outcome(0, 3).starts_with("broken peer link"));
+        assert!(outcome(1, 3).starts_with("cannot reconnect"));
     }
 
     #[test]

@@ -135,7 +135,7 @@ pub(crate) struct ListedMember {
 pub enum Verdict {
     /// Only the leader decides.
     NotLeader,
-    /// The peer lacks the rejoin protocol, because it runs etcd or an older Quorate.
+    /// The peer lacks the rejoin protocol, because it runs etcd.
     Unsupported,
     /// The sender must try again, for this reason.
     Wait(String),

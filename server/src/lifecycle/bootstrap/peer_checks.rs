@@ -8,7 +8,7 @@ use quorate_core::repair::{Cause, PARTIAL_RESTORE};
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::wal::Metadata;
 use quorate_net::internal::{PeerMembers, TokenDigest};
-use quorate_net::peer::{CallError, Endpoint, PeerClient, TransportConfig};
+use quorate_net::peer::{Endpoint, PeerClient, TransportConfig};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::timeout;
 use tracing::warn;
@@ -24,17 +24,8 @@ struct Listing {
     entry: pb::Member,
     /// The peer's cluster.
     cluster: ClusterId,
-    token: PeerToken,
-}
-
-/// The `--initial-cluster-token` in a peer's flags, or the reason why it is missing.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum PeerToken {
-    Reported(TokenDigest),
-    /// The peer runs etcd, which accepts a new cluster next to it whatever the tokens are.
-    Etcd,
-    /// The peer runs Quorate 0.1.3 or older.
-    Unknown,
+    /// The `--initial-cluster-token` in the peer's flags. etcd does not report it.
+    token: Option<TokenDigest>,
 }
 
 impl Listing {
@@ -48,11 +39,9 @@ impl Listing {
         if self.cluster == own.cluster || is_awaited || config.repair.auto_rejoin {
             return false;
         }
-        match self.token {
-            PeerToken::Reported(token) => token != TokenDigest::of(&config.initial_cluster_token),
-            PeerToken::Etcd => true,
-            PeerToken::Unknown => false,
-        }
+        // etcd accepts a new cluster next to it, whatever the tokens are.
+        let own_token = TokenDigest::of(&config.initial_cluster_token);
+        self.token.is_none_or(|token| token != own_token)
     }
 }
 
@@ -173,7 +162,7 @@ async fn is_running(client: &PeerClient, member: &MemberRecord, cluster: Cluster
     let endpoints: Vec<_> = urls.filter_map(|url| Endpoint::parse(url).ok()).collect();
     let responses = join_all(endpoints.iter().map(|it| query_peer(client, it))).await;
     let mut peers = responses.into_iter().flatten();
-    peers.any(|(peer, _)| peer.cluster == cluster)
+    peers.any(|peer| peer.cluster == cluster)
 }
 
 /// Returns the reason to rejoin if this removed member has since run under another ID, for example
@@ -207,7 +196,7 @@ async fn own_listings(
     let endpoints: Vec<_> = urls.filter_map(|url| Endpoint::parse(url).ok()).collect();
     let request = |endpoint| query_peer(&client, endpoint);
     let responses = join_all(endpoints.iter().map(request)).await;
-    let find = |(peer, token): (PeerMembers, PeerToken)| {
+    let find = |peer: PeerMembers| {
         let cluster = peer.cluster;
         let is_in_use = peer.members.iter().any(|it| !it.client_urls.is_empty());
         let is_own = |entry: &pb::Member| {
@@ -217,24 +206,15 @@ async fn own_listings(
         Some(Listing {
             entry: peer.members.into_iter().find(is_own)?,
             cluster,
-            token,
+            token: peer.token,
         })
     };
     responses.into_iter().flatten().filter_map(find).collect()
 }
 
-async fn query_peer(client: &PeerClient, endpoint: &Endpoint) -> Option<(PeerMembers, PeerToken)> {
+async fn query_peer(client: &PeerClient, endpoint: &Endpoint) -> Option<PeerMembers> {
     // A timeout is not an error: a peer that is still starting has bound its port, but does not
     // respond yet.
     let peer = timeout(MEMBER_LIST_TIMEOUT, client.describe_members(endpoint));
-    let peer = peer.await.ok()?.ok()?;
-    if let Some(token) = peer.token {
-        return Some((peer, PeerToken::Reported(token)));
-    }
-    // Only Quorate has this route.
-    let probe = timeout(MEMBER_LIST_TIMEOUT, client.waiting_state(endpoint));
-    match probe.await {
-        Ok(Err(CallError::NotFound(_))) => Some((peer, PeerToken::Etcd)),
-        _ => Some((peer, PeerToken::Unknown)),
-    }
+    peer.await.ok()?.ok()
 }

@@ -374,7 +374,8 @@ impl HealthMonitor {
         leader: Option<MemberId>,
         is_connected: impl Fn(MemberId) -> bool,
     ) -> PeerSpace {
-        // A peer that has never reported is an older server, or has been down since this one started.
+        // A peer that has never reported runs etcd, has adaptive availability off, or has been down
+        // since this member started.
         let is_starting = self.uptime < self.election * STARTUP_TIMEOUTS;
         let is_known =
             |id: MemberId| is_starting || self.peers.contains_key(&id) || is_connected(id);
