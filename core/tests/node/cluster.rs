@@ -83,8 +83,6 @@ pub(crate) struct Cluster {
     pub(crate) peers: BTreeMap<u64, Vec<u64>>,
     /// The number of upcoming snapshot transfers that will fail.
     pub(crate) lost_snapshots: u64,
-    /// Followers accept and discard the snapshots up to this index, as release 0.1.3 can.
-    pub(crate) ignores_snapshots_until: u64,
     /// The number of received snapshots that were discarded instead of installed.
     pub(crate) discarded_snapshots: u64,
     /// Whether the periodic corruption check runs, once per second.
@@ -419,9 +417,7 @@ impl Cluster {
         let is_lost = self.lost_snapshots > 0;
         self.lost_snapshots -= u64::from(is_lost);
         let done = !is_lost && self.nodes.contains_key(&to.0) && !self.partitioned.contains(&to.0);
-        if message.snapshot.as_ref().unwrap().metadata.index <= self.ignores_snapshots_until {
-            self.discarded_snapshots += 1;
-        } else if done {
+        if done {
             let metadata = &message.snapshot.as_ref().unwrap().metadata;
             assert!(
                 metadata.term <= message.term,

@@ -225,16 +225,6 @@ fn follower_with_a_half_installed_snapshot_completes_a_quorum() {
 }
 
 #[test]
-fn leader_replaces_a_checkpoint_that_a_follower_keeps_discarding() {
-    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
-    cluster.ignores_snapshots_until = cluster.purge(1).0;
-    cluster.put_keys(1, "newer");
-    cluster.restart(follower);
-    cluster.catch_up(follower);
-    assert_eq!(cluster.discarded_snapshots, 3, "{:?}", cluster.snapshots);
-}
-
-#[test]
 fn older_snapshot_from_a_later_term_stops_a_db_file_that_missed_a_rollback() {
     let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
     let (mut abandoned, _) = Cluster::with_follower_needing_snapshot();

@@ -243,13 +243,9 @@ impl Checkpoints {
     /// a follower's volume.
     pub(super) fn replace_if_shrunk(&mut self, cx: &Context) {
         if cx.consensus.is_leader() && cx.state.store.size_bytes() < self.data_bytes / 8 * 7 {
-            self.replace();
+            // A checkpoint is then due as soon as it would differ from the current one.
+            self.entries_left = 0;
         }
-    }
-
-    /// Makes a checkpoint due as soon as it would differ from the current one.
-    pub(super) fn replace(&mut self) {
-        self.entries_left = 0;
     }
 
     pub(super) fn in_progress(&self) -> Option<Index> {

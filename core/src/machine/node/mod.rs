@@ -345,8 +345,7 @@ impl Node {
         if Snapshots::are_queued(cx) && self.corruption_checks.must_withhold_snapshots(cx) {
             self.snapshots.withhold(cx);
         }
-        self.snapshots
-            .track_outgoing(&cx.out, &mut self.checkpoints);
+        self.snapshots.track_outgoing(&cx.out);
         cx.lifecycle.exit_when_due(cx.now, &mut cx.out);
         self.enter(Phase::Idle);
     }

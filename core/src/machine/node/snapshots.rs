@@ -80,8 +80,6 @@ struct OutgoingSnapshot {
     index: Index,
     /// When the transfer finished, or `None` while it is in progress.
     finished_at: Option<Time>,
-    /// How many times in a row the follower has already received this snapshot.
-    repeats: u64,
 }
 
 impl OutgoingSnapshot {
@@ -198,24 +196,15 @@ impl Snapshots {
 
     /// Records each outgoing snapshot in `outputs`. The WAL then keeps the entries that follow the
     /// snapshot, because the receiver will need them to catch up.
-    ///
-    /// A follower that keeps needing the same snapshot gets a newer one. After a crash during an
-    /// installation, release 0.1.3 discards every snapshot that is older than its `db` file.
-    pub(super) fn track_outgoing(&mut self, outputs: &[Output], checkpoints: &mut Checkpoints) {
+    pub(super) fn track_outgoing(&mut self, outputs: &[Output]) {
         for output in outputs {
             if let Output::SendSnapshot { to, message } = output {
                 let index = message.snapshot.as_ref().map_or(0, |it| it.metadata.index);
-                let previous = self.outgoing.get(to).filter(|it| it.index.0 == index);
                 let outgoing = OutgoingSnapshot {
                     index: Index(index),
                     finished_at: None,
-                    repeats: previous.map_or(0, |it| it.repeats + 1),
                 };
                 self.outgoing.insert(*to, outgoing);
-                // Any crash before the installation causes one repeat.
-                if outgoing.repeats > 1 {
-                    checkpoints.replace();
-                }
             }
         }
     }
