@@ -1,4 +1,5 @@
-//! Runs the code of `docs/guides/rust.md`, and the scheduler on a real member.
+//! Runs the code of `docs/guides/rust.md` and `docs/simulation/testing-your-code.md`, and the
+//! scheduler on a real member.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,11 +11,14 @@ use quorate_server::embed::Member;
 type Result = std::result::Result<(), Box<dyn std::error::Error>>;
 
 #[test]
-fn every_code_block_of_the_guide_is_tested() {
+fn every_code_block_of_the_guides_is_tested() {
     let compact = |code: &str| code.split_whitespace().collect::<String>();
     let tested = compact(include_str!("guide.rs"));
-    let guide = include_str!("../../../../docs/guides/rust.md");
-    for block in guide.split("```rust").skip(1) {
+    let guides = [
+        include_str!("../../../../docs/guides/rust.md"),
+        include_str!("../../../../docs/simulation/testing-your-code.md"),
+    ];
+    for block in guides.iter().flat_map(|it| it.split("```rust").skip(1)) {
         let (code, _) = block.split_once("```").unwrap();
         assert!(tested.contains(&compact(code)), "not tested: {code}");
     }
@@ -117,5 +121,19 @@ fn simulated() {
         cluster.inject_faults(Duration::from_millis(200));
         let result = cluster.run_tokio(async |sim| schedule_a_job(sim.client()).await);
         result.unwrap();
+    });
+}
+
+#[rustfmt::skip]
+#[test]
+fn acknowledged_put_is_readable() {
+    quorate_sim::embedded::check("put", 0..100, |cluster| {
+        cluster.inject_faults(std::time::Duration::from_secs(1));
+        cluster.run_tokio(async |simulation| {
+            let client = simulation.client();
+            if let (Ok(_), Ok(found)) = (client.put("k", "v", None).await, client.get("k", None).await) {
+                assert_eq!(found.count(), 1);
+            }
+        });
     });
 }
