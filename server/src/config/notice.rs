@@ -18,7 +18,7 @@ pub enum NoticeLevel {
     Info,
     /// A warning about a probable misconfiguration.
     Warn,
-    /// A setting that leaves the member less secure than its operator expects.
+    /// A security setting that has no effect.
     Error,
 }
 

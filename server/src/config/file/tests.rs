@@ -3,9 +3,8 @@
 use super::super::checks::Origin;
 use super::super::flags::FLAGS;
 use super::super::testing::{outcome, rejection};
-use super::super::{MemberConfig, texts};
+use super::super::{MemberConfig, NoticeLevel, texts};
 use super::*;
-use crate::config::NoticeLevel;
 
 fn config(text: &str) -> Result<MemberConfig, ConfigError> {
     MemberConfig::new(&parse(text, &mut Vec::new())?, Origin::File, || None)

@@ -12,7 +12,6 @@ use quorate_core::wal::Metadata;
 use tracing::{error, info, warn};
 
 pub(crate) use super::starting::starting_server;
-pub use crate::compat::log_lines::*;
 pub use quorate_daemon::log::running;
 
 use super::FATAL;
