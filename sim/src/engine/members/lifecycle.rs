@@ -1,7 +1,6 @@
 //! The lifecycle of a member's process: startup, recovery, crashes, power loss and pauses.
 
 use quorate_core::apply::RecoverError;
-use quorate_core::internal::OpenFailure;
 use quorate_core::node::LogContents;
 use quorate_core::replica::OpenError;
 use quorate_core::types::MemberId;
@@ -246,39 +245,26 @@ pub(crate) fn start(cx: &mut Context, member: MemberId, startup: StartupState) -
     cx.checks.on_start(&cx.machines[&member])
 }
 
-fn start_process(cx: &mut Context, member: MemberId, startup: StartupState) {
+fn start_process(cx: &mut Context, member: MemberId, mut startup: StartupState) {
     if cx.setup.options.clocks.forget {
         cx.count(WALL_CLOCK_RESET);
         cx.machines[&member].clock.reset_wall(cx.now_ns);
     }
+    startup.config = cx
+        .setup
+        .with_member_features(startup.config, member, &cx.machines[&member]);
     cx.drive(member, |it, now_ns| {
         it.start(now_ns, startup, ProcessState::default())
     });
-    let policies = cx.setup.policies_of(&cx.machines[&member]);
-    let is_adaptive = cx.setup.is_adaptive(&cx.machines[&member]);
-    let node = &mut cx.machines.process_mut(member).node;
-    if is_adaptive {
-        node.enable_adaptive_availability();
-    }
-    node.set_policies(policies);
-    if cx.setup.auto_rejoin {
-        node.stop_if_diverged();
-        node.enable_rejoin_for_space();
-        node.pre_vote_at_bootstrap();
-    }
-    if let Some(rows) = cx.setup.rows_per_flush(member) {
-        node.set_rows_per_flush(rows);
-    }
     auto_compaction::start(cx, member);
 }
 
 /// Returns the code that can leave a data directory in the state that `error` reports.
-fn startup_hint(error: &OpenFailure) -> Option<Hint> {
+fn startup_hint(error: &OpenError) -> Option<Hint> {
     match error {
         // Each file is valid, but several modules decide the order in which they are written.
-        OpenFailure::MissingEntries(_)
-        | OpenFailure::Unusable(OpenError::Recover(RecoverError::Mismatch(_))) => None,
-        OpenFailure::Unusable(OpenError::Log(_)) => Some(Hint::new("recovery", &[WAL, REPLICA])),
-        OpenFailure::Unusable(_) => Some(CHECKPOINT_RECOVERY),
+        OpenError::Recover(RecoverError::MissingEntries(_) | RecoverError::Mismatch(_)) => None,
+        OpenError::Log(_) => Some(Hint::new("recovery", &[WAL, REPLICA])),
+        _ => Some(CHECKPOINT_RECOVERY),
     }
 }

@@ -91,7 +91,6 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         "They keep the `db` file as other programs expect it. `sim/server` runs them with the server.",
         &[
             "EmptyDisk::with_placeholder",
-            "Node::keep_storage_version_current",
             "checkpoint::create_placeholder",
             "checkpoint::is_placeholder",
         ],
@@ -102,7 +101,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ),
     (
         "The server only calls another type's method with this name.",
-        &["Listing::into_response", "Wal::append"],
+        &["Wal::append"],
     ),
     (
         "These decide when a member waits for an operator. Only the server's lifecycle has that state.",

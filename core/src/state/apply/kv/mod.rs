@@ -19,11 +19,9 @@ mod txn;
 
 use std::task::Poll;
 
-use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::primitives::error::RequestError;
-use crate::primitives::error::core_error::CoreError;
 use crate::primitives::types::{LeaseId, Revision};
 use crate::store::lease::Lessor;
 use crate::store::mvcc::{Budget, Store, header};
@@ -49,7 +47,7 @@ pub(crate) fn poll_put(
     store: &mut Store,
     step: &mut Step<'_>,
     request: &pb::PutRequest,
-) -> Poll<Result<pb::PutResponse, CoreError>> {
+) -> Poll<Result<pb::PutResponse, RequestError>> {
     operations::check_put(store, step.lessor, request)?;
     operations::put_in_txn(&mut store.begin(), step, request)
 }
@@ -71,7 +69,7 @@ pub(crate) fn poll_delete_range(
     store: &mut Store,
     step: &mut Step<'_>,
     request: &pb::DeleteRangeRequest,
-) -> Poll<Result<pb::DeleteRangeResponse, CoreError>> {
+) -> Poll<Result<pb::DeleteRangeResponse, RequestError>> {
     let polled = step.write(store, |step, txn| step.delete_range(txn, request));
     polled.map_ok(|(response, _)| response)
 }
@@ -102,26 +100,13 @@ pub fn compact(
     })
 }
 
-/// Deletes the keys of a revoked lease, in byte order and in one revision. Returns the store's
-/// revision, which is unchanged if none of the keys exists.
-pub fn delete_leased_keys(
-    store: &mut Store,
-    lessor: &mut Lessor,
-    mut keys: Vec<Bytes>,
-) -> Revision {
-    keys.sort_unstable();
-    let mut txn = store.begin();
-    operations::delete_keys(&mut txn, lessor, keys, None);
-    txn.end()
-}
-
-/// Applies one step of a lease revocation, which deletes the lease's keys like
-/// [`delete_leased_keys`]. The lease exists until the last step.
+/// Applies one step of a lease revocation, which deletes the lease's keys in byte order and in one
+/// revision. The lease exists until the last step.
 pub(crate) fn poll_revoke(
     store: &mut Store,
     step: &mut Step<'_>,
     id: LeaseId,
-) -> Poll<Result<pb::LeaseRevokeResponse, CoreError>> {
+) -> Poll<Result<pb::LeaseRevokeResponse, RequestError>> {
     let polled = step.write(store, |step, txn| step.revoke(txn, id));
     polled.map_ok(|((), revision)| pb::LeaseRevokeResponse {
         header: Some(header(revision.0)),
@@ -131,15 +116,14 @@ pub(crate) fn poll_revoke(
 fn in_one_step<T>(
     lessor: &mut Lessor,
     mode: ResponseMode,
-    poll: impl FnOnce(&mut Step<'_>) -> Poll<Result<T, CoreError>>,
+    poll: impl FnOnce(&mut Step<'_>) -> Poll<Result<T, RequestError>>,
 ) -> Result<T, RequestError> {
-    let result = Budget::unlimited(|budget| {
+    Budget::unlimited(|budget| {
         poll(&mut Step {
             lessor,
             mode,
             progress: &mut Progress::default(),
             budget,
         })
-    });
-    result.map_err(CoreError::into_client_error)
+    })
 }

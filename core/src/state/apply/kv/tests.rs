@@ -1,5 +1,6 @@
 //! Tests for applying key-value requests, one rule per test.
 
+use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::CompareResult::{self, Equal, Greater, Less, NotEqual};
 use quorate_proto::etcdserverpb::compare::CompareTarget;
@@ -32,6 +33,14 @@ impl State {
         self.lessor.grant(Time(0), LeaseId(id), 60).unwrap();
     }
 
+    /// Returns the revision after the revocation.
+    fn revoke(&mut self, id: i64) -> Revision {
+        let revoked = in_one_step(&mut self.lessor, ResponseMode::Wanted, |step| {
+            poll_revoke(&mut self.store, step, LeaseId(id))
+        });
+        Revision(revoked.unwrap().header.unwrap().revision)
+    }
+
     fn put(&mut self, request: pb::PutRequest) -> Result<pb::PutResponse, RequestError> {
         put(&mut self.store, &mut self.lessor, &request)
     }
@@ -50,7 +59,7 @@ impl State {
     }
 
     fn value(&self, key: &str) -> Option<String> {
-        let kv = self.store.get(key.as_bytes())?;
+        let kv = self.store.view().get(key.as_bytes()).unwrap()?;
         Some(String::from_utf8_lossy(&kv.value).into_owned())
     }
 
@@ -122,7 +131,7 @@ fn ignore_flags_keep_value_or_lease_and_increment_version() {
         (&b"w"[..], 7, 2)
     );
     assert_eq!(header_revision(&response.header), 4);
-    let kv = state.store.get(b"k").unwrap();
+    let kv = state.store.view().get(b"k").unwrap().unwrap();
     assert_eq!((&kv.value[..], kv.lease, kv.version), (&b"w"[..], 0, 3));
     assert!(state.leased(7).is_empty(), "the put detaches the key");
 }
@@ -146,18 +155,16 @@ fn revoked_lease_deletes_its_keys_in_byte_order_in_one_revision() {
     for key in ["b", "c", "a"] {
         state.put(put_request(key, "", 7)).unwrap();
     }
-    let keys = vec!["c".into(), "a".into(), "b".into(), "gone".into()];
-    let revision = delete_leased_keys(&mut state.store, &mut state.lessor, keys);
-    assert_eq!(revision, Revision(5));
-    let rows = state.store.view().history((5, 0), 10);
+    assert_eq!(state.revoke(7), Revision(5));
+    let rows = state.store.view().history((5, 0), 10).unwrap();
     let deleted: Vec<_> = rows
         .iter()
         .map(|row| (row.sub, &row.key_value[2..]))
         .collect();
     assert_eq!(deleted, [(0, &b"a"[..]), (1, b"b"), (2, b"c")]);
     assert_eq!(state.leased(7), Vec::<Vec<u8>>::new());
-    let revision = delete_leased_keys(&mut state.store, &mut state.lessor, vec![]);
-    assert_eq!(revision, Revision(5), "no keys, so no new revision");
+    state.grant(8);
+    assert_eq!(state.revoke(8), Revision(5), "no keys, so no new revision");
 }
 
 #[test]
@@ -203,7 +210,7 @@ fn txn_operations_see_earlier_writes_and_report_their_revision() {
         results,
         [(2, 0), (2, 0), (3, 0), (3, 1), (3, 0), (0, 1), (3, 1)]
     );
-    let rows = state.store.view().history((3, 0), 10);
+    let rows = state.store.view().history((3, 0), 10).unwrap();
     let subs: Vec<_> = rows.iter().map(|row| row.sub).collect();
     assert_eq!(subs, [0, 1], "two changes in one revision");
 }
@@ -302,7 +309,7 @@ fn key_deleted_and_put_in_one_txn_survives_compaction() {
     state.put(put_request("k", "1", 0)).unwrap();
     let request = success(vec![op::delete("a", "\0"), op::put("k", "2")]);
     state.txn(&request).unwrap();
-    let kv = state.store.get(b"k").unwrap();
+    let kv = state.store.view().get(b"k").unwrap().unwrap();
     assert_eq!((kv.create_revision, kv.version), (3, 1));
     state.store.compact(Revision(3)).unwrap();
     while !state.store.compact_step(1) {}

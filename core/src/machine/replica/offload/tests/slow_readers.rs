@@ -23,7 +23,9 @@ impl Reader {
         };
         let list = |store: &Store| store.view().list_range(&all).unwrap();
         let mut expected = Vec::new();
-        list(&member.oracle).write(&mut expected, usize::MAX);
+        list(&member.oracle)
+            .encode_into(&mut expected, usize::MAX)
+            .unwrap();
         let mut stream = StreamedListing::new(list(&member.store));
         stream.track(&member.store.view());
         Self {
@@ -35,7 +37,7 @@ impl Reader {
 
     fn read_row(&mut self) {
         let until = self.received.len() + 1;
-        let read = |rows: &mut Listing| rows.write(&mut self.received, until);
+        let read = |rows: &mut Listing| rows.encode_into(&mut self.received, until).unwrap();
         self.stream.with_rows(read).unwrap();
     }
 
@@ -155,7 +157,10 @@ fn history_that_a_watch_retains_keeps_replaced_checkpoints_only_beyond_its_share
         let mut member = Member::with_file_backed_values();
         member.offloader.set_budget(CacheBudget::new(budget));
         let view = member.store.view();
-        let (_pin, retained) = (view.pin_current(), view.history((0, 0), usize::MAX));
+        let (_pin, retained) = (
+            view.pin_current(),
+            view.history((0, 0), usize::MAX).unwrap(),
+        );
         for key in ["38", "39", "40"] {
             member.put(key, b"");
             member.store.compact(member.store.revision()).unwrap();
@@ -167,7 +172,7 @@ fn history_that_a_watch_retains_keeps_replaced_checkpoints_only_beyond_its_share
             true => assert!(replaced_bytes > KEYS * VALUE_BYTES),
             false => assert_eq!(replaced_bytes, 0),
         }
-        assert!(view.history((0, 0), KEYS) == retained);
+        assert!(view.history((0, 0), KEYS).unwrap() == retained);
     }
 }
 
