@@ -10,6 +10,7 @@ pub use crate::machine::replica::open::{OpenFailure, open_directory_with};
 pub use crate::maintenance::space::SpaceMonitor;
 pub use crate::maintenance::space::migration::{MissingSpace, check_migration_space};
 pub use crate::primitives::error::core_error::CoreError;
+pub use crate::primitives::splitmix::{GOLDEN_GAMMA, mix};
 pub use crate::protocol::interface::DiskSpace;
 pub use crate::state::apply::v2_data::{V2DataError, V2Policy};
 pub use crate::store::mvcc::prefixes::{PrefixSet, PrefixSizes};

@@ -6,6 +6,7 @@ pub(crate) mod repair;
 pub(crate) mod request_ids;
 #[doc(hidden)]
 pub mod sizes;
+pub(crate) mod splitmix;
 #[doc(hidden)]
 pub mod sync;
 pub mod types;

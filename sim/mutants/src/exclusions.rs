@@ -11,6 +11,7 @@ use std::path::Path;
 /// - Operator tools and error messages.
 /// - The request validation that the server does before it calls the Raft node.
 /// - Injected bugs and test support.
+/// - The hash function that the simulator uses for its own random choices.
 const PATHS: &[&str] = &[
     "compat",
     "files/checkpoint/bolt/check.rs",
@@ -31,6 +32,7 @@ const PATHS: &[&str] = &[
     "museum",
     "primitives/disk.rs",
     "primitives/error",
+    "primitives/splitmix.rs",
     "primitives/sync",
     "primitives/types.rs",
     "protocol/interface/config.rs",

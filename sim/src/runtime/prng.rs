@@ -2,6 +2,8 @@
 //! run's seed, a [`Purpose`], a node number and a counter. Here, a node is any simulated actor that
 //! uses random values, such as a member or a client.
 
+use quorate_core::internal::{GOLDEN_GAMMA, mix};
+
 /// Identifies what a stream of random numbers is used for. Each purpose has its own independent
 /// streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,16 +50,6 @@ pub enum Purpose {
     /// Random choices in a test written by a user of this crate.
     Test,
 }
-
-/// Mixes 64 bits with Stafford's Mix13, a bijection in which every input bit affects every output
-/// bit.
-pub fn mix(mut bits: u64) -> u64 {
-    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    bits ^ (bits >> 31)
-}
-
-const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
 
 pub(crate) fn stream_key(seed: u64, purpose: u64, node: u64) -> u64 {
     let hash = mix(seed.wrapping_add(GOLDEN_GAMMA));

@@ -6,7 +6,8 @@
 //! therefore has its own [`Stream`]. A stream is identified by a [`Purpose`] and, where needed, by
 //! the number of the member or client that owns it.
 
-pub use crate::runtime::prng::{Purpose, mix};
+pub use crate::runtime::prng::Purpose;
+pub use quorate_core::internal::mix;
 
 use crate::runtime::decisions;
 use crate::runtime::prng::{sample, stream_key};

@@ -10,10 +10,10 @@ use std::panic::Location;
 use std::sync::Once;
 use std::time::Duration;
 
+use quorate_core::internal::mix;
 use quorate_core::sync::{Hooks, Yield};
 use quorate_core::testing::Random;
 
-use crate::random::mix;
 use crate::strategy::Strategy;
 use crate::sys::{Coroutine, suspend};
 

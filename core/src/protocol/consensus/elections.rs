@@ -5,6 +5,7 @@ use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
+use crate::primitives::splitmix::{GOLDEN_GAMMA, splitmix64};
 
 impl Consensus {
     /// Whether this member voted for itself in the current term.
@@ -92,21 +93,11 @@ impl Consensus {
         }
         self.timeout_samples += 1;
         let sample = splitmix64(
-            self.seed
-                ^ splitmix64(self.member)
-                ^ self.timeout_samples.wrapping_mul(0x9e37_79b9_7f4a_7c15),
+            self.seed ^ splitmix64(self.member) ^ self.timeout_samples.wrapping_mul(GOLDEN_GAMMA),
         );
         let ticks = self.election_ticks + sample % self.election_ticks;
         raft.set_randomized_election_timeout(
             usize::try_from(ticks).expect("the election timeout fits in usize"),
         );
     }
-}
-
-/// Hashes a 64-bit value with SplitMix64's finalizer.
-fn splitmix64(value: u64) -> u64 {
-    let mut mixed = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
 }

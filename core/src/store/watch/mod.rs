@@ -57,6 +57,7 @@ use quorate_proto::internal::errors;
 use crate::museum::failpoint;
 use crate::primitives::error::RequestError;
 use crate::primitives::sizes::Size;
+use crate::primitives::splitmix::splitmix64;
 use crate::primitives::sync::SMALL_SIZES;
 use crate::primitives::types::Time;
 use crate::store::mvcc::{Pin, Reach, StoredRow, View, header};
@@ -520,12 +521,4 @@ pub(crate) fn watch_response(watch_id: i64, revision: i64) -> pb::WatchResponse 
         watch_id,
         ..pb::WatchResponse::default()
     }
-}
-
-/// Mixes 64 bits deterministically with the SplitMix64 finalizer.
-fn splitmix64(number: u64) -> u64 {
-    let mut mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
 }

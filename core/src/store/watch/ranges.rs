@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::watcher::WatcherKey;
+use crate::primitives::splitmix::splitmix64;
 
 /// The exclusive end of a key range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -249,7 +250,7 @@ impl IntervalTree {
             start: start.clone(),
             end: end.clone(),
             max_end: end.clone(),
-            priority: super::splitmix64(self.nodes_created),
+            priority: splitmix64(self.nodes_created),
             left: None,
             right: None,
             watchers: BTreeSet::from([watcher]),

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use clap::builder::PossibleValue;
+use quorate_core::internal::mix;
 use quorate_core::testing::Random;
 use quorate_sim_search::output::emit;
 use quorate_sim_search::{Search, parse_duration, parse_seeds};
-use quorate_sim_threads::random::mix;
 use quorate_sim_threads::scheduler::{Plan, run};
 use quorate_sim_threads::shrink::shrink;
 
