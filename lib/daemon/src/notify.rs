@@ -1,5 +1,5 @@
 //! systemd readiness notification (`sd_notify`): sends one datagram to the socket named by
-//! `NOTIFY_SOCKET`.
+//! `NOTIFY_SOCKET`. The `sd-notify` crate cannot send to an abstract socket, which etcd can.
 
 use std::ffi::OsStr;
 use std::io;

@@ -12,7 +12,6 @@ use super::line::Line;
 use super::rotation::RotatingFile;
 use super::whole_lines::WholeLines;
 use super::{LogOutput, Rotation};
-use crate::http_endpoints::query;
 
 /// An open log output.
 pub(super) enum Sink {
@@ -100,9 +99,9 @@ fn path_of(name: &Path) -> io::Result<PathBuf> {
         return Ok(name.to_owned());
     };
     let without_host = url.strip_prefix("//localhost").or(url.strip_prefix("//"));
-    // `form_decode` turns `+` into a space, but in a path `+` is literal, so escape it first.
-    let path = query::form_decode(&without_host.unwrap_or(url).replace('+', "%2B"));
-    let path = path.filter(|path| path.starts_with('/')).map(PathBuf::from);
+    let path = percent_encoding::percent_decode_str(without_host.unwrap_or(url)).decode_utf8();
+    let path = path.ok().filter(|path| path.starts_with('/'));
+    let path = path.map(|path| PathBuf::from(&*path));
     let advice = "a file URL must look like file:///var/log/etcd.log";
     path.ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, advice))
 }

@@ -1,6 +1,9 @@
 //! Encodes a profile as pprof's protobuf message, in which strings, functions and locations are
 //! interned and referenced by ID.
 //!
+//! The `pprof` crate's own encoder keeps one line for each function, so a profile would not show
+//! which line of a function is hot. It also needs a second protobuf library.
+//!
 //! Only the fields in use are declared. Their numbers come from pprof's `profile.proto`.
 
 use std::collections::BTreeMap;
