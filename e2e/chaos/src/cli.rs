@@ -67,7 +67,7 @@ pub(crate) struct Arguments {
     #[arg(long)]
     pub(crate) fail_fast: bool,
     /// Kill the command and fail the seed after this time. Also limits --ready and --check.
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = nonzero_duration)]
     pub(crate) timeout: Duration,
     /// Rerun a failing seed up to this many times to find the faults that matter (0 to disable).
     #[arg(long, value_name = "N", default_value_t = 8)]
@@ -102,7 +102,7 @@ pub(crate) struct Service {
     #[arg(long, value_name = "SCRIPT")]
     pub(crate) check: Option<OsString>,
     /// Stop the command with SIGTERM this long after it is ready, without failing.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = nonzero_duration)]
     pub(crate) stop_after: Option<Duration>,
     /// Restart the command when it exits with one of these comma-separated statuses.
     #[arg(long, value_name = "STATUSES", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..=255))]
@@ -139,10 +139,10 @@ pub(crate) struct Options {
     pub(crate) faults: Vec<Option<Kind>>,
     /// Stop the faults this long after readiness or the first request [default: never, or 60s
     /// with `serve`].
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = nonzero_duration)]
     pub(crate) faults_for: Option<Duration>,
     /// Grant leases for at most this long, so that long leases can expire in a short run.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = nonzero_duration)]
     pub(crate) max_lease_ttl: Option<Duration>,
     /// Serve clients on this port and the next two [default: free ports].
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65533))]
@@ -274,9 +274,11 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     }
 }
 
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    let duration = quorate_sim::scenario::chaos::parse_duration(text);
-    duration.ok_or_else(|| "expected a nonzero duration such as 500ms, 30s or 10m".to_owned())
+fn nonzero_duration(text: &str) -> Result<Duration, String> {
+    match quorate_sim_search::parse_duration(text)? {
+        duration if duration >= Duration::from_millis(1) => Ok(duration),
+        _ => Err("expected a duration of at least 1ms, such as 500ms, 30s or 10m".to_owned()),
+    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use quorate_etcd_cli::units;
+
 /// Parses a nonempty range of seeds, such as `0..1000`.
 pub fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     let bounds = text.split_once("..");
@@ -15,20 +17,11 @@ pub fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     Ok(seeds)
 }
 
-/// Parses a duration such as `90s`, `10m` or `2h`.
+/// Parses a duration such as `90s`, `10m` or `2h`, with the syntax of Quorate's own flags.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let invalid = || "expected a whole number followed by s, m or h, such as 90s or 10m".to_owned();
-    let (number, unit) = text
-        .split_at_checked(text.len().saturating_sub(1))
-        .ok_or_else(invalid)?;
-    let scale = match unit {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3600,
-        _ => return Err(invalid()),
-    };
-    let number = number.parse::<u32>().map_err(|_| invalid())?;
-    Ok(Duration::from_secs(u64::from(number) * scale))
+    let nanoseconds = u64::try_from(units::parse_duration(text)?);
+    let nanoseconds = nanoseconds.map_err(|_| "the duration must not be negative")?;
+    Ok(Duration::from_nanos(nanoseconds))
 }
 
 #[cfg(test)]
@@ -47,7 +40,7 @@ mod tests {
     fn durations_require_a_unit() {
         assert_eq!(parse_duration("90s"), Ok(Duration::from_secs(90)));
         assert_eq!(parse_duration("2h"), Ok(Duration::from_secs(7200)));
-        for invalid in ["90", "s", "", "1.5m", "-3s", "3é"] {
+        for invalid in ["90", "s", "", "-3s", "3é"] {
             assert!(parse_duration(invalid).is_err(), "{invalid}");
         }
     }

@@ -135,12 +135,6 @@ pub fn write(name: &str, faults: &[Fault]) -> String {
     parts.collect::<Vec<_>>().join("\n\n") + "\n"
 }
 
-/// Parses a nonzero duration as it is written in a scenario, such as `1.5s`.
-pub fn parse_duration(text: &str) -> Option<Duration> {
-    let nanoseconds = Unit::Duration(1_000_000).parse_text(text)?;
-    Some(Duration::from_nanos(nanoseconds as u64))
-}
-
 impl FaultSpec {
     fn read(mut table: Table<'_>, number: usize) -> Parsed<Self> {
         let kind = table.require("do", "the kind of fault")?;
