@@ -4,7 +4,7 @@
 //! ```text
 //!   cobra    commands, flags, usage, error messages and completion, as in cobra and pflag
 //!   go       Go's syntax for numbers, booleans, durations and quoted strings
-//!   table    bordered tables and human-readable sizes
+//!   table    tables and human-readable sizes
 //!   units    sizes and durations in Quorate's own flags
 //! ```
 //!

@@ -1,5 +1,6 @@
 //! The tables that `run --verbose` prints.
 
+use quorate_etcd_cli::table::Table;
 use quorate_sim::check::Property;
 use quorate_sim::check::client::Condition;
 use quorate_sim::points;
@@ -93,31 +94,37 @@ fn print_scenario(scenario: &Scenario, summary: &Summary) {
 }
 
 fn print_scenario_table(scenarios: &[(&Scenario, &Summary)]) {
-    emit(format_args!(
-        "\n{:<36} {:>6} {:>10} {:>11} {:>8} {:>10} {:>10}  result",
-        "scenario", "seeds", "events", "sim seconds", "faults", "checks", "coverage"
-    ));
-    for (scenario, summary) in scenarios {
-        let expected = &scenario.expectations.sometimes;
-        let reached = points::reached(&summary.counts);
-        let reached = reached.filter(|(name, count)| *count > 0 && expected.contains(name));
-        let result = match (summary.failures.len(), summary.unmet.len()) {
-            (0, _) if summary.seeds == 0 => "not run".to_owned(),
-            (0, 0) => "passed".to_owned(),
-            (0, unmet) if summary.passed() => format!("passed, {unmet} not covered"),
-            (0, unmet) => format!("{unmet} NOT COVERED"),
-            (failed, _) => format!("{failed} FAILED"),
-        };
-        emit(format_args!(
-            "{:<36} {:>6} {:>10} {:>11.0} {:>8} {:>10} {:>10}  {result}",
-            scenario.name,
-            summary.seeds,
-            summary.events,
-            summary.simulated_ns as f64 / 1e9,
-            summary.faults_total(),
-            summary.checks_total(),
-            format!("{} of {}", reached.count(), expected.len()),
-        ));
+    let table = Table::new(scenarios)
+        .left("scenario", |(scenario, _)| &scenario.name)
+        .right("seeds", |(_, summary)| summary.seeds)
+        .right("events", |(_, summary)| summary.events)
+        .right("sim seconds", |(_, summary)| {
+            format!("{:.0}", summary.simulated_ns as f64 / 1e9)
+        })
+        .right("faults", |(_, summary)| summary.faults_total())
+        .right("checks", |(_, summary)| summary.checks_total())
+        .right("coverage", |(scenario, summary)| {
+            coverage(scenario, summary)
+        })
+        .left("result", |(_, summary)| result(summary));
+    emit(format_args!("\n{}", table.text().trim_end()));
+}
+
+/// Returns how many of the scenario's coverage points were reached, such as "2 of 3".
+fn coverage(scenario: &Scenario, summary: &Summary) -> String {
+    let expected = &scenario.expectations.sometimes;
+    let reached = points::reached(&summary.counts);
+    let reached = reached.filter(|(name, count)| *count > 0 && expected.contains(name));
+    format!("{} of {}", reached.count(), expected.len())
+}
+
+fn result(summary: &Summary) -> String {
+    match (summary.failures.len(), summary.unmet.len()) {
+        (0, _) if summary.seeds == 0 => "not run".to_owned(),
+        (0, 0) => "passed".to_owned(),
+        (0, unmet) if summary.passed() => format!("passed, {unmet} not covered"),
+        (0, unmet) => format!("{unmet} NOT COVERED"),
+        (failed, _) => format!("{failed} FAILED"),
     }
 }
 

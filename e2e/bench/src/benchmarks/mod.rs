@@ -16,5 +16,6 @@ pub(crate) mod pauses;
 mod row_keys;
 pub(crate) mod scaling;
 mod stalls;
-mod table;
 mod threads;
+
+use quorate_etcd_cli::table;

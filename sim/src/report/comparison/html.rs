@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Figures, LEGEND, Row, duration, percent, table};
+use super::{Figures, HEADINGS, LEGEND, Row, duration, percent};
 use crate::report::page::BASE_STYLE;
 
 const STYLE: &str = include_str!("comparison.css");
@@ -29,7 +29,8 @@ pub(super) fn page(rows: &[Row]) -> String {
             Some(share_bar(it.lost_lease_share()?))
         }),
     ];
-    let lines = table(rows).enumerate().map(|(index, cells)| {
+    let lines = std::iter::once(HEADINGS.map(str::to_owned)).chain(rows.iter().map(Row::cells));
+    let lines = lines.enumerate().map(|(index, cells)| {
         let tag = if index == 0 { "th" } else { "td" };
         let cells = cells.map(|cell| format!("<{tag}>{}</{tag}>", escape(&cell)));
         format!("<tr>{}</tr>\n", cells.concat())

@@ -7,6 +7,7 @@ mod html;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_etcd_cli::table::Table;
 use quorate_sim_search::output::{printable, write_file};
 use serde_json::Value;
 
@@ -28,6 +29,9 @@ const HEADINGS: [&str; 10] = [
     "Lost leases",
     "Result",
 ];
+
+/// The cells of one row, in the order of `HEADINGS`.
+type Cells = [String; HEADINGS.len()];
 
 const LEGEND: &str = "Outage: the longest time in a run without a successful write. \
     p50, p99: latency of successful requests. Elections: mean per run.";
@@ -72,7 +76,7 @@ impl Row {
         printable(&title)
     }
 
-    fn cells(&self) -> [String; HEADINGS.len()] {
+    fn cells(&self) -> Cells {
         let figures = &self.figures;
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let time =
@@ -106,18 +110,8 @@ impl Row {
 
 /// Formats the table for a terminal.
 pub fn text(rows: &[Row]) -> String {
-    let lines = Vec::from_iter(table(rows));
-    let width = |column: usize| lines.iter().map(|it| it[column].chars().count()).max();
-    let widths = Vec::from_iter((0..HEADINGS.len()).filter_map(width));
-    let mut text = String::new();
-    for [title, numbers @ .., result] in &lines {
-        text += &format!("{title:<0$}", widths[0]);
-        for (number, width) in numbers.iter().zip(&widths[1..]) {
-            text += &format!("  {number:>width$}");
-        }
-        text += &format!("  {result}\n");
-    }
-    text + LEGEND
+    let cells = Vec::from_iter(rows.iter().map(Row::cells));
+    table(&cells).text() + LEGEND
 }
 
 /// Writes the table into `directory` in each file format. Returns a line that names the files.
@@ -141,20 +135,20 @@ fn markdown(rows: &[Row]) -> String {
                 .flat_map(|it| special(it).into_iter().chain([it])),
         )
     };
-    let line = |cells: [String; HEADINGS.len()]| {
-        format!(
-            "| {} |",
-            Vec::from_iter(cells.iter().map(escape)).join(" | ")
-        )
-    };
-    let mut lines = Vec::from_iter(table(rows).map(line));
-    lines.insert(1, format!("|---|{}---|", "--:|".repeat(HEADINGS.len() - 2)));
-    format!("{}\n\n{LEGEND}\n", lines.join("\n"))
+    let cells = Vec::from_iter(rows.iter().map(|row| row.cells().each_ref().map(escape)));
+    format!("{}\n{LEGEND}\n", table(&cells).markdown())
 }
 
-/// Returns the headings, and then the cells of each row.
-fn table(rows: &[Row]) -> impl Iterator<Item = [String; HEADINGS.len()]> {
-    std::iter::once(HEADINGS.map(str::to_owned)).chain(rows.iter().map(Row::cells))
+/// Aligns the first and the last column on the left, and the numbers between them on the right.
+fn table(rows: &[Cells]) -> Table<'_, Cells> {
+    let mut table = Table::new(rows);
+    for (index, heading) in HEADINGS.into_iter().enumerate() {
+        table = match index == 0 || index == HEADINGS.len() - 1 {
+            true => table.left(heading, |cells| &cells[index]),
+            false => table.right(heading, |cells| &cells[index]),
+        };
+    }
+    table
 }
 
 /// Formats a duration with three significant digits.

@@ -1,6 +1,7 @@
 //! The body of a failure report, which follows its five-line summary
 //! ([`Headline`](super::Headline)).
 
+use quorate_etcd_cli::table::Table;
 use quorate_sim_search::Details;
 
 use super::ablation::Verdict;
@@ -146,29 +147,24 @@ fn turning_point(cause: &Cause, minimized: &Failing) -> String {
 }
 
 fn fault_table(cause: &Cause) -> String {
-    let mut text = String::from(
-        "\nSeeds that still fail when one fault is removed, moved, or swapped with the next fault:\n",
-    );
-    let width = cause.faults.iter().map(|it| it.fault.len()).max();
-    let width = width.unwrap_or_default();
-    let mut row = |fault: &str, cells: [String; 5], verdict: &str| {
-        let cells = cells.map(|cell| format!("{cell:>10}")).join(" ");
-        text += &format!("{fault:<width$} {cells}  {verdict}\n");
-    };
-    let titles = ["unchanged", "removed", "earlier", "later", "swapped"];
-    row("fault", titles.map(str::to_owned), "verdict");
-    for it in &cause.faults {
-        let verdict = match it.verdict() {
+    let table = Table::new(&cause.faults)
+        .left("fault", |it| &it.fault)
+        .right("unchanged", |it| it.with)
+        .right("removed", |it| it.without)
+        .right("earlier", |it| it.sooner)
+        .right("later", |it| it.later)
+        .right("swapped", |it| {
+            it.swapped.map_or("n/a".to_owned(), |it| it.to_string())
+        })
+        .left("verdict", |it| match it.verdict() {
             Verdict::Needed if it.need == Need::InThisOrder => "needed before the next fault",
             Verdict::Needed => "needed",
             Verdict::Contributes => "makes the failure more likely",
             Verdict::NotNeeded => "not needed",
             Verdict::Inconclusive => "unknown: too few seeds fail",
-        };
-        let shares = [it.with, it.without, it.sooner, it.later].map(|share| share.to_string());
-        let [with, without, sooner, later] = shares;
-        let swapped = it.swapped.map_or("n/a".to_owned(), |it| it.to_string());
-        row(&it.fault, [with, without, sooner, later, swapped], verdict);
-    }
-    text
+        });
+    format!(
+        "\nSeeds that still fail when one fault is removed, moved, or swapped with the next fault:\n{}",
+        table.text()
+    )
 }

@@ -45,7 +45,7 @@ fn dependencies_point_down() {
         ("tidy", ""),
         ("scheduler", "client"),
         ("sim-search", "etcd-cli"),
-        ("sim", "client sim-search backup core proto"),
+        ("sim", "client sim-search backup etcd-cli core proto"),
         ("model", "core proto"),
         ("mutants", ""),
         ("sim-threads", "sim-search core proto"),
@@ -56,7 +56,10 @@ fn dependencies_point_down() {
             "sim-shell",
             "sim-search sim-clients sim server proxy backup net client core proto",
         ),
-        ("bench", "sim-real sim-clients sim testkit net core proto"),
+        (
+            "bench",
+            "sim-real sim-clients sim testkit etcd-cli net core proto",
+        ),
     ]);
     let packages = packages();
     assert_eq!(packages.len(), allowed.len(), "list every crate here");
