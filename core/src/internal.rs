@@ -29,9 +29,6 @@ pub mod interface {
 /// The registry of injected bugs, and the switch that enables them.
 #[cfg(feature = "museum")]
 pub mod bugs {
-    pub use crate::museum::registry::Bug;
-    pub use crate::museum::switch::{
-        injected, planted, set_injected, share_with_new_threads, strikes,
-    };
+    pub use crate::museum::*;
 }
 pub use crate::files::wal::segment::is_live_segment;

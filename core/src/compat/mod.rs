@@ -13,16 +13,6 @@ pub(crate) mod modules;
 use crate::internal::CoreError;
 
 #[rustfmt::skip]
-pub(crate) mod museum {
-    #[cfg(feature = "museum")] #[doc(hidden)] #[deprecated = "use `CATALOG`"] pub const CATALOGUE: [crate::museum::BugInfo; crate::museum::CATALOG.len()] = crate::museum::CATALOG;
-    #[cfg(feature = "museum")] #[doc(hidden)] #[deprecated = "use `BugInfo`"] pub type Exhibit = crate::museum::BugInfo;
-    #[cfg(feature = "museum")] #[doc(hidden)] #[deprecated = "use `inject`"] pub fn plant(bug: Option<crate::museum::Bug>) { crate::museum::inject(bug) }
-    #[cfg(feature = "museum")] #[doc(hidden)] #[deprecated = "use `inject_globally`"] pub fn plant_everywhere(bug: impl Into<Option<crate::museum::Bug>>) { crate::museum::inject_globally(bug) }
-    #[cfg(feature = "museum")] #[doc(hidden)] #[deprecated = "use `active_bug`"] pub fn present() -> Option<&'static crate::museum::BugInfo> { crate::museum::active_bug() }
-    #[cfg(feature = "museum")] #[doc(hidden)] #[deprecated = "use `with_trigger_limit`"] pub fn with_strikes<T>(triggers_max: usize, run: impl FnOnce() -> T) -> (T, Vec<u64>) { crate::museum::with_trigger_limit(triggers_max, run) }
-}
-
-#[rustfmt::skip]
 impl crate::state::auth::Rules {
     #[doc(hidden)] #[deprecated = "use `grant_leaves_stale_permission`"] pub fn outlasts(&self, role: &str, granted: &quorate_proto::authpb::Permission) -> bool { self.grant_leaves_stale_permission(role, granted) }
 }

@@ -2,7 +2,6 @@
 
 use quorate_proto::raftpb::{Message, MessageType};
 
-pub use super::compat::released_availability::*;
 use super::registry::Bug;
 use super::switch::planted;
 use crate::decisions::availability::Extension;

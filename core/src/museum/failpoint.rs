@@ -8,7 +8,7 @@
 /// |---|---|
 /// | `failpoint!(Name if condition => action)` | Runs `action`, such as `return` |
 /// | `failpoint!(Name if condition => let x = value)` | Shadows `x` with a wrong value |
-/// | `failpoint!(hook module::function(..))` | Calls a function in `museum` that holds the bug |
+/// | `failpoint!(hook module::function(..))` | Calls a function that holds the bug |
 /// | `failpoint!(let x = hook module::function(..))` | Shadows `x` with the result of that call |
 /// | `failpoint!(return hook module::function(..))` | Returns `x` if that call gives `Some(x)` |
 ///
@@ -29,18 +29,18 @@ macro_rules! failpoint {
         }
     };
     (uncounted $bug:ident => $action:expr) => {
-        if $crate::museum::switch::planted($crate::museum::registry::Bug::$bug) {
+        if $crate::museum::planted($crate::museum::Bug::$bug) {
             $action;
         }
     };
     ($bug:ident $(if $condition:expr)? => let $name:ident = $value:expr) => {
-        let $name = match $($condition &&)? $crate::museum::switch::strikes($crate::museum::registry::Bug::$bug) {
+        let $name = match $($condition &&)? $crate::museum::strikes($crate::museum::Bug::$bug) {
             true => $value,
             false => $name,
         };
     };
     ($bug:ident $(if $condition:expr)? => $action:expr) => {
-        if $($condition &&)? $crate::museum::switch::strikes($crate::museum::registry::Bug::$bug) {
+        if $($condition &&)? $crate::museum::strikes($crate::museum::Bug::$bug) {
             $action;
         }
     };

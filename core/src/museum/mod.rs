@@ -2,15 +2,14 @@
 //! simulator finds them.
 //!
 //! `registry.rs` lists all bugs, including those in `quorate-backup` and the simulator's clients. A
-//! bug is enabled ("planted") at run time, and only for the thread that runs the simulation.
+//! bug is injected at run time, and only for the thread that runs the simulation.
 //!
 //! Each injection site is a `failpoint!` macro, which expands to nothing without the Cargo feature
 //! `museum`. Only the simulator enables that feature. `tools/tidy/tests/tidy/features.rs` checks
 //! that no shipped binary does.
 
 #[cfg(feature = "museum")]
-pub mod availability;
-mod compat;
+pub(crate) mod availability;
 #[cfg(feature = "museum")]
 pub(crate) mod consensus;
 mod failpoint;
@@ -19,21 +18,22 @@ mod mutants;
 #[cfg(feature = "museum")]
 pub(crate) mod node;
 #[cfg(feature = "museum")]
-pub(crate) mod registry;
+mod registry;
 #[cfg(feature = "museum")]
-pub mod rejoin;
+pub(crate) mod rejoin;
 #[cfg(feature = "museum")]
 pub(crate) mod storage;
 #[cfg(feature = "museum")]
-pub(crate) mod switch;
+mod switch;
 #[cfg(feature = "museum")]
 pub(crate) mod watch;
 
-#[cfg(feature = "museum")]
-pub use crate::compat::museum::*;
-pub use compat::*;
 pub(crate) use failpoint::failpoint;
 #[cfg(feature = "museum")]
 pub use mutants::{Effect, plant_mutant, planted_mutant, survey};
 #[cfg(feature = "museum")]
-pub use switch::{on_event, with_trigger_limit};
+pub use registry::Bug;
+#[cfg(feature = "museum")]
+pub use switch::{
+    injected, on_event, planted, set_injected, share_with_new_threads, strikes, with_trigger_limit,
+};

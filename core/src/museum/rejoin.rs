@@ -1,6 +1,5 @@
 //! Injected bugs in the rejoin protocol.
 
-pub use super::compat::released_rejoin::*;
 use super::registry::Bug;
 use super::switch::planted;
 use crate::primitives::repair::Verdict;

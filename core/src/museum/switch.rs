@@ -33,8 +33,8 @@ pub fn planted(bug: Bug) -> bool {
 /// counts toward the limit set by [`with_trigger_limit`], so call this function only where the bug
 /// would really change behavior.
 pub fn strikes(bug: Bug) -> bool {
-    let strikes = planted(bug);
-    if strikes {
+    let takes_effect = planted(bug);
+    if takes_effect {
         TRIGGER_EVENTS.with_borrow_mut(|events| {
             if let Some(events) = events {
                 events.push(EVENT.get());
@@ -42,7 +42,7 @@ pub fn strikes(bug: Bug) -> bool {
             }
         });
     }
-    strikes
+    takes_effect
 }
 
 /// Calls `run`. During the call, the bug injected on this thread takes effect at most
@@ -62,9 +62,9 @@ pub fn on_event(event: u64) {
 }
 
 /// Enables or disables `bug` on this thread.
-pub fn set_injected(bug: Bug, is_injected: bool) {
+pub fn set_injected(bug: Bug, is_enabled: bool) {
     let others = INJECTED.get() & !bit(bug);
-    INJECTED.set(others | if is_injected { bit(bug) } else { 0 });
+    INJECTED.set(others | if is_enabled { bit(bug) } else { 0 });
 }
 
 /// Injects the bugs of this thread into all threads that start later.
@@ -105,11 +105,11 @@ mod tests {
         let bug = Bug::ReadByLease;
         set_injected(bug, true);
         let run = || {
-            let strikes = (1..=4).filter(|event| {
+            let events = (1..=4).filter(|event| {
                 on_event(*event);
                 strikes(bug)
             });
-            (strikes.count(), planted(bug))
+            (events.count(), planted(bug))
         };
         assert_eq!(with_trigger_limit(2, run), ((2, false), vec![1, 2]));
         assert_eq!(with_trigger_limit(usize::MAX, run).0, (4, true));

@@ -46,13 +46,3 @@ fn released_calls_report_and_repair_a_damaged_value() {
     );
     assert_eq!(node.damaged_values(), 0);
 }
-
-/// Without the `museum` feature, `planted` (which reports whether a bug is injected) is a constant
-/// `false`, so the compiler removes the code of the injected bugs.
-#[cfg(not(feature = "museum"))]
-#[test]
-fn bug_injection_is_compiled_out_without_the_feature() {
-    use quorate_core::museum::{Bug, planted};
-    const IS_INJECTED: bool = planted(Bug::ReadByLease);
-    const { assert!(!IS_INJECTED) }
-}

@@ -51,9 +51,6 @@ mod inventory;
 mod label;
 mod marker;
 mod moment;
-#[cfg(feature = "museum")]
-#[doc(hidden)]
-pub mod museum;
 mod object;
 mod plan;
 mod recipe;

@@ -1,8 +1,8 @@
 //! Implements three commands that test the simulator's failure analysis by injecting known bugs:
 //!
-//! - `museum --causes` measures how accurately the simulator finds the cause of a failure.
-//! - `museum --modules` measures how often a report names the module that contains the bug.
-//! - `museum --groups` measures how accurately it groups failures by cause.
+//! - `injected-bugs --causes` measures how accurately the simulator finds the cause of a failure.
+//! - `injected-bugs --modules` measures how often a report names the module that contains the bug.
+//! - `injected-bugs --groups` measures how accurately it groups failures by cause.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use quorate_sim::budget;
 use quorate_sim::internal::cause::Attribution;
 use quorate_sim::internal::museum::{
-    BugTarget, Detection, Diagnosis, Grouping, SEARCH_SEED_STRIDE, Verdict, parallel_for_each, site,
+    BugTarget, Detection, Diagnosis, Grouping, Runs, SEARCH_SEED_STRIDE, Verdict,
+    parallel_for_each, site,
 };
-use quorate_sim::internal::options::Suite;
 use quorate_sim::parallel::parallel_map;
 
 use super::case_source::CaseSource;
@@ -22,17 +22,17 @@ use super::{artifacts, emit, exit_code};
 
 /// The approximate CPU time allowed for minimizing one failing run.
 const SHRINK_LIMIT: Duration = Duration::from_secs(60);
-/// The same limit for `museum --modules`. It is small, because the module must be right for a run of
+/// The same limit for `injected-bugs --modules`. It is small, because the module must be right for a run of
 /// any length.
 const MODULES_SHRINK_LIMIT: Duration = Duration::from_millis(200);
-/// The percentage of the bugs for which `museum --modules` must name the right module.
+/// The percentage of the bugs for which `injected-bugs --modules` must name the right module.
 const RIGHT_PERCENT_MIN: usize = 80;
 /// The tolerance of the test for root-cause analysis. The analysis names the simulation event at
 /// which a failure originated. That result counts as correct if it is within this many events of
 /// the event at which the injected bug triggered.
 const DISTANCE_MAX: u64 = 10;
 
-/// The pass threshold for `museum --groups`. That command injects known bugs, and groups the
+/// The pass threshold for `injected-bugs --groups`. That command injects known bugs, and groups the
 /// resulting failures by diagnosed cause. At least this percentage of the failures must be in the
 /// correct group.
 const CORRECT_PERCENT_MIN: usize = 95;
@@ -79,11 +79,11 @@ pub(super) fn check_causes(
 /// Writes the files that a user would get for this failure: a scenario file that reproduces it, a
 /// regression test and the failure reports.
 fn write_reports(out: &Path, target: &BugTarget, detection: &Detection, diagnosis: &Diagnosis) {
-    let source = match &target.scenario {
-        Some(scenario) => CaseSource::Scenario(Box::new(scenario.clone())),
-        None => CaseSource::Suite(Suite::Random),
+    let source = match &target.runs {
+        Runs::Scenario(scenario) => CaseSource::Scenario(scenario.clone()),
+        Runs::Suite(suite) => CaseSource::Suite(*suite),
     };
-    let directory = out.join(target.exhibit.id);
+    let directory = out.join(target.bug.id());
     let (minimized, cause) = (&diagnosis.small, &diagnosis.cause);
     let written = target.with_bug(|| {
         let original = source.repro(detection.seed);
@@ -103,24 +103,24 @@ fn write_reports(out: &Path, target: &BugTarget, detection: &Detection, diagnosi
 
 impl Row<'_> {
     fn to_line(&self) -> String {
-        let bug_info = self.target.exhibit;
+        let bug = self.target.bug;
         let Some(it) = &self.diagnosis else {
-            return format!("{}   no reproducible failure found", bug_info.id);
+            return format!("{}   no reproducible failure found", bug.id());
         };
         let [shrinking, fault_analysis, origin_analysis] =
             it.took.map(|elapsed| elapsed.as_secs_f64());
         let needed = describe_faults(&it.cause.needed());
-        let is_correct = it.has_expected_faults(bug_info);
+        let is_correct = it.has_expected_faults(bug);
         let note = if is_correct { "" } else { " (wrong)" };
         let number = |event: Option<u64>| event.map_or("-".to_owned(), |it| it.to_string());
         format!(
             "{}  {:>7}  {:>5}  {:>5.1}  {shrinking:>7.1}  {:<23}  {fault_analysis:>7.1}  {:>6}  {:>5}  {origin_analysis:>7.1}  {}",
-            bug_info.id,
+            bug.id(),
             it.before.1,
             it.small.events,
             it.ratio(),
             needed + note,
-            number(it.struck),
+            number(it.trigger_event),
             it.reported_event(),
             it.small.failure.checker,
         )
@@ -133,7 +133,7 @@ impl Row<'_> {
 fn summarize(rows: &[Row<'_>]) -> bool {
     let found = rows
         .iter()
-        .filter_map(|row| Some((row.target.exhibit, row.diagnosis.as_ref()?)));
+        .filter_map(|row| Some((row.target.bug, row.diagnosis.as_ref()?)));
     let mut ratios: Vec<_> = found.clone().map(|(_, it)| it.ratio()).collect();
     ratios.sort_by(f64::total_cmp);
     let median = ratios.get(ratios.len() / 2).copied().unwrap_or_default();
@@ -143,12 +143,12 @@ fn summarize(rows: &[Row<'_>]) -> bool {
     });
     let correct = found
         .clone()
-        .filter(|(bug, it)| it.has_expected_faults(bug));
+        .filter(|(bug, it)| it.has_expected_faults(*bug));
     let distances = found.clone().filter_map(|(_, it)| it.distance());
     let near = distances.filter(|it| *it <= DISTANCE_MAX).count();
     let relative_sizes = found.filter_map(|(bug, it)| {
         let ratio = it.small.events as f64 / it.written? as f64;
-        Some(format!("{} {ratio:.1}", bug.id))
+        Some(format!("{} {ratio:.1}", bug.id()))
     });
     let relative_sizes = relative_sizes.collect::<Vec<_>>().join(", ");
     let (analyzed, correct, all) = (ratios.len(), correct.count(), rows.len());
@@ -171,21 +171,21 @@ pub(super) fn check_modules(targets: &[BugTarget], seeds_max: u64, jobs: usize) 
     ));
     let results = parallel_map(jobs, targets.len() as u64, |index| {
         let target = &targets[index as usize];
-        let (id, bug) = (target.exhibit.id, target.exhibit.bug);
+        let id = target.bug.id();
+        let file = site(target.bug).expect("only bugs with a known site are selected");
         let detection = target.find_failure(SEARCH_SEED_STRIDE, seeds_max);
         let events_max = budget::events_in(MODULES_SHRINK_LIMIT);
         let Some(both) = detection.and_then(|it| target.attribute(&it, events_max)) else {
             emit(format_args!("{id}  no reproducible failure found"));
             return (Verdict::Unknown, 0);
         };
-        let worse = both.iter().max_by_key(|it| Verdict::of(it, bug));
+        let worse = both.iter().max_by_key(|it| Verdict::of(it, file));
         let worse = worse.expect("there are two attributions");
-        let verdict = Verdict::of(worse, bug);
+        let verdict = Verdict::of(worse, file);
         let modules: Vec<_> = worse.modules.iter().map(|it| it.name()).collect();
         emit(format_args!(
-            "{id}  {:<7}  {:<36}  {:<27}  {} ({}: {})",
+            "{id}  {:<7}  {file:<36}  {:<27}  {} ({}: {})",
             format!("{verdict:?}").to_lowercase(),
-            site(bug),
             modules.join(", "),
             worse.phase.unwrap_or("unknown"),
             worse.basis,

@@ -175,12 +175,13 @@ mod tests {
     }
 
     #[test]
-    fn every_flag_accepts_every_bug() {
-        for flag in ["--inject-bug", "--museum", "--bug"] {
-            for &bug in Bug::ALL {
-                let parsed = Arguments::try_parse_from(["quorate-sim", "run", flag, bug.id()]);
-                assert_eq!(parsed.unwrap().injected_bugs, [bug]);
-            }
+    fn the_flag_accepts_every_bug() {
+        for &bug in Bug::ALL {
+            let line = ["quorate-sim", "run", "--inject-bug", bug.id()];
+            assert_eq!(
+                Arguments::try_parse_from(line).unwrap().injected_bugs,
+                [bug]
+            );
         }
     }
 }

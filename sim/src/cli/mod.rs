@@ -76,8 +76,8 @@ struct Arguments {
     no_deadline: bool,
     /// Inject a known bug, such as B07 or old-id, to see how the simulator catches it.
     #[cfg(feature = "museum")]
-    #[arg(long = "inject-bug", visible_aliases = ["museum", "bug"], global = true, value_name = "BUG", value_parser = museum::parse_bug)]
-    injected_bugs: Vec<quorate_core::internal::bugs::Bug>,
+    #[arg(long = "inject-bug", global = true, value_name = "BUG", value_parser = museum::parse_bug)]
+    injected_bugs: Vec<quorate_core::museum::Bug>,
     /// Enable a mutant (only in a build made by quorate-mutants).
     #[cfg(feature = "museum")]
     #[arg(long, global = true, hide = true, value_name = "N")]
@@ -128,8 +128,7 @@ enum Command {
     Repair(run::Run),
     /// Inject known bugs one at a time and measure how quickly each is found.
     #[cfg(feature = "museum")]
-    #[command(visible_alias = "bugs")]
-    Museum(museum::Museum),
+    InjectedBugs(museum::InjectedBugs),
     /// Run seeds on behalf of quorate-mutants, the mutation testing tool.
     #[cfg(feature = "museum")]
     #[command(hide = true)]
@@ -180,7 +179,7 @@ pub(crate) fn main() -> ExitCode {
         Some(Command::Recover(run)) => run.run_suite(Suite::Recover),
         Some(Command::Repair(run)) => run.run_suite(Suite::Repair),
         #[cfg(feature = "museum")]
-        Some(Command::Museum(museum)) => museum.run(),
+        Some(Command::InjectedBugs(command)) => command.run(),
         #[cfg(feature = "museum")]
         Some(Command::Mutants(mutants)) => mutants.run(arguments.mutant.is_some()),
     };

@@ -1,20 +1,20 @@
-//! The `museum` subcommand: injects known bugs one at a time and measures how quickly the simulator
-//! finds each. Also implements the global flag `--inject-bug`.
+//! The `injected-bugs` subcommand: injects known bugs one at a time and measures how quickly the
+//! simulator finds each. Also implements the global flag `--inject-bug`.
 
 use std::path::PathBuf;
 
-use quorate_core::internal::bugs;
-use quorate_core::museum::{Bug, CATALOG};
-use quorate_sim::internal::museum::{BugTarget, Detection, Search, SearchResult, parse};
+use quorate_core::museum::{self, Bug};
+use quorate_etcd_cli::table::Table;
+use quorate_sim::internal::museum::{BugTarget, Detection, Search, SearchResult, site};
 use serde_json::json;
 
 use super::arguments::cores;
 use super::{CommandResult, accuracy, emit, exit_code};
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Museum {
-    /// Bugs to inject, from B01 to B40 [default: all].
-    #[arg(value_name = "BUG", value_parser = parse)]
+pub(super) struct InjectedBugs {
+    /// Bugs to inject, such as B07 or old-id [default: all].
+    #[arg(value_name = "BUG", value_parser = parse_bug)]
     bugs: Vec<Bug>,
     /// Give up on a bug after this many seeds.
     #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
@@ -50,11 +50,10 @@ struct Row<'a> {
     searches: Vec<SearchResult>,
 }
 
-impl Museum {
+impl InjectedBugs {
     pub(super) fn run(&self) -> CommandResult {
-        let is_selected = |bug| self.bugs.is_empty() || self.bugs.contains(&bug);
-        let selected = CATALOG.iter().filter(|it| is_selected(it.bug));
-        let targets: Vec<_> = selected.map(BugTarget::new).collect::<Result<_, _>>()?;
+        let targets = self.selected()?.into_iter().map(BugTarget::new);
+        let targets = targets.collect::<Result<Vec<_>, _>>()?;
         let jobs = self.jobs.map_or_else(cores, |jobs| jobs as usize);
         if self.modules {
             return Ok(accuracy::check_modules(&targets, self.seeds, jobs));
@@ -79,7 +78,7 @@ impl Museum {
         let mut finished = 0;
         search.run(&targets, |result| {
             finished += 1;
-            let id = targets[result.hunt].exhibit.id;
+            let id = targets[result.hunt].bug.id();
             let caught = result.catch.as_ref();
             let outcome = caught.map_or("not found".to_owned(), |it| {
                 format!("caught by {} at seed {}", it.property, it.seed)
@@ -93,13 +92,42 @@ impl Museum {
         Ok(exit_code(rows.iter().all(Row::is_found)))
     }
 
+    /// Returns the selected bugs. The tests of failure analysis need a bug's known cause, so they
+    /// take only B01 to B40.
+    fn selected(&self) -> Result<Vec<Bug>, String> {
+        let tests_analysis = self.causes || self.modules || self.groups.is_some();
+        let is_usable = |bug: &Bug| !tests_analysis || site(*bug).is_some();
+        if let Some(bug) = self.bugs.iter().find(|bug| !is_usable(bug)) {
+            return Err(format!(
+                "the cause of {} is not recorded; --causes, --modules and --groups take B01 to B40",
+                bug.id()
+            ));
+        }
+        let is_selected = |bug: &Bug| self.bugs.is_empty() || self.bugs.contains(bug);
+        let usable = Bug::ALL.iter().copied().filter(is_usable);
+        Ok(usable.filter(is_selected).collect())
+    }
+
     fn print(&self, rows: &[Row<'_>]) {
         if self.json {
             return rows.iter().for_each(|row| emit(row.to_json()));
         }
-        emit("            seeds needed");
-        emit("bug  found  median   p95   events  seconds  caught by                searched in");
-        rows.iter().for_each(|row| emit(row.to_line()));
+        let seeds = |row: &Row<'_>, percent| {
+            let seeds = row.seeds_percentile(percent);
+            seeds.map_or("-".to_owned(), |it| it.to_string())
+        };
+        let table = Table::new(rows)
+            .left("bug", |row| row.target.bug.id())
+            .right("found", |row| {
+                format!("{}/{}", row.detections().count(), row.searches.len())
+            })
+            .right("median seeds", |row| seeds(row, 50))
+            .right("p95 seeds", |row| seeds(row, 95))
+            .right("events", Row::median_events)
+            .right("seconds", |row| format!("{:.1}", row.mean_seconds()))
+            .left("caught by", |row| row.properties().join(", "))
+            .left("searched in", Row::searched_in);
+        emit(table.text().trim_end());
         let found = rows.iter().filter(|row| row.is_found()).count();
         emit(format_args!("{found} of {} bugs found", rows.len()));
     }
@@ -151,41 +179,28 @@ impl Row<'_> {
         self.searches.iter().filter_map(|it| it.catch.as_ref())
     }
 
-    fn to_line(&self) -> String {
-        let seeds = |percent| {
-            self.seeds_percentile(percent)
-                .map_or("-".to_owned(), |it| it.to_string())
-        };
-        let (bug_info, properties) = (self.target.exhibit, self.properties().join(", "));
-        let found = format!("{}/{}", self.detections().count(), self.searches.len());
+    /// Names the runs, and any seeds that the bug did not make fail.
+    fn searched_in(&self) -> String {
+        let name = self.target.runs.name();
         let unrelated = self.detections().filter(|it| !it.holds_without);
         let unrelated: Vec<_> = unrelated.map(|it| it.seed.to_string()).collect();
-        let note = match unrelated.is_empty() {
-            true => String::new(),
+        match unrelated.is_empty() {
+            true => name.to_owned(),
             false => format!(
-                "; these seeds also fail without the bug: {}",
+                "{name}; these seeds also fail without the bug: {}",
                 unrelated.join(", ")
             ),
-        };
-        format!(
-            "{}  {found:<5}  {:>6}  {:>4}  {:>7}  {:>7.1}  {properties:<23}  {}{note}",
-            bug_info.id,
-            seeds(50),
-            seeds(95),
-            self.median_events(),
-            self.mean_seconds(),
-            self.target.scenario_name(),
-        )
+        }
     }
 
     fn to_json(&self) -> String {
-        let bug_info = self.target.exhibit;
+        let bug = self.target.bug;
         let line = json!({
-            "bug": bug_info.id,
-            "name": format!("{:?}", bug_info.bug),
-            "source": bug_info.source,
-            "mechanism": bug_info.mechanism,
-            "scenario": self.target.scenario.as_ref().map(|scenario| &scenario.name),
+            "bug": bug.id(),
+            "name": format!("{bug:?}"),
+            "source": bug.source(),
+            "mechanism": bug.mechanism(),
+            "searched_in": self.target.runs.name(),
             "verdict": if self.is_found() { "found" } else { "missed" },
             "found": self.detections().count(),
             "trails": self.searches.len(),
@@ -200,27 +215,24 @@ impl Row<'_> {
     }
 }
 
-/// Parses the value of `--inject-bug`.
-pub(super) fn parse_bug(name: &str) -> Result<bugs::Bug, String> {
-    bugs::Bug::find(name).ok_or_else(|| {
-        let ids: Vec<_> = bugs::Bug::ALL.iter().map(|it| it.id()).collect();
+/// Parses the ID or the name of a bug.
+pub(super) fn parse_bug(name: &str) -> Result<Bug, String> {
+    Bug::find(name).ok_or_else(|| {
+        let ids: Vec<_> = Bug::ALL.iter().map(|it| it.id()).collect();
         format!("expected a bug name, or one of {}", ids.join(", "))
     })
 }
 
 /// Injects `selected` into every run of this process.
-pub(super) fn inject(selected: &[bugs::Bug]) {
+pub(super) fn inject(selected: &[Bug]) {
     for bug in selected {
-        bugs::set_injected(*bug, true);
+        museum::set_injected(*bug, true);
     }
-    bugs::share_with_new_threads();
+    museum::share_with_new_threads();
 }
 
 /// Returns the arguments that inject the same bugs again, each with a leading space.
 pub(super) fn bug_arguments() -> String {
-    let arguments = bugs::injected().map(|bug| match bug.source() {
-        Some(_) => format!(" --inject-bug {}", bug.id()),
-        None => format!(" --bug {}", bug.id()),
-    });
+    let arguments = museum::injected().map(|bug| format!(" --inject-bug {}", bug.id()));
     arguments.collect()
 }

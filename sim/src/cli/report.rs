@@ -315,10 +315,10 @@ impl<'a> Report<'a> {
         let text = format!("{seconds:.1} s ({rate:.1} seeds/s{speed})");
         row("Wall time:", text);
         #[cfg(feature = "museum")]
-        if let Some(bug) = quorate_core::museum::active_bug() {
-            let id = bug.id;
+        for bug in quorate_core::museum::injected() {
+            let id = bug.id();
             let text = format!(
-                "{id} was not caught; `quorate-sim museum {id}` runs a longer, targeted search"
+                "{id} was not caught; `quorate-sim injected-bugs {id}` runs a longer, targeted search"
             );
             row("Injected bug:", text);
         }

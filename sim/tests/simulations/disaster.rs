@@ -96,27 +96,6 @@ fn a_seed_always_gives_the_same_trace() {
     }
 }
 
-#[cfg(feature = "museum")]
-#[test]
-fn reverting_a_fix_makes_a_seed_fail() {
-    use quorate_backup::museum::{Bug, inject};
-    use quorate_sim::check::source_hints::source_paths;
-
-    for (bug, anomaly) in [
-        (Bug::DeposedLeader, "Forked backup timeline"),
-        (Bug::ForeignRetention, "Backup of another cluster deleted"),
-        (Bug::AssumedSnapshot, "Lost backup"),
-        (Bug::SupersededTimeline, "Lost backup"),
-    ] {
-        inject(Some(bug));
-        let failure = (0..100).find_map(|seed| run(Suite::Backup, seed).failure);
-        let failure = failure.unwrap_or_else(|| panic!("no seed finds {bug:?}"));
-        assert_eq!(failure.anomaly(), anomaly, "{failure:?}");
-        let suspect = source_paths(&failure.checker)[0];
-        assert!(suspect.contains("lib/backup"), "{failure:?}");
-    }
-}
-
 #[test]
 fn the_debugger_sees_the_faults_and_uploads_of_a_backup_script() {
     let (_, record) = quorate_sim::record::record(|| run(Suite::Backup, 1));
@@ -128,29 +107,5 @@ fn the_debugger_sees_the_faults_and_uploads_of_a_backup_script() {
         "fault starts: network partition",
     ] {
         assert!(events.iter().any(|it| it.contains(text)), "{text}");
-    }
-}
-
-#[cfg(feature = "museum")]
-#[test]
-fn injected_rejoin_and_availability_bugs_are_caught() {
-    for (bug, anomaly) in [
-        ("old-id", "Amnesia"),
-        ("majority-bootstrap", "Second cluster"),
-        ("duplicated-proposal", "Duplicate write"),
-        ("early-acknowledgment", "Commit without quorum"),
-    ] {
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate-sim"));
-        command.args(["repair", "--seeds", "0..300", "--fail-fast", "--bug", bug]);
-        command.args(["--no-shrink", "--out", env!("CARGO_TARGET_TMPDIR")]);
-        let output = command.output().unwrap();
-        let text = String::from_utf8(output.stdout).unwrap();
-        assert_eq!(output.status.code(), Some(1), "{text}");
-        assert!(text.lines().next().unwrap().contains(anomaly), "{text}");
-        let command = text.lines().last().unwrap();
-        assert!(
-            command.contains(&format!(" --suite=repair --bug {bug} ")),
-            "{text}"
-        );
     }
 }

@@ -6,18 +6,6 @@ use std::time::Duration;
 use quorate_sim::embedded::{Client, Cluster, Options, check_seeds};
 use quorate_sim::random::{Purpose, Stream};
 
-#[cfg(feature = "museum")]
-#[test]
-#[should_panic(expected = "not in your test: raft.confirmed")]
-fn bug_in_a_member_fails_the_test() {
-    quorate_core::museum::inject(Some(quorate_core::museum::Bug::ReadByLease));
-    let mut cluster = Cluster::new(0, Options::default());
-    for _ in 0..9 {
-        let client = cluster.client();
-        let _ = cluster.block_on(async move { client.get("k").await });
-    }
-}
-
 /// Sends requests that the engine's own workloads avoid: empty keys, shared and reused lease IDs,
 /// and arbitrary membership changes.
 async fn send_anything(client: Client, mut random: Stream, machines: u64) {

@@ -6,6 +6,7 @@ mod disaster;
 mod embedded;
 mod embedded_checks;
 mod histories;
+mod injected_bugs;
 mod record;
 mod scenarios;
 mod seeds;

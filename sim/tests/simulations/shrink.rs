@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_core::museum::{Bug, find, inject, with_trigger_limit};
+use quorate_core::museum::{Bug, set_injected, with_trigger_limit};
 use quorate_sim::budget::{self, Budget, events_in};
 use quorate_sim::cause::{Attribution, Cause, Origin};
 use quorate_sim::museum::{BugTarget, Grouping, SEARCH_SEED_STRIDE, site};
@@ -18,7 +18,7 @@ use quorate_sim::world::StepKind;
 #[test]
 fn injected_bug_shrinks_to_a_scenario_that_fails_only_with_the_bug() {
     catch_panics();
-    inject(Some(Bug::CommitIndexUnsorted));
+    set_injected(Bug::CommitIndexUnsorted, true);
     let mut options = Options::sample(0);
     normalize(&mut options);
     let case = Case::new(0, options);
@@ -56,7 +56,7 @@ fn injected_bug_shrinks_to_a_scenario_that_fails_only_with_the_bug() {
     let last = cause.curve.last().unwrap();
     assert!(last.share.failed > 0, "{:?}", cause.curve);
 
-    inject(None);
+    set_injected(Bug::CommitIndexUnsorted, false);
     let fixed = run_scenario(&scenario, seed, false);
     assert_eq!(fixed.failure, None);
 }
@@ -65,7 +65,7 @@ fn bug_searches(bugs: &[&str]) -> Vec<BugTarget> {
     // Change to the workspace root, which contains `scenarios/`. No test in this file needs another
     // working directory.
     std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).unwrap();
-    let searches = bugs.iter().map(|id| BugTarget::new(find(id).unwrap()));
+    let searches = bugs.iter().map(|id| BugTarget::new(Bug::find(id).unwrap()));
     searches.collect::<Result<_, _>>().unwrap()
 }
 
@@ -78,12 +78,12 @@ fn failure_analysis_matches_the_injected_bug() {
         let catch = search.find_failure(from, 50).unwrap();
         let explained = search.analyze(&catch, events_in(Duration::from_secs(60)));
         let explained = explained.unwrap();
-        let (small, id) = (&explained.small, search.exhibit.id);
+        let (small, id) = (&explained.small, search.bug.id());
         assert!(explained.ratio() >= 20.0, "{id}: {} events", small.events);
         let written = explained.written.unwrap();
         assert!(small.events * 2 <= written * 3, "{id}: {}", small.events);
         assert!(
-            explained.has_expected_faults(search.exhibit),
+            explained.has_expected_faults(search.bug),
             "{id}: {:?}",
             explained.cause.needed()
         );
@@ -168,7 +168,7 @@ fn attribution_names_the_phase_and_the_module_of_a_bug() {
         let find = |seed| search.with_bug(|| Attribution::find(&search.sample(seed)));
         let found = (0..500).find_map(find).expect(bug);
         assert_eq!((found.phase, found.basis), (Some(phase), basis), "{bug}");
-        let file = site(search.exhibit.bug);
+        let file = site(search.bug).unwrap();
         assert!(found.modules.iter().any(|it| it.contains(file)), "{found}");
     }
 }
@@ -201,7 +201,10 @@ fn attribution_stops_in_the_middle_of_a_replay() {
 #[test]
 fn unwritable_output_directory_is_reported() {
     let out = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml/not-a-directory");
-    let (code, text) = simulate("run --museum B06 --seed 0 --json --shrink-limit 1s", out);
+    let (code, text) = simulate(
+        "run --inject-bug B06 --seed 0 --json --shrink-limit 1s",
+        out,
+    );
     assert_eq!(code, Some(1), "{text}");
     let last = text.lines().last().unwrap();
     let group: serde_json::Value = serde_json::from_str(last).expect(last);
@@ -310,7 +313,7 @@ fn an_analyzed_failure_starts_with_five_lines_whose_command_reproduces_it() {
 #[test]
 fn many_unanalyzed_failures_share_one_report_that_says_so() {
     let out = concat!(env!("CARGO_TARGET_TMPDIR"), "/unanalyzed-failures");
-    let run = "run --museum B11 --seeds 0..16 --no-shrink --jobs 1";
+    let run = "run --inject-bug B11 --seeds 0..16 --no-shrink --jobs 1";
     let (code, text) = simulate(run, out);
     assert_eq!(code, Some(1), "{text}");
     let [anomaly, evidence, faults, hint, command] = headline(&text);
@@ -348,7 +351,7 @@ fn many_unanalyzed_failures_share_one_report_that_says_so() {
 #[test]
 fn shrink_starts_with_the_five_lines() {
     let out = concat!(env!("CARGO_TARGET_TMPDIR"), "/shrunk-failures");
-    let (code, text) = simulate("shrink 0 --museum B06 --time-limit 1s", out);
+    let (code, text) = simulate("shrink 0 --inject-bug B06 --time-limit 1s", out);
     assert_eq!(code, Some(0), "{text}");
     let [anomaly, .., command] = headline(&text);
     assert_eq!(text.lines().last(), Some(command));

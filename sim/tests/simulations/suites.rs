@@ -50,42 +50,6 @@ fn repro_replays_the_run_of_a_suite_command() {
     );
 }
 
-#[cfg(feature = "museum")]
-#[test]
-fn injected_bugs_that_fail_a_client_are_caught() {
-    for (runs, bug, anomaly) in [
-        ("--suite=random", "events-unretained", " watch "),
-        ("--suite=random", "alarm-cleared", "Alarm cleared"),
-        (
-            "scenarios/full-member-in-the-quorum.toml",
-            "needed-aside",
-            "Write outage with free",
-        ),
-        (
-            "scenarios/two-faults-in-turn.toml",
-            "pre-vote-dropped",
-            "No leader",
-        ),
-    ] {
-        let out = env!("CARGO_TARGET_TMPDIR");
-        let search = ["run", runs, "--seeds", "0..300", "--fail-fast"];
-        let options = ["--bug", bug, "--no-shrink", "--out", out];
-        let (_, text, _) = crate::simulator(&[search, options].concat());
-        assert!(text.lines().next().unwrap().contains(anomaly), "{text}");
-    }
-}
-
-#[cfg(feature = "museum")]
-#[test]
-fn member_that_discards_an_older_snapshot_stalls_the_majority() {
-    let out = env!("CARGO_TARGET_TMPDIR");
-    let options = ["--bug", "older-snapshot-discarded", "--no-shrink"];
-    let run = ["run", "--seed", "4921", "--out", out];
-    let (_, text, _) = crate::simulator(&[&run[..], &options].concat());
-    assert!(text.contains("Stalled majority"), "{text}");
-    simulate("run --seed 4921");
-}
-
 #[test]
 fn scenario_that_requires_a_move_for_latency_passes_with_a_notice() {
     let path = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("moves.toml");

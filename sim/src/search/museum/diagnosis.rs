@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_core::museum::{BugInfo, inject, with_trigger_limit};
+use quorate_core::museum::{Bug, set_injected, with_trigger_limit};
 
 use super::required_faults::match_requirements;
 use super::{BugTarget, Detection, written};
@@ -23,7 +23,7 @@ pub struct Diagnosis {
     pub cause: Cause,
     /// The number of the simulation event at which the injected bug actually caused the failure, if
     /// known. The analysis is accurate if it blames this event.
-    pub struck: Option<u64>,
+    pub trigger_event: Option<u64>,
     /// The number of events in a run of the small scenario that was written to expose this bug, or
     /// `None` if the bug has no such scenario. The length of the automatically minimized run is
     /// compared with this number.
@@ -55,9 +55,9 @@ impl BugTarget {
 
     /// Calls `run` with the bug injected on the current thread.
     pub fn with_bug<T>(&self, run: impl FnOnce() -> T) -> T {
-        inject(Some(self.exhibit.bug));
+        set_injected(self.bug, true);
         let result = run();
-        inject(None);
+        set_injected(self.bug, false);
         result
     }
 
@@ -75,8 +75,8 @@ impl BugTarget {
         let cause = Cause::with_faults(&small, faults, 1);
         Some(Diagnosis {
             before,
-            struck: trigger_event(&small),
-            written: written::events(self.exhibit),
+            trigger_event: trigger_event(&small),
+            written: written::events(self.bug),
             small,
             cause,
             took: [shrink_time, fault_analysis_time, start.elapsed()],
@@ -132,7 +132,7 @@ impl Diagnosis {
 
     /// Returns whether the root-cause analysis blamed the correct faults. They must be exactly the
     /// faults that the injected bug is known to require.
-    pub fn has_expected_faults(&self, bug_info: &BugInfo) -> bool {
+    pub fn has_expected_faults(&self, bug: Bug) -> bool {
         let (property, step_kind) = (&self.small.failure.checker, self.cause.origin.occasion);
         let suspects = self
             .cause
@@ -140,7 +140,7 @@ impl Diagnosis {
             .iter()
             .filter(|it| it.need != crate::search::cause::Need::NotNeeded);
         let kinds: Vec<_> = suspects.map(|it| it.kind).collect();
-        match_requirements(&kinds, bug_info.bug, property, step_kind)
+        match_requirements(&kinds, bug, property, step_kind)
     }
 
     /// Returns the event that the analysis reports as the origin of the failure.
@@ -152,6 +152,6 @@ impl Diagnosis {
     /// which the injected bug actually triggered. Returns `None` if the triggering event is
     /// unknown.
     pub fn distance(&self) -> Option<u64> {
-        Some(self.reported_event().abs_diff(self.struck?))
+        Some(self.reported_event().abs_diff(self.trigger_event?))
     }
 }

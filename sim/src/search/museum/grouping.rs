@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::museum::BugInfo;
+use quorate_core::museum::Bug;
 
 use super::{BugTarget, parallel_for_each};
 use crate::search::cause::{Group, Origin, group};
@@ -14,7 +14,7 @@ pub struct Grouping {
     /// The groups. Each group identifies its failures by their indexes in `bugs`.
     pub groups: Vec<Group>,
     /// For each failure, the injected bug that caused it.
-    pub bugs: Vec<&'static BugInfo>,
+    pub bugs: Vec<Bug>,
 }
 
 impl Grouping {
@@ -37,10 +37,10 @@ impl Grouping {
         };
         let mut found = Vec::new();
         parallel_for_each(jobs, targets.len(), find, |index, origins| {
-            found.extend(origins.into_iter().map(|it| (targets[index].exhibit, it)));
+            found.extend(origins.into_iter().map(|it| (targets[index].bug, it)));
             on_progress(found.len());
         });
-        found.sort_by_key(|(bug_info, _)| bug_info.id);
+        found.sort_by_key(|(bug, _)| bug.id());
         let (bugs, origins): (_, Vec<_>) = found.into_iter().unzip();
         let groups = group(origins.into_iter().enumerate());
         Self { groups, bugs }
@@ -51,7 +51,7 @@ impl Grouping {
     pub fn bugs_of(&self, group: usize) -> Vec<(&'static str, usize)> {
         let mut counts = BTreeMap::<_, usize>::new();
         for failure in &self.groups[group].failures {
-            *counts.entry(self.bugs[*failure].id).or_default() += 1;
+            *counts.entry(self.bugs[*failure].id()).or_default() += 1;
         }
         let mut counts = Vec::from_iter(counts);
         counts.sort_by_key(|(id, count)| (usize::MAX - count, *id));

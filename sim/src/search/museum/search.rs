@@ -2,54 +2,25 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_core::museum::{Bug, BugInfo};
+use quorate_core::museum::Bug;
 
+use super::Runs;
 use crate::case::options::Case;
 use crate::engine::run::{SeedReport, run_at_most};
-use crate::scenario::{self, Scenario, ScenarioError};
+use crate::scenario::ScenarioError;
 use crate::search::parallel::parallel_for_each;
 
 /// The spacing of starting seeds when several independent searches look for the same injected bug.
 /// Each search tries consecutive seeds, beginning with its starting seed.
 pub const SEARCH_SEED_STRIDE: u64 = 1_000_000;
 
-/// The injected bugs that randomly generated runs rarely trigger, each with the name of a scenario
-/// file that does trigger it. To detect such a bug, the simulator runs that scenario instead.
-const SCENARIOS: &[(Bug, &str)] = &[
-    (Bug::SingleVoterCommitsUnsynced, "single-member-power-loss"),
-    (Bug::ReadContextUsedAgain, "reads-over-long-ways"),
-    (Bug::ReadBeforeFirstCommit, "reads-under-new-leaders"),
-    (Bug::VoteByLengthFirst, "long-log-of-an-old-leader"),
-    (Bug::ChangeBeforeCommit, "replaced-under-everything"),
-    (Bug::NewVoterNotCounted, "even-members"),
-    (Bug::SnapshotWithLiveMembers, "learner-by-snapshot"),
-    (Bug::FailedSyncRepeated, "failed-sync"),
-    (Bug::ImageOverwritten, "crash-during-checkpoint"),
-    (Bug::SnapshotsShareFile, "snapshot-to-a-slow-disk"),
-    (Bug::CheckpointDuringInstall, "snapshot-to-a-slow-disk"),
-    (Bug::LogBeforeImage, "power-loss-after-install"),
-    (Bug::RevisionFromRows, "crash-during-compaction"),
-    (Bug::LeasedKeysUnordered, "clocks-and-leases"),
-    (Bug::ProgressBeforeEvents, "watch-progress"),
-    (Bug::WatchBeginsAgain, "watch-across-a-snapshot"),
-    (Bug::SlowWatchSkips, "watch-starved"),
-    (Bug::DeletionAtBoundaryCompacted, "compaction-at-a-deletion"),
-    (Bug::LoneDeletionUnindexed, "restart-after-a-compaction"),
-    (Bug::FutureWatchLowered, "watch-across-a-snapshot"),
-    (Bug::WatchUnindexed, "watch-across-a-snapshot"),
-    (Bug::RevocationPassedOn, "late-renewals"),
-    (Bug::EndedLeaseRenewed, "late-renewals"),
-    (Bug::LockUnconfirmed, "lock-across-leaders"),
-    (Bug::PermissionsUnmerged, "auth-across-leaders"),
-];
-
-/// A bug to inject, and the kind of run in which to search for it.
+/// A bug to inject, and the runs in which to search for it.
 #[derive(Debug)]
 pub struct BugTarget {
-    /// The description of the bug, from `quorate_core::museum::CATALOG`.
-    pub exhibit: &'static BugInfo,
-    /// The scenario to run, or `None` for random runs.
-    pub scenario: Option<Scenario>,
+    /// The bug to inject.
+    pub bug: Bug,
+    /// The runs that expose the bug.
+    pub runs: Runs,
 }
 
 /// The limits and the parallelism of the searches for injected bugs.
@@ -94,26 +65,14 @@ pub struct Detection {
 impl BugTarget {
     /// Prepares the search for a bug. If the bug needs a scenario, loads the scenario from
     /// `scenarios/` in the working directory.
-    pub fn new(bug_info: &'static BugInfo) -> Result<Self, ScenarioError> {
-        let found = SCENARIOS.iter().find(|(bug, _)| *bug == bug_info.bug);
-        let scenario = found.map(|(_, name)| scenario::find(name)).transpose()?;
-        Ok(Self {
-            exhibit: bug_info,
-            scenario: scenario.and_then(|mut found| found.pop()),
-        })
-    }
-
-    /// Returns the name of the scenario, or `random` for random runs.
-    pub fn scenario_name(&self) -> &str {
-        self.scenario.as_ref().map_or("random", |it| &it.name)
+    pub fn new(bug: Bug) -> Result<Self, ScenarioError> {
+        let runs = Runs::of(bug)?;
+        Ok(Self { bug, runs })
     }
 
     /// Returns the test case for `seed`.
     pub fn sample(&self, seed: u64) -> Case {
-        match &self.scenario {
-            Some(scenario) => scenario.sample(seed),
-            None => Case::sample(seed),
-        }
+        self.runs.sample(seed)
     }
 
     pub(super) fn run(&self, seed: u64) -> SeedReport {
@@ -160,8 +119,7 @@ mod tests {
 
     #[test]
     fn injected_bug_is_found_and_its_seed_passes_without_it() {
-        let bug_info = quorate_core::museum::find("B09").unwrap();
-        let targets = [BugTarget::new(bug_info).unwrap()];
+        let targets = [BugTarget::new(Bug::AnswerBeforeSync).unwrap()];
         let search = Search {
             trails: 2,
             seeds_max: 50,

@@ -20,10 +20,10 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Judges the attribution of a failure that `bug` caused.
-    pub fn of(attribution: &Attribution, bug: Bug) -> Self {
+    /// Checks the attribution of a failure that a bug in `file` caused.
+    pub fn of(attribution: &Attribution, file: &str) -> Self {
         let modules = &attribution.modules;
-        match modules.iter().position(|it| it.contains(site(bug))) {
+        match modules.iter().position(|it| it.contains(file)) {
             Some(0) => Self::First,
             Some(_) => Self::Named,
             None if modules.is_empty() => Self::Unknown,
@@ -32,9 +32,10 @@ impl Verdict {
     }
 }
 
-/// Returns the file in which `bug` takes effect, relative to the repository's root.
-pub fn site(bug: Bug) -> &'static str {
-    match bug {
+/// Returns the file in which `bug` takes effect, relative to the repository's root. Returns
+/// `None` for a bug that the tests of failure analysis do not use.
+pub fn site(bug: Bug) -> Option<&'static str> {
+    let file = match bug {
         Bug::SingleVoterCommitsUnsynced
         | Bug::AnswerBeforeSync
         | Bug::VoteUnsynced
@@ -72,5 +73,7 @@ pub fn site(bug: Bug) -> &'static str {
         Bug::PermissionsUnmerged => "core/src/state/auth/rules.rs",
         // This bug is in the simulated client, so naming any module of the core is wrong.
         Bug::LockUnconfirmed => "sim/src/engine/clients/workload/sessions.rs",
-    }
+        _ => return None,
+    };
+    Some(file)
 }

@@ -2,7 +2,7 @@
 //! the shrinker, which minimizes failing runs automatically. For each bug, the event count of the
 //! minimized run is compared with the event count of the scenario.
 
-use quorate_core::museum::BugInfo;
+use quorate_core::museum::Bug;
 
 use crate::engine::run::run_scenario;
 use crate::scenario::Scenario;
@@ -18,8 +18,8 @@ const CASES: &[(&str, &str)] = &[
 /// Runs the scenario that was written for this bug, and returns the number of events until it
 /// fails. Returns `None` if the bug has no such scenario or the run passes. The caller must have
 /// injected the bug.
-pub(super) fn events(bug_info: &BugInfo) -> Option<u64> {
-    let (file, text) = CASES.iter().find(|(id, _)| *id == bug_info.id)?;
+pub(super) fn events(bug: Bug) -> Option<u64> {
+    let (file, text) = CASES.iter().find(|(id, _)| *id == bug.id())?;
     let scenario = Scenario::parse(file, text).expect("the reference scenario is valid");
     let report = run_scenario(&scenario, scenario.seed.unwrap_or(0), false);
     report.failure.map(|_| report.events)
@@ -28,16 +28,16 @@ pub(super) fn events(bug_info: &BugInfo) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::museum::{find, inject};
+    use quorate_core::museum::set_injected;
 
     #[test]
     fn reference_scenarios_fail_only_with_their_bug() {
         for (id, _) in CASES {
-            let bug_info = find(id).unwrap();
-            assert_eq!(events(bug_info), None, "{id}");
-            inject(Some(bug_info.bug));
-            assert!(events(bug_info).is_some(), "{id}");
-            inject(None);
+            let bug = Bug::find(id).unwrap();
+            assert_eq!(events(bug), None, "{id}");
+            set_injected(bug, true);
+            assert!(events(bug).is_some(), "{id}");
+            set_injected(bug, false);
         }
     }
 }

@@ -1,0 +1,104 @@
+//! The runs in which the simulator looks for each injected bug.
+
+use quorate_core::museum::Bug;
+
+use crate::case::options::{Case, Suite};
+use crate::scenario::{self, Scenario, ScenarioError};
+
+/// A source of test cases that expose a bug.
+#[derive(Debug)]
+pub enum Runs {
+    /// The seeds of a suite.
+    Suite(Suite),
+    /// The seeds of a scenario, for a bug that the suites rarely trigger.
+    Scenario(Box<Scenario>),
+}
+
+impl Runs {
+    /// Returns the runs that expose `bug`. Loads a scenario from `scenarios/` in the working
+    /// directory.
+    pub(super) fn of(bug: Bug) -> Result<Self, ScenarioError> {
+        let suite = |suite| Ok(Self::Suite(suite));
+        let scenario = |name| {
+            let last_variant = scenario::find(name)?.pop().expect("a file has a scenario");
+            Ok(Self::Scenario(Box::new(last_variant)))
+        };
+        // Do not add a wildcard arm: whoever registers a bug must choose its runs.
+        match bug {
+            Bug::ReadByLease
+            | Bug::EarlierTermsCommitted
+            | Bug::CommitIndexUnsorted
+            | Bug::SuffixDeletedFirst
+            | Bug::AnswerBeforeSync
+            | Bug::VoteUnsynced
+            | Bug::VoteForgotten
+            | Bug::ConfigurationAtAppend
+            | Bug::SegmentNameUnsynced
+            | Bug::ChecksumIgnored
+            | Bug::IndexBeforeRows
+            | Bug::RowsBeforeIndex
+            | Bug::RangesCheckedByOneMember
+            | Bug::RevisionDeliveredTwice
+            | Bug::ProgressBeforeStart
+            | Bug::UncommittedApply
+            | Bug::EarlyCheckpoint
+            | Bug::EarlyCommitRecord
+            | Bug::EarlyRetry
+            | Bug::RetryAfterSnapshot
+            | Bug::EventsUnretained
+            | Bug::AlarmCleared
+            | Bug::OlderSnapshotDiscarded
+            | Bug::RenewalUnconfirmed => suite(Suite::Random),
+            Bug::DeposedLeader
+            | Bug::ForeignRetention
+            | Bug::AssumedSnapshot
+            | Bug::SupersededTimeline => suite(Suite::Backup),
+            Bug::OldId
+            | Bug::MajorityBootstrap
+            | Bug::DuplicatedProposal
+            | Bug::EarlyAcknowledgment => suite(Suite::Repair),
+            Bug::SingleVoterCommitsUnsynced => scenario("single-member-power-loss"),
+            Bug::ReadContextUsedAgain => scenario("reads-over-long-ways"),
+            Bug::ReadBeforeFirstCommit => scenario("reads-under-new-leaders"),
+            Bug::VoteByLengthFirst => scenario("long-log-of-an-old-leader"),
+            Bug::ChangeBeforeCommit => scenario("replaced-under-everything"),
+            Bug::NewVoterNotCounted => scenario("even-members"),
+            Bug::SnapshotWithLiveMembers => scenario("learner-by-snapshot"),
+            Bug::FailedSyncRepeated => scenario("failed-sync"),
+            Bug::ImageOverwritten => scenario("crash-during-checkpoint"),
+            Bug::SnapshotsShareFile | Bug::CheckpointDuringInstall => {
+                scenario("snapshot-to-a-slow-disk")
+            }
+            Bug::LogBeforeImage => scenario("power-loss-after-install"),
+            Bug::RevisionFromRows => scenario("crash-during-compaction"),
+            Bug::LeasedKeysUnordered => scenario("clocks-and-leases"),
+            Bug::ProgressBeforeEvents => scenario("watch-progress"),
+            Bug::WatchBeginsAgain | Bug::FutureWatchLowered | Bug::WatchUnindexed => {
+                scenario("watch-across-a-snapshot")
+            }
+            Bug::SlowWatchSkips => scenario("watch-starved"),
+            Bug::DeletionAtBoundaryCompacted => scenario("compaction-at-a-deletion"),
+            Bug::LoneDeletionUnindexed => scenario("restart-after-a-compaction"),
+            Bug::RevocationPassedOn | Bug::EndedLeaseRenewed => scenario("late-renewals"),
+            Bug::LockUnconfirmed => scenario("lock-across-leaders"),
+            Bug::PermissionsUnmerged => scenario("auth-across-leaders"),
+            Bug::PreVoteDropped => scenario("two-faults-in-turn"),
+            Bug::NeededAside => scenario("full-member-in-the-quorum"),
+        }
+    }
+
+    /// Returns the name of the suite or scenario.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Suite(suite) => suite.name(),
+            Self::Scenario(scenario) => &scenario.name,
+        }
+    }
+
+    pub(super) fn sample(&self, seed: u64) -> Case {
+        match self {
+            Self::Suite(suite) => suite.sample(seed),
+            Self::Scenario(scenario) => scenario.sample(seed),
+        }
+    }
+}
