@@ -177,11 +177,9 @@ mod tests {
     #[test]
     fn the_flag_accepts_every_bug() {
         for &bug in Bug::ALL {
-            let line = ["quorate-sim", "run", "--inject-bug", bug.id()];
-            assert_eq!(
-                Arguments::try_parse_from(line).unwrap().injected_bugs,
-                [bug]
-            );
+            let parsed =
+                Arguments::try_parse_from(["quorate-sim", "run", "--inject-bug", bug.id()]);
+            assert_eq!(parsed.unwrap().injected_bugs, [bug]);
         }
     }
 }
