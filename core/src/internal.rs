@@ -8,6 +8,7 @@ pub use crate::machine::replica::checkpoints::run_repairing_checkpoint;
 pub use crate::machine::replica::open::open_directory_with;
 pub use crate::maintenance::space::SpaceMonitor;
 pub use crate::maintenance::space::migration::{MissingSpace, check_migration_space};
+pub use crate::primitives::splitmix::{GOLDEN_GAMMA, mix};
 pub use crate::protocol::interface::{DiskSpace, PurgeDelay};
 pub use crate::state::apply::v2_data::{V2DataError, V2Policy};
 pub use crate::store::mvcc::prefixes::{PrefixSet, PrefixSizes};
@@ -26,9 +27,6 @@ pub mod interface {
 /// The registry of injected bugs, and the switch that enables them.
 #[cfg(feature = "museum")]
 pub mod bugs {
-    pub use crate::museum::registry::Bug;
-    pub use crate::museum::switch::{
-        injected, planted, set_injected, share_with_new_threads, strikes,
-    };
+    pub use crate::museum::*;
 }
 pub use crate::files::wal::segment::is_live_segment;

@@ -77,7 +77,7 @@ struct Arguments {
     /// Inject a known bug, such as B07 or old-id, to see how the simulator catches it.
     #[cfg(feature = "museum")]
     #[arg(long = "inject-bug", global = true, value_name = "BUG", value_parser = museum::parse_bug)]
-    injected_bugs: Vec<quorate_core::internal::bugs::Bug>,
+    injected_bugs: Vec<quorate_core::museum::Bug>,
     /// Enable a mutant (only in a build made by quorate-mutants).
     #[cfg(feature = "museum")]
     #[arg(long, global = true, hide = true, value_name = "N")]
@@ -128,7 +128,7 @@ enum Command {
     Repair(run::Run),
     /// Inject known bugs one at a time and measure how quickly each is found.
     #[cfg(feature = "museum")]
-    Museum(museum::Museum),
+    InjectedBugs(museum::InjectedBugs),
     /// Run seeds on behalf of quorate-mutants, the mutation testing tool.
     #[cfg(feature = "museum")]
     #[command(hide = true)]
@@ -179,7 +179,7 @@ pub(crate) fn main() -> ExitCode {
         Some(Command::Recover(run)) => run.run_suite(Suite::Recover),
         Some(Command::Repair(run)) => run.run_suite(Suite::Repair),
         #[cfg(feature = "museum")]
-        Some(Command::Museum(museum)) => museum.run(),
+        Some(Command::InjectedBugs(command)) => command.run(),
         #[cfg(feature = "museum")]
         Some(Command::Mutants(mutants)) => mutants.run(arguments.mutant.is_some()),
     };

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_core::museum::{Bug, find, inject, with_trigger_limit};
+use quorate_core::museum::{Bug, set_injected, with_trigger_limit};
 use quorate_sim::budget::{self, Budget, events_in};
 use quorate_sim::cause::{Attribution, Cause, Origin};
 use quorate_sim::internal::write_scenario;
@@ -19,7 +19,7 @@ use quorate_sim::world::StepKind;
 #[test]
 fn injected_bug_shrinks_to_a_scenario_that_fails_only_with_the_bug() {
     catch_panics();
-    inject(Some(Bug::CommitIndexUnsorted));
+    set_injected(Bug::CommitIndexUnsorted, true);
     let mut options = Options::sample(0);
     normalize(&mut options);
     let case = Case::new(0, options);
@@ -57,7 +57,7 @@ fn injected_bug_shrinks_to_a_scenario_that_fails_only_with_the_bug() {
     let last = cause.curve.last().unwrap();
     assert!(last.share.failed > 0, "{:?}", cause.curve);
 
-    inject(None);
+    set_injected(Bug::CommitIndexUnsorted, false);
     let fixed = run_scenario(&scenario, seed, false);
     assert_eq!(fixed.failure, None);
 }
@@ -66,7 +66,7 @@ fn bug_searches(bugs: &[&str]) -> Vec<BugTarget> {
     // Change to the workspace root, which contains `scenarios/`. No test in this file needs another
     // working directory.
     std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).unwrap();
-    let searches = bugs.iter().map(|id| BugTarget::new(find(id).unwrap()));
+    let searches = bugs.iter().map(|id| BugTarget::new(Bug::find(id).unwrap()));
     searches.collect::<Result<_, _>>().unwrap()
 }
 
@@ -79,12 +79,12 @@ fn failure_analysis_matches_the_injected_bug() {
         let catch = search.find_failure(from, 50).unwrap();
         let explained = search.analyze(&catch, events_in(Duration::from_secs(60)));
         let explained = explained.unwrap();
-        let (small, id) = (&explained.small, search.exhibit.id);
+        let (small, id) = (&explained.small, search.bug.id());
         assert!(explained.ratio() >= 20.0, "{id}: {} events", small.events);
         let written = explained.written.unwrap();
         assert!(small.events * 2 <= written * 3, "{id}: {}", small.events);
         assert!(
-            explained.has_expected_faults(search.exhibit),
+            explained.has_expected_faults(search.bug),
             "{id}: {:?}",
             explained.cause.needed()
         );
@@ -169,7 +169,7 @@ fn attribution_names_the_phase_and_the_module_of_a_bug() {
         let find = |seed| search.with_bug(|| Attribution::find(&search.sample(seed)));
         let found = (0..500).find_map(find).expect(bug);
         assert_eq!((found.phase, found.basis), (Some(phase), basis), "{bug}");
-        let file = site(search.exhibit.bug);
+        let file = site(search.bug).unwrap();
         assert!(found.modules.iter().any(|it| it.contains(file)), "{found}");
     }
 }

@@ -44,19 +44,22 @@ fn dependencies_point_down() {
         ("release", ""),
         ("tidy", ""),
         ("scheduler", "client"),
-        ("sim-search", ""),
-        ("sim", "client sim-search backup core proto"),
+        ("sim-search", "etcd-cli"),
+        ("sim", "client sim-search backup etcd-cli core proto"),
         ("model", "core proto"),
         ("mutants", ""),
         ("sim-threads", "sim-search core proto"),
-        ("sim-chaos", "sim testkit net core proto"),
+        ("sim-chaos", "sim-search sim testkit net core proto"),
         ("sim-clients", "sim net client core proto"),
         ("sim-real", "sim-clients sim testkit net core proto"),
         (
             "sim-shell",
             "sim-search sim-clients sim server proxy backup net client core proto",
         ),
-        ("bench", "sim-real sim-clients sim testkit net core proto"),
+        (
+            "bench",
+            "sim-real sim-clients sim testkit etcd-cli net core proto",
+        ),
     ]);
     let packages = packages();
     assert_eq!(packages.len(), allowed.len(), "list every crate here");
