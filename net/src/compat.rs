@@ -53,11 +53,6 @@ pub(crate) mod srv {
 }
 
 #[rustfmt::skip]
-pub(crate) mod text {
-    #[doc(hidden)] pub use crate::text::EncodingError as NotText;
-}
-
-#[rustfmt::skip]
 impl crate::client::Client {
     #[doc(hidden)] #[deprecated = "use `discard_connection`"] pub async fn give_up(&self, index: usize) { self.discard_connection(index).await }
     #[doc(hidden)] #[deprecated = "use `rotate_endpoint`"] pub fn go_on(&self) { self.rotate_endpoint() }

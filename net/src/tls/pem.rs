@@ -126,9 +126,8 @@ struct Block {
 fn blocks(text: &[u8]) -> Vec<Block> {
     let mut blocks = Vec::new();
     let mut open = None;
-    let text = text::for_pem(text);
     // Concatenated files can have a byte-order mark before each block.
-    for line in String::from_utf8_lossy(&text)
+    for line in text::decode_lossy(text)
         .split(['\n', '\r', '\u{feff}'])
         .map(str::trim)
     {

@@ -199,8 +199,8 @@ fn load_private(family: Family, pem: &[u8]) -> Result<PrivateKey, KeyError> {
     if let Family::Hmac(algorithm) = family {
         return Ok(PrivateKey::Hmac(hmac::Key::new(algorithm, pem)));
     }
-    let key =
-        PrivateKeyDer::from_pem_slice(&text::for_pem(pem)).map_err(|error| unreadable(&error))?;
+    let key = PrivateKeyDer::from_pem_slice(text::decode_lossy(pem).as_bytes())
+        .map_err(|error| unreadable(&error))?;
     let der = key.secret_der();
     match family {
         Family::Rsa(..) => match &key {
@@ -222,7 +222,8 @@ fn load_public(family: Family, pem: &[u8]) -> Result<Vec<u8>, KeyError> {
         return Ok(Vec::new());
     }
     let unreadable = |reason: String| KeyError::Unreadable("public", reason);
-    let pem = &*text::for_pem(pem);
+    let pem = text::decode_lossy(pem);
+    let pem = pem.as_bytes();
     let info =
         SubjectPublicKeyInfoDer::from_pem_slice(pem).map_err(|error| unreadable(error.to_string()));
     let info = match info {

@@ -316,7 +316,7 @@ fn byte_order_mark_and_utf_16_are_accepted() {
         assert_eq!(read(bytes).unwrap().text("name"), "m1");
     }
     let error = read(b"data-dir: d\nname: \xe9\n").unwrap_err().0;
-    assert!(error.contains("c.yml: line 2: byte 0xe9"), "{error}");
+    assert!(error.contains("c.yml: line 2: invalid"), "{error}");
 }
 
 #[test]

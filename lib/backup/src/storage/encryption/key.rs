@@ -14,6 +14,7 @@ use age::{DecryptError, EncryptError, Identity, Recipient};
 use age_core::format::{FileKey, Stanza};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::{hkdf, hmac};
+use quorate_net::text::decode_lossy;
 
 use crate::label::{self, KEY_ID_CHARS, TAG_CHARS};
 
@@ -54,7 +55,7 @@ impl Key {
     }
 
     pub(super) fn parse_all(bytes: &[u8]) -> Result<Vec<Self>, String> {
-        let text = decode(bytes).replace("\r\n", "\n");
+        let text = decode_lossy(bytes).replace("\r\n", "\n");
         let mut keys = Vec::new();
         for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
             // Concatenated files can have a byte order mark on any line.
@@ -155,17 +156,6 @@ impl Identity for ObjectKey<'_> {
             Ok(file_key)
         }))
     }
-}
-
-/// Decodes UTF-8, or the UTF-16 that `age-keygen > FILE` produces in Windows PowerShell.
-fn decode(bytes: &[u8]) -> String {
-    let code_unit = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8_lossy(bytes).into_owned(),
-    };
-    let units: Vec<_> = bytes.as_chunks().0.iter().copied().map(code_unit).collect();
-    String::from_utf16_lossy(&units)
 }
 
 /// Explains why `line` is not a key.
