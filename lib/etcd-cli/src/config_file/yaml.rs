@@ -1,8 +1,9 @@
 //! Parses YAML into a tree, resolving aliases, merge keys and duplicate keys as etcd does.
 //!
-//! A strict YAML 1.2 parser runs first. If it fails, a Rust port of libyaml is tried. The fallback
-//! is needed because etcd uses a Go port of libyaml, which accepts more input, such as unindented
-//! lines inside brackets or quotes.
+//! A strict YAML 1.2 parser runs first. If it fails, a Rust port of libyaml is tried. Neither reads
+//! all valid files. etcd uses a Go port of libyaml, which accepts unindented lines inside
+//! brackets or quotes, and `"a"# comment`. Only YAML 1.2 accepts a tab before a comment or on a
+//! blank line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
