@@ -54,7 +54,6 @@ pub(crate) mod srv {
 
 #[rustfmt::skip]
 impl crate::client::Client {
-    #[doc(hidden)] #[deprecated = "use `discard_connection`"] pub async fn give_up(&self, index: usize) { self.discard_connection(index).await }
     #[doc(hidden)] #[deprecated = "use `rotate_endpoint`"] pub fn go_on(&self) { self.rotate_endpoint() }
     #[doc(hidden)] #[deprecated = "use `http_get`"] pub async fn page(&self, path: &str) -> Result<String, crate::client::ClientError> { self.http_get(path).await }
 }

@@ -125,11 +125,6 @@ impl Client {
     pub fn rotate_endpoint(&self) {
         self.pool.move_past(self.pool.current());
     }
-
-    /// Drops the connection to the endpoint at `index`, and sends new calls elsewhere.
-    pub fn discard_connection(&self, index: usize) {
-        self.pool.avoid(index);
-    }
 }
 
 /// Adds etcd's `hasleader` metadata. A member rejects such a request while it has no leader.

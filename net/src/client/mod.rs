@@ -12,7 +12,6 @@ mod security;
 mod streams;
 mod tunnel;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,8 +23,9 @@ pub use endpoint::{Endpoint, EndpointError};
 pub use error::ClientError;
 #[doc(hidden)]
 pub use quorate_client::raw::{CreateQueue, History, RetryLog};
+pub use raw::User;
 pub use security::Security;
-pub use streams::{LeaseKeeper, Watches};
+pub use streams::Watches;
 
 /// Client configuration: endpoints, timeouts, size limits and credentials.
 #[derive(Clone, Debug)]
@@ -78,21 +78,6 @@ impl Config {
     }
 }
 
-/// Credentials for a cluster with authentication enabled.
-#[derive(Clone)]
-pub struct User {
-    /// The user's name.
-    pub name: String,
-    /// The password, which is never printed.
-    pub password: String,
-}
-
-impl fmt::Debug for User {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "User({:?})", self.name)
-    }
-}
-
 /// An etcd v3 client. Calls may run concurrently.
 #[derive(Debug)]
 pub struct Client {
@@ -108,10 +93,7 @@ impl Client {
         settings.call_timeout = config.call_timeout;
         settings.request_bytes_max = config.request_bytes_max;
         settings.response_bytes_max = config.response_bytes_max;
-        settings.user = config
-            .user
-            .clone()
-            .map(|User { name, password }| raw::User { name, password });
+        settings.user = config.user.clone();
         let raw = raw::Client::new(config.transports()?, settings)?;
         raw.set_token(config.token.as_deref())?;
         let config = Arc::new(config);
@@ -176,8 +158,7 @@ impl Client {
 
     /// Returns a gRPC channel on which the caller can make its own RPCs. Tries the endpoints in
     /// order, starting with the current one, and uses the first that is reachable. Also returns
-    /// that endpoint's index, to pass to [`Client::discard_connection`]. The caller is responsible
-    /// for retrying its RPCs.
+    /// that endpoint's index. The caller is responsible for retrying its RPCs.
     pub async fn channel(&self) -> Result<(usize, Channel), ClientError> {
         let take =
             |member: MemberChannel| std::future::ready(Ok((member.raw.index(), member.channel)));
@@ -187,12 +168,6 @@ impl Client {
     /// Switches to the next endpoint for later calls, without closing the current connection.
     pub fn rotate_endpoint(&self) {
         self.raw.rotate_endpoint();
-    }
-
-    /// Drops the connection to the endpoint at `index`. If that is the current endpoint, switches
-    /// to the next one.
-    pub async fn discard_connection(&self, index: usize) {
-        self.raw.discard_connection(index);
     }
 }
 

@@ -18,11 +18,8 @@ impl Client {
     }
 
     /// Returns a keeper for the lease `id`. Its first renewal must succeed within `first_timeout`.
-    pub fn lease_keeper(&self, id: i64, first_timeout: Duration) -> LeaseKeeper<'_> {
-        LeaseKeeper {
-            raw: self.raw.lease_keeper(id, first_timeout),
-            client: PhantomData,
-        }
+    pub fn lease_keeper(&self, id: i64, first_timeout: Duration) -> raw::LeaseKeeper {
+        self.raw.lease_keeper(id, first_timeout)
     }
 }
 
@@ -86,21 +83,5 @@ impl Watches<'_> {
                 return Ok((indexes, response));
             }
         }
-    }
-}
-
-/// Keeps one lease alive for as long as [`LeaseKeeper::renew`] is called in a loop.
-#[derive(Debug)]
-pub struct LeaseKeeper<'c> {
-    raw: raw::LeaseKeeper,
-    client: PhantomData<&'c Client>,
-}
-
-impl LeaseKeeper<'_> {
-    /// Waits until a renewal is due, and renews the lease. Returns `None` if the lease has expired
-    /// or been revoked. Fails as soon as the lease may have expired, because no renewal has
-    /// succeeded for a whole TTL. Cancel safe.
-    pub async fn renew(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>, ClientError> {
-        Ok(self.raw.renew().await?)
     }
 }

@@ -138,6 +138,7 @@ async fn keep_alive(context: &Context, args: &[OsString], once: bool) -> Result<
             // etcdctl reports this case as an expiry too.
             Err(error) => {
                 let message = "failed to renew the lease in time";
+                let error = ClientError::from(error);
                 log_line("warn", message, "error", &error.to_string());
                 break;
             }
