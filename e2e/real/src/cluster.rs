@@ -14,7 +14,6 @@ use std::time::Duration;
 use quorate_sim::internal::deployment::{Deployment, Latency};
 use quorate_testkit::Signal;
 
-pub use crate::compat::cluster::*;
 use crate::network::{Host, LinkQuality, Network};
 use crate::server::Server;
 use crate::volume;

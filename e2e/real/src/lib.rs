@@ -27,24 +27,18 @@
 
 #[cfg_attr(doc, doc(hidden))]
 pub mod cluster;
-mod compat;
 #[cfg_attr(doc, doc(hidden))]
 pub mod logs;
 #[cfg_attr(doc, doc(hidden))]
 pub mod network;
 #[cfg_attr(doc, doc(hidden))]
 pub mod operator;
-#[doc(hidden)]
-pub mod process;
-#[doc(hidden)]
-pub mod retry;
 #[cfg_attr(doc, doc(hidden))]
 pub mod server;
 #[cfg_attr(doc, doc(hidden))]
 pub mod volume;
 #[cfg_attr(doc, doc(hidden))]
 pub mod world;
-pub use self::compat::root::*;
 
 /// Internal: the entry points of [`world`], with the simulator's typed fault plan.
 #[cfg_attr(doc, doc(hidden, alias = "unstable"))]

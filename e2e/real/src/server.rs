@@ -1,7 +1,5 @@
-//! Describes the server binary under test. Also builds the etcd command-line flags that set each
-//! member's name and addresses.
+//! Describes the server binary under test.
 
-pub use crate::compat::server::*;
 use std::path::{Path, PathBuf};
 
 use quorate_testkit::Member;
@@ -17,21 +15,6 @@ pub struct Server {
     pub binary: PathBuf,
     /// Extra flags that are passed to every member.
     pub flags: Vec<String>,
-}
-
-/// The name, data directory and URLs of one member.
-#[derive(Clone, Copy, Debug)]
-pub struct MemberFlags<'a> {
-    /// The member's name.
-    pub name: &'a str,
-    /// The member's data directory.
-    pub data: &'a Path,
-    /// The URL on which the member listens for peers.
-    pub peer_url: &'a str,
-    /// The URL on which the member listens for clients.
-    pub client_url: &'a str,
-    /// The `--initial-cluster-token`, which distinguishes this cluster from others.
-    pub token: &'a str,
 }
 
 impl Server {
@@ -65,27 +48,5 @@ impl Server {
     /// Returns whether the binary is etcd, based on its file name.
     pub fn is_etcd(&self) -> bool {
         self.name.contains("etcd")
-    }
-}
-
-impl MemberFlags<'_> {
-    /// Returns the member's command-line arguments. `initial_cluster` lists all members as
-    /// `NAME=URL,NAME=URL`, and `state` is `new` or `existing`.
-    pub fn arguments(&self, initial_cluster: &str, state: &str) -> Vec<String> {
-        let flags = [
-            ("--name", self.name),
-            ("--data-dir", &self.data.to_string_lossy()),
-            ("--initial-advertise-peer-urls", self.peer_url),
-            ("--listen-peer-urls", self.peer_url),
-            ("--listen-client-urls", self.client_url),
-            ("--advertise-client-urls", self.client_url),
-            ("--initial-cluster-token", self.token),
-            ("--initial-cluster", initial_cluster),
-            ("--initial-cluster-state", state),
-        ];
-        let pairs = flags.into_iter();
-        pairs
-            .flat_map(|(flag, value)| [flag.to_owned(), value.to_owned()])
-            .collect()
     }
 }

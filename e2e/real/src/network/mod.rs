@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use tokio::runtime::Runtime;
 
-pub use crate::compat::network::*;
 pub use filter::Filter;
 pub use switch::LinkQuality;
 use switch::Switch;

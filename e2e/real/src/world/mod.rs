@@ -15,7 +15,6 @@ pub(crate) mod supported;
 mod traffic;
 pub(crate) mod upgrade;
 
-pub use crate::compat::released_world::*;
-pub use crate::compat::world::*;
-pub use run::RunResult;
-pub use upgrade::UpgradeStats;
+pub use run::{RunConfig, RunResult, run, run_upgrade};
+pub use supported::{SupportedScenario, omissions, resolve_case, resolve_scenario};
+pub use upgrade::{UpgradeStats, check_upgrade};

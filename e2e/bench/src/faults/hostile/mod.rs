@@ -77,12 +77,7 @@ struct Target {
 /// Runs the selected attacks. Returns `true` if the test passes.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let mut chosen = attacks::all();
-    // `--only` also accepts the name that this attack has in released versions.
-    let matches_alias = "HTTP/2 that goes on with nothing".contains(&options.only);
-    chosen.retain(|attack| {
-        attack.name.contains(&options.only)
-            || (matches_alias && attack.name == "idle HTTP/2 connections")
-    });
+    chosen.retain(|attack| attack.name.contains(&options.only));
     if chosen.is_empty() {
         return Err(format!("--only {:?} matches no attack", options.only));
     }
