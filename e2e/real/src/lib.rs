@@ -1,13 +1,13 @@
-//! Runs the simulator's scenarios against real server processes, each in its own network namespace.
+//! Clusters of real server processes, the faults that they can suffer, and the simulator's scenarios
+//! on them.
 //!
-//! [`world`] executes a scenario. It injects process and disk faults (SIGKILL, SIGSTOP, full disks)
-//! through [`cluster`], and partitions, packet loss and latency through [`network`]. Meanwhile, the
+//! [`cluster`] starts Quorate or etcd processes, each in its own namespace of a virtual [`network`]
+//! or all on loopback. It injects and undoes every [`fault`], for scenarios and for `quorate-bench`.
+//!
+//! [`world`] executes a scenario: it injects the scenario's faults on schedule, while the
 //! clients of `sim/clients` send requests. Afterward, their history is checked against the members'
 //! WALs, and an HTML report is written. A run can also take its faults from a random seed
 //! ([`world::resolve_case`]), or upgrade the cluster and roll it back ([`world::run_upgrade`]).
-//!
-//! Only [`world`] depends on scenarios. `quorate-bench` also uses [`network`] and [`operator`], and
-//! `quorate-testkit` starts the processes.
 //!
 //! A run starts by deriving a list of faults from a scenario and a seed. This step needs no
 //! privileges, and it fails for a scenario that real processes cannot reproduce:
@@ -27,6 +27,8 @@
 
 #[cfg_attr(doc, doc(hidden))]
 pub mod cluster;
+#[cfg_attr(doc, doc(hidden))]
+pub mod fault;
 #[cfg_attr(doc, doc(hidden))]
 pub mod logs;
 #[cfg_attr(doc, doc(hidden))]

@@ -2,8 +2,8 @@
 //! key, which the consistency checks ignore.
 
 use super::write_log::WriteLog;
+use quorate_sim_real::cluster::Cluster;
 use quorate_sim_real::operator as api;
-use quorate_testkit::Cluster;
 use quorate_testkit::retry::until;
 
 /// The size of each value. It must stay below etcd's request size limit.

@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quorate_sim_real::cluster::Cluster;
+use quorate_sim_real::fault::{Fault, MemberFault};
 use quorate_sim_real::operator as api;
-use quorate_testkit::Cluster;
+use quorate_sim_real::server::Server;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -47,12 +49,13 @@ pub(crate) struct Options {
 
 /// Runs the test. Returns `true` if there was no violation.
 pub(crate) async fn run(options: Options) -> Result<bool, String> {
+    let server = Server::new(&options.binary, &options.extra)?;
     let name = format!("quorate-kill-{}-{}", std::process::id(), options.seed);
     let temporary = std::env::temp_dir().join(name);
     let directory = options.directory.clone().unwrap_or(temporary);
     std::fs::create_dir(&directory).context(directory.display())?;
-    let cluster = Cluster::new(&options.binary, &directory, options.members);
-    let mut cluster = cluster.with_args(&options.extra).serving().await?;
+    let mut cluster = Cluster::new(&server, &directory, options.members, &[]);
+    cluster.bootstrap().await?;
     let urls = cluster.client_urls();
     let mut clients = ClientPool::new(options.clients, Duration::ZERO, options.seed);
     clients.attach(urls.clone());
@@ -84,27 +87,26 @@ async fn inject_faults(cluster: &mut Cluster, options: &Options) -> Result<(), S
         tokio::time::sleep(Duration::from_millis(random.random_range(100..1500))).await;
         let number = random.random_range(0..cluster.len());
         let downtime = Duration::from_millis(random.random_range(0..2500));
-        let name = match random.random_range(0..10) {
+        let kill = |index| Fault::Member(index, MemberFault::Kill);
+        let (name, faults, length) = match random.random_range(0..10) {
             0..5 => {
-                cluster[number].kill();
-                tokio::time::sleep(downtime).await;
-                cluster[number].try_launch()?;
-                format!("kill -9 of m{number}")
+                let name = format!("kill -9 of {}", cluster[number].name);
+                (name, vec![kill(number)], downtime)
             }
             5..7 => {
-                cluster.kill();
-                tokio::time::sleep(downtime / 4).await;
-                cluster.try_launch()?;
-                "kill -9 of all members".to_string()
+                let kills = (0..cluster.len()).map(kill).collect();
+                ("kill -9 of all members".to_owned(), kills, downtime / 4)
             }
             _ => {
                 let leader = api::leader_name(cluster).await?;
-                cluster.member_mut(&leader).pause(true);
-                tokio::time::sleep(downtime + Duration::from_millis(500)).await;
-                cluster.member_mut(&leader).pause(false);
-                format!("pause of the leader, {leader}")
+                let pause = Fault::Member(cluster.index_of(&leader), MemberFault::Pause);
+                let name = format!("pause of the leader, {leader}");
+                (name, vec![pause], downtime + Duration::from_millis(500))
             }
         };
+        faults.iter().try_for_each(|it| cluster.inject(it))?;
+        tokio::time::sleep(length).await;
+        faults.iter().try_for_each(|it| cluster.undo(it))?;
         let started = Instant::now();
         cluster
             .wait_until_serving()

@@ -6,15 +6,16 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorate_sim_real::cluster::Cluster;
 use quorate_sim_real::operator as api;
 use quorate_sim_real::server::Server;
 use quorate_testkit::retry::until;
-use quorate_testkit::{Cluster, wal};
+use quorate_testkit::wal;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::filler::{KEY, fill_until};
-use super::step_runner::{LoadOptions, StepRunner};
+use super::step_runner::{LoadOptions, Placement, StepRunner};
 use crate::error::Context as _;
 
 const REPAIRED: &str = "repaired a damaged file";
@@ -49,7 +50,7 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
     ]
     .map(String::from);
     let server = Server::new(&options.server, &[&flags[..], &options.load.extra].concat())?;
-    let mut runner = StepRunner::start(&options.load, &server, 3, None).await?;
+    let mut runner = StepRunner::start(&options.load, &server, 3, Placement::Loopback).await?;
     let mut random = SmallRng::seed_from_u64(1);
     runner
         .step("running leader, damaged checkpoint", leader_checkpoint)

@@ -2,19 +2,18 @@
 //! each step, it checks that the members have the same data, and reports the step's duration and
 //! the longest time without a successful write.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_sim_clients::history::Outcome;
+use quorate_sim_real::cluster::Cluster;
 use quorate_sim_real::network::{Host, Network};
 use quorate_sim_real::operator as api;
 use quorate_sim_real::server::Server;
-use quorate_sim_real::volume;
+use quorate_testkit::Member;
 use quorate_testkit::retry::until;
-use quorate_testkit::{Cluster, Member};
 
 use super::check::{Agreed, check, check_hashes_agree};
 use super::client_pool::{ClientPool, count_failures, write_downtime};
@@ -69,7 +68,7 @@ impl StepResult {
 /// downtime covers only periods in which no member could commit a write.
 pub(super) struct StepRunner {
     pub(super) cluster: Cluster,
-    pub(super) hosts: Hosts,
+    placement: Placement,
     /// When a member last received a snapshot. Adding a member is assumed to send one.
     pub(super) snapshot_at: Instant,
     pub(super) write_log: WriteLog,
@@ -83,37 +82,21 @@ pub(super) struct StepRunner {
     history: Option<PathBuf>,
 }
 
-/// Gives each new member a unique name and, if there is a network, its own namespace.
-#[derive(Default)]
-pub(super) struct Hosts {
-    network: Option<Rc<Network>>,
-    /// If set, each member gets its own resizable volume in this directory.
-    volumes: Option<PathBuf>,
-    pub(super) by_member: BTreeMap<String, Option<Host>>,
+/// Where the members run.
+pub(super) enum Placement {
+    Loopback,
+    /// Each member gets its own namespace on this network.
+    Namespaces(Rc<Network>),
+    /// The members run on loopback, and each gets its own resizable volume in this directory.
+    Volumes(PathBuf),
 }
 
-impl Hosts {
-    pub(super) fn with_volumes(directory: &Path) -> Self {
-        Self {
-            volumes: Some(directory.to_owned()),
-            ..Self::default()
+impl Placement {
+    fn add_hosts(&self, count: usize) -> Result<Vec<Host>, String> {
+        match self {
+            Self::Namespaces(network) => network.add_hosts(count),
+            Self::Loopback | Self::Volumes(_) => Ok(Vec::new()),
         }
-    }
-
-    pub(super) fn next_number(&self) -> usize {
-        self.by_member.len() + 1
-    }
-
-    fn new_member(&mut self, server: &Server, directory: &Path) -> Result<Member, String> {
-        let host = self.network.as_deref().map(Network::add_host).transpose()?;
-        let mut member = server.member(directory, self.next_number(), host.as_ref());
-        if let Some(volumes) = &self.volumes {
-            let disk = volumes.join(&member.name);
-            volume::create(&disk)?;
-            member.data_dir = disk.join("data");
-        }
-        self.by_member.insert(member.name.clone(), host);
-        Ok(member)
     }
 }
 
@@ -123,31 +106,19 @@ impl StepRunner {
         load: &LoadOptions,
         server: &Server,
         size: usize,
-        network: Option<Rc<Network>>,
-    ) -> Result<Self, String> {
-        let hosts = Hosts {
-            network,
-            ..Hosts::default()
-        };
-        Self::start_on(load, server, size, hosts).await
-    }
-
-    /// Like [`Self::start`], but places the members on `hosts`.
-    pub(super) async fn start_on(
-        load: &LoadOptions,
-        server: &Server,
-        size: usize,
-        mut hosts: Hosts,
+        placement: Placement,
     ) -> Result<Self, String> {
         let name = format!("quorate-trial-{}", std::process::id());
         let temporary = std::env::temp_dir().join(name);
         let directory = load.directory.clone().unwrap_or(temporary);
         let directory = directory.with_added_extension(&server.name);
         std::fs::create_dir(&directory).context(directory.display())?;
-        let members = (0..size).map(|_| hosts.new_member(server, &directory));
-        let members: Vec<_> = members.collect::<Result<_, _>>()?;
-        let cluster = Cluster::from_members(members).serving().await;
-        let cluster = cluster.map_err(|error| with_log_location(&error, &directory))?;
+        let mut cluster = Cluster::new(server, &directory, size, &placement.add_hosts(size)?);
+        if let Placement::Volumes(parent) = &placement {
+            cluster.use_volumes(parent)?;
+        }
+        let started = cluster.bootstrap().await;
+        started.map_err(|error| with_log_location(&error, &directory))?;
         let mut clients =
             ClientPool::new(load.clients, Duration::from_millis(load.rest), load.seed);
         for url in cluster.client_urls() {
@@ -156,7 +127,7 @@ impl StepRunner {
         let mut runner = Self {
             write_log: WriteLog::start(cluster.online_urls()),
             cluster,
-            hosts,
+            placement,
             snapshot_at: Instant::now(),
             clients,
             measured_since_ns: 0,
@@ -183,19 +154,20 @@ impl StepRunner {
     /// Adds a learner that runs `server`, promotes it, and starts its workload clients.
     pub(super) async fn join(&mut self, server: &Server) -> Result<(), String> {
         let urls = self.cluster.client_urls();
-        let mut member = self.hosts.new_member(server, &self.directory)?;
+        let host = self.placement.add_hosts(1)?.pop();
+        let index = self.cluster.add(server, host)?;
+        let member = &self.cluster[index];
         let (name, url) = (member.name.clone(), member.client_url.clone());
         let (id, listed) = api::add_learner(&urls, &member.peer_url).await?;
-        member.initial_cluster = Some(api::initial_cluster(&listed, id, &name));
-        member.initial_cluster_state = "existing";
-        member.try_launch()?;
+        let initial_cluster = api::initial_cluster(&listed, id, &name);
+        self.cluster.join(index, initial_cluster)?;
+        let member = &mut self.cluster[index];
         tokio::select! {
             promoted = api::promote(&urls, id) => promoted?,
             Ok(status) = until("an exit", async || member.exit_status().ok_or(String::new())) => {
                 return Err(format!("{name} exited ({status}): {}", member.log().exit_reason()));
             }
         }
-        self.cluster.push(member);
         self.cluster.start_member(&name).await?;
         self.snapshot_at = Instant::now();
         self.clients.attach(vec![url]);
@@ -211,9 +183,7 @@ impl StepRunner {
         let urls = self.cluster.client_urls();
         api::remove(&urls, api::member_id(&urls, name).await?).await?;
         self.cluster.member_mut(name).wait_until_exited().await?;
-        self.cluster.member_mut(name).wipe()?;
-        self.cluster.retain(|member| member.name != name);
-        Ok(())
+        self.cluster.remove(self.cluster.index_of(name))
     }
 
     /// Stops the workload clients that connect to the named member.

@@ -41,7 +41,7 @@ pub enum Filter {
 /// A [`Filter`] that is in effect on a link.
 #[derive(Debug)]
 pub(super) struct ActiveFilter {
-    filter: Filter,
+    pub(super) filter: Filter,
     /// The source and destination ports of each connection whose SYN has passed.
     opened: BTreeSet<Vec<u8>>,
 }

@@ -9,6 +9,7 @@
 //!                                        └── member, 10.77.0.2
 //! ```
 
+mod client_link;
 mod filter;
 mod switch;
 mod tap;
@@ -21,7 +22,9 @@ use std::time::Duration;
 
 use tokio::runtime::Runtime;
 
+pub(crate) use client_link::ClientLink;
 pub use filter::Filter;
+pub(crate) use switch::Link;
 pub use switch::LinkQuality;
 use switch::Switch;
 use tap::Tap;
@@ -160,6 +163,11 @@ impl Network {
         self.switch.set_seed(seed);
     }
 
+    /// Creates `count` hosts.
+    pub fn add_hosts(&self, count: usize) -> Result<Vec<Host>, String> {
+        (0..count).map(|_| self.add_host()).collect()
+    }
+
     /// Creates a host that can reach all other hosts.
     pub fn add_host(&self) -> Result<Host, String> {
         let number = self.host_count.get() + 1;
@@ -206,34 +214,20 @@ impl Host {
         argv.map(String::from).collect()
     }
 
-    /// Drops all IP traffic from this host to `other`. The opposite direction is not affected.
-    pub fn block_link_to(&self, other: &Self) {
-        self.switch.set_blocked(self.number, other.number, true);
-    }
-
-    /// Restores traffic from this host to `other`.
-    pub fn unblock_link_to(&self, other: &Self) {
-        self.switch.set_blocked(self.number, other.number, false);
+    /// Configures the link from this host to `other`. The opposite direction is not affected.
+    pub(crate) fn set_link_to(&self, other: &Self, link: Link) {
+        self.switch.set_link(self.number, other.number, link);
     }
 
     /// Blocks or restores traffic in both directions between this host and the test process, in
     /// which the workload clients run.
-    pub fn block_clients(&self, is_blocked: bool) {
-        self.switch
-            .set_blocked(CLIENT_HOST, self.number, is_blocked);
-        self.switch
-            .set_blocked(self.number, CLIENT_HOST, is_blocked);
-    }
-
-    /// Sets the latency, loss and bandwidth of the link from this host to `other`.
-    pub fn set_link_quality_to(&self, other: &Self, quality: LinkQuality) {
-        self.switch.set_quality(self.number, other.number, quality);
-    }
-
-    /// Sets a constant latency for the link from this host to `other`, in addition to its quality.
-    pub fn set_fixed_delay_to(&self, other: &Self, delay: Duration) {
-        self.switch
-            .set_fixed_delay(self.number, other.number, delay);
+    pub(crate) fn block_clients(&self, is_blocked: bool) {
+        let link = Link {
+            is_blocked,
+            ..Link::default()
+        };
+        self.switch.set_link(CLIENT_HOST, self.number, link);
+        self.switch.set_link(self.number, CLIENT_HOST, link);
     }
 
     /// Sets the shortest and the longest one-way latency between this host and `other`, or the
@@ -242,11 +236,6 @@ impl Host {
         let other = other.map_or(CLIENT_HOST, |it| it.number);
         self.switch.set_delay_range(self.number, other, range);
         self.switch.set_delay_range(other, self.number, range);
-    }
-
-    /// Sets or removes the packet filter of the link from this host to `other`.
-    pub fn set_filter_to(&self, other: &Self, filter: Option<Filter>) {
-        self.switch.set_filter(self.number, other.number, filter);
     }
 
     /// Resets the TCP connections that the host has accepted on `port`.

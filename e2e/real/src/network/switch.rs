@@ -27,11 +27,23 @@ const FRAME_BYTES_MAX: usize = 1600;
 const ARP: [u8; 2] = [0x08, 0x06];
 const IPV4: [u8; 2] = [0x08, 0x00];
 
+/// The configuration of one directed link.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Link {
+    /// Whether all IP traffic is dropped.
+    pub(crate) is_blocked: bool,
+    /// Any quality makes the switch queue the link's frames. `None` forwards them immediately.
+    pub(crate) quality: Option<LinkQuality>,
+    pub(crate) filter: Option<Filter>,
+}
+
 /// The latency, loss and bandwidth of one directed link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkQuality {
     /// The typical one-way latency. Individual frames take up to 16 times as long.
     pub delay: Duration,
+    /// A constant latency, in addition to `delay`.
+    pub fixed_delay: Duration,
     /// The probability that a frame is dropped, in parts per million.
     pub loss_ppm: u32,
     /// The probability that a frame is duplicated, in parts per million.
@@ -58,9 +70,8 @@ struct Links {
     blocked: BTreeSet<(u8, u8)>,
     /// The quality of each `(from, to)` link. A link without an entry forwards frames immediately.
     qualities: BTreeMap<(u8, u8), LinkQuality>,
-    fixed_delays: BTreeMap<(u8, u8), Duration>,
-    /// The largest uniform delay that is added to a link's fixed one.
-    jitters: BTreeMap<(u8, u8), Duration>,
+    /// The bounds of a uniform latency, which adds to that of the link's quality.
+    delay_ranges: BTreeMap<(u8, u8), (Duration, Duration)>,
     filters: BTreeMap<(u8, u8), ActiveFilter>,
     queues: BTreeMap<(u8, u8), LinkQueue>,
     delayed: BinaryHeap<Reverse<DelayedFrame>>,
@@ -118,38 +129,27 @@ impl Switch {
         self.links().rng = Stream::new(seed, Purpose::Network, 0);
     }
 
-    pub(super) fn set_blocked(&self, from: u8, to: u8, is_blocked: bool) {
-        let blocked = &mut self.links().blocked;
-        match is_blocked {
-            true => blocked.insert((from, to)),
-            false => blocked.remove(&(from, to)),
+    pub(super) fn set_link(&self, from: u8, to: u8, link: Link) {
+        let (mut links, key) = (self.links(), (from, to));
+        match link.is_blocked {
+            true => links.blocked.insert(key),
+            false => links.blocked.remove(&key),
         };
-    }
-
-    pub(super) fn set_fixed_delay(&self, from: u8, to: u8, delay: Duration) {
-        let delays = &mut self.links().fixed_delays;
-        match delay.is_zero() {
-            true => delays.remove(&(from, to)),
-            false => delays.insert((from, to), delay),
+        match link.quality {
+            Some(quality) => links.qualities.insert(key, quality),
+            None => links.qualities.remove(&key),
         };
+        // An unchanged filter keeps the connections that it has seen.
+        let unchanged = links.filters.remove(&key);
+        let unchanged = unchanged.filter(|it| Some(it.filter) == link.filter);
+        if let Some(filter) = unchanged.or(link.filter.map(ActiveFilter::new)) {
+            links.filters.insert(key, filter);
+        }
     }
 
-    /// Delays each frame by a time from `min` to `max`, with sub-millisecond precision.
-    pub(super) fn set_delay_range(&self, from: u8, to: u8, (min, max): (Duration, Duration)) {
-        self.set_fixed_delay(from, to, min.max(Duration::from_nanos(1)));
-        self.links().jitters.insert((from, to), max - min);
-    }
-
-    pub(super) fn set_filter(&self, from: u8, to: u8, filter: Option<Filter>) {
-        let filters = &mut self.links().filters;
-        match filter {
-            Some(filter) => filters.insert((from, to), ActiveFilter::new(filter)),
-            None => filters.remove(&(from, to)),
-        };
-    }
-
-    pub(super) fn set_quality(&self, from: u8, to: u8, quality: LinkQuality) {
-        self.links().qualities.insert((from, to), quality);
+    /// Delays each frame by a time within `range`, with sub-millisecond precision.
+    pub(super) fn set_delay_range(&self, from: u8, to: u8, range: (Duration, Duration)) {
+        self.links().delay_ranges.insert((from, to), range);
     }
 }
 
@@ -230,8 +230,7 @@ impl Links {
             taps: BTreeMap::new(),
             blocked: BTreeSet::new(),
             qualities: BTreeMap::new(),
-            fixed_delays: BTreeMap::new(),
-            jitters: BTreeMap::new(),
+            delay_ranges: BTreeMap::new(),
             filters: BTreeMap::new(),
             queues: BTreeMap::new(),
             delayed: BinaryHeap::new(),
@@ -264,7 +263,7 @@ impl Links {
                 forwarding.reply = reply;
                 continue;
             }
-            let only_delayed = self.fixed_delays.get(&link).map(|_| LinkQuality::default());
+            let only_delayed = self.delay_ranges.get(&link).map(|_| LinkQuality::default());
             let quality = self.qualities.get(&link).copied().or(only_delayed);
             let Some(quality) = quality.filter(|_| !is_arp) else {
                 forwarding.taps.extend(self.taps.get(&host).cloned());
@@ -306,9 +305,10 @@ impl Links {
         if let Some(ns) = (bytes as u64 * 1_000_000_000).checked_div(quality.bytes_per_second) {
             queue.transmitted_at += Duration::from_nanos(ns);
         }
-        let mut fixed_delay = self.fixed_delays.get(&link).copied().unwrap_or_default();
-        if let Some(jitter) = self.jitters.get(&link) {
-            fixed_delay += Duration::from_nanos(self.rng.between(0, jitter.as_nanos() as u64));
+        let mut fixed_delay = quality.fixed_delay;
+        if let Some(&(min, max)) = self.delay_ranges.get(&link) {
+            let jitter_ns = self.rng.between(0, (max - min).as_nanos() as u64);
+            fixed_delay += min + Duration::from_nanos(jitter_ns);
         }
         let mut arrivals = Vec::new();
         for _ in 0..1 + u32::from(self.rng.chance(quality.repeat_ppm)) {
@@ -332,7 +332,7 @@ impl Links {
         while let Some(Reverse(next)) = self.delayed.peek() {
             if next.at > now {
                 due.next = Some(next.at);
-                due.is_precise = self.jitters.contains_key(&next.link);
+                due.is_precise = self.delay_ranges.contains_key(&next.link);
                 break;
             }
             let Some(Reverse(DelayedFrame { link, frame, .. })) = self.delayed.pop() else {
@@ -368,12 +368,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn fixed_delay_is_exact_and_directed() {
+    async fn fixed_delay_is_exact_and_adds_to_the_range_of_its_link() {
         let (now, delay, mut links) = (Instant::now(), Duration::from_millis(150), Links::new(1));
-        links.fixed_delays.insert((1, 2), delay);
-        let mut arrivals = |link| links.arrivals(link, LinkQuality::default(), 100, now);
-        assert_eq!(arrivals((1, 2)), [now + delay]);
-        assert_eq!(arrivals((2, 1)), [now]);
+        links.delay_ranges.insert((1, 2), (delay, delay));
+        let quality = LinkQuality {
+            fixed_delay: delay,
+            ..LinkQuality::default()
+        };
+        let mut arrivals = |link| links.arrivals(link, quality, 100, now);
+        assert_eq!(arrivals((1, 2)), [now + 2 * delay]);
+        assert_eq!(arrivals((2, 1)), [now + delay]);
     }
 
     #[tokio::test]

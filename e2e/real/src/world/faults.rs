@@ -1,4 +1,4 @@
-//! Injects a scenario's faults into real processes, starting and ending each one on schedule.
+//! Translates a scenario's faults into those of the cluster, and starts and ends them on schedule.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,9 @@ use super::journal::{Journal, JournalEvent};
 use super::replacement::replace_member;
 use super::status_poller::{PolledView, StatusPoller};
 use super::supported::{SupportedScenario, check_fault};
-use crate::cluster::{Cluster, LinkFault, State};
+use crate::cluster::{Cluster, State};
+use crate::fault::{Fault, LinkFault, Links, MemberFault};
+use crate::network::{Host, LinkQuality};
 use crate::operator::move_leader;
 
 /// The timeout for a leadership transfer request.
@@ -41,6 +43,9 @@ pub(super) struct FaultInjector {
     plan: FaultSchedule,
     rng: Stream,
     scheduled: Vec<(Duration, ScheduledAction)>,
+    /// The faults that the cluster must undo, by plan index. Stopped members are not listed, because
+    /// [`Self::start`] restarts them.
+    active: BTreeMap<usize, Fault>,
     flaps: Vec<Flap>,
     /// The members that have received SIGTERM, and have not been restarted.
     stopping: BTreeSet<usize>,
@@ -63,9 +68,10 @@ enum ScheduledAction {
 }
 
 /// A flapping partition, which alternates between blocked and healed every `period`.
+#[derive(Clone)]
 struct Flap {
     number: usize,
-    links: BTreeSet<(usize, usize)>,
+    cut: Fault,
     period: Duration,
     started_at: Duration,
 }
@@ -95,6 +101,7 @@ impl FaultInjector {
             plan: FaultSchedule::default(),
             rng: Stream::new(seed, Purpose::Faults, 0),
             scheduled: Vec::new(),
+            active: BTreeMap::new(),
             flaps: Vec::new(),
             stopping: BTreeSet::new(),
             replacement: None,
@@ -174,7 +181,7 @@ impl FaultInjector {
                 ScheduledAction::Restart(index) => self.start(index)?,
             }
         }
-        self.update_flaps(now);
+        self.update_flaps(now)?;
         while let Some(number) = self.find(|plan, view| plan.next_to_end(now, view)) {
             self.plan.end(number);
             self.end(number)?;
@@ -210,7 +217,7 @@ impl FaultInjector {
     /// member is being replaced, or if a fault has filled its disk. A member that exits after its
     /// disk was filled is scheduled for a restart.
     fn check_processes(&mut self, now: Duration) -> Result<(), Violation> {
-        let size = self.cluster.borrow().size();
+        let size = self.cluster.borrow().len();
         for index in 0..size {
             if self.is_being_replaced(index) {
                 continue;
@@ -247,14 +254,14 @@ impl FaultInjector {
     }
 
     fn record_event(&self, index: usize, note: Note) {
-        let name = self.cluster.borrow().name(index).to_owned();
+        let name = self.cluster.borrow()[index].name.clone();
         self.journal
             .record(Some(&name), JournalEvent::Lifecycle(note));
     }
 
     fn kill(&mut self, index: usize) {
         if !self.is_being_replaced(index) {
-            self.cluster.borrow_mut().kill(index);
+            self.cluster.borrow_mut().kill_member(index);
             self.record_event(index, Note::Crashes);
         }
     }
@@ -269,7 +276,7 @@ impl FaultInjector {
     fn start(&mut self, index: usize) -> Result<(), Violation> {
         // A process that has not finished its graceful stop by now is killed.
         if self.stopping.remove(&index) {
-            self.cluster.borrow_mut().kill(index);
+            self.cluster.borrow_mut().kill_member(index);
         }
         if self.is_being_replaced(index) || self.cluster.borrow().state(index) != State::Down {
             return Ok(());
@@ -280,17 +287,38 @@ impl FaultInjector {
         Ok(())
     }
 
-    fn update_flaps(&mut self, now: Duration) {
-        for flap in &self.flaps {
+    fn update_flaps(&mut self, now: Duration) -> Result<(), Violation> {
+        for flap in self.flaps.clone() {
             let periods = (now - flap.started_at).as_nanos() / flap.period.as_nanos().max(1);
-            let links = periods.is_multiple_of(2).then(|| flap.links.clone());
-            self.cluster.borrow_mut().set_partition(flap.number, links);
+            match periods.is_multiple_of(2) {
+                true => self.apply(flap.number, flap.cut)?,
+                false => self.undo(flap.number)?,
+            }
         }
+        Ok(())
+    }
+
+    /// Injects `fault` as the effect of the planned fault `number`, unless that is active already.
+    fn apply(&mut self, number: usize, fault: Fault) -> Result<(), Violation> {
+        if !self.active.contains_key(&number) {
+            let injected = self.cluster.borrow_mut().inject(&fault);
+            injected.map_err(|error| Violation::new("converge.live", error))?;
+            self.active.insert(number, fault);
+        }
+        Ok(())
+    }
+
+    fn undo(&mut self, number: usize) -> Result<(), Violation> {
+        if let Some(fault) = self.active.remove(&number) {
+            let undone = self.cluster.borrow_mut().undo(&fault);
+            undone.map_err(|error| Violation::new("converge.live", error))?;
+        }
+        Ok(())
     }
 
     fn begin(&mut self, number: usize, now: Duration) -> Result<(), Violation> {
         let fault = self.plan.planned(number).clone();
-        let size = self.cluster.borrow().size();
+        let size = self.cluster.borrow().len();
         let leader = self.find(|_, view| view.leader());
         let target = self.plan.choose_target(number, size, leader, &mut self.rng);
         self.plan.begin(number, now, target);
@@ -314,7 +342,7 @@ impl FaultInjector {
         }
         let duration = Duration::from_nanos(fault.until.latest_ns());
         let kind = fault.action.name();
-        let name = self.cluster.borrow().name(target).to_owned();
+        let name = self.cluster.borrow()[target].name.clone();
         self.journal
             .record(Some(&name), JournalEvent::FaultStarted(number, kind));
         if self.inject(number, &fault.action, target, now, duration)? {
@@ -335,8 +363,9 @@ impl FaultInjector {
         now: Duration,
         duration: Duration,
     ) -> Result<bool, Violation> {
-        let fail = |error| Violation::new("converge.live", error);
-        let size = self.cluster.borrow().size();
+        let size = self.cluster.borrow().len();
+        let on_target = |fault| Fault::Member(target, fault);
+        let on_links = |fault| Fault::Links(Links::around(target, size, Direction::Both), fault);
         match kind {
             Action::Crash => self.kill(target),
             Action::Stop => {
@@ -356,38 +385,36 @@ impl FaultInjector {
                 }
             }
             Action::Pause => {
-                self.cluster.borrow_mut().pause(target, true);
+                self.apply(number, on_target(MemberFault::Pause))?;
                 self.record_event(target, Note::Paused);
             }
             Action::Partition(shape, direction) => {
-                let links = self.partition_links(number, (*shape, *direction), target);
-                self.cluster.borrow_mut().set_partition(number, Some(links));
+                let cut = self.partition(number, (*shape, *direction), target);
+                self.apply(number, cut)?;
             }
             Action::Flap(shape, direction, period_ns) => {
-                let links = self.partition_links(number, (*shape, *direction), target);
+                let cut = self.partition(number, (*shape, *direction), target);
                 self.flaps.push(Flap {
                     number,
-                    links,
+                    cut,
                     period: Duration::from_nanos(*period_ns),
                     started_at: now,
                 });
             }
-            Action::SlowLinks(factor) => {
-                self.degrade_links(number, target, LinkFault::Slow(*factor))
-            }
-            Action::LossyLinks(ppm) => self.degrade_links(number, target, LinkFault::Lossy(*ppm)),
+            Action::SlowLinks(factor) => self.apply(number, on_links(LinkFault::Slow(*factor)))?,
+            Action::LossyLinks(ppm) => self.apply(number, on_links(LinkFault::Lossy(*ppm)))?,
             Action::NarrowLinks(bytes) => {
-                self.degrade_links(number, target, LinkFault::Narrow(*bytes))
+                self.apply(number, on_links(LinkFault::Narrow(*bytes)))?
             }
             Action::Reset => {
-                let reset = self.cluster.borrow().reset_connections(target);
-                reset.map_err(fail)?;
+                let cluster = self.cluster.borrow();
+                let reset = cluster.host(target).and_then(Host::reset_connections);
+                reset.map_err(|error| Violation::new("converge.live", error))?;
             }
             Action::Transfer => self.transfer(target),
             Action::FullDisk(free_bytes) => {
                 self.was_full.insert(target);
-                let filled = self.cluster.borrow().fill_disk(target, Some(*free_bytes));
-                filled.map_err(fail)?;
+                self.apply(number, on_target(MemberFault::FullDisk(*free_bytes)))?;
             }
             Action::LostDisk | Action::ReplaceMember => {
                 // Replace at most a minority of the members in a run: one of three, or two of five.
@@ -428,35 +455,30 @@ impl FaultInjector {
 
     /// Returns the indexes of the members that fault `number` hits if its target is `target`.
     fn group(&self, number: usize, target: usize) -> Vec<usize> {
-        let members = Vec::from_iter(1..=self.cluster.borrow().size() as u64);
+        let members = Vec::from_iter(1..=self.cluster.borrow().len() as u64);
         let (fault, deployment) = (self.plan.planned(number), &self.scenario.options.deployment);
         let group = fault.group(target as u64 + 1, &members, deployment);
         group.into_iter().map(|it| it as usize - 1).collect()
     }
 
-    fn partition_links(
+    fn partition(
         &mut self,
         number: usize,
         (shape, direction): (Shape, Direction),
         target: usize,
-    ) -> BTreeSet<(usize, usize)> {
-        let size = self.cluster.borrow().size();
+    ) -> Fault {
+        let size = self.cluster.borrow().len();
         let mut links = blocked_links(shape, direction, target, size, &mut self.rng);
         if self.plan.planned(number).extent != Extent::Target {
             let group = self.group(number, target);
             links.retain(|(from, to)| group.contains(from) != group.contains(to));
         }
-        links
-    }
-
-    fn degrade_links(&self, number: usize, target: usize, fault: LinkFault) {
-        let mut cluster = self.cluster.borrow_mut();
-        cluster.set_link_fault(number, Some((target, fault)));
+        Fault::Links(Links(links), LinkFault::Cut)
     }
 
     /// Powers off all machines, and schedules each to restart after a random delay.
     fn power_off_all(&mut self, now: Duration) {
-        let size = self.cluster.borrow().size();
+        let size = self.cluster.borrow().len();
         for index in 0..size {
             self.power_off(index);
             let after = Duration::from_millis(self.rng.between(50, 1_000));
@@ -469,14 +491,14 @@ impl FaultInjector {
     /// the result.
     fn transfer(&mut self, target: usize) {
         let cluster = self.cluster.borrow();
-        let others: Vec<_> = (0..cluster.size())
+        let others: Vec<_> = (0..cluster.len())
             .filter(|index| *index != target)
             .collect();
         if others.is_empty() {
             return;
         }
         let successor = *self.rng.pick(&others);
-        let url = cluster.client_url(target);
+        let url = cluster[target].client_url.clone();
         let Some(id) = self.poller.id(successor) else {
             return;
         };
@@ -492,18 +514,15 @@ impl FaultInjector {
         };
         match fault.action {
             Action::Crash | Action::Stop | Action::PowerLoss => self.start(target)?,
-            Action::Pause => self.cluster.borrow_mut().pause(target, false),
-            Action::Partition(..) => self.cluster.borrow_mut().set_partition(number, None),
-            Action::Flap(..) => {
+            Action::Pause
+            | Action::Partition(..)
+            | Action::Flap(..)
+            | Action::SlowLinks(_)
+            | Action::LossyLinks(_)
+            | Action::NarrowLinks(_)
+            | Action::FullDisk(_) => {
                 self.flaps.retain(|flap| flap.number != number);
-                self.cluster.borrow_mut().set_partition(number, None);
-            }
-            Action::SlowLinks(_) | Action::LossyLinks(_) | Action::NarrowLinks(_) => {
-                self.cluster.borrow_mut().set_link_fault(number, None);
-            }
-            Action::FullDisk(_) => {
-                let emptied = self.cluster.borrow().fill_disk(target, None);
-                emptied.map_err(|error| Violation::new("converge.live", error))?;
+                self.undo(number)?;
             }
             _ => return Ok(()),
         }
@@ -528,20 +547,14 @@ impl FaultInjector {
         self.scheduled.clear();
         for number in self.plan.active() {
             self.plan.end(number);
+            self.undo(number)?;
             self.journal.record(None, JournalEvent::FaultEnded(number));
         }
-        let size = {
-            let mut cluster = self.cluster.borrow_mut();
-            cluster.heal_network();
-            cluster.size()
-        };
-        for index in 0..size {
-            let emptied = self.cluster.borrow().fill_disk(index, None);
-            emptied.map_err(|error| Violation::new("converge.live", error))?;
-            self.cluster.borrow_mut().pause(index, false);
-            self.start(index)?;
-        }
-        Ok(())
+        assert!(self.active.is_empty(), "{:?} did not end", self.active);
+        let quality = LinkQuality::default();
+        self.cluster.borrow_mut().set_base_quality(quality);
+        let size = self.cluster.borrow().len();
+        (0..size).try_for_each(|index| self.start(index))
     }
 
     async fn finish_replacement(&mut self) -> Result<(), Violation> {

@@ -24,7 +24,7 @@ pub(super) async fn replace_member(
 ) -> Result<(), Violation> {
     let result = try_replace_member(&cluster, &journal, index, is_disk_lost).await;
     result.map_err(|error| {
-        let name = cluster.borrow().name(index).to_owned();
+        let name = cluster.borrow()[index].name.clone();
         Violation::new("converge.live", format!("cannot replace {name}: {error}"))
     })
 }
@@ -38,15 +38,17 @@ async fn try_replace_member(
     let (name, others) = {
         let mut cluster = cluster.borrow_mut();
         if is_disk_lost {
-            cluster.kill(index);
+            cluster.kill_member(index);
             journal.record(
-                Some(cluster.name(index)),
+                Some(&cluster[index].name),
                 JournalEvent::Lifecycle(Note::LosesPower),
             );
         }
-        let others = (0..cluster.size()).filter(|other| *other != index);
-        let others: Vec<_> = others.map(|other| cluster.client_url(other)).collect();
-        (cluster.name(index).to_owned(), others)
+        let others = (0..cluster.len()).filter(|other| *other != index);
+        let others: Vec<_> = others
+            .map(|other| cluster[other].client_url.clone())
+            .collect();
+        (cluster[index].name.clone(), others)
     };
     remove(&others, member_id(&others, &name).await?).await?;
     let (new_name, peer_url) = {
@@ -54,11 +56,11 @@ async fn try_replace_member(
         // Give the old member's machine to the new member. This kills the old member, even if it
         // has not yet learned that it was removed.
         cluster.replace(index);
-        (cluster.name(index).to_owned(), cluster.peer_url(index))
+        (cluster[index].name.clone(), cluster[index].peer_url.clone())
     };
     let (id, listed) = add_learner(&others, &peer_url).await?;
     let initial = initial_cluster(&listed, id, &new_name);
-    cluster.borrow_mut().launch(index, &initial, "existing")?;
+    cluster.borrow_mut().join(index, initial)?;
     journal.record(Some(&new_name), JournalEvent::Lifecycle(Note::Founded));
     let promoting = promote(&others, id);
     tokio::pin!(promoting);

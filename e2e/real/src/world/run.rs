@@ -37,7 +37,6 @@ use super::upgrade::{Upgrade, UpgradeStats, check_upgrade};
 use crate::cluster::Cluster;
 use crate::logs;
 use crate::network::{LinkQuality, Network};
-use crate::operator;
 use crate::server::Server;
 
 /// The timeout of one client request.
@@ -141,28 +140,20 @@ async fn start_cluster(
     let options = &config.scenario.options;
     let server = Server::new(&config.binary, &config.scenario.flags())?;
     let members = options.members as usize;
+    let hosts = network.add_hosts(members)?;
+    let mut cluster = Cluster::new(&server, &config.directory, members, &hosts);
     // The scenario's latency and loss begin with its faults. They could prevent the first election.
-    let quality = LinkQuality::default();
-    let mut cluster = Cluster::new(network, server, &config.directory, members, quality)?;
+    cluster.set_base_quality(LinkQuality::default());
     let mut faults = options.plan.iter();
     if options.deployment.is_production {
         cluster.set_fsync_latency(Duration::from_nanos(options.disk.sync_ns))?;
     } else if faults.any(|it| matches!(it.action, Action::FullDisk(_))) {
-        cluster.limit_disks()?;
+        cluster.use_volumes(&config.directory)?;
     }
     if let Some(binary) = old_binary {
         cluster.install_old_binary(binary);
     }
-    cluster.bootstrap()?;
-    for index in 0..members {
-        let url = cluster.client_url(index);
-        let description = format!("waiting for {} to serve requests", cluster.name(index));
-        until(&description, async || match cluster.poll_exit(index) {
-            Some(reason) => Ok(Err(reason)),
-            None => operator::read(&url).await.map(Ok),
-        })
-        .await??;
-    }
+    cluster.bootstrap().await?;
     let client_region = options.deployment.traffic.first().map_or(0, |it| it.region);
     cluster.place(&options.deployment, client_region);
     Ok(cluster)
@@ -215,8 +206,8 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
     let network = Network::new()?;
     network.set_seed(config.seed);
     let cluster = start_cluster(config, &network, old_binary).await?;
-    let members = cluster.size();
-    let urls = Vec::from_iter((0..members).map(|index| cluster.client_url(index)));
+    let members = cluster.len();
+    let urls = cluster.client_urls();
     let recorder = Arc::new(HistoryRecorder::new(
         config.seed,
         urls.clone(),
@@ -355,11 +346,11 @@ async fn converge_and_check(
     let connect = |index| {
         let cluster = cluster.borrow();
         MemberClient {
-            name: cluster.name(index).to_owned(),
-            client: member_client(&cluster.client_url(index), Duration::from_secs(5)),
+            name: cluster[index].name.clone(),
+            client: member_client(&cluster[index].client_url, Duration::from_secs(5)),
         }
     };
-    let size = cluster.borrow().size();
+    let size = cluster.borrow().len();
     let members: Vec<_> = (0..size).map(connect).collect();
     loop {
         let settling = convergence::wait_for_convergence(&members, &timeouts);
@@ -385,12 +376,12 @@ fn read_logs(
     applied: u64,
 ) -> Checked<LogChecker> {
     let read = |index: usize| {
-        let entries = logs::read_with_archive(cluster.data(index));
+        let entries = logs::read_with_archive(&cluster[index].data_dir);
         let entries =
             entries.map_err(|error| DiagnosedViolation::new("durable.recovered", error))?;
         Ok((MemberId(index as u64 + 1), MemberLog::from_entries(entries)))
     };
-    let logs = (0..cluster.size())
+    let logs = (0..cluster.len())
         .map(read)
         .collect::<Checked<BTreeMap<_, _>>>()?;
     let entries = merge_committed(&logs, applied)?;

@@ -39,7 +39,7 @@ impl StatusPoller {
         journal: Rc<Journal>,
         index: usize,
     ) {
-        let url = cluster.borrow().client_url(index);
+        let url = cluster.borrow()[index].client_url.clone();
         let client = member_client(&url, STATUS_TIMEOUT);
         let mut previous = None;
         loop {
@@ -62,7 +62,7 @@ impl StatusPoller {
             if member_status != previous {
                 previous = member_status;
                 if let Some(member_status) = member_status {
-                    let name = cluster.borrow().name(index).to_owned();
+                    let name = cluster.borrow()[index].name.clone();
                     journal.record(Some(&name), JournalEvent::Status(member_status));
                 }
             }
@@ -104,7 +104,7 @@ impl ClusterView for PolledView<'_> {
                 .max(),
             Field::Revision => statuses.map(|member_status| member_status.revision).max(),
             Field::Leads => Some(i64::from(self.leader().is_some())),
-            Field::Voters => Some(self.cluster.size() as i64),
+            Field::Voters => Some(self.cluster.len() as i64),
             _ => None,
         }
     }

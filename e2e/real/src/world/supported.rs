@@ -126,6 +126,7 @@ impl SupportedScenario {
                 Some(_) => Duration::ZERO,
                 None => Duration::from_nanos(network.delay_ns),
             },
+            fixed_delay: Duration::ZERO,
             loss_ppm: network.loss_ppm,
             repeat_ppm: network.repeat_ppm,
             overtake_ppm: network.overtake_ppm,

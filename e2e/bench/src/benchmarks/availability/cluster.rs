@@ -1,15 +1,17 @@
-//! Starts the cluster of one run, and finds its leader.
+//! Configures the cluster of one run, connects to it, and finds its leader.
 
 use std::path::Path;
 
 use quorate_net::client::{Client, Config, Security, User};
 use quorate_net::grpc::etcdserverpb::auth_client::AuthClient;
+use quorate_sim_real::cluster::Cluster;
 use quorate_sim_real::network::Host;
-use quorate_testkit::{CertificateAuthority, Cluster, Member, requests, retry};
+use quorate_sim_real::server::Server;
+use quorate_testkit::{CertificateAuthority, Member, requests, retry};
 use tempfile::TempDir;
 
 use super::Options;
-use super::fault::Fault;
+use super::preset::Preset;
 use crate::error::Context as _;
 
 pub(super) const CLIENT_CERTIFICATE: &str = "client";
@@ -20,7 +22,7 @@ pub(super) struct Setup<'a> {
     pub(super) binary: &'a Path,
     /// The cluster uses as many of these as it has members. Without any, it runs on loopback.
     pub(super) hosts: &'a [Host],
-    pub(super) fault: Fault,
+    pub(super) fault: Preset,
     pub(super) has_auth: bool,
     /// Enables mutual TLS. The clients use this CA's [`CLIENT_CERTIFICATE`].
     pub(super) client_ca: Option<&'a CertificateAuthority>,
@@ -40,7 +42,7 @@ impl Setup<'_> {
         let directory = directory.context(parent.display())?;
         let ca = self.options.secure.then(CertificateAuthority::new);
         let ca = self.client_ca.or(ca.as_ref());
-        let mut cluster = self.configure(directory.path(), ca);
+        let mut cluster = self.configure(directory.path(), ca)?;
         cluster.try_launch()?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -55,29 +57,37 @@ impl Setup<'_> {
         cluster.check_alive().and(result)
     }
 
-    fn configure(&self, directory: &Path, ca: Option<&CertificateAuthority>) -> Cluster {
-        let members = (0..self.options.members(self.fault).into()).map(|number: usize| {
+    fn configure(
+        &self,
+        directory: &Path,
+        ca: Option<&CertificateAuthority>,
+    ) -> Result<Cluster, String> {
+        // The Go client logs in for every stream, so the default cost would dominate CPU time.
+        let flags = ["--bcrypt-cost=4"].iter().chain(self.fault.flags());
+        let flags = Vec::from_iter(flags.map(|it| it.to_string()));
+        let server = Server::new(self.binary, &[&flags, self.flags].concat())?;
+        let size = self.options.members(self.fault).into();
+        let mut cluster = Cluster::new(&server, directory, size, self.hosts);
+        cluster.configure(|index, mut member| {
             let other = match self.fault {
                 // The first member will lead, which makes the second one the faulty follower.
-                Fault::MigratedDiskStalls => self.options.etcd.as_deref().filter(|_| number != 1),
-                _ => self.options.mixed_with.as_deref().filter(|_| number == 0),
+                Preset::MigratedDiskStalls => self.options.etcd.as_ref().filter(|_| index != 1),
+                _ => self.options.mixed_with.as_ref().filter(|_| index == 0),
             };
-            let binary = other.unwrap_or(self.binary);
-            let mut member = Member::new(binary, directory, &format!("m{number}"));
+            if let Some(binary) = other {
+                member.binary = binary.clone();
+            }
             if let Some(ca) = self.client_ca {
                 member = member
                     .with_client_cert_auth(ca)
                     .with_args(&["--peer-client-cert-auth"]);
             }
-            match self.hosts.get(number) {
-                Some(host) => on_host(member, host, ca),
-                None => member,
+            match (self.hosts.get(index), ca) {
+                (Some(host), Some(ca)) => with_tls(member, host, ca),
+                _ => member,
             }
         });
-        // The Go client logs in for every stream, so the default cost would dominate CPU time.
-        let cluster = Cluster::from_members(members).with_args(&["--bcrypt-cost=4"]);
-        let flags: Vec<_> = self.flags.iter().map(String::as_str).collect();
-        cluster.with_args(self.fault.flags()).with_args(&flags)
+        Ok(cluster)
     }
 
     async fn connect(
@@ -103,7 +113,7 @@ impl Setup<'_> {
         };
         let client = Client::new(config.clone()).context("client")?;
         wait_for_leader(cluster, &client).await?;
-        if self.fault == Fault::MigratedDiskStalls {
+        if self.fault == Preset::MigratedDiskStalls {
             retry::until("moving leadership", async || {
                 let_first_member_lead(&client).await
             })
@@ -122,10 +132,7 @@ impl Setup<'_> {
     }
 }
 
-fn on_host(member: Member, host: &Host, ca: Option<&CertificateAuthority>) -> Member {
-    let mut member = member.with_host(&host.address);
-    member.wrapper = host.command();
-    let Some(ca) = ca else { return member };
+fn with_tls(mut member: Member, host: &Host, ca: &CertificateAuthority) -> Member {
     ca.issue(&member.name, "", &[&host.address]);
     let identity = ca.identity(&member.name);
     for url in [&mut member.client_url, &mut member.peer_url] {

@@ -5,12 +5,11 @@
 //! matrix instead. With `--overload`, it adds a noisy client.
 
 mod client;
-mod client_link;
 mod cluster;
-mod fault;
-mod injector;
 mod overload;
+mod preset;
 mod report;
+mod schedule;
 mod survival;
 mod trial;
 
@@ -24,8 +23,8 @@ use rustix::process::{getpriority_process, setpriority_process};
 
 use self::client::Balancer;
 use self::cluster::Setup;
-use self::fault::{Fault, Timing};
 use self::overload::Overload;
+use self::preset::{Preset, Timing};
 use self::report::{ETCD, OURS, Row};
 use super::claims::print_verdicts;
 use super::output::write_report;
@@ -51,7 +50,7 @@ pub(crate) struct Options {
     /// Faults to inject. The default is the first eleven. With --survival, it is all but those of
     /// --stability.
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<Fault>,
+    only: Vec<Preset>,
     /// Inject the faults that affect all members equally, and exit with 1 if Quorate's leader
     /// changes.
     #[arg(long)]
@@ -128,15 +127,15 @@ impl Options {
         !self.survival.is_empty()
     }
 
-    fn faults(&self) -> Vec<Fault> {
-        let is_selected = |fault: &Fault| match self.only.is_empty() {
+    fn faults(&self) -> Vec<Preset> {
+        let is_selected = |fault: &Preset| match self.only.is_empty() {
             false => self.only.contains(fault),
-            true if self.overload.is_some() => *fault == Fault::None,
+            true if self.overload.is_some() => *fault == Preset::None,
             true if self.stability => fault.is_uniform(),
             true if self.is_survival() => !fault.is_uniform(),
             true => fault.is_basic(),
         };
-        let all = Fault::value_variants().iter().copied();
+        let all = Preset::value_variants().iter().copied();
         all.filter(is_selected).collect()
     }
 
@@ -146,11 +145,11 @@ impl Options {
         servers
     }
 
-    fn members(&self, fault: Fault) -> u8 {
+    fn members(&self, fault: Preset) -> u8 {
         self.members.max(fault.members_min())
     }
 
-    fn duration(&self, fault: Fault) -> Duration {
+    fn duration(&self, fault: Preset) -> Duration {
         if let Some(seconds) = self.seconds {
             return Duration::from_secs(seconds.into());
         }
@@ -161,11 +160,11 @@ impl Options {
         }
     }
 
-    fn sustained_seconds(&self, fault: Fault) -> u64 {
+    fn sustained_seconds(&self, fault: Preset) -> u64 {
         match fault {
-            Fault::QuorumLost => 15,
+            Preset::QuorumLost => 15,
             // The link needs 17 s for the watchers' events.
-            Fault::ReaderLinkSlow | Fault::WatcherLinkSlow => 20,
+            Preset::ReaderLinkSlow | Preset::WatcherLinkSlow => 20,
             // Well past the short leases' TTL and the servers' request timeout of 7 s.
             _ if self.is_survival() => 10,
             _ => 8,
@@ -187,13 +186,13 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
     if let Some(overloads) = &options.overload {
         return overload::run(options, overloads, &faults);
     }
-    if (options.secure || options.is_survival()) && faults.contains(&Fault::FullLoad) {
+    if (options.secure || options.is_survival()) && faults.contains(&Preset::FullLoad) {
         return Err(
             "full-load supports neither --secure nor --survival; select other faults with --only"
                 .into(),
         );
     }
-    if faults.contains(&Fault::MigratedDiskStalls) && options.etcd.is_none() {
+    if faults.contains(&Preset::MigratedDiskStalls) && options.etcd.is_none() {
         return Err("migrated-disk-stalls runs a mixed cluster; set --etcd".into());
     }
     network::enter().context("cannot create network namespaces")?;
@@ -203,7 +202,7 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
     };
     let members = faults.iter().map(|&it| options.members(it)).max();
     let members = members.expect("a fault is selected");
-    let add_hosts = |_| (0..members).map(|_| network.add_host()).collect();
+    let add_hosts = |_| network.add_hosts(members.into());
     let jobs: Result<Vec<Vec<Host>>, String> = (0..options.jobs).map(add_hosts).collect();
     match options.is_survival() {
         true => survival::run(options, &faults, &jobs?),
@@ -239,7 +238,7 @@ fn run_cases<Case, T: Send>(
 
 fn measure_requests(
     options: &Options,
-    faults: &[Fault],
+    faults: &[Preset],
     jobs: &[Vec<Host>],
 ) -> Result<bool, String> {
     let servers = options.servers();
@@ -317,8 +316,8 @@ mod tests {
     fn a_run_covers_the_schedule_of_its_fault() {
         let options = Arguments::parse_from(["availability"]).options;
         let duration_ms = |fault| options.duration(fault).as_millis();
-        assert_eq!(duration_ms(Fault::LeaderKilled), 8000);
-        assert_eq!(duration_ms(Fault::FollowerOutage500ms), 3500);
-        assert_eq!(duration_ms(Fault::FollowerOutageRecurs), 14_500);
+        assert_eq!(duration_ms(Preset::LeaderKilled), 8000);
+        assert_eq!(duration_ms(Preset::FollowerOutage500ms), 3500);
+        assert_eq!(duration_ms(Preset::FollowerOutageRecurs), 14_500);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::fault::Fault;
+use super::preset::Preset;
 use crate::benchmarks::claims::Claim;
 use crate::benchmarks::output::{Chart, ChartResult, ReportRow};
 use crate::benchmarks::table::Table;
@@ -17,10 +17,10 @@ pub(super) const ETCD: &str = "etcd";
 const LATENCY_MAX: Duration = Duration::from_millis(100);
 
 /// The faults that Quorate claims to work around.
-const CLAIMED_FAULTS: [Fault; 3] = [
-    Fault::LeaderDiskHung,
-    Fault::FollowerDiskHung,
-    Fault::OneLinkCut,
+const CLAIMED_FAULTS: [Preset; 3] = [
+    Preset::LeaderDiskHung,
+    Preset::FollowerDiskHung,
+    Preset::OneLinkCut,
 ];
 
 /// The outcome of one request. Times are measured from the start of the fault.
@@ -120,7 +120,7 @@ impl ReportRow for Row {
 /// the whole run, so a longer run widens the margin.
 pub(super) fn claims(rows: &[Row]) -> Vec<Claim> {
     let mut claims = Vec::new();
-    for fault in CLAIMED_FAULTS.map(Fault::title) {
+    for fault in CLAIMED_FAULTS.map(Preset::title) {
         let failed = |server| {
             let row = rows
                 .iter()
@@ -203,7 +203,7 @@ pub(super) fn draw_bars(title: &str, bars: &[Bar<'_>], path: &Path) -> ChartResu
 mod tests {
     use super::*;
 
-    fn rows(fault: Fault, ours_failed: u64, etcd_failed: u64) -> [Row; 2] {
+    fn rows(fault: Preset, ours_failed: u64, etcd_failed: u64) -> [Row; 2] {
         [(OURS, ours_failed), (ETCD, etcd_failed)].map(|(server, failed)| Row {
             fault: fault.title(),
             server,
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn claim_fails_at_half_of_the_failed_requests_on_etcd() {
-        let holds = |ours, etcd| claims(&rows(Fault::OneLinkCut, ours, etcd))[0].holds;
+        let holds = |ours, etcd| claims(&rows(Preset::OneLinkCut, ours, etcd))[0].holds;
         assert!(holds(198, 534));
         assert!(!holds(267, 534));
         assert!(!holds(0, 0), "the fault had no effect");
@@ -227,12 +227,12 @@ mod tests {
 
     #[test]
     fn frozen_leader_has_no_claim() {
-        assert!(claims(&rows(Fault::LeaderFrozen, 534, 621)).is_empty());
+        assert!(claims(&rows(Preset::LeaderFrozen, 534, 621)).is_empty());
     }
 
     #[test]
     fn table_has_one_line_per_fault() {
-        let text = Row::markdown(&rows(Fault::LeaderKilled, 0, 119));
+        let text = Row::markdown(&rows(Preset::LeaderKilled, 0, 119));
         let expected = "| Leader killed | 0 / 0 | 0 | 0 | 119 / 119 | 0 | 0 |";
         assert_eq!(text.lines().nth(2), Some(expected));
     }

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use quorate_net::client::{Client, Config};
-use quorate_testkit::{Cluster, Member};
+use quorate_sim_real::cluster::Cluster;
+use quorate_testkit::Member;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::client::Sender;
 use super::cluster::{Setup, wait_for_leader};
-use super::fault::Fault;
-use super::injector::Injector;
+use super::preset::Preset;
 use super::report::{Figures, Sample};
+use super::schedule::Schedule;
 use crate::benchmarks::compare::load::saturate_with_puts;
 use crate::error::Context as _;
 
@@ -36,16 +37,16 @@ pub(super) async fn run(
     let (leader, term) = wait_for_leader(cluster, &admin).await?;
 
     let duration = options.duration(fault);
-    let loaded = cluster.iter().filter(|_| fault == Fault::FullLoad);
+    let loaded = cluster.iter().filter(|_| fault == Preset::FullLoad);
     let saturate = |it: String| spawn_blocking(move || saturate_with_puts(&it, duration));
     let loads = try_join_all(loaded.map(Member::client_address).map(saturate));
-    let mut injector = Injector::new(fault, cluster, setup.hosts, &admin, leader);
-    injector.inject().await?;
+    let mut schedule = Schedule::new(fault, cluster, &admin, leader);
+    schedule.inject().await?;
     let samples = tokio::select! {
         samples = send_requests(&sender, duration) => samples?,
-        Err(error) = flap(&mut injector, options.flap) => return Err(error),
+        Err(error) = flap(&mut schedule, options.flap) => return Err(error),
     };
-    injector.heal()?;
+    schedule.heal()?;
     for load in loads.await.context("write load")? {
         load.context("write load")?;
     }
@@ -77,14 +78,14 @@ pub(super) async fn send_requests(
     try_join_all(tasks).await.context("client")
 }
 
-async fn flap(injector: &mut Injector<'_>, interval_ms: Option<u64>) -> Result<(), String> {
+async fn flap(schedule: &mut Schedule<'_>, interval_ms: Option<u64>) -> Result<(), String> {
     let Some(interval) = interval_ms.map(Duration::from_millis) else {
-        return injector.sustain(Duration::MAX).await;
+        return schedule.sustain(Duration::MAX).await;
     };
     loop {
-        injector.sustain(interval).await?;
-        injector.heal()?;
+        schedule.sustain(interval).await?;
+        schedule.heal()?;
         sleep(interval).await;
-        injector.inject().await?;
+        schedule.inject().await?;
     }
 }

@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use clap::{Args, ValueEnum};
 
-use crate::faults::step_runner::{LoadOptions, StepResult, StepRunner, table};
+use crate::faults::step_runner::{LoadOptions, Placement, StepResult, StepRunner, table};
 use crate::flags::Binaries;
 use quorate_sim_real::network::{self, Network};
 use quorate_sim_real::server::Server;
@@ -113,7 +113,8 @@ async fn run_steps(
     network: Option<Rc<Network>>,
 ) -> Result<Option<Vec<StepResult>>, String> {
     let has_network = network.is_some();
-    let mut runner = StepRunner::start(&options.load, server, 1, network).await?;
+    let placement = network.map_or(Placement::Loopback, Placement::Namespaces);
+    let mut runner = StepRunner::start(&options.load, server, 1, placement).await?;
     steps::grow(&mut runner, server, options.members).await?;
     steps::replace_all(&mut runner, server).await?;
     steps::lose_leader_disk(&mut runner, server).await?;

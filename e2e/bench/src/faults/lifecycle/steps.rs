@@ -4,10 +4,13 @@ use std::time::{Duration, Instant};
 
 use crate::faults::filler::{fill_quota, fill_until};
 use crate::faults::step_runner::{SNAPSHOT_RECEIVED, StepRunner};
+use quorate_sim::internal::plan::Direction;
+use quorate_sim_real::cluster::Cluster;
+use quorate_sim_real::fault::{Fault, LinkFault, Links};
 use quorate_sim_real::operator as api;
 use quorate_sim_real::server::Server;
 use quorate_testkit::retry::{until, until_with_attempt_timeout};
-use quorate_testkit::{Cluster, Member, wal};
+use quorate_testkit::{Member, wal};
 
 /// The value of `--snapshot-count`: the number of entries after which etcd compacts its Raft log.
 /// The compaction keeps the last `CATCHUP_ENTRIES` entries for slow followers.
@@ -124,7 +127,7 @@ pub(super) async fn force_snapshot_catch_up(
             match outage {
                 Outage::Stopped => runner.cluster.stop_member(&follower).await?,
                 Outage::Isolated => {
-                    set_isolated(runner, &follower, Direction::Both, true);
+                    set_isolated(runner, &follower, Direction::Both, true)?;
                     if !runner.cluster.member(&follower).is_etcd() {
                         wait_until_disconnected(&runner.cluster, &follower).await?;
                     }
@@ -137,7 +140,7 @@ pub(super) async fn force_snapshot_catch_up(
             match outage {
                 Outage::Stopped => runner.cluster.start_member(&follower).await?,
                 Outage::Isolated => {
-                    set_isolated(runner, &follower, Direction::Both, false);
+                    set_isolated(runner, &follower, Direction::Both, false)?;
                     runner.cluster.wait_until_serving().await?;
                 }
             }
@@ -216,33 +219,24 @@ async fn is_log_compacted(cluster: &Cluster, index: u64) -> Result<bool, String>
     Ok(true)
 }
 
-/// The directions of a member's traffic that a partition drops.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Direction {
-    Both,
-    Outbound,
-    Inbound,
-}
-
 /// Runs the network partition steps. First the leader loses all traffic, then only its outbound
 /// traffic, and then only its inbound traffic. Finally, the cluster is split into two groups, with
 /// one member that can reach both.
 pub(super) async fn partition(runner: &mut StepRunner) -> Result<(), String> {
     for (name, direction) in [
         ("leader isolated", Direction::Both),
-        ("leader's outbound traffic dropped", Direction::Outbound),
-        ("leader's inbound traffic dropped", Direction::Inbound),
+        ("leader's outbound traffic dropped", Direction::Out),
+        ("leader's inbound traffic dropped", Direction::In),
     ] {
         let leader = api::leader_name(&runner.cluster).await?;
         runner
             .step(name, async |runner| {
-                set_isolated(runner, &leader, direction, true);
+                set_isolated(runner, &leader, direction, true)?;
                 // Wait until the other members have elected a new leader and serve reads.
                 api::leader_name(&runner.cluster).await?;
                 api::revision(&runner.cluster.client_urls()).await?;
                 wait_until_reads_fail(runner, &leader, None).await?;
-                set_isolated(runner, &leader, direction, false);
-                Ok(())
+                set_isolated(runner, &leader, direction, false)
             })
             .await?;
     }
@@ -261,19 +255,12 @@ async fn bridged_partition(runner: &mut StepRunner) -> Result<(), String> {
     // its links are blocked, so it can reach both sides.
     let bridge = near.pop();
     near.push(leader);
-    let set_partitioned = |runner: &mut StepRunner, is_partitioned| {
-        for name in &far {
-            set_links(runner, name, &near, Direction::Both, is_partitioned);
-            runner.cluster.set_offline(name, is_partitioned);
-        }
-    };
-    set_partitioned(runner, true);
+    set_partitioned(&mut runner.cluster, &far, &near, Direction::Both, true)?;
     for name in &far {
         wait_until_reads_fail(runner, name, bridge.as_deref()).await?;
     }
     api::revision(&runner.cluster.client_urls()).await?;
-    set_partitioned(runner, false);
-    Ok(())
+    set_partitioned(&mut runner.cluster, &far, &near, Direction::Both, false)
 }
 
 /// Waits until a member stops serving linearizable reads, which confirms that the partition has cut
@@ -300,37 +287,34 @@ async fn wait_until_reads_fail(
     .await
 }
 
-/// If `is_isolated` is set, blocks a member's traffic with all other members in `direction`, and
-/// marks the member as offline. Otherwise, unblocks the traffic and marks the member as online.
-fn set_isolated(runner: &mut StepRunner, name: &str, direction: Direction, is_isolated: bool) {
-    let peers = runner.cluster.names_except(name);
-    set_links(runner, name, &peers, direction, is_isolated);
-    runner.cluster.set_offline(name, is_isolated);
+/// Starts or ends a partition between a member and all others.
+fn set_isolated(
+    runner: &mut StepRunner,
+    name: &str,
+    direction: Direction,
+    is_isolated: bool,
+) -> Result<(), String> {
+    let (member, peers) = ([name.to_owned()], runner.cluster.names_except(name));
+    set_partitioned(&mut runner.cluster, &member, &peers, direction, is_isolated)
 }
 
-/// Blocks or unblocks the links between a member and `peers`.
-fn set_links(
-    runner: &StepRunner,
-    name: &str,
-    peers: &[String],
+/// Starts or ends a partition between two groups. During it, the `minority` counts as offline.
+fn set_partitioned(
+    cluster: &mut Cluster,
+    minority: &[String],
+    others: &[String],
     direction: Direction,
-    is_blocked: bool,
-) {
-    let host = |name: &str| {
-        let host = runner.hosts.by_member[name].as_ref();
-        host.expect("partitions need namespaces")
-    };
-    let set_link = |from, to| match is_blocked {
-        true => host(from).block_link_to(host(to)),
-        false => host(from).unblock_link_to(host(to)),
-    };
-    for peer in peers {
-        if direction != Direction::Inbound {
-            set_link(name, peer.as_str());
-        }
-        if direction != Direction::Outbound {
-            set_link(peer, name);
-        }
+    is_partitioned: bool,
+) -> Result<(), String> {
+    for name in minority {
+        cluster.set_offline(name, is_partitioned);
+    }
+    let indexes = |names: &[String]| Vec::from_iter(names.iter().map(|it| cluster.index_of(it)));
+    let links = Links::between(&indexes(minority), &indexes(others), direction);
+    let cut = Fault::Links(links, LinkFault::Cut);
+    match is_partitioned {
+        true => cluster.inject(&cut),
+        false => cluster.undo(&cut),
     }
 }
 

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::faults::lifecycle::server;
-use crate::faults::step_runner::{LoadOptions, StepRunner};
+use crate::faults::step_runner::{LoadOptions, Placement, StepRunner};
 use crate::flags::positive;
 use quorate_sim_real::operator as api;
 use quorate_sim_real::server::Server;
@@ -63,7 +63,8 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     }
     let etcd = server(&options.etcd, &options.load.extra)?;
     let ours = server(&options.server, &options.load.extra)?;
-    let mut runner = StepRunner::start(&options.load, &etcd, options.members, None).await?;
+    let mut runner =
+        StepRunner::start(&options.load, &etcd, options.members, Placement::Loopback).await?;
     for round in 1..=options.rounds {
         replace_all(&mut runner, &ours, round).await?;
         replace_all(&mut runner, &etcd, round).await?;
@@ -78,7 +79,7 @@ async fn replace_all(
     round: usize,
 ) -> Result<(), String> {
     for old in runner.cluster.names() {
-        let new = format!("m{}", runner.hosts.next_number());
+        let new = format!("m{}", runner.cluster.next_number());
         let name = &replacement.name;
         let step = async |runner: &mut StepRunner| runner.join(replacement).await;
         let title = format!("{round}: {name} joins as {new}");

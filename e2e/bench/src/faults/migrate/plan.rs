@@ -10,7 +10,7 @@ use std::process::{Command, Output};
 use serde::Deserialize;
 
 use super::Options;
-use crate::faults::step_runner::StepRunner;
+use crate::faults::step_runner::{Placement, StepRunner};
 use quorate_sim_real::server::Server;
 use quorate_testkit::retry::until;
 
@@ -66,7 +66,8 @@ pub(super) async fn follow(options: &Options, quoratectl: &Path) -> Result<bool,
         directory,
     };
     let etcd = Server::new(&options.etcd, &options.load.extra)?;
-    let mut runner = StepRunner::start(&options.load, &etcd, options.members, None).await?;
+    let mut runner =
+        StepRunner::start(&options.load, &etcd, options.members, Placement::Loopback).await?;
     let report = commands.plan(&runner).await?;
     if !report.ready || report.there.is_empty() {
         return Err(format!(

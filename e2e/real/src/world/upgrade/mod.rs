@@ -97,7 +97,7 @@ impl Upgrade {
         seed: u64,
         faults: &mut FaultInjector,
     ) -> Result<(), Violation> {
-        let switches = plan_switches(seed, self.cluster.borrow().size());
+        let switches = plan_switches(seed, self.cluster.borrow().len());
         // The pauses add up to the plan's duration, so the whole plan runs at least once.
         let pause = faults.duration() / switches.len() as u32;
         // The faults may block a switch until the plan ends.
@@ -137,14 +137,14 @@ impl Upgrade {
     async fn probe(&mut self, index: usize, timeout: Duration) -> Result<(), Violation> {
         let (members, is_mixed) = {
             let cluster = self.cluster.borrow();
-            let next = (index + 1) % cluster.size();
+            let next = (index + 1) % cluster.len();
             let connect = |index| MemberClient {
                 name: format!(
                     "{} ({} binary)",
-                    cluster.name(index),
+                    cluster[index].name,
                     cluster.version(index)
                 ),
-                client: member_client(&cluster.client_url(index), PROBE_CALL_TIMEOUT),
+                client: member_client(&cluster[index].client_url, PROBE_CALL_TIMEOUT),
             };
             let is_mixed = cluster.version(index) != cluster.version(next);
             ([index, next].map(connect), is_mixed)
@@ -166,7 +166,7 @@ impl Upgrade {
 
     fn stop(&self, index: usize) {
         if self.cluster.borrow().state(index) != State::Down {
-            self.cluster.borrow_mut().kill(index);
+            self.cluster.borrow_mut().kill_member(index);
             self.record(index, Note::Crashes);
         }
     }
@@ -190,7 +190,7 @@ impl Upgrade {
     fn record(&self, index: usize, note: Note) {
         let event = JournalEvent::Lifecycle(note);
         self.journal
-            .record(Some(self.cluster.borrow().name(index)), event);
+            .record(Some(&self.cluster.borrow()[index].name), event);
     }
 }
 

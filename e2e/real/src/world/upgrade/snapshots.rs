@@ -33,7 +33,7 @@ impl Upgrade {
             false => (Version::New, Version::Old, "new to old"),
         };
         let fail = |error| Violation::new("converge.live", error);
-        let senders = Vec::from_iter(RECEIVER + 1..self.cluster.borrow().size());
+        let senders = Vec::from_iter(RECEIVER + 1..self.cluster.borrow().len());
         // Every member that can become the leader must run `from`.
         for &index in &senders {
             if self.cluster.borrow().version(index) != from {
@@ -52,9 +52,9 @@ impl Upgrade {
         let description = format!("waiting for a snapshot from the {from} binary");
         let logged = until(&description, async || {
             let cluster = self.cluster.borrow();
-            match cluster.has_logged(RECEIVER, SNAPSHOT_RECEIVED) {
+            match cluster[RECEIVER].has_logged(SNAPSHOT_RECEIVED) {
                 true => Ok(()),
-                false => Err(format!("{} caught up without one", cluster.name(RECEIVER))),
+                false => Err(format!("{} caught up without one", cluster[RECEIVER].name)),
             }
         });
         logged.await.map_err(fail)?;
@@ -66,8 +66,8 @@ impl Upgrade {
     /// Makes each of `members` purge every Raft entry that a stopped member can have received, and
     /// at least one more.
     async fn purge_current_entries(&self, members: &[usize]) -> Result<(), String> {
-        let url = |index: &usize| self.cluster.borrow().client_url(*index);
-        let data = |index: usize| self.cluster.borrow().data(index).to_path_buf();
+        let url = |index: &usize| self.cluster.borrow()[*index].client_url.clone();
+        let data = |index: usize| self.cluster.borrow()[index].data_dir.clone();
         let urls: Vec<_> = members.iter().map(url).collect();
         let missed_index = operator::pad_log(&urls, 0).await?;
         let mut entries = 0;
@@ -83,7 +83,7 @@ impl Upgrade {
                     break;
                 }
                 if entries == PADDING_ENTRIES_MAX {
-                    let name = self.cluster.borrow().name(index).to_owned();
+                    let name = self.cluster.borrow()[index].name.clone();
                     return Err(format!(
                         "{name} started no new WAL segment in {entries} MiB"
                     ));

@@ -15,7 +15,7 @@ pub(super) use self::noise::Overload;
 use self::trial::Figures;
 use super::Options;
 use super::cluster::Setup;
-use super::fault::Fault;
+use super::preset::Preset;
 use super::report::{Bar, OURS, draw_bars};
 use crate::benchmarks::claims::{Claim, print_verdicts};
 use crate::benchmarks::output::{Chart, ChartResult, ReportRow, write_report};
@@ -57,7 +57,7 @@ impl Row {
 pub(super) fn run(
     options: &Options,
     overloads: &[Overload],
-    faults: &[Fault],
+    faults: &[Preset],
 ) -> Result<bool, String> {
     if let Some(fault) = faults.iter().find(|it| !it.works_on_loopback()) {
         let name = fault.to_possible_value().expect("no fault is hidden");
@@ -66,7 +66,7 @@ pub(super) fn run(
             name.get_name()
         ));
     }
-    if options.check && faults != [Fault::None] {
+    if options.check && faults != [Preset::None] {
         return Err("--check has no claim about an overload during a fault; remove --only".into());
     }
     let overloads = match overloads {
@@ -90,9 +90,9 @@ pub(super) fn run(
 }
 
 /// Runs one case on each server in turn, round after round.
-fn measure(options: &Options, overload: Overload, fault: Fault) -> Result<Vec<Row>, String> {
+fn measure(options: &Options, overload: Overload, fault: Preset) -> Result<Vec<Row>, String> {
     let case = match fault {
-        Fault::None => overload.title().to_owned(),
+        Preset::None => overload.title().to_owned(),
         _ => format!("{}; {}", overload.title(), fault.title()),
     };
     let servers = options.servers();

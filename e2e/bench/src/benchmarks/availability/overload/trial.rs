@@ -6,7 +6,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_net::client::{Client, Config};
 use quorate_proto::etcdserverpb as pb;
-use quorate_testkit::{Cluster, requests};
+use quorate_sim_real::cluster::Cluster;
+use quorate_testkit::requests;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -14,8 +15,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::super::client::Sender;
 use super::super::cluster::{Setup, wait_for_leader};
-use super::super::fault::Fault;
-use super::super::injector::Injector;
+use super::super::preset::Preset;
+use super::super::schedule::Schedule;
 use super::super::trial::{WARM_UP, send_requests};
 use super::noise::Overload;
 use crate::error::Context as _;
@@ -58,7 +59,7 @@ pub(super) async fn run(
     }
     let (leader, term) = wait_for_leader(cluster, &admin).await?;
     config.endpoints.rotate_left(leader);
-    if fault == Fault::None {
+    if fault == Preset::None {
         config.endpoints.truncate(1);
     }
     let connect = || Client::new(config.clone()).context("client");
@@ -80,8 +81,8 @@ pub(super) async fn run(
     let target = (leader + 2 * usize::from(fault.stops_leader())) % cluster.len();
     let (url, duration) = (cluster[target].client_url.clone(), options.duration(fault));
     let noise = spawn_blocking(move || overload.run(url, duration));
-    let mut injector = Injector::new(fault, cluster, setup.hosts, &admin, leader);
-    injector.inject().await?;
+    let mut schedule = Schedule::new(fault, cluster, &admin, leader);
+    schedule.inject().await?;
     let bystander = async {
         tokio::join!(
             send_requests(&sender, duration),
@@ -92,9 +93,9 @@ pub(super) async fn run(
     };
     let (samples, refused, is_lease_kept, expired) = tokio::select! {
         seen = bystander => seen,
-        Err(error) = injector.sustain(Duration::MAX) => return Err(error),
+        Err(error) = schedule.sustain(Duration::MAX) => return Err(error),
     };
-    injector.heal()?;
+    schedule.heal()?;
     let samples = samples?;
     let terms = samples.iter().filter_map(|it| it.term);
     Ok(Figures {

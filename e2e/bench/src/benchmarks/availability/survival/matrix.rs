@@ -15,7 +15,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::fault::Fault;
+use super::super::preset::Preset;
 use crate::stats::median;
 
 /// The most that one leader change delays the expiry of the Go client's abandoned lease: its TTL of
@@ -31,7 +31,7 @@ pub(super) enum Server {
 /// The settings of one run, apart from the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) struct Case {
-    pub(super) fault: Fault,
+    pub(super) fault: Preset,
     pub(super) password: bool,
     pub(super) mutual_tls: bool,
 }
@@ -204,7 +204,7 @@ impl Matrix {
         };
         let total = |losses: &Losses| losses.lost.iter().sum::<usize>();
         let fails_less = |[quorate, etcd]: &[Losses; 2]| total(quorate) < total(etcd);
-        (cell.case.fault, cell.item) == (Fault::OneLinkCut, Item::LeaseExpiry)
+        (cell.case.fault, cell.item) == (Preset::OneLinkCut, Item::LeaseExpiry)
             && quorate.largest <= LEASE_RESTART_SECONDS
             && self.cells.get(&behind_the_link).is_some_and(fails_less)
     }
@@ -222,7 +222,7 @@ impl Matrix {
                 }
             }
         }
-        (cell.case.fault, cell.item) == (Fault::PeerConnectionsForgotten, Item::ShortLeases)
+        (cell.case.fault, cell.item) == (Preset::PeerConnectionsForgotten, Item::ShortLeases)
             && lost_on_etcd.values().all(|lost| *lost > 0)
     }
 
@@ -336,7 +336,7 @@ mod tests {
     /// two followers' clients lose in total on Quorate and on etcd.
     fn play(item: Item, rounds: &[(usize, usize)]) -> Verdict {
         let case = Case {
-            fault: Fault::LeaderKilled,
+            fault: Preset::LeaderKilled,
             password: false,
             mutual_tls: false,
         };
@@ -418,10 +418,10 @@ mod tests {
             matrix.add_round(case, &quorate, &outcomes([0, 14]));
             matrix.rows().pop().unwrap().verdict
         };
-        assert_eq!(verdict(Fault::OneLinkCut, 10, 6), Verdict::Exempt);
-        assert_eq!(verdict(Fault::OneLinkCut, 20, 6), Verdict::Worse);
-        assert_eq!(verdict(Fault::OneLinkCut, 10, 14), Verdict::Worse);
-        assert_eq!(verdict(Fault::OneLinkFlaps, 10, 6), Verdict::Worse);
+        assert_eq!(verdict(Preset::OneLinkCut, 10, 6), Verdict::Exempt);
+        assert_eq!(verdict(Preset::OneLinkCut, 20, 6), Verdict::Worse);
+        assert_eq!(verdict(Preset::OneLinkCut, 10, 14), Verdict::Worse);
+        assert_eq!(verdict(Preset::OneLinkFlaps, 10, 6), Verdict::Worse);
     }
 
     #[test]
@@ -444,9 +444,12 @@ mod tests {
             matrix.add_round(case, &[outcome(3)], &[outcome(lost_on_etcd)]);
             matrix.rows().pop().unwrap().verdict
         };
-        assert_eq!(verdict(Fault::PeerConnectionsForgotten, 1), Verdict::Exempt);
-        assert_eq!(verdict(Fault::PeerConnectionsForgotten, 0), Verdict::Worse);
-        assert_eq!(verdict(Fault::PeerConnectionsReset, 1), Verdict::Worse);
+        assert_eq!(
+            verdict(Preset::PeerConnectionsForgotten, 1),
+            Verdict::Exempt
+        );
+        assert_eq!(verdict(Preset::PeerConnectionsForgotten, 0), Verdict::Worse);
+        assert_eq!(verdict(Preset::PeerConnectionsReset, 1), Verdict::Worse);
     }
 
     #[test]

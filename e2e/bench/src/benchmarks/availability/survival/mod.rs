@@ -18,7 +18,7 @@ use quorate_testkit::CertificateAuthority;
 use self::matrix::{Case, Matrix, Outcome, Server, Verdict};
 use self::trial::Attempt;
 use super::cluster::Setup;
-use super::fault::{Fault, Timing};
+use super::preset::{Preset, Timing};
 use super::{Options, run_cases};
 use crate::benchmarks::output::{write_interim_report, write_report};
 
@@ -28,7 +28,11 @@ const JOB_STAGGER: Duration = Duration::from_secs(1);
 const ROUNDS_MAX: usize = 8;
 const ATTEMPTS_MAX: usize = 3;
 
-pub(super) fn run(options: &Options, faults: &[Fault], jobs: &[Vec<Host>]) -> Result<bool, String> {
+pub(super) fn run(
+    options: &Options,
+    faults: &[Preset],
+    jobs: &[Vec<Host>],
+) -> Result<bool, String> {
     let cases = faults
         .iter()
         .flat_map(|&it| cases(it, options.with_password, options.with_mutual_tls));
@@ -54,7 +58,7 @@ pub(super) fn run(options: &Options, faults: &[Fault], jobs: &[Vec<Host>]) -> Re
 }
 
 /// Returns the fault's default cases that match the flags, or else the case that they describe.
-fn cases(fault: Fault, password: Option<bool>, mutual_tls: Option<bool>) -> Vec<Case> {
+fn cases(fault: Preset, password: Option<bool>, mutual_tls: Option<bool>) -> Vec<Case> {
     let case = |password, mutual_tls| Case {
         fault,
         password,
@@ -152,7 +156,7 @@ mod tests {
                 .map(|it| (it.password, it.mutual_tls))
                 .collect()
         };
-        let (sustained, brief) = (Fault::LeaderKilled, Fault::FollowerOutage4s);
+        let (sustained, brief) = (Preset::LeaderKilled, Preset::FollowerOutage4s);
         assert_eq!(select(sustained, None, None).len(), 3);
         assert_eq!(select(sustained, Some(true), None), [(true, false)]);
         assert_eq!(select(sustained, None, Some(true)), [(false, true)]);

@@ -6,13 +6,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_net::client::{Client, Config};
-use quorate_testkit::{Cluster, Process, Signal, requests, retry};
+use quorate_sim_real::cluster::Cluster;
+use quorate_testkit::{Process, Signal, requests, retry};
 use serde::Deserialize;
 use tokio::time::sleep;
 
 use super::super::cluster::{CLIENT_CERTIFICATE, Setup, wait_for_leader};
-use super::super::fault::Fault;
-use super::super::injector::Injector;
+use super::super::preset::Preset;
+use super::super::schedule::Schedule;
 use super::matrix::{Item, Outcome, Role};
 use crate::error::Context as _;
 
@@ -62,12 +63,11 @@ pub(super) async fn run(
             "the leader changed without a fault".to_owned(),
         ));
     }
-    let mut injector = Injector::new(fault, cluster, setup.hosts, &admin, leader);
-    injector.inject().await?;
+    let mut schedule = Schedule::new(fault, cluster, &admin, leader);
+    schedule.inject().await?;
     clients.iter_mut().for_each(|it| it.signal(Signal::USR1));
-    injector.sustain(options.duration(fault)).await?;
-    injector.heal()?;
-    drop(injector);
+    schedule.sustain(options.duration(fault)).await?;
+    schedule.heal()?;
     wait_for_leader(cluster, &admin).await?;
     clients.iter_mut().for_each(|it| it.signal(Signal::USR2));
 
@@ -91,7 +91,7 @@ pub(super) async fn run(
     }
     // A client that loses its state on both servers would pass every comparison.
     let lost = outcomes.iter().find_map(|it| it.error.as_ref());
-    Ok(match lost.filter(|_| fault == Fault::None) {
+    Ok(match lost.filter(|_| fault == Preset::None) {
         Some(error) => Attempt::Disturbed(format!("an item was lost without a fault: {error}")),
         None => Attempt::Finished(outcomes),
     })

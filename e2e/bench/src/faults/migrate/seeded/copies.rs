@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
+use quorate_sim_real::cluster::Cluster;
 use quorate_sim_real::operator as api;
-use quorate_testkit::{Cluster, Member};
+use quorate_testkit::Member;
 
 use super::lag::fill_segment;
 use super::schedule::Binary;

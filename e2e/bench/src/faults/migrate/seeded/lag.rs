@@ -3,12 +3,14 @@
 //! Quorate serves followers from its WAL, so a whole segment must be filled and purged. etcd serves
 //! them from memory, where its Raft log starts at the latest snapshot after a restart.
 
+use quorate_sim_real::cluster::Cluster;
+use quorate_sim_real::fault::{Fault, MemberFault};
 use quorate_sim_real::{logs, operator as api};
 use quorate_testkit::retry::until;
-use quorate_testkit::{Cluster, Member, requests, wal};
+use quorate_testkit::{Member, requests, wal};
 
 use super::schedule::{Stop, Swap};
-use super::{Executor, set_free_space, stop};
+use super::{Executor, stop};
 use crate::error::Context as _;
 use crate::faults::step_runner::SNAPSHOT_RECEIVED;
 
@@ -83,6 +85,8 @@ impl Executor {
             api::defragment(&urls[0]).await?;
         }
         if !sender.is_etcd() {
+            let index = cluster.index_of(name);
+            let full_disk = Fault::Member(index, MemberFault::FullDisk(SHORT_FREE_BYTES));
             if is_etcd {
                 // etcd purges at startup, and then only every 30 seconds. The flag must not stay,
                 // because live copies need the default.
@@ -90,7 +94,7 @@ impl Executor {
                 restart(cluster, name).await?;
                 cluster.member_mut(name).args.pop();
             } else {
-                set_free_space(name, Some(SHORT_FREE_BYTES))?;
+                cluster.inject(&full_disk)?;
             }
             until(
                 &format!("waiting for {name} to purge its WAL"),
@@ -103,7 +107,7 @@ impl Executor {
                 },
             )
             .await?;
-            set_free_space(name, None)?;
+            cluster.undo(&full_disk)?;
         }
         if is_etcd || sender.is_etcd() {
             self.swap(cluster, leader).await?;

@@ -11,10 +11,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quorate_sim_real::cluster::Cluster;
+use quorate_sim_real::fault::{Fault, MemberFault};
 use quorate_sim_real::network::{self, Host, Network};
+use quorate_sim_real::operator as api;
 use quorate_sim_real::server::Server;
-use quorate_sim_real::{operator as api, volume};
-use quorate_testkit::Cluster;
 use quorate_testkit::retry::until;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -22,7 +23,7 @@ use rand::{RngExt, SeedableRng};
 use super::Options;
 use crate::error::Context as _;
 use crate::faults::filler;
-use crate::faults::step_runner::{Hosts, StepRunner};
+use crate::faults::step_runner::{Placement, StepRunner};
 use schedule::{Binary, ENOUGH_FREE_MIB, MEMBERS, QUORATE_MINOR, Step, Stop, Swap};
 
 /// The parent of all volumes. [`Network::new`] makes `/run` private to this process.
@@ -65,8 +66,8 @@ pub(super) async fn run(options: &Options) -> Result<bool, String> {
     let quorate = Server::new(&options.server, &flags)?;
     let quorateutl = Server::new(&quorate.binary.with_file_name("quorateutl"), &[])?.binary;
 
-    let hosts = Hosts::with_volumes(Path::new(VOLUMES));
-    let runner = StepRunner::start_on(&options.load, &etcds[&minor], MEMBERS, hosts).await?;
+    let placement = Placement::Volumes(VOLUMES.into());
+    let runner = StepRunner::start(&options.load, &etcds[&minor], MEMBERS, placement).await?;
     let executor = Executor {
         quorate,
         quorateutl,
@@ -153,7 +154,8 @@ impl Executor {
     ) -> Result<(), String> {
         let name = &swap.member;
         stop(cluster, name, swap.stop).await?;
-        set_free_space(name, Some(free_bytes))?;
+        let full_disk = Fault::Member(cluster.index_of(name), MemberFault::FullDisk(free_bytes));
+        cluster.inject(&full_disk)?;
         let before = copies::list_files(&cluster.member(name).data_dir)?;
         let started = self.start(cluster, name, Binary::Quorate).await;
         let member = cluster.member_mut(name);
@@ -172,7 +174,7 @@ impl Executor {
             stop(cluster, name, swap.stop).await?;
         }
         // etcd needs space to preallocate its next WAL segment.
-        set_free_space(name, None)?;
+        cluster.undo(&full_disk)?;
         self.start(cluster, name, swap.to).await
     }
 
@@ -209,10 +211,6 @@ async fn write(url: &str) -> Result<i64, String> {
         api::put(url, "marker", b"v").await
     })
     .await
-}
-
-fn set_free_space(member: &str, free_bytes: Option<u64>) -> Result<(), String> {
-    volume::set_free_space(&Path::new(VOLUMES).join(member), free_bytes)
 }
 
 fn minor_version(etcd: &Path) -> Result<u8, String> {

@@ -1,13 +1,25 @@
-//! The faults, and the members that each one affects.
+//! The benchmark's named faults. Each is a preset: a list of the cluster's faults, and their timing.
 
 use std::time::Duration;
 
 use clap::ValueEnum;
+use quorate_sim_real::fault::{LinkFault, MemberFault};
+use quorate_sim_real::network::Filter;
 use serde::Serialize;
+
+pub(super) const PEER_PORT: u16 = 2380;
+
+const SLOW_DISK: MemberFault = MemberFault::SlowFsync(Duration::from_millis(300));
+const HUNG_DISK: MemberFault = MemberFault::SlowFsync(Duration::from_secs(3600));
+const SLOW_LINK: LinkFault = LinkFault::Delayed(Duration::from_millis(150));
+const PACKET_LOSS: LinkFault = LinkFault::Lossy(100_000);
+const WRONG_MTU: LinkFault = LinkFault::Filtered(Filter::DropLargerThan(1400));
+const BLOCKED_PORT: LinkFault = LinkFault::Filtered(Filter::DropToPort(PEER_PORT));
+const FORGOTTEN: LinkFault = LinkFault::Filtered(Filter::ForgetConnections);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Fault {
+pub(super) enum Preset {
     LeaderStopped,
     LeaderKilled,
     LeaderFrozen,
@@ -75,6 +87,21 @@ pub(super) enum Fault {
     WatcherLinkSlow,
 }
 
+/// A fault, and the role that it affects. The follower is the member after the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Effect {
+    Leader(MemberFault),
+    Follower(MemberFault),
+    AllMembers(MemberFault),
+    LeaderLinks(LinkFault),
+    FollowerLinks(LinkFault),
+    LinksToLeader(LinkFault),
+    LinksToFollower(LinkFault),
+    /// Affects the link between the leader and the follower.
+    OneLink(LinkFault),
+    AllLinks(LinkFault),
+}
+
 /// The part of a run in which a fault is in effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Timing {
@@ -83,7 +110,7 @@ pub(super) enum Timing {
     Recurring { length: Duration, pause: Duration },
 }
 
-impl Fault {
+impl Preset {
     pub(super) fn title(self) -> &'static str {
         match self {
             Self::LeaderStopped => "Leader stopped with SIGTERM",
@@ -134,6 +161,58 @@ impl Fault {
             Self::LeaderNetworkSlowRecurs => "Leader's links delayed for 4 s of every 7 s",
             Self::ReaderLinkSlow => "Large reads over 20 Mbit/s",
             Self::WatcherLinkSlow => "Watch fan-out over 100 Mbit/s",
+        }
+    }
+
+    /// Returns the faults to inject, in order.
+    pub(super) fn effects(self) -> &'static [Effect] {
+        use Effect::*;
+        use LinkFault::Cut;
+        use MemberFault::*;
+        match self {
+            Self::LeaderStopped => &[Leader(Terminate)],
+            Self::LeaderKilled => &[Leader(Kill)],
+            Self::LeaderFrozen | Self::LeaderCpuThrottled => &[Leader(Pause)],
+            Self::LeaderHostDies => &[Leader(PowerOff)],
+            Self::FollowerHostDies => &[Follower(PowerOff)],
+            Self::LeaderKilledDuringPause => &[Follower(Pause), Leader(Kill)],
+            Self::LeaderDiskSlow | Self::LeaderDiskSlowRecurs => &[Leader(SLOW_DISK)],
+            Self::FollowerDiskSlow => &[Follower(SLOW_DISK)],
+            Self::AllDisksSlow => &[AllMembers(SLOW_DISK)],
+            Self::LeaderDiskHung => &[Leader(HUNG_DISK)],
+            Self::FollowerDiskHung | Self::MigratedDiskStalls => &[Follower(HUNG_DISK)],
+            Self::DiskHungAndLearnerAdded => &[Follower(HUNG_DISK)],
+            Self::DiskHungAndLeaderKilled => &[Follower(HUNG_DISK), Leader(Kill)],
+            Self::LeaderFsyncFails => &[Leader(FailedFsync)],
+            Self::ReaderLinkSlow => &[Follower(SlowClientLink(20))],
+            Self::WatcherLinkSlow => &[Follower(SlowClientLink(100))],
+            Self::LeaderNetworkSlow | Self::LeaderNetworkSlowRecurs => &[LeaderLinks(SLOW_LINK)],
+            Self::FollowerNetworkSlow => &[FollowerLinks(SLOW_LINK)],
+            Self::AllLinksSlow => &[AllLinks(SLOW_LINK)],
+            Self::OneLinkCut | Self::OneLinkFlaps => &[OneLink(Cut)],
+            Self::LeaderIsolated
+            | Self::LeaderOutage500ms
+            | Self::LeaderOutage2500ms
+            | Self::LeaderOutage6s => &[LeaderLinks(Cut)],
+            Self::FollowerIsolated
+            | Self::FollowerOutage500ms
+            | Self::FollowerOutage1500ms
+            | Self::FollowerOutage2500ms
+            | Self::FollowerOutage4s
+            | Self::FollowerOutage6s
+            | Self::FollowerOutageRecurs => &[FollowerLinks(Cut)],
+            Self::QuorumLost => &[AllLinks(Cut)],
+            Self::LeaderLosesPackets => &[LeaderLinks(PACKET_LOSS)],
+            Self::FollowerLosesPackets => &[FollowerLinks(PACKET_LOSS)],
+            Self::LeaderLosesLargePackets => &[LeaderLinks(WRONG_MTU)],
+            Self::FollowerLosesLargePackets => &[FollowerLinks(WRONG_MTU)],
+            Self::LeaderPeerPortBlocked => &[LinksToLeader(BLOCKED_PORT)],
+            Self::FollowerPeerPortBlocked => &[LinksToFollower(BLOCKED_PORT)],
+            Self::PeerConnectionsForgotten => &[AllLinks(FORGOTTEN)],
+            // The schedule resets connections.
+            Self::PeerConnectionsReset | Self::PeerProxiesRestart => &[],
+            // The trial generates this load.
+            Self::FullLoad | Self::None => &[],
         }
     }
 
@@ -215,45 +294,20 @@ impl Fault {
 
     /// Returns whether this fault, which works on loopback, ends or freezes the leader's process.
     pub(super) fn stops_leader(self) -> bool {
-        matches!(
-            self,
-            Self::LeaderStopped
-                | Self::LeaderKilled
-                | Self::LeaderFrozen
-                | Self::DiskHungAndLeaderKilled
-        )
+        use MemberFault::{Kill, Pause, Terminate};
+        let stops = |it: &Effect| matches!(it, Effect::Leader(Kill | Terminate | Pause));
+        self != Self::LeaderCpuThrottled && self.effects().iter().any(stops)
     }
 
     /// Returns whether the fault treats the member after the leader unlike the other followers.
     pub(super) fn singles_out_follower(self) -> bool {
-        matches!(
-            self,
-            Self::FollowerDiskSlow
-                | Self::FollowerDiskHung
-                | Self::OneLinkCut
-                | Self::FollowerIsolated
-                | Self::FollowerHostDies
-                | Self::FollowerLosesPackets
-                | Self::FollowerLosesLargePackets
-                | Self::FollowerPeerPortBlocked
-                | Self::OneLinkFlaps
-                | Self::FollowerNetworkSlow
-                | Self::DiskHungAndLearnerAdded
-                | Self::DiskHungAndLeaderKilled
-                | Self::FollowerOutage500ms
-                | Self::FollowerOutage1500ms
-                | Self::FollowerOutage2500ms
-                | Self::FollowerOutage4s
-                | Self::FollowerOutage6s
-                | Self::FollowerOutageRecurs
-                | Self::LeaderOutage500ms
-                | Self::LeaderOutage2500ms
-                | Self::LeaderOutage6s
-                | Self::LeaderKilledDuringPause
-                | Self::MigratedDiskStalls
-                | Self::ReaderLinkSlow
-                | Self::WatcherLinkSlow
-        )
+        use Effect::*;
+        self.effects().iter().any(|effect| match effect {
+            Follower(_) | FollowerLinks(_) | LinksToFollower(_) | OneLink(_) => true,
+            // When an outage ends, the link to that follower returns last.
+            LeaderLinks(LinkFault::Cut) => self.timing() != Timing::Sustained,
+            Leader(_) | AllMembers(_) | LeaderLinks(_) | LinksToLeader(_) | AllLinks(_) => false,
+        })
     }
 
     /// Returns the size of the smallest cluster that the fault is meant for.

@@ -3,11 +3,7 @@
 //! The link is a veth pair with a token bucket filter. It bypasses the virtual switch, where bulk
 //! traffic would delay the frames of the clusters that run at the same time.
 
-use std::process::Command;
-
-use quorate_sim_real::network::Host;
-
-use crate::error::Context as _;
+use super::{Host, run};
 
 /// The address of this process and of the clients on the virtual network.
 const CLIENTS: &str = "10.77.0.254";
@@ -16,13 +12,13 @@ const QUEUE: &str = "burst 128kb latency 3s";
 
 /// Carries all traffic between a host and the clients, including that of open connections, until
 /// it is dropped.
-pub(super) struct ClientLink {
+pub(crate) struct ClientLink {
     /// The name of both ends.
     device: String,
 }
 
 impl ClientLink {
-    pub(super) fn new(host: &Host, mbit_per_second: u32) -> Result<Self, String> {
+    pub(crate) fn new(host: &Host, mbit_per_second: u32) -> Result<Self, String> {
         let (member, on_host) = (&host.address, host.command().join(" "));
         let (device, pid) = (format!("to{member}"), std::process::id());
         run(&format!(
@@ -51,18 +47,5 @@ impl Drop for ClientLink {
         if let Err(error) = run(&format!("ip link delete {}", self.device)) {
             eprintln!("cannot remove the slow link: {error}");
         }
-    }
-}
-
-fn run(line: &str) -> Result<(), String> {
-    let words: Vec<_> = line.split(' ').collect();
-    let output = Command::new(words[0]).args(&words[1..]).output();
-    let output = output.context(line)?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(format!(
-            "{line}: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        )),
     }
 }
