@@ -20,8 +20,6 @@ use quorate_proto::raftpb::{Message, MessageType};
 use super::members::MembershipHistory;
 use super::{Checked, Facts, show};
 
-const ANY_REQUEST: &str = "a linearizable read or lease renewal";
-
 /// Tracks the heartbeat responses that each leader has received.
 #[derive(Debug, Default)]
 pub struct Confirmations {
@@ -62,21 +60,8 @@ impl Confirmations {
 
     /// Checks that a quorum confirmed the leadership of `leader` with heartbeat responses after a
     /// request arrived. `arrived_ns` is the request's arrival time, and `term` is the leader's term
-    /// at that time.
+    /// at that time. `request` names the kind of request in the violation message.
     pub fn check(
-        &self,
-        facts: &mut Facts,
-        history: &MembershipHistory,
-        leader: MemberId,
-        term: u64,
-        arrived_ns: u64,
-    ) -> Checked {
-        self.check_request(facts, history, leader, ANY_REQUEST, term, arrived_ns)
-    }
-
-    /// Like [`Self::check`], but takes the kind of request as the text `request`. That text is used
-    /// only in the violation message.
-    pub(crate) fn check_request(
         &self,
         facts: &mut Facts,
         history: &MembershipHistory,
@@ -110,20 +95,8 @@ impl Confirmations {
 }
 
 /// Checks that a member does not serve a request in a superseded term. `newest_leader_term` is the
-/// highest term that had a leader when the request arrived.
+/// highest term that had a leader when the request arrived, and `leader` is that leader.
 pub fn check_not_deposed(
-    facts: &mut Facts,
-    member: MemberId,
-    term: u64,
-    newest_leader_term: u64,
-) -> Checked {
-    check_term(facts, member, ANY_REQUEST, term, (newest_leader_term, None))
-}
-
-/// Checks that `member` does not serve a request in a term that a newer leader has superseded.
-/// Unlike with [`check_not_deposed`], the violation message names the kind of request and the newer
-/// leader.
-pub(crate) fn check_term(
     facts: &mut Facts,
     member: MemberId,
     request: &str,
@@ -150,9 +123,9 @@ mod tests {
     #[test]
     fn detects_read_served_by_deposed_leader() {
         let mut facts = Facts::new();
-        check_not_deposed(&mut facts, A, 5, 5).unwrap();
-        check_not_deposed(&mut facts, A, 6, 5).unwrap();
-        let stale = check_not_deposed(&mut facts, A, 4, 5).unwrap_err();
+        check_not_deposed(&mut facts, A, "a read", 5, (5, None)).unwrap();
+        check_not_deposed(&mut facts, A, "a read", 6, (5, None)).unwrap();
+        let stale = check_not_deposed(&mut facts, A, "a read", 4, (5, None)).unwrap_err();
         assert_eq!(stale.property(), "raft.confirmed");
     }
 
@@ -168,7 +141,9 @@ mod tests {
         history.push(&Entry::conf_change(1, 5, &add));
         let mut confirmations = Confirmations::default();
         confirmations.on_configuration(A, 100, 5);
-        let check = |arrived_ns| confirmations.check(&mut Facts::new(), &history, A, 1, arrived_ns);
+        let check = |arrived_ns| {
+            confirmations.check(&mut Facts::new(), &history, A, "a read", 1, arrived_ns)
+        };
         check(90).unwrap();
         assert_eq!(violated(check(110)), "raft.confirmed");
     }
@@ -187,7 +162,7 @@ mod tests {
         confirmations.on_delivery(&response, 100);
         let check = |confirmations: &Confirmations, term, arrived_ns| {
             let facts = &mut Facts::new();
-            confirmations.check(facts, &history, A, term, arrived_ns)
+            confirmations.check(facts, &history, A, "a read", term, arrived_ns)
         };
         check(&confirmations, 5, 90).unwrap();
         let early = check(&confirmations, 5, 101).unwrap_err();

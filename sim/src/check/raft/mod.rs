@@ -249,7 +249,7 @@ impl Raft {
 
     /// Checks that `learner` had caught up when `leader` accepted the request to promote it.
     ///
-    /// The check uses the leader's last durable index, which [`Self::on_position`] overwrites. Call
+    /// The check uses the leader's last durable index, which [`Self::check_position`] overwrites. Call
     /// this method before the next `on_position` call for the leader.
     pub fn check_promotion(
         &self,

@@ -69,7 +69,6 @@ impl Checkers {
             })?;
         let shadow = self.raft.shadow(member);
         let mut copies = copies.iter();
-
         copies.try_for_each(|it| durability::check_copy(&mut self.facts, member, it, shadow))
     }
 

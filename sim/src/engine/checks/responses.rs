@@ -248,7 +248,7 @@ impl Checkers {
             let (history, since_ns) = (&raft.history, pending.arrived_ns);
             let confirmed = raft
                 .confirmations
-                .check_request(facts, history, member, request, term, since_ns);
+                .check(facts, history, member, request, term, since_ns);
             confirmed.shows(unconfirmed).map_err(|it| {
                 match self.ledger.get(position.committed) {
                     Some(last) if last.entry.term < term => {
@@ -265,7 +265,7 @@ impl Checkers {
         }
         let newest = pending.latest_leader_term;
         let newest = (newest, raft.leader_in(newest));
-        read_index::check_term(facts, member, request, term, newest).shows(deposed)
+        read_index::check_not_deposed(facts, member, request, term, newest).shows(deposed)
     }
 
     /// Passes a successful lease grant or renewal to the lease checker.

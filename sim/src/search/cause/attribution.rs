@@ -79,14 +79,12 @@ impl Attribution {
     pub fn find_within(case: &Case, budget: Budget<'_>) -> Option<Self> {
         let located = origin::locate(case, budget)?;
         let replay = Replay::of_step(case, &located, budget);
-        let Located {
-            origin, failure, ..
-        } = located;
+        let origin = located.origin;
         if budget.is_stopped() {
             return None;
         }
-        let (basis, suspects, reason) = match replay.evidence(&origin, &failure) {
-            _ if failure.is_simulator_panic() => ("none", None, IN_SIMULATOR.to_owned()),
+        let (basis, suspects, reason) = match replay.evidence(&origin) {
+            _ if origin.damage.is_simulator_panic() => ("none", None, IN_SIMULATOR.to_owned()),
             Some((basis, suspects, reason)) => (basis, Some(suspects), reason),
             None => ("none", None, why_unknown(&origin).to_owned()),
         };
@@ -149,7 +147,8 @@ impl Replay {
         replay
     }
 
-    fn evidence(&self, origin: &Origin, failure: &Failure) -> Option<Evidence> {
+    fn evidence(&self, origin: &Origin) -> Option<Evidence> {
+        let failure = &origin.damage;
         if let Some((member, part, suspects)) = self.damage(origin) {
             let (part, member, phase) = (describe(part), name(member), suspects.phase);
             let reason = format!(

@@ -88,8 +88,6 @@ impl Origin {
 /// An [`Origin`], and the details that are needed to replay its step.
 pub(super) struct Located {
     pub(super) origin: Origin,
-    /// [`Origin::damage`], with its diagnosis.
-    pub(super) failure: Failure,
     /// The one-based number of the step.
     pub(super) step: u64,
     /// The member that the step damaged, if the damage was latent.
@@ -111,10 +109,9 @@ pub(super) fn locate(case: &Case, budget: Budget<'_>) -> Option<Located> {
         origin: Origin {
             event: finished.as_ref().map_or(0, World::events),
             occasion: step_kind,
-            damage: failure.clone(),
+            damage: failure,
             is_latent: false,
         },
-        failure,
         step: steps,
         member: None,
         finished: finished.map(Rc::new),
@@ -127,10 +124,9 @@ pub(super) fn locate(case: &Case, budget: Budget<'_>) -> Option<Located> {
         located.origin = Origin {
             event: earliest.event,
             occasion: earliest.step_kind,
-            damage: damage.clone(),
+            damage,
             is_latent: true,
         };
-        located.failure = damage;
     }
     Some(located)
 }
