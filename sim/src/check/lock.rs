@@ -21,7 +21,7 @@ use crate::oracle::model::in_range;
 /// An observation that a client has acquired a lock or won an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockAcquisition {
-    /// The name under which the run's statistics count this acquisition, such as "lock taken".
+    /// The name under which the run's statistics count this acquisition, such as "lock acquired".
     pub kind: &'static str,
     /// The key prefix of the lock or election. The checker increments the prefix's last byte to get
     /// the end of the key range, so that byte must not be `0xff`.
@@ -133,7 +133,7 @@ mod tests {
 
     fn acquisition(key: &'static str, created: i64, revision: i64) -> LockAcquisition {
         LockAcquisition {
-            kind: "lock taken",
+            kind: "lock acquired",
             prefix: "lock/".into(),
             key: key.into(),
             created,

@@ -14,7 +14,6 @@ mod batch;
 mod case_source;
 mod causes;
 mod chaos;
-mod counters;
 mod crash_points;
 mod debug;
 mod determinism;

@@ -281,7 +281,7 @@ impl<'a> Report<'a> {
         let all_events = count(total.events, "event");
         let text = format!("{time} s of cluster time, {all_events}");
         row("Simulated:", text);
-        let operations = events("operation", "client operation");
+        let operations = events("client operation", "client operation");
         let writes = events("write acknowledged", "acknowledged write");
         row("Workload:", format!("{operations}, {writes}"));
         if let ([CaseSource::Scenario(_)], Some(outage)) = (self.batch.sources, total.write_outage)
@@ -292,7 +292,7 @@ impl<'a> Report<'a> {
         }
         row("Faults injected:", total.describe_faults());
         let recovery = [
-            events("leader elected", "leader election"),
+            events("Raft leader elected", "leader election"),
             events("restart", "restart"),
             events("snapshot installed", "snapshot install"),
         ];

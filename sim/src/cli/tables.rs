@@ -2,10 +2,10 @@
 
 use quorate_sim::check::Property;
 use quorate_sim::check::client::Condition;
+use quorate_sim::internal::cause::fault_label;
 use quorate_sim::points;
 use quorate_sim::scenario::Scenario;
 
-use super::counters::label;
 use super::output::emit;
 use super::report::{Report, Summary};
 
@@ -36,7 +36,7 @@ pub(crate) fn print(report: &Report<'_>) {
 fn print_random(summary: &Summary) {
     emit("\nFaults injected:");
     for (kind, count) in summary.faults() {
-        match label(kind) {
+        match fault_label(kind) {
             same if same == kind.replace('-', " ") => emit(format_args!("  {count:>12}  {kind}")),
             label => emit(format_args!("  {count:>12}  {kind} ({label})")),
         }
@@ -47,7 +47,9 @@ fn print_random(summary: &Summary) {
         .counts
         .iter()
         .filter(|(name, _)| !is_fault(name) && !is_condition(name) && !name.starts_with(EXEMPT));
-    let mut rows: Vec<_> = others.map(|(name, count)| (label(name), *count)).collect();
+    let mut rows: Vec<_> = others
+        .map(|(name, count)| (fault_label(name), *count))
+        .collect();
     rows.sort_by_key(|(label, _)| label.to_lowercase());
     print_counts("Events counted", rows);
     print_counts("Client failures, by cause", summary.explained());

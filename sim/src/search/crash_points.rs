@@ -126,9 +126,10 @@ impl Sweep {
             let report = run_options(SEED, self.options(point), false);
             result.runs += 1;
             let count = |kind| report.counts.get(kind).copied().unwrap_or(0);
-            let was_reached = count("fuse blown") + count("sector rotted") > 0;
+            let was_reached =
+                count("power lost during disk I/O") + count("sector corrupted by bit rot") > 0;
             result.reached += u64::from(was_reached);
-            result.operations = result.operations.max(count("operation"));
+            result.operations = result.operations.max(count("client operation"));
             if let Some(failure) = report.failure {
                 result.failures.push((point, failure));
             } else if !was_reached && !matches!(self.fault, BitRot) {

@@ -13,7 +13,6 @@ pub(crate) mod kubernetes;
 pub(crate) mod memory;
 mod output;
 pub(crate) mod pauses;
-mod row_keys;
 pub(crate) mod scaling;
 mod stalls;
 mod table;

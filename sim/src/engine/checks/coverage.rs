@@ -91,7 +91,7 @@ impl Coverage {
             self.count("leader changed");
         }
         if leaders > 1 {
-            self.count("two leaders at once");
+            self.count("deposed leader still acting as leader");
         }
     }
 
@@ -101,16 +101,16 @@ impl Coverage {
     pub(crate) fn on_lock_acquired(&mut self, client: u64, term: u64) {
         let before = self.lock.replace((client, term));
         if before.is_some_and(|(holder, since)| holder != client && since < term) {
-            self.count("lock handed over");
+            self.count("lock changed owner across a leader change");
         }
     }
 
     /// Counts rejected votes, pre-votes and appends.
     pub(crate) fn on_message(&mut self, message: &Message) {
         let kind = match message.kind() {
-            Ok(MessageType::MsgVoteResp) => "vote refused",
-            Ok(MessageType::MsgPreVoteResp) => "pre-vote refused",
-            Ok(MessageType::MsgAppResp) => "append refused",
+            Ok(MessageType::MsgVoteResp) => "vote rejected",
+            Ok(MessageType::MsgPreVoteResp) => "pre-vote rejected",
+            Ok(MessageType::MsgAppResp) => "append rejected",
             _ => return,
         };
         if message.reject {
@@ -121,10 +121,10 @@ impl Coverage {
     /// Counts a successful response by its type.
     pub(crate) fn on_response(&mut self, response: &Response) {
         match response {
-            Response::Txn(response) if response.succeeded => self.count("txn succeeded"),
-            Response::Txn(_) => self.count("txn failed"),
+            Response::Txn(response) if response.succeeded => self.count("txn compare was true"),
+            Response::Txn(_) => self.count("txn compare was false"),
             Response::LeaseGrant(_) => self.count("lease granted"),
-            Response::LeaseRenewed { ttl: 0 } => self.count("lease not renewed"),
+            Response::LeaseRenewed { ttl: 0 } => self.count("lease renewal after expiry"),
             Response::LeaseRenewed { .. } => self.count("lease renewed"),
             Response::AuthChanged(_) => self.count("users or roles changed"),
             _ => {}
@@ -133,22 +133,20 @@ impl Coverage {
 
     /// Counts a failed request by its error.
     pub(crate) fn on_error(&mut self, call: &Call, error: &RequestError) {
-        self.count("request refused");
+        self.count("request returned an error");
         self.on_auth_error(error);
         let is_txn = matches!(call, Call::Propose(request) if request.txn.is_some());
         if is_txn && *error == RequestError::Compacted {
-            self.count("txn refused: compacted");
+            self.count("txn rejected: revision compacted");
         }
     }
 
     /// Counts a request that failed authentication or authorization.
     pub(crate) fn on_auth_error(&mut self, error: &RequestError) {
         match error {
-            RequestError::PermissionDenied => self.count("user denied"),
-            RequestError::UserEmpty => self.count("nobody denied"),
-            RequestError::AuthOldRevision => {
-                self.count("credentials of an earlier revision refused")
-            }
+            RequestError::PermissionDenied => self.count("request rejected: permission denied"),
+            RequestError::UserEmpty => self.count("unauthenticated request denied"),
+            RequestError::AuthOldRevision => self.count("request rejected: old auth revision"),
             _ => {}
         }
     }
@@ -160,10 +158,10 @@ impl Coverage {
         let kind = match start {
             None => "watch resumed",
             Some(WatchStart::Now) => return,
-            Some(WatchStart::Future { .. }) => "watch from the future",
+            Some(WatchStart::Future { .. }) => "watch from a future revision",
             Some(WatchStart::Compacted) => "watch from below the compact revision",
             Some(WatchStart::Beginning | WatchStart::Past { .. }) if next <= revision => {
-                "watch from the past"
+                "watch from a past revision"
             }
             Some(_) => return,
         };

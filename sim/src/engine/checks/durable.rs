@@ -118,7 +118,7 @@ impl Checkers {
         if self.exempts_altered(member) {
             return Ok(());
         }
-        self.count("image looked into");
+        self.count("checkpoint contents verified");
         let known = (&self.ledger, &self.raft.history);
         self.snapshots
             .check_file(&mut self.facts, known, member, index, bytes)

@@ -256,11 +256,11 @@ impl Checkers {
         }
         let stream = &mut Stream::new(self.setup.seed, Purpose::Audit, 1);
         let tampered = history::check(&mut self.facts, &self.ledger, &recorded, stream)?;
-        self.count("history judged from outside");
+        self.count("client history checked for linearizability");
         self.count(match tampered {
-            TamperVerdict::Seen => "falsified history seen by both",
-            TamperVerdict::Explained => "falsified history another log explains",
-            TamperVerdict::Harmless => "falsified history that is as good",
+            TamperVerdict::Seen => "checker self-test: tampered history rejected",
+            TamperVerdict::Explained => "checker self-test: tampered history still linearizable",
+            TamperVerdict::Harmless => "checker self-test: tampering was harmless",
             TamperVerdict::Nothing => return Ok(()),
         });
         Ok(())
@@ -295,7 +295,7 @@ impl Checkers {
         for finding in findings {
             recorder.member_event(member, MemberEvent::ComparesHashes(finding));
             if finding.kind.is_corruption() {
-                self.count("other data found");
+                self.count("hash mismatch found");
             }
         }
         let voters = self.voter_count();

@@ -76,7 +76,7 @@ impl Checkers {
         self.contract
             .hold(Condition::Quota, Scope::Cluster, now_ns..=now_ns);
         let later = indexes.iter().max().map_or(last, |it| *it)..=self.ledger.last();
-        self.count("done, and said to be refused");
+        self.count("write applied but reported as over quota");
         // A lagging member owes no alarm if a later entry has already raised one.
         let raises = |it: pb::AlarmRequest| {
             it.action == AlarmAction::Activate as i32 && it.alarm == pb::AlarmType::Nospace as i32

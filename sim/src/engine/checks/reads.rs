@@ -54,7 +54,7 @@ impl Checkers {
         let min_revision = self.revision_at(pending.commit_at_arrival);
         let result = self.read(process, &pending.call, "linearizable.read", min_revision)?;
         if result.is_none() && matches!(&pending.call, Call::Read(range) if range.revision > 0) {
-            self.count("read of a compacted revision refused");
+            self.count("read rejected: revision compacted");
         }
         Ok(result)
     }

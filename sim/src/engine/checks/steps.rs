@@ -129,7 +129,7 @@ impl Checkers {
         };
         let before = self.raft.position(member);
         if position.leads && !before.leads {
-            self.count("leader elected");
+            self.count("Raft leader elected");
             self.leases.on_leader(now_ns);
         }
         let (facts, ledger) = (&mut self.facts, &mut self.ledger);

@@ -36,7 +36,7 @@ impl World {
         if !cx.is_injecting_faults || self.workload.clients[number].operation != after {
             return;
         }
-        cx.count("operation");
+        cx.count("client operation");
         let (members, leader) = (cx.machines.members(), cx.leader());
         let client = &mut self.workload.clients[number];
         let (member, call) = client.start_operation(cx.now_ns, members, leader);
@@ -96,7 +96,7 @@ impl World {
         let Some((member, call)) = self.workload.clients[number].awaited(operation).cloned() else {
             return Ok(());
         };
-        self.cx.count("operation abandoned");
+        self.cx.count("client operation with unknown outcome");
         cancellation::cancel_write(&mut self.cx, member, number, operation);
         self.finish_client_operation(number, &call, &ClientResult::Failed)
     }
@@ -292,7 +292,7 @@ impl World {
         if fits_quota(size_bytes, cost_bytes(request), self.cx.setup.quota_bytes()) {
             return Ok(false);
         }
-        self.cx.count("refused: over the quota");
+        self.cx.count("request rejected: over quota");
         self.cx.count(Condition::Quota.counter());
         self.cx.recorder.availability.lacks_space = true;
         let raise = alarm_call(AlarmAction::Activate, member.0, pb::AlarmType::Nospace);

@@ -163,7 +163,7 @@ impl World {
             match status {
                 WatchOutcome::Going => {}
                 WatchOutcome::Compacted(_) => {
-                    self.cx.count("watch compacted");
+                    self.cx.count("watch canceled: revision compacted");
                     self.reconnect(member, stream, number);
                 }
                 WatchOutcome::Cancelled => {
@@ -193,7 +193,7 @@ impl World {
             return false;
         }
         if watcher.stream.chance(300_000) {
-            self.cx.count("watcher left");
+            self.cx.count("watcher disconnected");
             self.reconnect(member, stream, number);
             return true;
         }
@@ -207,7 +207,7 @@ impl World {
         self.cx.checks.on_progress_request(now, process, watcher);
         process.hub.handle(now, stream, request, &view);
         watcher.toggle_side_watch(process, now);
-        self.cx.count("progress asked for");
+        self.cx.count("watch progress requested");
         false
     }
 

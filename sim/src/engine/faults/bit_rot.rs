@@ -29,7 +29,7 @@ impl Faults {
         let choose = |count| fault.stream.below(count as u64) as usize;
         if process.node.view().corrupt_file_backed_value(path, choose) {
             process.damage_search.has_bit_rot = true;
-            cx.count("borrowed value rotted");
+            cx.count("file-backed value corrupted");
         }
     }
 }
@@ -44,7 +44,7 @@ pub(crate) fn fetch_values(
         cx.count("damaged value repaired");
     }
     for query in queries {
-        cx.count("borrowed value refused");
+        cx.count("corrupt file-backed value detected");
         let is_real = cx.machines.process(member).awaits_values();
         cx.checks.expect("repair.justified", is_real, || {
             format!(
@@ -116,7 +116,7 @@ pub(crate) fn check_exit_for_value(
         + cx.applied_membership(member).learners.len()
         == 1;
     let is_allowed = is_alone || process.was_dispensable || is_dispensable(cx, member);
-    cx.count("stopped by damage");
+    cx.count("member exited: corrupt data on disk");
     cx.checks.expect("repair.quorum", is_allowed, || {
         format!(
             "{} exited because of a damaged value, but reaches no quorum of other \

@@ -32,8 +32,6 @@ use crate::scenario::coverage::ArmedFault;
 use alteration::{alter_rows, replace_checkpoint};
 use state::{FaultStage, Faults};
 
-/// The key of a counter. Programs read it from `--json`, so it keeps its released wording.
-const BRIDGE_PARTITION: &str = "halves cut apart but for a bridge";
 /// The delay before the simulator retries a fault that corrupts a checkpoint. The fault is retried
 /// if the member does not have a checkpoint with live keys yet.
 const CORRUPTION_RETRY_NS: u64 = 250_000_000;
@@ -501,14 +499,14 @@ impl Faults {
             return false;
         }
         cx.count(match shape {
-            Shape::Isolate => "one cut off",
-            Shape::Split(_) => "some cut off",
-            Shape::Halves => "halves cut apart",
-            Shape::Bridge => BRIDGE_PARTITION,
-            Shape::Shatter => "all cut apart",
+            Shape::Isolate => "partition: one member isolated",
+            Shape::Split(_) => "partition: a group of members isolated",
+            Shape::Halves => "partition: two halves",
+            Shape::Bridge => "partition: two halves with a bridge member",
+            Shape::Shatter => "partition: all members isolated",
         });
         if direction != Direction::Both {
-            cx.count("cut in one direction");
+            cx.count("partition: one-way");
         }
         true
     }
@@ -557,7 +555,7 @@ impl Faults {
     pub(super) fn poll_triggers(&mut self, cx: &mut Context) {
         if cx.is_injecting_faults {
             for event in self.take_triggered(&cx.machines, &cx.checks) {
-                cx.count("condition met");
+                cx.count("fault trigger condition met");
                 cx.schedule(cx.now_ns, event);
             }
         }

@@ -182,7 +182,7 @@ impl HashQueries {
     }
 
     fn register_hash_query(&mut self, cx: &mut Context, query: HashQuery) -> u64 {
-        cx.count("hashes asked for");
+        cx.count("HashKV comparison started");
         self.last_id += 1;
         let query_id = self.last_id;
         self.pending.insert(query_id, query);
@@ -250,7 +250,7 @@ impl HashQueries {
         let link = cx.network.link_status(from, to);
         let is_lost = self.stream.chance(link.loss_ppm);
         if link.is_cut || is_lost {
-            cx.count("hash lost");
+            cx.count("HashKV request or response lost");
             return;
         }
         let after_ns = self.stream.with_tail(link.delay_ns);
@@ -267,7 +267,7 @@ impl HashQueries {
             return Ok(Vec::new());
         };
         if cx.network.link_status(query.requester, member).is_cut {
-            cx.count("hash lost");
+            cx.count("HashKV request or response lost");
             return Ok(Vec::new());
         }
         if !cx.machines.is_running(member) {
@@ -293,7 +293,7 @@ impl HashQueries {
             error => PeerHashError::NoAnswer(error.to_string()),
         });
         if let Ok(hashed) = response {
-            cx.count("hash given");
+            cx.count("HashKV response");
             trace_hash(cx, member, hashed);
             cx.checks.check_hash(member, hashed)?;
         }
@@ -375,7 +375,7 @@ fn finish_initial_corruption_check(
         .expect("the initial check computes its own hash first")
         .expect("the current revision can be hashed");
     let findings = compare_at_start(own_hash.hash, peers);
-    cx.count("compared before the start");
+    cx.count("initial corruption check");
     let (checks, recorder) = (&mut cx.checks, &mut cx.recorder);
     checks.check_corruption_findings(member, &findings, recorder)?;
     let is_damaged = findings.iter().any(|finding| finding.kind.is_corruption());
@@ -399,7 +399,7 @@ fn finish_initial_corruption_check(
     }
     cx.machines[&member].failed_initial_check = is_damaged;
     if is_damaged {
-        cx.count("start refused: other data");
+        cx.count("start refused: hash mismatch");
         cx.recorder.note(Note::FailsInitialCheck, member, 0);
         return Ok(vec![Command::AbortStartup(member)]);
     }

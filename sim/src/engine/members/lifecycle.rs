@@ -22,8 +22,6 @@ use crate::engine::world::trace_event::MemberEvent;
 use crate::engine::world::{Context, World};
 use crate::runtime::record::notes::Note;
 
-/// The key of a counter. Programs read it from `--json`, so it keeps its released wording.
-const WALL_CLOCK_RESET: &str = "wall clock began anew";
 /// The hint for a checkpoint that a member cannot use, although its disk is intact.
 pub(crate) const CHECKPOINT_RECOVERY: Hint = Hint::new("recovery", &[CHECKPOINT, REPLICA, MVCC]);
 
@@ -60,7 +58,7 @@ impl World {
             }
             Err(error) if error.is_disk_error() => return self.exit_on_disk_error(member),
             Err(error) if self.cx.machines[&member].disk.is_corrupted() => {
-                self.cx.count("damage refused");
+                self.cx.count("start refused: damaged disk");
                 self.exit_on_corruption(member, &error.to_string());
                 return Ok(());
             }
@@ -90,7 +88,7 @@ impl World {
             .check_restart(facts, ledger, member, &RecoveredLog::from(log))?;
         if startup.wal_contents.is_some() {
             if startup.was_torn {
-                self.cx.count("torn tail cut");
+                self.cx.count("torn WAL tail truncated");
             }
             self.cx.count("restart");
             let last = log.snapshot_index.0 + log.entries.len() as u64;
@@ -170,13 +168,13 @@ impl World {
     /// In half of the cases only the process restarts, not the machine. The new process then reads
     /// data from the page cache that may never have become durable.
     pub(crate) fn exit_on_disk_error(&mut self, member: MemberId) -> Checked {
-        self.cx.count("stopped by its disk");
+        self.cx.count("member exited: disk error");
         self.cx.recorder.note(Note::DiskFails, member, 0);
         let machine = &mut self.cx.machines[&member];
         machine.disk.set_capacity(None);
         if machine.restart_stream.chance(500_000) {
             self.cx
-                .count("started again on a page cache that its disk does not have");
+                .count("restart with unsynced data in the page cache");
             self.end_process(member, Exit::Crash);
         } else {
             self.end_process(member, Exit::PowerLoss);
@@ -248,7 +246,7 @@ pub(crate) fn start(cx: &mut Context, member: MemberId, startup: StartupState) -
 
 fn start_process(cx: &mut Context, member: MemberId, startup: StartupState) {
     if cx.setup.options.clocks.forget {
-        cx.count(WALL_CLOCK_RESET);
+        cx.count("wall clock reset at process start");
         cx.machines[&member].clock.reset_wall(cx.now_ns);
     }
     cx.drive(member, |it, now_ns| {

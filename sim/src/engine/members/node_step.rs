@@ -148,7 +148,9 @@ impl World {
             && self.cx.is_injecting_faults
             && self.faults.has_injected_failure()
         {
-            checks.coverage.mark("run with changes under faults");
+            checks
+                .coverage
+                .mark("run with a membership change during faults");
         }
         checks.on_progress(self.cx.now_ns, machines, member, before)?;
         self.cx
@@ -181,7 +183,7 @@ impl World {
             Step::Promote(_) => {}
         }
         self.majority.end_episode();
-        self.cx.count(note.id());
+        self.cx.count(note.text());
         self.cx.recorder.note(note, leader, subject.0);
     }
 
@@ -231,7 +233,7 @@ impl World {
                 self.execute(commands)?
             }
             Effect::Stop(_) if self.cx.checks.is_removed(member) => {
-                self.cx.count("removed member said farewell");
+                self.cx.count("removed member exited by itself");
                 self.switch_off(member);
             }
             Effect::Stop(reason) => {
@@ -250,7 +252,7 @@ impl World {
             Output::Discard(_) => cx.count("snapshot discarded"),
             Output::Write(write) => cx.recorder.write(member, write),
             Output::ReadEntries { first, .. } => {
-                cx.count("old entries read");
+                cx.count("log entries read from disk for a lagging follower");
                 self.majority.on_wal_read(cx, member, first.0);
             }
             Output::Checkpoint(job) => {

@@ -80,7 +80,7 @@ impl World {
             return self.lose_power(from);
         }
         let Ok(snapshot_file) = snapshot_file else {
-            cx.count("damaged snapshot refused");
+            cx.count("damaged snapshot rejected");
             cx.push_input(from, Input::SnapshotSent { to, done: false });
             return Ok(());
         };
@@ -137,7 +137,7 @@ impl World {
                 cx.push_input(to, Input::Receive { from, message });
             }
             1 => {
-                cx.count("snapshot of something else");
+                cx.count("snapshot with mismatched metadata");
                 if let Some(snapshot) = &mut message.snapshot {
                     snapshot.metadata.index += 1;
                 }
@@ -167,7 +167,7 @@ impl World {
             Err(ReceiveError::Invalid(error)) => {
                 // The sender has verified the file, so only the receiver's disk can be at fault.
                 if cx.machines[&to].disk.is_corrupted() {
-                    cx.count("damaged snapshot refused");
+                    cx.count("damaged snapshot rejected");
                     return Ok(());
                 }
                 let (from, to) = (show::member(from), show::member(to));
@@ -183,7 +183,9 @@ impl World {
         let cx = &mut self.cx;
         cx.count("snapshot installed");
         if cx.is_injecting_faults && self.faults.has_injected_failure() {
-            cx.checks.coverage.mark("run with snapshots under faults");
+            cx.checks
+                .coverage
+                .mark("run with a snapshot install during faults");
         }
         cx.checks.checkpoints.on_checkpoint(member, index.0);
         let machine = &cx.machines[&member];
@@ -192,14 +194,14 @@ impl World {
             cx.count("snapshot installed again");
         }
         if is_watched {
-            cx.count("watch over a snapshot");
+            cx.count("snapshot installed on a member with watches");
         }
         cx.recorder.note(Note::InstallsSnapshot, member, index.0);
     }
 
     /// Starts a client's backup download and schedules its completion.
     pub(crate) fn begin_backup(&mut self, member: MemberId, job: SharedJob) {
-        self.cx.count("backup begun");
+        self.cx.count("backup started");
         let download_ns = self.workload.backup_stream.with_tail(DOWNLOAD_NS);
         let event = ProcessEvent::Backup(Box::new(Download {
             header: job.stream_header(),
@@ -223,7 +225,7 @@ pub(crate) fn end_backup(cx: &mut Context, member: MemberId, download: &Download
         Ok(sent) => sent,
         Err(CheckpointError::Superseded) => {
             // The member installed a snapshot from the leader, which aborts the backup.
-            cx.count("backup ended by a snapshot");
+            cx.count("backup aborted by a snapshot install");
             return Ok(());
         }
         Err(CheckpointError::Disk(error))
@@ -253,7 +255,7 @@ pub(crate) fn end_backup(cx: &mut Context, member: MemberId, download: &Download
                 show::member(member)
             )
         })?;
-    cx.count("backup taken");
+    cx.count("backup completed");
     // Like the server, also copy the WAL entries that follow the snapshot.
     let copy = Work::Copy {
         first: job.index().next(),
@@ -262,7 +264,7 @@ pub(crate) fn end_backup(cx: &mut Context, member: MemberId, download: &Download
     };
     cx.drive(member, |it, now_ns| it.queue_wal_work(now_ns, copy));
     if compact_revision(cx, member) > *compacted {
-        cx.count("compacted under a backup");
+        cx.count("compaction during a backup");
     }
     cx.recorder.note(Note::ServesBackup, member, index);
     if !cx.setup.is_bootstrapped_at(index) {

@@ -54,7 +54,7 @@ impl World {
             cx.push_input(member, completion);
         }
         if purged > 0 {
-            cx.count("log purged");
+            cx.count("WAL segments purged");
             cx.recorder
                 .note(Note::PurgesSegments, member, purged as u64);
         }
@@ -94,7 +94,7 @@ impl World {
             .recorder
             .note(Note::PreallocatesSegment, member, u64::from(is_made));
         if is_made {
-            self.cx.count("segment prepared");
+            self.cx.count("WAL segment preallocated");
         }
         Ok(())
     }

@@ -331,7 +331,7 @@ impl Operator {
         if let MembersChange::Remove(id) = change {
             rejoins.on_dismissed(id);
         }
-        cx.count("change of members asked for");
+        cx.count("membership change requested");
         Some(Command::Probe(member, Call::ChangeMembers(change)))
     }
 
@@ -406,7 +406,7 @@ impl Operator {
             return false;
         }
         self.removed.retain(|it| *it != member);
-        cx.count("removed member switched off");
+        cx.count("removed member shut down");
         cx.machines[&member].is_lost = true;
         true
     }

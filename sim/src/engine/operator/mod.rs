@@ -139,7 +139,7 @@ impl Operator {
     /// election and linearizability workloads have other prefixes, and are kept.
     pub(super) fn clear_alarms(&mut self, cx: &mut Context, is_full: bool) -> Vec<Call> {
         if !is_full {
-            cx.count("alarm ended by the operator");
+            cx.count("NOSPACE alarm cleared by the operator");
             let no_space = pb::AlarmType::Nospace;
             let alarms = cx.checks.ledger.model().alarms();
             let raised = alarms.iter().filter(|it| it.alarm == no_space as i32);
@@ -178,7 +178,7 @@ pub(super) fn change_urls(cx: &mut Context, member: MemberId) -> Option<Command>
     if running.is_empty() {
         return None;
     }
-    cx.count("change of addresses asked for");
+    cx.count("peer URL change requested");
     let target = running[number as usize % running.len()];
     let change = MembersChange::UpdateUrls { member, peer_urls };
     Some(Command::Probe(target, Call::ChangeMembers(change)))

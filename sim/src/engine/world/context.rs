@@ -170,7 +170,7 @@ impl Context {
 
     /// Counts and records `note`. Only the trace shows its `details`.
     pub(crate) fn note(&mut self, member: MemberId, note: Note, details: &str) {
-        self.count(note.id());
+        self.count(note.text());
         self.recorder.note(note, member, 0);
         if !details.is_empty() {
             self.recorder

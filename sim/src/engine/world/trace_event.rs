@@ -200,7 +200,7 @@ impl MemberEvent<'_> {
             Self::FaultEnds(number) => add(&[tag("is rid of"), id, number as u64], &[], &|| {
                 text("fault ends", &format!("fault {number}"))
             }),
-            Self::Noted(note, number) => add(&[tag(note.id()), id, number], &[], &|| {
+            Self::Noted(note, number) => add(&[tag(note.text()), id, number], &[], &|| {
                 let (event, details) = note.describe(number);
                 text(event, &details)
             }),

@@ -110,13 +110,13 @@ impl DiskCounts {
     /// names.
     pub fn kinds(&self) -> [(&'static str, u64); 7] {
         [
-            ("sync failed", self.syncs_failed),
-            ("disk refused: full", self.full),
-            ("sector rotted", self.rotted),
-            ("write lost", self.lost),
-            ("write misdirected", self.misdirected),
+            ("fsync failed", self.syncs_failed),
+            ("disk write failed: disk full", self.full),
+            ("sector corrupted by bit rot", self.rotted),
+            ("disk write lost", self.lost),
+            ("disk write misdirected", self.misdirected),
             ("sector torn", self.torn),
-            ("fuse blown", self.fuses_blown),
+            ("power lost during disk I/O", self.fuses_blown),
         ]
     }
 }

@@ -152,14 +152,14 @@ impl NetworkCounts {
     pub(crate) fn kinds(&self) -> [(&'static str, u64); 10] {
         [
             ("message lost", self.lost),
-            ("message lost in a cut", self.cut),
-            ("message repeated", self.repeated),
-            ("message overtaken", self.overtaken),
-            ("message held", self.held),
-            ("message refused: lane full", self.refused),
-            ("message lost in a reset", self.reset),
-            ("message slowed", self.slowed),
-            ("message lost on a bad link", self.lost_on_bad_link),
+            ("message lost in a partition", self.cut),
+            ("message duplicated", self.repeated),
+            ("message reordered", self.overtaken),
+            ("message held until a partition healed", self.held),
+            ("message dropped: send queue full", self.refused),
+            ("message lost in a connection reset", self.reset),
+            ("message delayed on a slow link", self.slowed),
+            ("message lost on a lossy link", self.lost_on_bad_link),
             ("message waited for bandwidth", self.queued),
         ]
     }

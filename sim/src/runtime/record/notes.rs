@@ -8,11 +8,11 @@ use crate::runtime::initial_members::name;
 /// How a note and its number are displayed.
 enum Format {
     /// The text alone.
-    Text(&'static str),
+    Text,
     /// The text, and the number after this label. Zero means that the number is unknown.
-    Number(&'static str, &'static str),
+    Number(&'static str),
     /// The text, and the member whose ID is the number.
-    Member(&'static str),
+    Member,
     /// The number is whether the preallocation succeeded.
     Preallocation,
     /// The number is the ID of the new member.
@@ -21,27 +21,27 @@ enum Format {
     LastingFault,
 }
 
-/// Declares [`Note`] from rows of `Name = "ID" => format;`. The default format shows the ID.
+/// Declares [`Note`] from rows of `Name = "text" => format;`. The default format is `Text`.
 macro_rules! notes {
-    ($($name:ident = $id:literal $(=> $format:expr)?;)+) => {
+    ($($name:ident = $text:literal $(=> $format:expr)?;)+) => {
         /// The kind of an [`EventKind::Noted`] event.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Note {
-            $(#[doc = $id] $name,)+
+            $(#[doc = $text] $name,)+
         }
 
         impl Note {
-            /// Returns the name that the trace hash and the counters use.
-            pub fn id(self) -> &'static str {
+            /// Returns the description, which also names the note in the trace hash and the counters.
+            pub fn text(self) -> &'static str {
                 match self {
-                    $(Self::$name => $id,)+
+                    $(Self::$name => $text,)+
                 }
             }
 
             fn format(self) -> Format {
                 use Format::*;
                 match self {
-                    $(Self::$name => notes!(@first $($format,)? Text($id),),)+
+                    $(Self::$name => notes!(@first $($format,)? Text,),)+
                 }
             }
         }
@@ -50,34 +50,34 @@ macro_rules! notes {
 }
 
 notes! {
-    Founded = "is founded" => Text("starts with an empty disk");
-    Restarts = "restarts" => Number("restarts", "last log index");
+    Founded = "starts with an empty disk";
+    Restarts = "restarts" => Number("last log index");
     Crashes = "crashes";
     LosesPower = "loses power";
     Paused = "is paused";
-    DiskFails = "stops: its disk has failed" => Text("exits after a disk error");
-    RefusesDisk = "refuses its disk" => Text("refuses to start from a damaged disk");
+    DiskFails = "exits after a disk error";
+    RefusesDisk = "refuses to start from a damaged disk";
     DiskRepaired = "has its disk repaired";
-    FailsInitialCheck = "does not start: it holds other data" => Text("fails the initial corruption check");
+    FailsInitialCheck = "fails the initial corruption check";
 
-    PreallocatesSegment = "makes a segment" => Preallocation;
-    PurgesSegments = "purges segments" => Number("purges WAL segments", "count");
-    WritesCheckpoint = "writes a checkpoint" => Number("writes a checkpoint", "index");
-    ReceivesSnapshot = "is sent a snapshot" => Number("receives a snapshot", "index");
-    InstallsSnapshot = "installs a snapshot" => Number("installs a snapshot", "index");
-    ServesBackup = "backup" => Number("serves a backup", "index");
-    OpensWatch = "is watched" => Number("opens a watch", "from revision");
+    PreallocatesSegment = "preallocates a WAL segment" => Preallocation;
+    PurgesSegments = "purges WAL segments" => Number("count");
+    WritesCheckpoint = "writes a checkpoint" => Number("index");
+    ReceivesSnapshot = "receives a snapshot" => Number("index");
+    InstallsSnapshot = "installs a snapshot" => Number("index");
+    ServesBackup = "serves a backup" => Number("index");
+    OpensWatch = "opens a watch" => Number("from revision");
 
-    Replaced = "gives its place to" => Replacement;
-    PromotesLearner = "learner promoted by its leader" => Member("promotes a learner");
-    RemovesLostMember = "lost member removed by its leader" => Member("removes a lost member");
-    LeavesSlowDisk = "slow disk left by its leader" => Member("transfers leadership because its disk is slow");
-    LosesPeer = "loses a peer" => Member("is notified that a peer has exited");
-    YieldsLeadership = "yields leadership" => Text("transfers leadership to a healthier member");
+    Replaced = "is replaced" => Replacement;
+    PromotesLearner = "promotes a learner" => Member;
+    RemovesLostMember = "removes a lost member" => Member;
+    LeavesSlowDisk = "transfers leadership because its disk is slow" => Member;
+    LosesPeer = "is notified that a peer has exited" => Member;
+    YieldsLeadership = "transfers leadership to a healthier member";
 
-    FaultsStop = "load and faults end" => Text("workload and faults stop");
-    StaysFaulty = "stays outside of the core" => LastingFault;
-    AllHeal = "everything heals" => Text("all faults heal");
+    FaultsStop = "workload and faults stop";
+    StaysFaulty = "stays faulty while a quorum heals" => LastingFault;
+    AllHeal = "all faults heal";
 
     FilesLost = "has files deleted or truncated";
     VolumeRemounted = "volume mounted again";
@@ -114,19 +114,21 @@ impl Note {
 
     /// Returns the event's description and its details, which can be empty.
     pub(crate) fn describe(self, number: u64) -> (&'static str, String) {
-        match (self.format(), number) {
-            (Format::Text(text), _) | (Format::Number(text, _), 0) => (text, String::new()),
-            (Format::Number(text, label), _) => (text, format!("{label} {number}")),
-            (Format::Member(text), _) => (text, name(MemberId(number))),
-            (Format::Preallocation, 0) => ("fails to preallocate a WAL segment", String::new()),
-            (Format::Preallocation, _) => ("preallocates a WAL segment", String::new()),
-            (Format::Replacement, _) => ("is replaced", format!("by {}", name(MemberId(number)))),
+        let details = match (self.format(), number) {
+            (Format::Preallocation, 0) => {
+                return ("fails to preallocate a WAL segment", String::new());
+            }
+            (Format::Text | Format::Preallocation, _) | (Format::Number(_), 0) => String::new(),
+            (Format::Number(label), _) => format!("{label} {number}"),
+            (Format::Member, _) => name(MemberId(number)),
+            (Format::Replacement, _) => format!("by {}", name(MemberId(number))),
             (Format::LastingFault, _) => {
                 let states = ["down", "isolated", "cannot receive", "cannot send"];
                 let state = *states.get(number as usize).unwrap_or(&"slow network");
-                ("stays faulty while a quorum heals", state.to_owned())
+                state.to_owned()
             }
-        }
+        };
+        (self.text(), details)
     }
 }
 

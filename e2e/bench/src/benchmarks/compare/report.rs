@@ -14,7 +14,6 @@ use crate::stats::median;
 /// row's label.
 #[derive(Clone, Debug, serde::Serialize)]
 pub(super) struct Row {
-    #[serde(serialize_with = "crate::benchmarks::row_keys::compare")]
     what: String,
     unit: &'static str,
     ours: f64,
@@ -152,14 +151,6 @@ fn chart(rows: &[Row], file: &Path) -> ChartResult {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn json_keeps_the_released_row_names() {
-        let label = "put, 256 in flight, tonic client: p99 latency".into();
-        let row = Row::from_rounds(label, "ms", [vec![1.0], vec![2.0]], false);
-        let json = serde_json::to_value(row).unwrap();
-        assert_eq!(json["what"], "put, 256 in flight, ordinary client: p99");
-    }
 
     #[test]
     fn row_shows_ratio_of_medians_and_ratio_range() {

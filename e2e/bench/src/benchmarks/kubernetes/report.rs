@@ -113,7 +113,6 @@ pub(super) fn format_number(value: f64) -> String {
 #[derive(Clone, Debug, serde::Serialize)]
 pub(super) struct Row {
     bench: &'static str,
-    #[serde(serialize_with = "crate::benchmarks::row_keys::kubernetes")]
     what: &'static str,
     unit: &'static str,
     quorate: Spread,
@@ -177,13 +176,6 @@ impl ReportRow for Row {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn json_keeps_the_released_row_names() {
-        let metric = Metric::new("p99 write latency", "ms", Target::None);
-        let row = Row::new("mixture", metric, [vec![1.0], vec![2.0]]);
-        assert_eq!(serde_json::to_value(row).unwrap()["what"], "p99 of writes");
-    }
 
     fn holds(bound: Bound, quorate: [f64; 3], etcd: [f64; 3]) -> bool {
         let metric = Metric::new("cost", "units", Target::None).with_bound(bound);

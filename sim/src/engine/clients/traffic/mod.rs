@@ -152,7 +152,7 @@ impl OpenLoop {
             Some(value) => call::put(put_key(key, value, 0)),
             None => Call::Read(get_key(key)),
         };
-        cx.count("operation");
+        cx.count("client operation");
         cx.recorder
             .availability
             .on_request(cx.now_ns, number, settings.value_bytes);
@@ -250,7 +250,7 @@ impl OpenLoop {
         if self.requests.remove(&number).is_none() {
             return;
         }
-        cx.count("operation abandoned");
+        cx.count("client operation with unknown outcome");
         cx.recorder.availability.on_result(cx.now_ns, number, true);
         let mut own = self
             .attempts

@@ -223,7 +223,11 @@ impl Session {
                     self.state = SessionState::Acquiring;
                     return None;
                 }
-                self.ownership_claim("proclaimed", create_revision, revision)
+                self.ownership_claim(
+                    "election leader proclaimed a value",
+                    create_revision,
+                    revision,
+                )
             }
             _ => None,
         }
@@ -268,8 +272,8 @@ impl Session {
             until_ns,
         };
         let kind = match self.kind {
-            SessionKind::Election => "leader chosen",
-            _ => "lock taken",
+            SessionKind::Election => "client won an election",
+            _ => "lock acquired",
         };
         self.ownership_claim(kind, create_revision, revision)
     }

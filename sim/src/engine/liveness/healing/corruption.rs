@@ -94,7 +94,7 @@ impl Healing {
             return Ok(true);
         }
         if failed_start {
-            cx.count("altered member did not start");
+            cx.count("corrupt member did not start");
             cx.checks.pass("corruption.found");
             return Ok(false);
         }
@@ -110,7 +110,7 @@ impl Healing {
             .or_else(|| is_hashed.then(by_compaction)?);
         let waits = await_corrupt_alarm(cx, is_late, difference)?;
         if !waits {
-            cx.count("altered data not to be seen");
+            cx.count("silent corruption that no hash check can detect");
         }
         Ok(waits)
     }
@@ -196,7 +196,7 @@ impl Healing {
         }
         let Some(member) = pending else {
             cx.count(match is_complete {
-                true => "corrupt cluster refused everything",
+                true => "all writes rejected during a CORRUPT alarm",
                 false => exemptions::BLOCKED_BY_DAMAGE,
             });
             return Ok(false);
@@ -259,6 +259,6 @@ fn await_corrupt_alarm(
     cx.checks.expect("corruption.found", !is_late, || {
         format!("CORRUPT was not raised, although {difference}")
     })?;
-    cx.count("altered data waited for");
+    cx.count("wait for a hash check to detect corruption");
     Ok(true)
 }

@@ -100,7 +100,7 @@ impl Healing {
         let size = stream.between(quorum as u64, candidates.len() as u64) as usize;
         while healed.len() < size || !cx.checks.has_quorum(&cx.machines, &healed) {
             if candidates.is_empty() {
-                cx.count("no core could work alone");
+                cx.count("quorum-only phase skipped: no healthy quorum");
                 self.heal_all(cx);
                 return Ok(None);
             }
@@ -112,7 +112,7 @@ impl Healing {
 
     /// Starts waiting for the quorum `healed` to converge.
     pub(crate) fn begin_partial_round(&mut self, cx: &mut Context, healed: BTreeSet<MemberId>) {
-        cx.count("core healed alone");
+        cx.count("only a quorum healed");
         self.begin_convergence(cx, healed, true, false);
     }
 
@@ -124,7 +124,7 @@ impl Healing {
     fn waive_liveness(&mut self, cx: &mut Context) -> Checked {
         let (intact, members) = (cx.machines.intact().len(), cx.machines.members().len());
         convergence::check_stall_is_justified(&mut cx.checks.facts, intact, members)?;
-        cx.count("liveness excused by damage");
+        cx.count("liveness check skipped: too many damaged disks");
         cx.count(exemptions::NO_INTACT_QUORUM);
         self.heal_all(cx);
         Ok(())
@@ -288,7 +288,7 @@ impl Healing {
         let facts = &mut cx.checks.facts;
         facts.check("converge.live", true, String::new)?;
         if round.is_partial {
-            cx.count("core worked alone");
+            cx.count("quorum made progress while the rest stayed faulty");
             self.heal_all(cx);
             return Ok(());
         }
@@ -381,7 +381,7 @@ impl Healing {
             (*member, bytes.unwrap_or_default())
         });
         let checkpoints: BTreeMap<_, _> = checkpoints.collect();
-        cx.count("images compared");
+        cx.count("checkpoints compared between members");
         convergence::compare_checkpoints(&mut cx.checks.facts, &checkpoints)?;
         if let Some((member, bytes)) = checkpoints.into_iter().next() {
             let index = cx.checks.checkpoints.index_of(member);
