@@ -69,7 +69,6 @@ impl Checkers {
             })?;
         let shadow = self.raft.shadow(member);
         let mut copies = copies.iter();
-
         copies.try_for_each(|it| durability::check_copy(&mut self.facts, member, it, shadow))
     }
 
@@ -119,7 +118,7 @@ impl Checkers {
         if self.exempts_altered(member) {
             return Ok(());
         }
-        self.count("image looked into");
+        self.count("checkpoint contents verified");
         let known = (&self.ledger, &self.raft.history);
         self.snapshots
             .check_file(&mut self.facts, known, member, index, bytes)
