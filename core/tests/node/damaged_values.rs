@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate_core::checkpoint::DATABASE;
 use quorate_core::error::Code;
-use quorate_core::error::Code;
 use quorate_core::internal::interface::{Input, Request, Response};
 use quorate_core::repair::ValueCopy;
 use quorate_core::watch::{Hub, HubConfig};

@@ -29,6 +29,7 @@ fn status() -> Status {
         is_learner: false,
         is_published: true,
         leader_changes: 1,
+        can_skip_read_index: false,
         term: Term(3),
         committed: Index(1),
         applied: Index(1),
