@@ -332,14 +332,14 @@ fn an_alarm_that_arrives_long_after_its_shortage_still_ends() {
 }
 
 /// Returns a cluster whose member 3 has space for more entries, but not for a checkpoint.
-fn cluster_with_an_overdrawn_follower() -> Cluster {
+fn cluster_with_a_wal_only_follower() -> Cluster {
     let mut cluster = cluster(3);
     cluster.put_keys(80, &value());
     cluster.run_for(SECOND);
     cluster.checkpoint(3);
     cluster.volumes = [(3, SMALL)].into();
-    cluster.run_until("the overdraft", |it| {
-        it.nodes[&3].space().state == SpaceState::Overdrawn
+    cluster.run_until("WalOnly", |it| {
+        it.nodes[&3].space().state == SpaceState::WalOnly
     });
     cluster
 }
@@ -370,11 +370,11 @@ impl Cluster {
 #[test]
 fn every_full_state_ends_when_space_returns_or_data_is_deleted() {
     use SpaceState::*;
-    for state in [Full, Overdrawn, Aside, LastResort] {
+    for state in [AtLimit, WalOnly, Aside, LastResort] {
         for deletes in [false, true] {
-            let mut cluster = cluster_with_an_overdrawn_follower();
+            let mut cluster = cluster_with_a_wal_only_follower();
             match state {
-                Full => {
+                AtLimit => {
                     cluster.volumes = [(3, cluster.status(3).size_bytes * 22 / 10 + 30_000)].into()
                 }
                 Aside => cluster.churn(80),
@@ -399,7 +399,7 @@ fn every_full_state_ends_when_space_returns_or_data_is_deleted() {
 
 #[test]
 fn a_follower_that_no_snapshot_fits_keeps_storing_entries() {
-    let mut cluster = cluster_with_an_overdrawn_follower();
+    let mut cluster = cluster_with_a_wal_only_follower();
     cluster.churn(20);
     cluster.wait_until_caught_up(3);
     cluster.checkpoint(1);
@@ -411,7 +411,7 @@ fn a_follower_that_no_snapshot_fits_keeps_storing_entries() {
 fn a_member_that_only_its_wal_keeps_full_rejoins_if_it_may_and_is_not_needed() {
     for bits in 0..8 {
         let [may_rejoin, has_peer, data_fits] = [1, 2, 4].map(|it| bits & it != 0);
-        let mut cluster = cluster_with_an_overdrawn_follower();
+        let mut cluster = cluster_with_a_wal_only_follower();
         cluster.churn(80);
         if may_rejoin {
             cluster.node(3).enable_rejoin_for_space();
@@ -469,7 +469,7 @@ fn a_long_wait_for_a_checkpoint_is_reported_without_an_alarm() {
     let status = cluster.node(1).space();
     assert_eq!(
         (status.state, status.shortage),
-        (SpaceState::Stalled, Some(Shortage::Checkpoints))
+        (SpaceState::SlowCheckpoint, Some(Shortage::Checkpoints))
     );
     assert!(status.is_stalled && !cluster.has_alarm(1));
     cluster.volumes = [(1, 3 * SMALL)].into();

@@ -32,7 +32,7 @@ impl super::Node {
 pub(super) struct Purges {
     pub(super) delay: PurgeDelay,
     /// Whether the latest plan for disk space has no room for a delay.
-    pub(super) is_space_short: bool,
+    pub(super) is_space_low: bool,
     applied_bytes: u64,
     /// One element for each checkpoint within the delay, oldest first.
     delayed: VecDeque<DelayedPurge>,
@@ -53,7 +53,7 @@ impl Purges {
     /// Records that only a copy still needs the entries before `before`. Returns the index before
     /// which the WAL can be purged now.
     pub(super) fn schedule(&mut self, now: Time, before: Index) -> Index {
-        if self.delay.bytes == 0 || self.is_space_short {
+        if self.delay.bytes == 0 || self.is_space_low {
             return before;
         }
         self.delayed.push_back(DelayedPurge {

@@ -5,7 +5,7 @@
 
 use crate::files::checkpoint::{self, DATABASE};
 use crate::files::wal;
-use crate::machine::node::space::plan::migration_bytes_min;
+use crate::machine::node::space::plan::{Capacity, migration_bytes_min};
 use crate::machine::replica::DryRun;
 use crate::machine::replica::open::read_file;
 use crate::maintenance::space::SpaceMonitor;
@@ -39,7 +39,7 @@ pub fn check_migration_space<D: Disk + Clone>(
 
 fn missing_space<D: Disk + Clone>(mut disk: D, log: &wal::Options) -> Option<MissingSpace> {
     let space = SpaceMonitor::new(disk.clone(), log.clone()).measure(0)?;
-    let usable_bytes = space.capacity()[0] as u64;
+    let usable_bytes = Capacity::of(&space).checkpoint_volume_bytes as u64;
     let needed = |data| migration_bytes_min(data, space.checkpoint, space.wal_free.is_none());
     // Only a close case is worth reading the files twice.
     if usable_bytes >= needed(space.checkpoint) {

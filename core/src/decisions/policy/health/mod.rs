@@ -37,11 +37,11 @@ const STARTUP_TIMEOUTS: u32 = 5;
 /// A summary of the other members' reports about their disk space.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PeerSpace {
-    /// Whether the other voters that are up and not full form a quorum.
+    /// Whether the other voters that are up and have no disk shortage form a quorum.
     pub(crate) has_quorum_with_room: bool,
-    /// Whether the other voters that are up and not stuck form a quorum.
+    /// Whether the other voters that are up and can free space form a quorum.
     pub(crate) has_quorum_storing: bool,
-    pub(crate) is_any_stuck: bool,
+    pub(crate) is_any_unable_to_free_space: bool,
     pub(crate) leader_data_bytes: Option<u64>,
 }
 
@@ -391,9 +391,9 @@ impl HealthMonitor {
             && leading.is_some_and(|it| it.report.voters > voters.len() as u64);
         let quorum = quorum(voters.len() + usize::from(may_be_promoted));
         PeerSpace {
-            has_quorum_with_room: others().filter(|it| !it.is_full).count() >= quorum,
-            has_quorum_storing: others().filter(|it| !it.is_stuck).count() >= quorum,
-            is_any_stuck: others().any(|it| it.is_stuck),
+            has_quorum_with_room: others().filter(|it| !it.has_disk_shortage).count() >= quorum,
+            has_quorum_storing: others().filter(|it| !it.cannot_free_space).count() >= quorum,
+            is_any_unable_to_free_space: others().any(|it| it.cannot_free_space),
             leader_data_bytes: leader.and_then(|id| space_of(&id)?.data_bytes),
         }
     }
@@ -428,7 +428,7 @@ impl HealthMonitor {
     }
 
     fn has_disk_fault(&self) -> bool {
-        self.is_disk_stalled || self.own.space().is_full || self.is_disk_overdue()
+        self.is_disk_stalled || self.own.space().has_disk_shortage || self.is_disk_overdue()
     }
 
     /// Whether one fsync has run for so long that etcd's followers would most likely have campaigned.

@@ -67,12 +67,12 @@ pub(crate) struct Report {
 /// A member's disk space; see `node/space`.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct SpaceReport {
-    /// Whether the data must stop growing for this member.
+    /// Whether the member is full, or stalled by a slow checkpoint.
     #[prost(bool, tag = "1")]
-    pub(crate) is_full: bool,
-    /// Whether the member can store entries only in the space of its next checkpoint.
+    pub(crate) has_disk_shortage: bool,
+    /// Whether the member is full, and no checkpoint can free space either.
     #[prost(bool, tag = "2")]
-    pub(crate) is_stuck: bool,
+    pub(crate) cannot_free_space: bool,
     /// Whether the member's NOSPACE alarm is due to a shortage.
     #[prost(bool, tag = "3")]
     pub(crate) owns_alarm: bool,
@@ -95,8 +95,8 @@ impl Report {
         let is_slower = |a: u64, b: u64| a >= nanos(SLOW_MIN) && a / SPEEDUP_MIN >= b;
         if !other.can_lead || other.voters != self.voters || other.reachable < self.reachable {
             None
-        } else if self.space().is_full != other.space().is_full {
-            self.space().is_full.then_some(Condition::DiskLow)
+        } else if self.space().has_disk_shortage != other.space().has_disk_shortage {
+            self.space().has_disk_shortage.then_some(Condition::DiskLow)
         } else if other.solid > self.reachable {
             Some(Condition::PartialPartition)
         } else if is_slower(self.quorum_round_trip, other.quorum_round_trip) {

@@ -16,8 +16,8 @@ use crate::machine::node::upkeep::PROPOSAL_RETRY;
 use crate::primitives::types::{MemberId, Time};
 use crate::protocol::interface::{Output, SpaceCommand};
 
-/// A member that is still full keeps its alarm until its peers have had room for this many election
-/// timeouts. After a restart, their reports are missing for a moment.
+/// A member that still has a shortage keeps its alarm until its peers have had room for this many
+/// election timeouts. After a restart, their reports are missing for a moment.
 const SETTLING_TIMEOUTS: u32 = 3;
 
 /// The state of this member's NOSPACE alarm that is not replicated.
@@ -59,7 +59,7 @@ struct Marker {
 enum Proposer {
     #[default]
     Ready,
-    /// The marker should be durable before the alarm is raised. The wait is bounded, because a full
+    /// The marker should be durable before the alarm is raised. The wait is bounded, because the
     /// disk may have no space for the marker.
     AwaitingMarker { until: Time },
     /// A proposal is in flight, and is retried if it has had no effect by then.

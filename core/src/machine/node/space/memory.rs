@@ -12,7 +12,7 @@ use crate::protocol::interface::MemoryPressure;
 
 /// The time that eviction gets after a checkpoint, before the node starts another one.
 const EVICTION_TIME: Duration = Duration::from_secs(1);
-/// The node stops delaying entries, and is full, once nothing has been released for this long.
+/// The node stops delaying entries, and has a shortage, once nothing is released for this long.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The node's reaction to the memory pressure that the driver measures.
@@ -39,7 +39,7 @@ enum Stage {
         progressed_at: Time,
     },
     /// Releasing memory cannot help, or has stopped helping. The member rejects writes.
-    Full,
+    Shortage,
 }
 
 impl MemoryRelief {
@@ -50,7 +50,7 @@ impl MemoryRelief {
         }
     }
 
-    /// Returns whether [`Self::is_full`] or [`Self::holds_entries`] may have changed.
+    /// Returns whether [`Self::has_shortage`] or [`Self::holds_entries`] may have changed.
     pub(super) fn update(&mut self, cx: &Context, checkpoints: &Checkpoints) -> bool {
         let has_pressure_changed = std::mem::take(&mut self.has_pressure_changed);
         if self.pressure == MemoryPressure::None && !has_pressure_changed {
@@ -59,13 +59,13 @@ impl MemoryRelief {
         if checkpoints.is_writing() {
             self.checkpointed_at = cx.now;
         }
-        let was_full = self.is_full();
+        let had_shortage = self.has_shortage();
         self.stage = match self.pressure {
             MemoryPressure::None | MemoryPressure::Releasable => Stage::Normal,
             MemoryPressure::Critical => self.next_critical_stage(cx, checkpoints),
-            MemoryPressure::Exhausted => Stage::Full,
+            MemoryPressure::Exhausted => Stage::Shortage,
         };
-        has_pressure_changed || self.is_full() != was_full
+        has_pressure_changed || self.has_shortage() != had_shortage
     }
 
     /// Returns the stage that follows the current one while the pressure is critical.
@@ -87,12 +87,12 @@ impl MemoryRelief {
                         progressed_at: cx.now,
                     }
                 } else if cx.now.since(progressed_at) >= PROGRESS_TIMEOUT {
-                    Stage::Full
+                    Stage::Shortage
                 } else {
                     self.stage
                 }
             }
-            Stage::Full => Stage::Full,
+            Stage::Shortage => Stage::Shortage,
         }
     }
 
@@ -105,13 +105,13 @@ impl MemoryRelief {
         can_evict && now.since(self.checkpointed_at) >= EVICTION_TIME
     }
 
-    /// Returns whether new entries must wait. A full member accepts entries again, because only
-    /// those can delete keys.
+    /// Returns whether new entries must wait. In a shortage, the member accepts entries again,
+    /// because only entries can delete keys.
     pub(super) fn holds_entries(&self) -> bool {
-        self.pressure == MemoryPressure::Critical && !self.is_full()
+        self.pressure == MemoryPressure::Critical && !self.has_shortage()
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        matches!(self.stage, Stage::Full)
+    pub(super) fn has_shortage(&self) -> bool {
+        matches!(self.stage, Stage::Shortage)
     }
 }

@@ -1,14 +1,24 @@
-//! Carries out the plan for disk space (`plan`), and handles shortages of space or memory.
+//! Keeps a member running when it is short of disk space or memory.
 //!
-//! Each measurement of the disk runs these steps:
+//! Read `plan/mod.rs` first: it explains the model of disk space, including *allowance* and *room*.
+//! This module carries the plan out. Each measurement of the disk runs these steps:
 //!
 //! 1. Make a new [`Plan`], and tell the driver to free the space that the plan needs.
-//! 2. Run one transition of the [`SpaceState`], which sets the *allowance*: the bytes of entries
-//!    that the member accepts until the next measurement. Read `plan/state.rs` first: it lists
-//!    the six states, and the facts that choose between them.
+//! 2. Run one transition of the [`SpaceState`] (`plan/state.rs`). The new state sets the allowance:
+//!    the size of the entries that the member accepts until the next measurement.
 //! 3. Combine the result with the memory pressure (`memory`) into a [`SpaceStatus`].
 //!
-//! The node's background work then raises or clears NOSPACE to match that status (`alarm`).
+//! The node's background work then raises or clears etcd's NOSPACE alarm to match that status
+//! (`alarm`). The alarm makes every member reject the writes that add data.
+//!
+//! Three terms describe a member in trouble:
+//!
+//! - It is *full* if its disk cannot take more data ([`SpaceState::is_full`]). It may still store
+//!   entries, such as deletes.
+//! - It is *stalled* if it has had no disk space for new entries, even deletes, for
+//!   [`STALL_TIMEOUTS`] election timeouts. A stalled member need not be full: it may only be
+//!   waiting for a slow checkpoint.
+//! - It has a [`Shortage`] if its state is not `Normal`, or if it cannot release enough memory.
 
 mod alarm;
 mod memory;
@@ -19,7 +29,7 @@ use quorate_proto::etcdserverpb::AlarmType;
 
 use self::alarm::{Alarm, Severity};
 use self::memory::MemoryRelief;
-use self::plan::{Demand, Facts, Plan, Planner, SpaceState};
+use self::plan::{Demand, Facts, Plan, Planner, SpaceState, floor_bytes};
 use super::Node;
 use super::checkpoints::Advice;
 use super::context::Context;
@@ -29,25 +39,26 @@ use crate::primitives::types::Time;
 use crate::protocol::interface::{DiskSpace, Output, SpaceCommand, StopReason};
 use crate::state::apply::{entry, quota_cost};
 
-/// A member is stalled once it has admitted no entry for this many election timeouts.
+/// A member is stalled once it has had no space for entries for this many election timeouts.
 const STALL_TIMEOUTS: u32 = 3;
 /// A member rejoins once only its own WAL has kept it full for this many election timeouts.
 const REJOIN_TIMEOUTS: u32 = 10;
-/// A member whose checkpoints fail counts as full once its WAL is this many times as large as the
-/// WAL that makes a checkpoint due. Every start replays that WAL.
+/// A member whose checkpoints fail is full once its WAL is this many times the size at which a
+/// checkpoint is normally due. The limit exists because every start replays that WAL.
 const OVERDUE_FACTOR: u64 = 4;
-/// A full member needs room for the data to grow by one part in this many before it recovers, so
-/// that the alarm is not raised and cleared in quick succession.
+/// A full member recovers only once its room is at least its data divided by this number, so that
+/// the alarm is not raised and cleared in quick succession.
 const HYSTERESIS_DIVISOR: u64 = 50;
-/// Slow readers lose the space that they hold once the data can grow by only one part in this many.
+/// Slow readers lose the space that they hold once the room is below the data divided by this
+/// number.
 const RECLAIM_DIVISOR: u64 = 8;
 
-/// The reason why a member cannot take more data.
+/// The resource that a member is short of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shortage {
     /// The data leaves too little free space for the WAL and the next checkpoint.
     Disk,
-    /// Checkpoints fail or stall, so the WAL cannot be purged.
+    /// Checkpoints fail or are too slow, so the WAL cannot be purged.
     Checkpoints,
     /// Memory is near its limit, and neither eviction nor a checkpoint releases enough.
     Memory,
@@ -58,11 +69,11 @@ pub enum Shortage {
 pub struct SpaceStatus {
     /// The state of the disk space.
     pub state: SpaceState,
-    /// The reason why this member cannot take more data, if there is one.
+    /// The resource that this member is short of, if there is one.
     pub shortage: Option<Shortage>,
     /// Whether the member rejects the requests that add data.
     pub rejects_writes: bool,
-    /// Whether even deletes have been waiting for disk space for several election timeouts.
+    /// Whether the member has had no disk space for new entries for several election timeouts.
     pub is_stalled: bool,
     /// How much the data can grow before the member is full. `None` if the space is unknown.
     pub room_bytes: Option<u64>,
@@ -78,8 +89,8 @@ pub(super) struct Space {
     planner: Planner,
     /// The latest plan, or `None` if the driver measures nothing.
     plan: Option<Plan>,
-    /// When the allowance last had room for an entry.
-    admitted_at: Time,
+    /// When the member last had disk space for new entries.
+    had_space_at: Time,
     /// When the member last replaced or purged a file.
     replaced_at: Time,
     rejoin: Rejoin,
@@ -136,25 +147,25 @@ impl Node {
         let peers = self.peer_space();
         let demand = self.demand(peers);
         // A second snapshot waits for the first, and could hold the space that installing it needs.
-        if self.cx.consensus.is_restoring() && !self.space.planner.fits(demand.data) {
+        if self.cx.consensus.is_restoring() && !self.space.planner.fits_now(demand.data_bytes) {
             self.snapshots.discard_incoming(&mut self.cx);
         }
 
         let plan = self.space.planner.plan(demand);
         let previous_plan = self.space.plan.replace(plan);
         if previous_plan.is_none() {
-            self.space.admitted_at = self.cx.now;
+            self.space.had_space_at = self.cx.now;
         }
-        self.purge_wal_if_short(plan, measured);
+        self.purge_wal_if_space_is_low(plan, measured);
         self.delete_expendable_files(plan, previous_plan, measured);
         self.reclaim_from_slow_readers(plan, demand);
         self.update_space_status(peers);
         self.space.rejoin_if_trapped(&mut self.cx, plan, peers);
     }
 
-    fn purge_wal_if_short(&mut self, plan: Plan, measured: DiskSpace) {
-        self.checkpoints.purges.is_space_short = plan.is_short;
-        if plan.is_short && measured.closed_segments > 0 {
+    fn purge_wal_if_space_is_low(&mut self, plan: Plan, measured: DiskSpace) {
+        self.checkpoints.purges.is_space_low = plan.is_space_low;
+        if plan.is_space_low && measured.closed_segments > 0 {
             let is_purging = self.checkpoints.purge_covered_wal(&mut self.cx);
             if is_purging {
                 self.space.on_files_replaced(&self.cx);
@@ -162,7 +173,7 @@ impl Node {
         }
     }
 
-    /// Gives up the preallocated WAL segment, the optional files and the spools, as far as `plan`
+    /// Deletes the spare WAL segment, the optional files and the spools, as far as `plan`
     /// needs their space. Preallocation resumes once a plan no longer does.
     fn delete_expendable_files(
         &mut self,
@@ -170,15 +181,15 @@ impl Node {
         previous_plan: Option<Plan>,
         measured: DiskSpace,
     ) {
-        let preallocates = !plan.drops_spare;
-        let was_preallocating = previous_plan.is_none_or(|it| !it.drops_spare);
+        let preallocates = !plan.deletes_spare_segment;
+        let was_preallocating = previous_plan.is_none_or(|it| !it.deletes_spare_segment);
         if preallocates != was_preallocating {
             self.emit_space_command(SpaceCommand::Preallocate(preallocates));
         }
-        if plan.is_short && measured.optional > 0 {
+        if plan.is_space_low && measured.optional > 0 {
             self.emit_space_command(SpaceCommand::DeleteOptionalFiles);
         }
-        if plan.drops_spools {
+        if plan.deletes_spools {
             self.emit_space_command(SpaceCommand::DeleteSpools);
         }
     }
@@ -186,13 +197,13 @@ impl Node {
     /// When little room is left, cancels the readers that keep replaced files open or that block a
     /// compaction.
     fn reclaim_from_slow_readers(&mut self, plan: Plan, demand: Demand) {
-        let room_min = (demand.data / RECLAIM_DIVISOR) as i64;
+        let room_bytes_min = (demand.data_bytes / RECLAIM_DIVISOR) as i64;
         let if_files_stay = self.space.planner.plan_without_releases(demand);
-        if if_files_stay.room < room_min || if_files_stay.allowance == 0 {
+        if if_files_stay.room_bytes < room_bytes_min || if_files_stay.allowance_bytes == 0 {
             let checkpoint = self.checkpoints.durable_index();
             self.emit_space_command(SpaceCommand::ReleaseReplacedFiles(checkpoint));
         }
-        if plan.room < room_min && self.cx.state.store.is_compaction_blocked() {
+        if plan.room_bytes < room_bytes_min && self.cx.state.store.is_compaction_blocked() {
             self.emit_space_command(SpaceCommand::ReleaseHistory);
         }
     }
@@ -231,17 +242,19 @@ impl Node {
         if space.memory.holds_entries() {
             status.allowance_bytes = 0;
         }
-        let wal_limit = space.plan.map_or(u64::MAX, |plan| plan.wal_limit);
-        cx.consensus.set_intake(status.allowance_bytes, wal_limit);
+        let wal_limit_bytes = space.plan.map_or(u64::MAX, |plan| plan.wal_limit_bytes);
+        cx.consensus
+            .set_intake(status.allowance_bytes, wal_limit_bytes);
 
         space.needs_alarm = status.state.needs_alarm(peers.has_quorum_with_room)
             && cx.consensus.is_voter(cx.config.member);
-        if space.memory.is_full() {
+        if space.memory.has_shortage() {
             status.shortage = Some(Shortage::Memory);
             space.needs_alarm = true;
         }
         // A write that the alarm rejects when it is applied still takes space in every WAL.
-        let protects_peer = peers.is_any_stuck && cx.state.has_alarm(AlarmType::Nospace);
+        let protects_peer =
+            peers.is_any_unable_to_free_space && cx.state.has_alarm(AlarmType::Nospace);
         status.rejects_writes = space.needs_alarm || protects_peer;
         space.status = status;
     }
@@ -250,48 +263,56 @@ impl Node {
     /// implies. The caller adds memory pressure and `rejects_writes`.
     fn advance_disk_state(&mut self, plan: Plan, peers: PeerSpace) -> SpaceStatus {
         let demand = self.demand(peers);
-        let is_data_at_limit = self.space.is_data_at_limit(plan, demand);
         let facts = self.disk_facts(plan, demand, peers);
         let state = self.space.status.state.next(facts);
-        let allowance = self.allowance_in(state, plan, demand);
+        let allowance_bytes = self.allowance_bytes_in(state, plan, demand);
+        let shortage = self.disk_shortage(state, plan, demand);
 
         let space = &mut self.space;
         let disk = space.planner.space;
-        let admits_entries = allowance > 0 && plan.wal_limit >= disk.floor() as u64;
-        if admits_entries {
-            space.admitted_at = self.cx.now;
+        let fits_largest_request = plan.wal_limit_bytes >= floor_bytes(&disk) as u64;
+        let has_space = allowance_bytes > 0 && fits_largest_request;
+        if has_space {
+            space.had_space_at = self.cx.now;
         }
-        let snapshot_fits = demand.leader_data.is_some_and(|bytes| bytes < disk.free);
+        let snapshot_fits = demand
+            .leader_data_bytes
+            .is_some_and(|bytes| bytes < disk.free);
         space.wants_snapshot = state == SpaceState::Aside && snapshot_fits;
 
-        // Otherwise, a member that is not in the normal state has checkpoints that keep failing.
-        let is_volume_too_small = match state {
-            SpaceState::Normal | SpaceState::Stalled => false,
-            SpaceState::Full => is_data_at_limit,
-            SpaceState::Overdrawn | SpaceState::Aside | SpaceState::LastResort => {
-                is_data_at_limit || !plan.will_fit || !self.checkpoints.keeps_failing()
-            }
-        };
-        let shortage = if state == SpaceState::Normal {
-            None
-        } else if is_volume_too_small {
-            Some(Shortage::Disk)
-        } else {
-            Some(Shortage::Checkpoints)
-        };
-        let room = if is_volume_too_small {
+        let room_bytes = if shortage == Some(Shortage::Disk) {
             0
         } else {
-            plan.room.max(0)
+            plan.room_bytes.max(0) as u64
         };
         SpaceStatus {
             state,
             shortage,
             rejects_writes: false,
-            is_stalled: !admits_entries && space.is_admission_overdue(&self.cx),
-            room_bytes: Some(room as u64),
-            allowance_bytes: allowance.min(plan.wal_limit),
-            spool_bytes: Some(plan.spool_room),
+            is_stalled: !has_space && space.is_stalled(&self.cx),
+            room_bytes: Some(room_bytes),
+            allowance_bytes: allowance_bytes.min(plan.wal_limit_bytes),
+            spool_bytes: Some(plan.spool_growth_bytes),
+        }
+    }
+
+    /// Returns why the member enters `state`: because its volume is too small, or because of its
+    /// checkpoints.
+    fn disk_shortage(&self, state: SpaceState, plan: Plan, demand: Demand) -> Option<Shortage> {
+        let is_data_at_limit = self.space.is_data_at_limit(plan, demand);
+        let is_volume_too_small = match state {
+            SpaceState::Normal => return None,
+            SpaceState::SlowCheckpoint => false,
+            SpaceState::AtLimit => is_data_at_limit,
+            SpaceState::WalOnly | SpaceState::Aside | SpaceState::LastResort => {
+                let fits_but_fails = plan.checkpoint_will_fit && self.checkpoints.keeps_failing();
+                is_data_at_limit || !fits_but_fails
+            }
+        };
+        if is_volume_too_small {
+            Some(Shortage::Disk)
+        } else {
+            Some(Shortage::Checkpoints)
         }
     }
 
@@ -301,66 +322,66 @@ impl Node {
         let space = &self.space;
 
         let checkpoints_fail = self.checkpoints.keeps_failing();
-        let checkpoint_due_bytes = demand.data.max(cx.config.checkpoint_bytes_min);
+        let checkpoint_due_bytes = demand.data_bytes.max(cx.config.checkpoint_bytes_min);
         let wal_bytes = space.planner.space.closed_segments;
         let is_wal_overdue = checkpoints_fail && wal_bytes / OVERDUE_FACTOR > checkpoint_due_bytes;
         let checkpoint_will_start = plan.wants_checkpoint && !checkpoints_fail;
 
-        let was_replacing = space.planner.was_replacing(cx.now);
-        let progressed_at = space.admitted_at.max(space.replaced_at);
+        let awaits_release = space.planner.awaits_release(cx.now);
+        let progressed_at = space.had_space_at.max(space.replaced_at);
         let has_recent_progress = cx.now.since(progressed_at) < cx.config.election_timeout();
-        let has_no_allowance = space.status.allowance_bytes == 0 && plan.allowance == 0;
+        let has_no_allowance = space.status.allowance_bytes == 0 && plan.allowance_bytes == 0;
 
         let is_needed = !peers.has_quorum_storing;
         crate::museum::failpoint!(NeededAside if is_needed => let is_needed = false);
         Facts {
-            is_outgrown: space.is_data_at_limit(plan, demand) || is_wal_overdue,
-            is_shrinking: was_replacing && cx.state.store.is_compacting(),
-            can_store_or_checkpoint: plan.allowance > 0
+            is_at_limit: space.is_data_at_limit(plan, demand) || is_wal_overdue,
+            is_shrinking: awaits_release && cx.state.store.is_compacting(),
+            can_store_or_checkpoint: plan.allowance_bytes > 0
                 || self.checkpoints.is_writing()
                 || checkpoint_will_start,
-            is_purging: was_replacing && has_recent_progress,
-            can_overdraw: space.planner.overdraft(demand) > 0,
-            is_stalled: space.is_admission_overdue(cx) && has_no_allowance,
+            is_purging: awaits_release && has_recent_progress,
+            has_wal_only_allowance: space.planner.wal_only_allowance_bytes(demand) > 0,
+            stays_stalled: space.is_stalled(cx) && has_no_allowance,
             is_leader: cx.consensus.is_leader(),
             is_needed,
         }
     }
 
     /// Returns the bytes of entries that a member in `state` accepts, before the WAL's own limit.
-    fn allowance_in(&self, state: SpaceState, plan: Plan, demand: Demand) -> u64 {
+    fn allowance_bytes_in(&self, state: SpaceState, plan: Plan, demand: Demand) -> u64 {
         match state {
-            SpaceState::Normal | SpaceState::Stalled | SpaceState::Full => {
+            SpaceState::Normal | SpaceState::SlowCheckpoint | SpaceState::AtLimit => {
                 // A segment is purged only by a checkpoint that reaches into the next one, so that
                 // checkpoint may need one more entry. Any allowance above zero admits an entry.
                 let checkpoint_needs_entry = plan.wants_checkpoint
                     && self.checkpoints.is_current(&self.cx)
                     && !awaits_commit(&self.cx);
                 if checkpoint_needs_entry {
-                    plan.allowance.max(1)
+                    plan.allowance_bytes.max(1)
                 } else {
-                    plan.allowance
+                    plan.allowance_bytes
                 }
             }
-            SpaceState::Overdrawn => self.space.planner.overdraft(demand),
+            SpaceState::WalOnly => self.space.planner.wal_only_allowance_bytes(demand),
             SpaceState::Aside => 0,
-            SpaceState::LastResort => self.space.planner.last_resort(demand),
+            SpaceState::LastResort => self.space.planner.last_resort_allowance_bytes(demand),
         }
     }
 
     /// Collects the sizes that the planner must find space for.
     fn demand(&self, peers: PeerSpace) -> Demand {
-        let data = self.cx.state.size_bytes();
+        let data_bytes = self.cx.state.size_bytes();
         let checkpoints = &self.checkpoints;
         Demand {
-            data,
-            leader_data: peers.leader_data_bytes,
-            writing: checkpoints.writing_bytes(),
-            shrinkage: checkpoints.shrinkage(self.space.planner.space.checkpoint, data),
+            data_bytes,
+            leader_data_bytes: peers.leader_data_bytes,
+            writing_bytes: checkpoints.writing_bytes(),
+            shrinkage_bytes: checkpoints.shrinkage(self.space.planner.space.checkpoint, data_bytes),
             serves_snapshot: self
                 .snapshots
                 .is_serving(checkpoints.durable_index(), self.cx.now),
-            rejected: self.space.rejected_bytes,
+            rejected_bytes: self.space.rejected_bytes,
         }
     }
 
@@ -398,17 +419,17 @@ impl Space {
 
     /// Returns whether the data has reached its limit. A full member needs a margin to recover.
     fn is_data_at_limit(&self, plan: Plan, demand: Demand) -> bool {
-        let room_min = if self.status.state.is_full() {
-            (demand.data / HYSTERESIS_DIVISOR) as i64
+        let room_bytes_min = if self.status.state.is_full() {
+            (demand.data_bytes / HYSTERESIS_DIVISOR) as i64
         } else {
             0
         };
-        plan.room < room_min
+        plan.room_bytes < room_bytes_min
     }
 
-    /// Returns whether no entry has fitted for [`STALL_TIMEOUTS`] election timeouts.
-    fn is_admission_overdue(&self, cx: &Context) -> bool {
-        cx.now.since(self.admitted_at) >= cx.config.election_timeout() * STALL_TIMEOUTS
+    /// Returns whether entries have had no space for [`STALL_TIMEOUTS`] election timeouts.
+    fn is_stalled(&self, cx: &Context) -> bool {
+        cx.now.since(self.had_space_at) >= cx.config.election_timeout() * STALL_TIMEOUTS
     }
 
     fn severity(&self) -> Severity {
@@ -439,19 +460,19 @@ impl Space {
     /// If neither a checkpoint nor a snapshot fits, the WAL can never be purged.
     fn is_trapped(&self, plan: Plan, peers: PeerSpace) -> bool {
         // In the last resort, the quorum needs this member.
-        let is_dispensable = matches!(self.status.state, SpaceState::Overdrawn | SpaceState::Aside);
-        if !is_dispensable || plan.will_fit || !peers.has_quorum_with_room {
+        let is_dispensable = matches!(self.status.state, SpaceState::WalOnly | SpaceState::Aside);
+        if !is_dispensable || plan.checkpoint_will_fit || !peers.has_quorum_with_room {
             return false;
         }
-        let Some(leader_data) = peers.leader_data_bytes else {
+        let Some(leader_data_bytes) = peers.leader_data_bytes else {
             return false;
         };
         let after_rejoin = Demand {
-            data: leader_data,
+            data_bytes: leader_data_bytes,
             ..Demand::default()
         };
-        let snapshot_fits_now = self.planner.fits(leader_data);
-        !snapshot_fits_now && self.planner.plan(after_rejoin).room >= 0
+        let snapshot_fits_now = self.planner.fits_now(leader_data_bytes);
+        !snapshot_fits_now && self.planner.plan(after_rejoin).room_bytes >= 0
     }
 
     /// Returns whether to reject the encoded request `data`, because it adds data.
@@ -467,15 +488,16 @@ impl Space {
     pub(super) fn advice(&self, cx: &Context) -> Advice {
         let plan = self.plan.unwrap_or_default();
         let store = &cx.state.store;
-        let data = cx.state.size_bytes();
+        let data_bytes = cx.state.size_bytes();
         let is_shrinking = store.is_compacting() && !store.is_compaction_blocked();
-        let may_fit_later = !self.status.state.is_stuck() || plan.will_fit || is_shrinking;
-        if self.plan.is_none() || self.planner.fits(data) {
+        let may_fit_later =
+            !self.status.state.cannot_free_space() || plan.checkpoint_will_fit || is_shrinking;
+        if self.plan.is_none() || self.planner.fits_now(data_bytes) {
             let is_needed = plan.wants_checkpoint || self.memory.wants_checkpoint(cx.now);
             Advice::Fits { is_needed }
         } else if may_fit_later {
             Advice::Wait
-        } else if self.planner.barely_fits(data) {
+        } else if self.planner.barely_fits_now(data_bytes) {
             Advice::OnRequest
         } else {
             Advice::Refuse
@@ -486,7 +508,7 @@ impl Space {
         let status = self.status;
         assert_eq!(
             status.shortage.is_some(),
-            self.memory.is_full() || status.state != SpaceState::Normal,
+            self.memory.has_shortage() || status.state != SpaceState::Normal,
             "status_shows_the_shortage"
         );
         if self.needs_alarm {
@@ -503,8 +525,8 @@ impl Space {
     /// Returns the part of this member's health report that concerns disk space.
     pub(super) fn report(&self, cx: &Context) -> SpaceReport {
         SpaceReport {
-            is_full: self.status.state != SpaceState::Normal,
-            is_stuck: self.status.state.is_stuck(),
+            has_disk_shortage: self.status.state != SpaceState::Normal,
+            cannot_free_space: self.status.state.cannot_free_space(),
             owns_alarm: self.alarm.is_owned() && (self.needs_alarm || alarm::is_raised(cx)),
             data_bytes: cx.consensus.is_leader().then(|| cx.state.size_bytes()),
             wants_snapshot: self.wants_snapshot,
