@@ -41,32 +41,33 @@ impl Consensus {
         self.raw.raft.state == StateRole::PreCandidate
     }
 
-    /// Returns whether to drop `message`, because it is a pre-vote of a worse candidate.
+    /// Breaks the tie if `message` is a pre-vote request that competes with this member's own. The
+    /// member yields to a better candidate, and returns the request for raft-rs to grant. Against a
+    /// worse one, it campaigns again and drops the request. Other messages are returned unchanged.
     ///
     /// The followers of a dead leader all campaign at once, which would split the vote. They yield
     /// to the most recent log, and then to the highest ID. This rule expires, because the best
     /// candidate may be unable to win.
-    pub(super) fn wins_tie_break(&mut self, message: &Message) -> bool {
+    pub(super) fn break_pre_vote_tie(&mut self, message: Message) -> Option<Message> {
         let raft = &mut self.raw.raft;
-        if self.now >= self.tie_break_until
-            || raft.state != StateRole::PreCandidate
-            || message.get_msg_type() != MessageType::MsgRequestPreVote
-            || message.term != raft.term + 1
-        {
-            return false;
+        let is_tie = self.now < self.tie_break_until
+            && raft.state == StateRole::PreCandidate
+            && message.get_msg_type() == MessageType::MsgRequestPreVote
+            && message.term == raft.term + 1;
+        if !is_tie {
+            return Some(message);
         }
-        let own = (
-            raft.raft_log.last_term(),
-            raft.raft_log.last_index(),
-            self.member,
-        );
-        if (message.log_term, message.index, message.from) > own {
+        let log = &raft.raft_log;
+        let own_rank = (log.last_term(), log.last_index(), self.member);
+        let sender_rank = (message.log_term, message.index, message.from);
+        if sender_rank > own_rank {
             raft.become_follower(raft.term, raft::INVALID_ID);
-            return false;
+            Some(message)
+        } else {
+            // The sender may have ignored the first request, while it still had a leader.
+            self.campaign();
+            None
         }
-        // The sender may have ignored the first request, while it still had a leader.
-        self.campaign();
-        true
     }
 
     /// Returns whether `message` grants a pre-vote for a term that this member has reached since.

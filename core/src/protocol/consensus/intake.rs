@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use raft::eraftpb::{Entry, Message, MessageType};
+use raft::eraftpb::{Entry, Message};
 
 use super::Consensus;
 use crate::primitives::types::WriteNumber;
@@ -92,6 +92,12 @@ impl Consensus {
         payloads.take_while(fits).count()
     }
 
+    /// Returns whether not even an empty entry may enter the log.
+    pub(super) fn is_intake_closed(&self) -> bool {
+        let empty_payload_bytes = 0;
+        self.admissible(std::iter::once(empty_payload_bytes)) == 0
+    }
+
     /// Moves the entries that may not enter the log yet from `message` to a copy of it.
     pub(super) fn split_excess(&self, message: &mut Message) -> Option<Message> {
         let count = self.admissible(message.entries.iter().map(|it| it.data.len()));
@@ -105,10 +111,10 @@ impl Consensus {
         Some(excess)
     }
 
-    /// Shortens an append to the entries that may enter the log. Returns `false` if none may.
-    pub(super) fn admit_append(&self, message: &mut Message) -> bool {
-        if message.get_msg_type() != MessageType::MsgAppend || message.entries.is_empty() {
-            return true;
+    /// Shortens an append to the entries that may enter the log. Drops it if none may.
+    pub(super) fn trim_append(&self, mut message: Message) -> Option<Message> {
+        if message.entries.is_empty() {
+            return Some(message);
         }
         // Entries that the log already has take no space. If their acknowledgment was lost, this
         // member learns of their commit only after it has repeated it.
@@ -118,6 +124,6 @@ impl Consensus {
         let new = message.entries.iter().skip(known).map(|it| it.data.len());
         let count = known + self.admissible(new);
         message.entries.truncate(count);
-        count > 0
+        (count > 0).then_some(message)
     }
 }

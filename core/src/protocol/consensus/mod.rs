@@ -353,54 +353,67 @@ impl Consensus {
             }
             _ => message,
         };
-        let mut message = convert::message_in(message)?;
-        if self.drops_for_lack_of_buffer(&message)
-            || self.wins_tie_break(&message)
-            || self.is_stale_pre_vote(&message)
-            || !self.admit_append(&mut message)
-        {
-            return Ok(());
+        let message = convert::message_in(message)?;
+        if let Some(message) = self.intercept(message) {
+            self.pass_to_raft(message);
         }
+        Ok(())
+    }
+
+    /// Drops, defers or adjusts a message that raft-rs must not get as it is. Returns the part that
+    /// raft-rs gets now, if there is one.
+    fn intercept(&mut self, message: eraftpb::Message) -> Option<eraftpb::Message> {
         let kind = message.get_msg_type();
-        failpoint!(PreVoteDropped if kind == MessageType::MsgRequestPreVote && message.term != self.raw.raft.term + 1 => return Ok(()));
-        let is_timeout_during_restore = kind == MessageType::MsgTimeoutNow && self.is_restoring();
-        if kind == MessageType::MsgSnapshot || is_timeout_during_restore {
-            return Ok(());
+        // This comes first, so that a member whose disk hangs does not campaign in a tie.
+        let message = self.drop_if_buffer_is_full(message)?;
+        let message = self.break_pre_vote_tie(message)?;
+        failpoint!(PreVoteDropped if kind == MessageType::MsgRequestPreVote && message.term != self.raw.raft.term + 1 => return None);
+        // A sole voter needs no peer, so a sender outside its configuration must not depose it.
+        let is_sender_known = self.raw.raft.prs().get(message.from).is_some();
+        if !is_sender_known && self.is_single_voter() {
+            return None;
         }
-        if self.is_single_voter() && self.raw.raft.prs().get(message.from).is_none() {
-            return Ok(());
-        }
-        let is_for_a_leader = matches!(
-            kind,
+        match kind {
+            // A snapshot arrives together with its file, through `receive_snapshot`.
+            MessageType::MsgSnapshot => None,
+            // raft-rs would panic if it campaigned while a snapshot is being installed.
+            MessageType::MsgTimeoutNow if self.is_restoring() => None,
+            MessageType::MsgRequestPreVoteResponse if self.is_stale_pre_vote(&message) => None,
+            MessageType::MsgAppend => self.trim_append(message),
+            // A removed leader must neither commit entries nor serve reads.
             MessageType::MsgAppendResponse | MessageType::MsgReadIndex
-        );
-        if is_for_a_leader && self.is_removed_leader() {
-            return Ok(());
+                if self.is_removed_leader() =>
+            {
+                None
+            }
+            MessageType::MsgAppendResponse => self.filter_stale_rejection(message),
+            MessageType::MsgReadIndex if self.is_leader() && !self.has_committed_in_term() => {
+                self.deferred_reads.push(message);
+                None
+            }
+            MessageType::MsgPropose => self.hold_forwarded_proposal(message),
+            _ => Some(message),
         }
-        let is_read = kind == MessageType::MsgReadIndex;
-        if is_read && self.is_leader() && !self.has_committed_in_term() {
-            self.deferred_reads.push(message);
-            return Ok(());
-        }
-        let message = self.hold_forwarded_proposal(message);
-        let Some(message) = message.and_then(|message| self.filter_stale_rejection(message)) else {
-            return Ok(());
-        };
+    }
+
+    /// Passes a message to raft-rs, unless it is a ReadIndex request that needs no further
+    /// confirmation.
+    fn pass_to_raft(&mut self, message: eraftpb::Message) {
+        let kind = message.get_msg_type();
         failpoint!(let message = hook consensus::on_message(&mut self.raw.raft, message));
         let message = self.with_unique_context(message);
+        let message = self.serve_confirmed_read(message);
         // raft-rs can reject the message, for example because it drops a proposal or does not know
         // the sender. No error is sent back. The sender recovers in the same way as from a lost
         // message.
-        let message = self.serve_confirmed_read(message);
         let is_accepted = message.is_some_and(|it| self.step_message(it));
         if is_accepted && kind == MessageType::MsgPropose {
             self.on_proposed();
         }
-        if is_read || kind == MessageType::MsgPropose {
+        if matches!(kind, MessageType::MsgPropose | MessageType::MsgReadIndex) {
             self.on_forwarded();
         }
         self.reseed();
-        Ok(())
     }
 
     /// Starts a ReadIndex request. The request can be lost, in which case it gets no response.

@@ -157,27 +157,34 @@ impl Consensus {
 
     /// Whether committed entries must wait for the disk. Call this after the last [`Self::step`].
     pub(crate) fn waits_for_disk(&self) -> bool {
-        let lacks_space = self.admissible([0].into_iter()) == 0;
-        self.bypass_from() == Time::NEVER || self.has_withheld_entries() || lacks_space
+        let cannot_bypass = self.bypass_from() == Time::NEVER;
+        // An entry must enter the log before it can be applied early.
+        cannot_bypass || self.has_withheld_entries() || self.is_intake_closed()
     }
 
-    /// Returns whether to drop `message`, because it would add to the memory that waits for a hung
-    /// disk. A leader must keep running, so that it can transfer leadership. A follower keeps track
-    /// of its leader, to which it forwards lease renewals.
-    pub(super) fn drops_for_lack_of_buffer(&mut self, message: &Message) -> bool {
-        let is_full = self.is_adaptive
+    /// Bounds the memory that waits for a hung disk. Above [`UNSYNCED_BYTES_MAX`], the member drops
+    /// its messages, because each response would be buffered until the disk recovers.
+    ///
+    /// There are two exceptions. A leader keeps running, so that it can transfer leadership. A
+    /// follower still tracks its leader by heartbeats, because it forwards lease renewals to it.
+    pub(super) fn drop_if_buffer_is_full(&mut self, message: Message) -> Option<Message> {
+        let is_buffer_full = self.is_adaptive
             && self.writes.unsynced_bytes() > UNSYNCED_BYTES_MAX.get()
-            && self.is_disk_hung()
-            && !self.is_leader();
+            && self.is_disk_hung();
+        if !is_buffer_full || self.is_leader() {
+            return Some(message);
+        }
+        if message.get_msg_type() != MessageType::MsgHeartbeat {
+            return None;
+        }
         let raft = &mut self.raw.raft;
-        if !is_full || message.get_msg_type() != MessageType::MsgHeartbeat {
-            return is_full;
+        if message.from == raft.leader_id && message.term == raft.term {
+            // The known leader is alive. Only the election timer needs to learn that.
+            raft.election_elapsed = 0;
+            return None;
         }
-        if (message.from, message.term) != (raft.leader_id, raft.term) {
-            return message.term < raft.term;
-        }
-        raft.election_elapsed = 0;
-        true
+        let is_from_new_leader = message.term >= raft.term;
+        is_from_new_leader.then_some(message)
     }
 
     /// Prepares a receipt for the last append response among the `held` messages.
