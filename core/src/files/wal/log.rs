@@ -58,10 +58,10 @@ pub(crate) struct EntryIndex {
 struct Base {
     index: Index,
     term: Term,
-    /// Whether the next entry must have index `index + 1`. This is false if older WAL segments were
-    /// purged. In that case, the first remaining segment can start with an old snapshot record, and
-    /// the entries that directly followed that snapshot can be missing.
-    contiguous: bool,
+    /// Whether the next entry may have a higher index than `index + 1`. After a purge, the first
+    /// remaining segment can start with an old snapshot record, while the entries that directly
+    /// followed that snapshot are gone.
+    allows_gap: bool,
 }
 
 /// The reason why an entry cannot be appended.
@@ -134,7 +134,7 @@ impl EntryIndex {
             if index <= base.index {
                 return Ok(()); // The log starts after this entry.
             }
-            if base.contiguous && index > base.index.next() {
+            if !base.allows_gap && index > base.index.next() {
                 return Err(Misplaced::Gap(base.index));
             }
         } else if !self.spans.is_empty() && index > last.next() {
@@ -175,15 +175,17 @@ impl EntryIndex {
 
     /// Discards all entries and restarts the log after the snapshot at `index` and `term`.
     pub(super) fn reset(&mut self, index: Index, term: Term) {
-        // Decide whether the next entry must directly follow the snapshot. If the WAL begins with a
-        // snapshot record at a nonzero index, older WAL segments have been purged. The entries
-        // right after the snapshot may have been purged with them, so a gap is allowed in that
-        // case.
-        let has_history = index == Index(0) || self.base.is_some() || !self.spans.is_empty();
+        let allows_gap = match self.base {
+            // A further snapshot record does not show whether segments were purged.
+            Some(base) => base.allows_gap,
+            // A complete WAL starts with a snapshot record at index 0. If its first record is a
+            // later snapshot, older segments were purged.
+            None => self.spans.is_empty() && index > Index(0),
+        };
         self.base = Some(Base {
             index,
             term,
-            contiguous: has_history && self.base.is_none_or(|base| base.contiguous),
+            allows_gap,
         });
         self.spans.clear();
     }
@@ -194,7 +196,7 @@ impl EntryIndex {
         self.base = Some(Base {
             index,
             term,
-            contiguous: true,
+            allows_gap: false,
         });
     }
 
@@ -207,7 +209,7 @@ impl EntryIndex {
             self.base = Some(Base {
                 index: purged.last,
                 term: purged.term,
-                contiguous: true,
+                allows_gap: false,
             });
         }
     }
