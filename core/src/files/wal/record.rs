@@ -17,7 +17,8 @@
 //!
 //! The checksum is the CRC-32C of the data of *all* records since the WAL was created, including
 //! the current one. It covers neither the type nor the length, so the decoder also checks that the
-//! data has the exact shape of its type: a bit flip cannot turn an entry into a hard state. A CRC
+//! data has the exact shape of its type: a bit flip cannot turn an entry into a hard state. The
+//! decoder leaves metadata opaque, and the recovery scan checks its position and content. A CRC
 //! record carries only the running CRC. It is the first record of each segment, and the first
 //! record after each sync (see the [`wal`](super) module).
 
@@ -330,8 +331,11 @@ mod tests {
     use quorate_proto::raftpb::{ConfChange, ConfChangeType, ConfState};
 
     use super::super::frame::ParsedFrame;
+    use super::super::scan::{Scan, Tail};
+    use super::super::segment::Segment;
     use super::super::tests::decode_all;
     use super::*;
+    use crate::primitives::disk::Content;
     use crate::primitives::types::{Index, Term};
     use crate::testing::hex;
 
@@ -462,8 +466,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn bit_flip_never_silently_changes_a_record() {
+    /// Returns a valid segment with every type of record, and every encoding of an empty entry.
+    fn segment_with_all_records() -> Vec<u8> {
         let mut encoder = Encoder::new(0);
         encoder.crc_record();
         let metadata = Metadata {
@@ -473,38 +477,57 @@ mod tests {
         encoder.metadata(&metadata.encode_to_vec());
         encoder.snapshot(&snapshot(0, 0, vec![]));
         for term in 1..8 {
-            let empty = |r#type| Entry {
+            let last = 3 * term;
+            let empty = |r#type, index| Entry {
                 r#type,
                 term,
-                index: 2 * term,
+                index,
                 data: None,
             };
-            encoder.entry(&empty(None));
-            encoder.entry(&Entry::normal(term, 2 * term + 1, Bytes::from_static(b"x")));
+            encoder.crc_record();
+            encoder.entry(&empty(None, last - 2));
+            encoder.entry(&Entry::normal(term, last - 1, Bytes::from_static(b"x")));
             // The empty entry that starts a term, as etcd 3.6 encodes it.
-            encoder.entry(&empty(Some(0)));
+            encoder.entry(&empty(Some(0), last));
             encoder.hard_state(&HardState {
                 term,
                 vote: MEMBER,
-                commit: term,
+                commit: last,
             });
-            encoder.snapshot(&snapshot(term, term, vec![MEMBER]));
+            encoder.snapshot(&snapshot(last, term, vec![MEMBER]));
         }
-        let good = encoder.frames().to_vec();
-        let contents = decode_all(&good).unwrap();
+        encoder.frames().to_vec()
+    }
+
+    /// Scans `bytes` as recovery scans a closed segment, which cannot end in a torn write.
+    fn scan_closed_segment(bytes: &[u8]) -> Result<Tail, WalError> {
+        let segment = Segment {
+            sequence: 0,
+            first: Index(0),
+            path: "segment".to_owned(),
+            file: (),
+            length: bytes.len() as u64,
+            cached: None,
+        };
+        let mut content = Content::from(Bytes::copy_from_slice(bytes));
+        let is_last = false;
+        Scan::default().add_segment(&segment, &mut content, is_last)
+    }
+
+    /// The checksum covers neither a record's type nor its length. The decoder detects most such
+    /// flips. Only the scan detects a record that turns into metadata or back, or an early end.
+    #[test]
+    fn bit_flip_never_silently_changes_a_record() {
+        let good = segment_with_all_records();
+        scan_closed_segment(&good).unwrap();
+        let records = decode_all(&good).unwrap();
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            let Ok(read) = decode_all(&bad) else {
-                continue;
-            };
-            for (index, (read, content)) in read.iter().zip(&contents).enumerate() {
-                let metadata_as_snapshot = matches!(content, RecordBody::Metadata(_))
-                    || matches!(read, RecordBody::Metadata(_));
-                assert!(
-                    read == content || metadata_as_snapshot,
-                    "bit {bit}: record {index} became {read:?}"
-                );
+            match scan_closed_segment(&bad) {
+                Err(WalError::Damaged(_)) => {}
+                Err(error) => panic!("bit {bit}: {error}"),
+                Ok(_) => assert_eq!(decode_all(&bad).unwrap(), records, "bit {bit}"),
             }
         }
     }
