@@ -32,7 +32,7 @@ pub(crate) use self::backup::is_backup_failing;
 pub(crate) use self::certificates::check_own_certificates;
 pub(crate) use self::clients::{by_cpu_usage, usage_name};
 pub(crate) use self::diagnosis::{MemberState, StatusError};
-pub(crate) use self::discovery::discover;
+pub(crate) use self::discovery::{Discovery, discover};
 pub(crate) use self::examination::{Examination, Verdict, examine};
 pub(crate) use self::finding::{Finding, Unchecked, finding, outvoted_by, unchecked};
 pub(crate) use self::metrics::Metrics;

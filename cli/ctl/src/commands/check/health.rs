@@ -1,19 +1,22 @@
 //! The `check health` command, which reports each member's problems with their remedies, and the
 //! checks that it could not make.
+//!
+//! The command discovers the members, and examines each one alone. The cluster-wide checks then add
+//! their findings to those examinations, which are in the same order as the members.
 
 use clap::Args;
 use futures_util::future::join_all;
 use quorate_net::client::{Client, Endpoint};
 use quorate_proto::etcdserverpb as pb;
-use serde::Serialize;
 use tonic::Code;
 
 use super::agreement;
+use super::health_report::{MemberHealth, format_report};
 use crate::commands::HiddenArgs;
 use crate::failure::{Exit, Failure, describe_cause};
 use crate::globals::Context;
 use crate::health::{
-    Examination, Finding, Member, Unchecked, Verdict, check_own_certificates, discover, examine,
+    Discovery, Examination, Finding, Member, Verdict, check_own_certificates, discover, examine,
     finding, unchecked, unix_now,
 };
 use crate::prefixes;
@@ -31,209 +34,159 @@ pub(crate) struct Health {
     args: HiddenArgs,
 }
 
-/// One member's entry in the report.
-#[derive(Debug, Serialize)]
-struct MemberHealth {
-    id: String,
-    name: String,
-    endpoint: String,
-    role: &'static str,
-    verdict: Verdict,
-    problems: Vec<Problem>,
-    warnings: Vec<Problem>,
-    unchecked: Vec<Unchecked>,
-}
-
-#[derive(Debug, Serialize)]
-struct Problem {
-    cause: String,
-    /// The prefix that holds the most data, for a lack of space.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    keys: Option<String>,
-    remedy: String,
-}
+/// A member that has reported its status: the index of its examination, and its client.
+type Responder<'a> = (usize, &'a Client);
 
 impl Health {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let session = context.open_for_diagnosis().await?;
         let (anonymous, with_user) = (&session.anonymous, &session.with_user);
         let mut discovery = discover(anonymous, with_user, &self.metrics_endpoints).await?;
-        let mut results = examine(anonymous, &mut discovery.members, None).await;
+        let mut examinations = examine(anonymous, &mut discovery.members, None).await;
+
         let members = &discovery.members;
-        let clients: Vec<_> = (0..members.len())
-            .filter(|at| results[*at].state.is_ok())
-            .filter_map(|at| Some((at, members[at].client.as_deref().ok()?)))
-            .collect();
+        let responders = responders(members, &examinations);
         if members.len() > 1 {
-            agreement::check(&clients, &mut results).await;
-            agreement::check_leaders(members, &mut results);
+            agreement::check(&responders, &mut examinations).await;
+            agreement::check_leaders(members, &mut examinations);
         }
-        let own_certificates = check_own_certificates(&session.certificates, unix_now());
-        for (member, result) in members.iter().zip(&mut results) {
-            let discovered = discovery.findings.iter().filter(|it| it.0 == member.id);
-            result.findings.extend(discovered.map(|it| it.1.clone()));
-            result.findings.extend(own_certificates.iter().cloned());
-            result
-                .unchecked
-                .splice(..0, discovery.unchecked.iter().cloned());
-        }
-        check_commits(&clients, &mut results).await;
-        let keys = largest_prefix(&clients, &results).await;
-        // A member that only its peers reach could have a hung disk, so it must not pass.
-        let has_all_statuses = discovery.has_member_list && clients.len() == members.len();
+        let certificate_findings = check_own_certificates(&session.certificates, unix_now());
+        add_local_findings(&discovery, &certificate_findings, &mut examinations);
+        // These two come last, because they depend on all other findings.
+        check_commits(&responders, &mut examinations).await;
+        let largest_prefix = describe_largest_prefix(&responders, &examinations).await;
+
         let report: Vec<_> = members
             .iter()
-            .zip(results)
-            .map(|(member, result)| summarize(member, result, keys.as_deref()))
+            .zip(examinations)
+            .map(|(member, it)| MemberHealth::new(member, it, largest_prefix.as_deref()))
             .collect();
         session.printer.report(&report, || format_report(&report))?;
-        let has = |verdict| report.iter().any(|it| it.verdict == verdict);
-        if discovery.has_login_failed && !has(Verdict::Unhealthy) {
+        self.exit_status(&report, &discovery, responders.len())
+    }
+
+    /// Decides the exit code. The report has already explained any failure.
+    fn exit_status(
+        &self,
+        report: &[MemberHealth],
+        discovery: &Discovery,
+        responder_count: usize,
+    ) -> Result<(), Failure> {
+        let is_any = |verdict| report.iter().any(|member| member.verdict == verdict);
+        if is_any(Verdict::Unhealthy) {
+            return Err(Failure::silent());
+        }
+        if discovery.has_login_failed {
             return Err(Failure::raw(Exit::Connection, String::new()));
         }
-        let has_doubts = has(Verdict::Unverified) || has(Verdict::Warning);
-        let is_incomplete = !has_all_statuses || (self.strict && has_doubts);
-        Failure::silent_if(has(Verdict::Unhealthy) || is_incomplete)
+        // A member that only its peers reach could have a hung disk, so it must not pass.
+        let has_all_statuses = discovery.has_member_list && responder_count == report.len();
+        let fails_strict = self.strict && (is_any(Verdict::Unverified) || is_any(Verdict::Warning));
+        Failure::silent_if(!has_all_statuses || fails_strict)
+    }
+}
+
+fn responders<'a>(members: &'a [Member], examinations: &[Examination]) -> Vec<Responder<'a>> {
+    let mut responders = Vec::new();
+    for (index, member) in members.iter().enumerate() {
+        if let Ok(client) = member.client.as_deref()
+            && examinations[index].state.is_ok()
+        {
+            responders.push((index, client));
+        }
+    }
+    responders
+}
+
+/// Adds the results that this command found on its own side: during discovery, and in its own
+/// certificates, which concern every member.
+fn add_local_findings(
+    discovery: &Discovery,
+    certificate_findings: &[Finding],
+    examinations: &mut [Examination],
+) {
+    for (member, examination) in discovery.members.iter().zip(examinations) {
+        for (id, finding) in &discovery.findings {
+            if *id == member.id {
+                examination.findings.push(finding.clone());
+            }
+        }
+        examination.findings.extend_from_slice(certificate_findings);
+        // The checks that discovery could not make are listed first.
+        let mut unchecked = discovery.unchecked.clone();
+        unchecked.append(&mut examination.unchecked);
+        examination.unchecked = unchecked;
     }
 }
 
 /// Verifies that each voter with a leader can commit. Listing the alarms goes through the Raft log,
 /// and changes nothing.
-async fn check_commits(clients: &[(usize, &Client)], results: &mut [Examination]) {
-    let has_leader = |at: usize| {
-        let status = results[at].state.as_ref().map(|it| &it.status);
-        status.is_ok_and(|it| it.leader != 0 && !it.is_learner)
-    };
-    let voters = clients.iter().filter(|it| has_leader(it.0));
-    let calls = voters.map(async |(at, it)| (*at, it.alarm(pb::AlarmRequest::default()).await));
+async fn check_commits(responders: &[Responder<'_>], examinations: &mut [Examination]) {
+    let calls = responders
+        .iter()
+        .filter(|(index, _)| is_voter_with_leader(&examinations[*index]))
+        .map(async |(index, client)| (*index, client.alarm(pb::AlarmRequest::default()).await));
     let outcomes = join_all(calls).await;
-    let (mut has_committed, mut has_stalled) = (false, false);
-    for (at, outcome) in outcomes {
-        let Err(error) = outcome else {
-            has_committed = true;
-            continue;
-        };
-        let cause = describe_cause(&error);
-        if matches!(error.code(), Code::DeadlineExceeded | Code::Unavailable) {
-            has_stalled = true;
-            let stalled = finding(
-                format!("writes do not commit through this member: {cause}"),
-                "fix the other findings; if there are none, check the latency and bandwidth of \
-                 this member's peer links, or the leader's disk and network if no member commits",
-            );
-            results[at].findings.push(stalled.critical());
-        } else {
-            results[at].unchecked.push(unchecked("writes", cause));
+
+    let mut has_any_committed = false;
+    let mut has_any_stalled = false;
+    for (index, outcome) in outcomes {
+        let examination = &mut examinations[index];
+        match outcome {
+            Ok(_) => has_any_committed = true,
+            Err(error) if matches!(error.code(), Code::DeadlineExceeded | Code::Unavailable) => {
+                has_any_stalled = true;
+                let cause = describe_cause(&error);
+                examination.findings.push(stalled_writes(&cause));
+            }
+            Err(error) => {
+                let cause = describe_cause(&error);
+                examination.unchecked.push(unchecked("writes", cause));
+            }
         }
     }
-    // Without a leader, `examine` knows that there is no quorum, but later findings do not.
-    let is_leaderless = results
-        .iter()
-        .flat_map(|it| &it.state)
-        .all(|it| it.status.leader == 0);
-    if !has_committed && (has_stalled || (is_leaderless && !clients.is_empty())) {
-        let findings = results.iter_mut().flat_map(|it| &mut it.findings);
+
+    // Some remedies differ without a quorum. `examine` allows for a missing leader in its own
+    // findings, but not in those that were added since.
+    let mut states = examinations.iter().filter_map(|it| it.state.as_ref().ok());
+    let is_leaderless = !responders.is_empty() && states.all(|state| state.status.leader == 0);
+    let lacks_quorum = !has_any_committed && (has_any_stalled || is_leaderless);
+    if lacks_quorum {
+        let findings = examinations.iter_mut().flat_map(|it| &mut it.findings);
         findings.for_each(Finding::assume_no_quorum);
     }
 }
 
-/// Describes the largest prefix, if any member lacks space.
-async fn largest_prefix(clients: &[(usize, &Client)], results: &[Examination]) -> Option<String> {
-    results
+fn is_voter_with_leader(examination: &Examination) -> bool {
+    let state = examination.state.as_ref();
+    state.is_ok_and(|it| it.status.leader != 0 && !it.status.is_learner)
+}
+
+fn stalled_writes(cause: &str) -> Finding {
+    finding(
+        format!("writes do not commit through this member: {cause}"),
+        "fix the other findings; if there are none, check the latency and bandwidth of this \
+         member's peer links, or the leader's disk and network if no member commits",
+    )
+    .critical()
+}
+
+/// Describes the key prefix that holds the most data, if any member lacks space.
+async fn describe_largest_prefix(
+    responders: &[Responder<'_>],
+    examinations: &[Examination],
+) -> Option<String> {
+    let mut findings = examinations.iter().flat_map(|it| &it.findings);
+    if !findings.any(|it| it.is_about_space) {
+        return None;
+    }
+    // In a mixed cluster, only some members report prefixes, so prefer one that does.
+    let reports_prefixes = |index: usize| matches!(examinations[index].load, Some(Ok(_)));
+    let (_, client) = responders
         .iter()
-        .flat_map(|it| &it.findings)
-        .find(|it| it.is_about_space)?;
-    // In a mixed cluster, only some members report prefixes.
-    let (_, client) = clients
-        .iter()
-        .max_by_key(|(at, _)| matches!(results[*at].load, Some(Ok(_))))?;
+        .max_by_key(|(index, _)| reports_prefixes(*index))?;
     Some(match prefixes::fetch_space(client, Vec::new(), 1).await {
         Ok(ranking) => ranking.summary(),
         Err(reason) => format!("unknown: {reason}"),
     })
-}
-
-fn summarize(member: &Member, result: Examination, keys: Option<&str>) -> MemberHealth {
-    let problem = |finding: Finding| Problem {
-        keys: keys.filter(|_| finding.is_about_space).map(str::to_owned),
-        cause: finding.problem,
-        remedy: finding.remedy,
-    };
-    let verdict = result.verdict();
-    let (warnings, problems): (Vec<_>, Vec<_>) =
-        result.findings.into_iter().partition(|it| it.is_warning);
-    // Through a proxy, a finding can come from another member than the ID did.
-    let (id, role) = match member.is_proxy {
-        true => (0, "unknown"),
-        false => (member.id, result.role),
-    };
-    MemberHealth {
-        id: format!("{id:x}"),
-        name: member.name.clone(),
-        endpoint: member.endpoint(),
-        role,
-        verdict,
-        problems: problems.into_iter().map(problem).collect(),
-        warnings: warnings.into_iter().map(problem).collect(),
-        unchecked: result.unchecked,
-    }
-}
-
-/// Prints the details that all members share only once, at the end.
-fn format_report(members: &[MemberHealth]) -> String {
-    let details: Vec<_> = members.iter().map(format_details).collect();
-    let is_shared = |it: &&String| details.len() > 1 && details.iter().all(|own| own.contains(it));
-    let mut text = String::new();
-    for (member, own) in members.iter().zip(&details) {
-        let MemberHealth {
-            id, endpoint, role, ..
-        } = member;
-        let name = if member.name.is_empty() {
-            "member"
-        } else {
-            &member.name
-        };
-        let id = if id == "0" { "ID unknown" } else { id };
-        let verdict = match member.verdict {
-            Verdict::Healthy => "healthy",
-            Verdict::Unverified => "NOT FULLY CHECKED",
-            Verdict::Warning => "WARNING",
-            Verdict::Unhealthy => "NOT HEALTHY",
-        };
-        text += &format!(
-            "{} ({id}, {role}, {endpoint}): {verdict}\n",
-            name.escape_debug()
-        );
-        text.extend(own.iter().filter(|it| !is_shared(it)).map(String::as_str));
-    }
-    let shared = details.iter().take(1).flatten().filter(is_shared);
-    let shared: String = shared.map(String::as_str).collect();
-    if !shared.is_empty() {
-        text += &format!("all of these members:\n{shared}");
-    }
-    text
-}
-
-fn format_details(member: &MemberHealth) -> Vec<String> {
-    let describe = |label: &str, problem: &Problem| {
-        let mut text = format!("  {label} {}\n", printable(&problem.cause));
-        if let Some(keys) = &problem.keys {
-            text += &format!("  keys:   {}\n", printable(keys));
-        }
-        text + &format!("  remedy: {}\n", problem.remedy)
-    };
-    let problems = member.problems.iter().map(|it| describe("cause: ", it));
-    let warnings = member.warnings.iter().map(|it| describe("warning:", it));
-    let gaps = member.unchecked.iter();
-    let gaps = gaps.map(|it| format!("  not checked: {} ({})\n", it.check, printable(&it.reason)));
-    problems.chain(warnings).chain(gaps).collect()
-}
-
-/// Escapes text that can hold key or client names, except for apostrophes.
-fn printable(text: &str) -> String {
-    let parts: Vec<_> = text
-        .split('\'')
-        .map(|it| it.escape_debug().to_string())
-        .collect();
-    parts.join("'")
 }

@@ -9,6 +9,7 @@
 mod agreement;
 mod datascale;
 mod health;
+mod health_report;
 mod migration;
 mod perf;
 mod prefix_space;
