@@ -12,7 +12,7 @@ use crate::primitives::types::{Index, Time};
 #[derive(Debug, Default)]
 pub(super) struct Purges {
     /// Whether the latest plan for disk space has no room for a delay.
-    pub(super) is_space_short: bool,
+    pub(super) is_space_low: bool,
     applied_bytes: u64,
     /// One element for each checkpoint within the delay, oldest first.
     delayed: VecDeque<DelayedPurge>,
@@ -34,7 +34,7 @@ impl Purges {
     /// which the WAL can be purged now.
     pub(super) fn schedule(&mut self, cx: &Context, before: Index) -> Index {
         let delay = cx.config.purge_delay;
-        if delay.bytes == 0 || self.is_space_short {
+        if delay.bytes == 0 || self.is_space_low {
             return before;
         }
         self.delayed.push_back(DelayedPurge {
