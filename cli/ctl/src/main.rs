@@ -10,7 +10,6 @@
 #![forbid(unsafe_code)]
 
 mod cli;
-mod cobra;
 mod commands;
 mod conditional;
 mod console;
@@ -27,8 +26,11 @@ mod words;
 
 use std::process::ExitCode;
 
+/// The binary name shown in usage text and error messages.
+const NAME: &str = "quoratectl";
+
 fn main() -> ExitCode {
-    match cli::run(std::env::args_os().collect()) {
+    match cli::run(std::env::args_os().skip(1).collect()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     }

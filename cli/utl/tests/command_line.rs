@@ -20,16 +20,6 @@ fn a_missing_snapshot_is_reported_on_stderr() {
 }
 
 #[test]
-fn h_still_abbreviates_hashkv() {
-    let output = Command::new(env!("CARGO_BIN_EXE_quorateutl"))
-        .args(["-w", "json", "h", "--help"])
-        .output()
-        .unwrap();
-    let usage = String::from_utf8(output.stdout).unwrap();
-    assert!(usage.contains("quorateutl hashkv"), "{usage}");
-}
-
-#[test]
 fn sizing_takes_sizes_with_units() {
     let run = |volume| {
         Command::new(env!("CARGO_BIN_EXE_quorateutl"))

@@ -2,7 +2,7 @@
 //! binaries.
 //!
 //! ```text
-//!   cobra    commands, flags, usage, error messages and completion, as in cobra and pflag
+//!   cobra    adapts clap to the parsing rules and error messages of cobra and pflag
 //!   go       Go's syntax for numbers, booleans, durations and quoted strings
 //!   table    bordered tables and human-readable sizes
 //!   units    sizes and durations in Quorate's own flags
@@ -12,30 +12,11 @@
 //!
 //! This crate is internal to Quorate, and its items are hidden from rustdoc. Applications use
 //! `quorate-client`, `quorate_server::embed` and `quorate-sim`.
-//!
-//! # Example
-//!
-//! ```
-//! use quorate_etcd_cli::cobra::{CliSpec, Command, Flag, Kind, Parsed};
-//!
-//! static CLI: CliSpec<()> = CliSpec {
-//!     root: Command::new("wait", " [flags]", "Waits", ()),
-//!     global: &[Flag::new("timeout", Kind::Duration, "5s", "time to wait")],
-//!     takes_beginnings: false,
-//! };
-//!
-//! let Parsed::Run((), arguments) = CLI.parse(&["--timeout=1m30s".into()]) else { panic!() };
-//! assert_eq!(arguments.duration("timeout").as_secs(), 90);
-//!
-//! let Parsed::Misused { message, .. } = CLI.parse(&["--force".into()]) else { panic!() };
-//! assert_eq!(message, "unknown flag: --force");
-//! ```
 #![forbid(unsafe_code)]
 
 mod changes;
 #[cfg_attr(doc, doc(hidden))]
 pub mod cobra;
-mod compat;
 #[doc(hidden)]
 pub mod config_file;
 #[cfg_attr(doc, doc(hidden))]

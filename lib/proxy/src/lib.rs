@@ -33,64 +33,34 @@ mod listener;
 use std::io::Write as _;
 use std::process::ExitCode;
 
+use clap::Command;
 use quorate_daemon::log::print_last_message;
-use quorate_etcd_cli::cobra::{Arguments, CliSpec, Command, Parsed};
-
-/// The entry point of a subcommand, which runs until the process is terminated. It receives the
-/// parsed flags and the raw command line.
-type Handler = fn(&Arguments, &[String]) -> Result<(), String>;
-
-static CLI: CliSpec<Handler> = CliSpec {
-    root: Command::group(
-        "quorate",
-        "",
-        &[
-            Command::group(
-                "gateway",
-                "gateway related command",
-                &[
-                    Command::<Handler>::new("start", " [flags]", "start the gateway", gateway::run)
-                        .with_flags(gateway::FLAGS),
-                ],
-            ),
-            Command::group(
-                "grpc-proxy",
-                "grpc-proxy related command",
-                &[
-                    Command::<Handler>::new("start", " [flags]", "start the grpc proxy", grpc::run)
-                        .with_flags(grpc::FLAGS),
-                ],
-            ),
-        ],
-    ),
-    global: &[],
-    takes_beginnings: false,
-};
+use quorate_etcd_cli::cobra::{self, Arguments, Parsed};
 
 /// Runs the proxy subcommand named by `arguments[1]`. Returns `None` if that argument is not a
 /// proxy subcommand.
 pub fn run(arguments: &[String]) -> Option<ExitCode> {
-    let name = arguments.get(1)?;
-    if !CLI.root.has_subcommand(name) {
-        return None;
-    }
-    Some(match CLI.parse(&arguments[1..]) {
-        Parsed::Help { about, usage } => {
+    let run = match arguments.get(1)?.as_str() {
+        "gateway" => gateway::run,
+        "grpc-proxy" => grpc::run,
+        _ => return None,
+    };
+    let result = match parse(&arguments[1..]) {
+        Parsed::Help(text) => {
             // Ignore write errors, such as a reader closing the pipe early.
-            let _ = write!(std::io::stdout(), "{about}\n\n{usage}");
-            ExitCode::SUCCESS
+            let _ = write!(std::io::stdout(), "{text}");
+            Ok(())
         }
-        Parsed::Misused { message, usage } => {
-            print_last_message(format!("Error: {message}\n{usage}\n{message}"));
+        Parsed::UnknownCommand(message) => Err(message),
+        Parsed::Misused { message, usage } => Err(format!("Error: {message}\n{usage}\n{message}")),
+        Parsed::Run { matches, .. } => run(&Arguments::new(matches), arguments),
+    };
+    Some(match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(message) => {
+            print_last_message(format!("{message}\n"));
             ExitCode::FAILURE
         }
-        Parsed::Run(run, values) => match run(&values, arguments) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(message) => {
-                print_last_message(format!("{message}\n"));
-                ExitCode::FAILURE
-            }
-        },
     })
 }
 
@@ -99,9 +69,23 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
 #[doc(hidden, alias = "unstable")]
 pub async fn simulate_grpc_proxy(flags: &[String]) -> Result<(), String> {
     let arguments = [&["grpc-proxy".to_owned(), "start".to_owned()], flags].concat();
-    match CLI.parse(&arguments) {
-        Parsed::Run(_, values) => grpc::serve(&values, &arguments).await,
-        Parsed::Misused { message, .. } => Err(message),
-        Parsed::Help { .. } => Ok(()),
+    match parse(&arguments) {
+        Parsed::Run { matches, .. } => grpc::serve(&Arguments::new(matches), &arguments).await,
+        Parsed::UnknownCommand(message) | Parsed::Misused { message, .. } => Err(message),
+        Parsed::Help(_) => Ok(()),
     }
+}
+
+/// Parses the words that follow the binary's name.
+fn parse(words: &[String]) -> Parsed {
+    let start = |about, flags| cobra::command_with_flags("start", about, flags);
+    let definition = Command::new("quorate").subcommands([
+        Command::new("gateway")
+            .about("gateway related command")
+            .subcommand(start("start the gateway", gateway::FLAGS)),
+        Command::new("grpc-proxy")
+            .about("grpc-proxy related command")
+            .subcommand(start("start the grpc proxy", grpc::FLAGS)),
+    ]);
+    cobra::parse(definition, words.iter().map(Into::into).collect())
 }

@@ -10,6 +10,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::process::ExitStatusExt;
 
 use clap::{Args, Command, FromArgMatches};
+use quorate_etcd_cli::cobra::{self, error_messages};
 use quorate_etcd_cli::go::quote::quote;
 use quorate_net::client::{ClientError, Watches};
 use quorate_proto::etcdserverpb as pb;
@@ -17,7 +18,7 @@ use quorate_proto::internal::errors;
 use quorate_proto::mvccpb::Event;
 use tokio::sync::mpsc;
 
-use crate::cobra::{as_cobra, format_usage_error};
+use crate::NAME;
 use crate::failure::{Exit, Failure, describe_error, print_stderr};
 use crate::globals::{CallTimeout, Context, parse_int_flag};
 use crate::output::{Output, Printer};
@@ -344,11 +345,12 @@ fn parse_line(
 ) -> Result<Result<Watcher, &'static str>, Failure> {
     let ends_with_separator = words.last().is_some_and(|word| word == b"--");
     let words = words.into_iter().map(OsString::from_vec);
-    let command = as_cobra(Watch::augment_args(Command::new("watch")));
+    let command = cobra::adapt_flags(Watch::augment_args(Command::new("watch")));
     let parsed = command
         .try_get_matches_from(words)
         .and_then(|matches| Watch::from_arg_matches(&matches));
-    let watch = parsed.map_err(|error| Failure::arguments(format_usage_error(&error)))?;
+    let watch =
+        parsed.map_err(|error| Failure::arguments(error_messages::translate(&error, NAME)))?;
     let args = watch.positional(ends_with_separator, environment)?;
     if args.is_empty() && watch.exec.is_empty() {
         return Err(Failure::arguments(BAD_COUNT));

@@ -1,45 +1,42 @@
-//! Error messages for invalid command lines, worded exactly as in cobra and pflag.
+//! Error messages for invalid command lines, worded as in cobra and pflag.
 
-use std::fmt::Display;
+use clap::error::{ContextKind, ErrorKind};
 
 use crate::go::quote::quote;
 
-/// Returns the message for an unknown long flag.
-pub fn unknown_flag(name: &str) -> String {
-    format!("unknown flag: --{name}")
-}
-
-/// Returns the message for an unknown shorthand flag. `letters` is the rest of the argument,
-/// starting at the unknown letter.
-pub fn unknown_shorthand(letters: &str) -> String {
-    let letter = letters.chars().next().unwrap_or_default();
-    format!("unknown shorthand flag: {letter:?} in -{letters}")
-}
-
-/// Returns the message for a long flag whose value is missing.
-pub fn missing_value(name: &str) -> String {
-    format!("flag needs an argument: --{name}")
-}
-
-/// Returns the message for a shorthand flag whose value is missing.
-pub fn missing_value_of_shorthand(letter: char) -> String {
-    format!("flag needs an argument: {letter:?} in -{letter}")
-}
-
-/// Returns the message for an invalid flag value.
-pub fn bad_value(value: &str, name: &str, short: Option<char>, reason: impl Display) -> String {
-    let flag = match short {
-        Some(short) => format!("-{short}, --{name}"),
-        None => format!("--{name}"),
-    };
-    let value = quote(value.as_bytes());
-    format!("invalid argument {value} for \"{flag}\" flag: {reason}")
-}
-
-/// Returns the message for required flags that were not set.
-pub fn missing_flags(names: &[&str]) -> String {
-    let names: Vec<_> = names.iter().map(|name| format!("\"{name}\"")).collect();
-    format!("required flag(s) {} not set", names.join(", "))
+/// Returns the message that cobra would print for one of clap's errors.
+pub fn translate(error: &clap::Error, binary: &str) -> String {
+    let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let argument = context(ContextKind::InvalidArg);
+    let value = context(ContextKind::InvalidValue);
+    let flag = without_value(&argument);
+    // Clap reports only the long name, but this flag is usually written as `-w`.
+    let has_shorthand = flag == "--write-out";
+    match error.kind() {
+        ErrorKind::UnknownArgument => unknown_argument(flag, binary),
+        ErrorKind::InvalidValue if value.is_empty() => match has_shorthand {
+            true => "flag needs an argument: 'w' in -w".to_owned(),
+            false => format!("flag needs an argument: {flag}"),
+        },
+        ErrorKind::ValueValidation | ErrorKind::InvalidValue => {
+            let reason = std::error::Error::source(error).map(ToString::to_string);
+            let reason = reason.unwrap_or_else(|| "invalid syntax".to_owned());
+            let shorthand = if has_shorthand { "-w, " } else { "" };
+            let value = quote(value.as_bytes());
+            format!("invalid argument {value} for \"{shorthand}{flag}\" flag: {reason}")
+        }
+        ErrorKind::MissingRequiredArgument => {
+            let flags = argument.split(", ").map(without_value);
+            let names = flags.map(|flag| format!("\"{}\"", flag.trim_start_matches('-')));
+            let names: Vec<_> = names.collect();
+            format!("required flag(s) {} not set", names.join(", "))
+        }
+        _ => {
+            let text = error.to_string();
+            let text = text.strip_prefix("error: ").unwrap_or(&text);
+            text.lines().next().unwrap_or_default().to_owned()
+        }
+    }
 }
 
 /// Returns the message for a command that takes exactly one argument but received `given`.
@@ -47,20 +44,23 @@ pub fn not_one_argument(given: usize) -> String {
     format!("accepts 1 arg(s), received {given}")
 }
 
-/// Returns the message for a positional argument that is not an allowed value. `command` is the
-/// binary's name followed by the subcommand names, separated by spaces.
-pub fn bad_argument(argument: &str, command: &str) -> String {
-    let argument = quote(argument.as_bytes());
-    format!("invalid argument {argument} for \"{command}\"")
-}
-
-/// Returns the message for an unknown command.
-pub fn unknown_command(word: &str, binary: &str) -> String {
+pub(super) fn unknown_command(word: &str, binary: &str) -> String {
     let word = quote(word.as_bytes());
     format!("unknown command {word} for \"{binary}\"")
 }
 
-/// Returns the hint that is printed after [`unknown_command`] instead of the usage text.
-pub fn see_help(binary: &str) -> String {
-    format!("Run '{binary} --help' for usage.")
+fn unknown_argument(word: &str, binary: &str) -> String {
+    if word.starts_with("--") {
+        format!("unknown flag: {word}")
+    } else if let Some(letters) = word.strip_prefix('-') {
+        let letter = letters.chars().next().unwrap_or_default();
+        format!("unknown shorthand flag: {letter:?} in {word}")
+    } else {
+        unknown_command(word, binary)
+    }
+}
+
+/// Removes the placeholder from clap's description of a flag, such as `--rev <INT>`.
+fn without_value(argument: &str) -> &str {
+    argument.split([' ', '=', '[']).next().unwrap_or_default()
 }

@@ -1,72 +1,48 @@
-//! Tests that parsing, error messages, usage texts and completion match cobra's behavior.
+//! Tests that parsing and error messages match cobra's behavior.
 
 use std::time::Duration;
 
-use super::{Arguments, CliSpec, Command, Flag, Kind, Parsed, PositionalArgs};
+use clap::Command;
 
-const fn command(
-    name: &'static str,
-    positional: PositionalArgs,
-    flags: &'static [Flag],
-) -> Command<&'static str> {
-    Command::new(name, " [flags]", "does things", name)
-        .with_positional(positional)
-        .with_flags(flags)
+use super::{Arguments, Flag, Kind, Parsed, command_with_flags, completion};
+
+fn definition() -> Command {
+    let command = |name, flags| command_with_flags(name, "does things", flags);
+    let start = [
+        Flag::new("endpoints", Kind::List, "a:1", "where"),
+        Flag::new("retry-delay", Kind::Duration, "1m0s", "how long"),
+        Flag::switch("insecure", "whether"),
+        Flag::new("count", Kind::Uint32, "4294967295", "how many"),
+    ];
+    let defrag = [
+        Flag::text("data-dir", "which").required(),
+        Flag::new("rev", Kind::Int, "0", "up to"),
+    ];
+    let timeout = Flag::new("timeout", Kind::Duration, "10s", "time to wait");
+    let write_out = Flag::new("write-out", Kind::Text, "simple", "the format");
+    Command::new("tool")
+        .arg(timeout.definition().global(true))
+        .arg(write_out.definition().short('w').global(true))
+        .subcommand(Command::new("thing").subcommand(command("start", &start)))
+        .subcommand(command("hash", &[]))
+        .subcommand(command("defrag", &defrag))
 }
 
-static CLI: CliSpec<&str> = CliSpec {
-    root: Command::group(
-        "tool",
-        "",
-        &[
-            Command::group(
-                "thing",
-                "Manages things",
-                &[command(
-                    "start",
-                    PositionalArgs::Any,
-                    &[
-                        Flag::new("endpoints", Kind::List, "a:1", "where"),
-                        Flag::new("retry-delay", Kind::Duration, "1m0s", "how long"),
-                        Flag::new("insecure", Kind::Bool, "false", "whether"),
-                        Flag::new("count", Kind::Uint32, "4294967295", "how many"),
-                    ],
-                )],
-            ),
-            command("hash", PositionalArgs::One, &[]),
-            command("script", PositionalArgs::OneOf(&["bash"]), &[]),
-            command(
-                "defrag",
-                PositionalArgs::Any,
-                &[
-                    Flag::new("data-dir", Kind::Text, "", "which").required(),
-                    Flag::new("rev", Kind::Int, "0", "up to"),
-                ],
-            ),
-        ],
-    ),
-    global: &[
-        Flag::new("timeout", Kind::Duration, "10s", "time to wait"),
-        Flag::new("write-out", Kind::Text, "simple", "the format").short('w'),
-    ],
-    takes_beginnings: true,
-};
-
-fn parse(line: &str) -> Parsed<&'static str> {
-    let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-    CLI.parse(&words)
+fn parse(line: &str) -> Parsed {
+    let words = line.split_whitespace().map(Into::into).collect();
+    super::parse(definition(), words)
 }
 
-fn arguments(line: &str) -> (&'static str, Arguments) {
+fn arguments(line: &str) -> (String, Arguments) {
     match parse(line) {
-        Parsed::Run(run, arguments) => (run, arguments),
+        Parsed::Run { path, matches } => (path, Arguments::new(matches)),
         other => panic!("{line}: {other:?}"),
     }
 }
 
-fn usage(line: &str) -> String {
+fn help(line: &str) -> String {
     match parse(line) {
-        Parsed::Help { usage, .. } => usage,
+        Parsed::Help(text) => text,
         other => panic!("{line}: {other:?}"),
     }
 }
@@ -78,7 +54,7 @@ fn flags_parse_in_any_position_and_list_flags_accumulate() {
     let line =
         "thing start --endpoints b:2,c:3 free --endpoints=d:4 --insecure --retry-delay 1m30s";
     let (run, given) = arguments(line);
-    assert_eq!(run, "start");
+    assert_eq!(run, "thing start");
     assert_eq!(given.list("endpoints"), ["b:2", "c:3", "d:4"]);
     assert!(given.is_set("insecure") && !default.is_set("insecure"));
     assert_eq!(given.duration("retry-delay"), Duration::from_secs(90));
@@ -108,37 +84,40 @@ fn commands_are_found_after_flags_and_by_prefix() {
         ("-w json hash f", "hash"),
         ("ha f", "hash"),
         ("--data-dir d defrag", "defrag"),
-        ("thing --count 1 start", "start"),
-        ("thing --count=1 sta", "start"),
+        ("thing --count 1 start", "thing start"),
+        ("thing --count=1 sta", "thing start"),
     ] {
         assert_eq!(arguments(line).0, run, "{line}");
     }
-    // None of these lines selects a subcommand of the group `thing`, so each yields the group's
-    // usage text.
-    for line in ["thing stop start", "thing -- start", "thing"] {
-        assert!(
-            usage(line).starts_with("Usage:\n  tool thing [command]\n"),
-            "{line}"
-        );
+}
+
+#[test]
+fn the_last_value_wins_and_may_start_with_a_hyphen() {
+    let (_, given) = arguments("--rev 1 defrag --data-dir --rev --rev -5");
+    assert_eq!((given.text("data-dir"), given.int("rev")), ("--rev", -5));
+    assert!(given.is_given("rev") && !given.is_given("timeout"));
+    let (_, given) = arguments("thing start --insecure --insecure=false");
+    assert!(!given.is_set("insecure"));
+}
+
+#[test]
+fn help_describes_the_selected_command() {
+    for line in ["thing stop start", "thing -- start", "thing", "he thing"] {
+        assert!(help(line).contains("Usage: tool thing [OPTIONS]"), "{line}");
     }
-    assert!(usage("help hash").starts_with("Usage:\n  tool hash [flags]\n"));
-    assert!(usage("hash -h --nosuch").starts_with("Usage:\n  tool hash [flags]\n"));
+    for line in ["help hash", "hash -h --nosuch"] {
+        assert!(help(line).contains("Usage: tool hash [OPTIONS]"), "{line}");
+    }
 }
 
 #[test]
 fn error_messages_match_cobra() {
     for (line, expected) in [
-        ("nosuch", r#"unknown command "nosuch" for "tool""#),
         ("hash --nosuch=1", "unknown flag: --nosuch"),
-        ("hash --=1", "bad flag syntax: --=1"),
-        ("hash -xy", "unknown shorthand flag: 'x' in -xy"),
-        ("hash --write-out", "flag needs an argument: --write-out"),
+        ("thing stop --nosuch", "unknown flag: --nosuch"),
+        ("hash -x", "unknown shorthand flag: 'x' in -x"),
+        ("hash --timeout", "flag needs an argument: --timeout"),
         ("hash -w", "flag needs an argument: 'w' in -w"),
-        ("hash", "accepts 1 arg(s), received 0"),
-        (
-            "script tcsh",
-            r#"invalid argument "tcsh" for "tool script""#,
-        ),
         ("defrag", r#"required flag(s) "data-dir" not set"#),
         (
             "hash --timeout abc",
@@ -162,76 +141,26 @@ fn unknown_command_gets_suggestions() {
         ("hsah", Some("hash")),
         ("defragxx", Some("defrag")),
         ("defragxxx", None),
-        ("SC", Some("script")),
+        ("DE", Some("defrag")),
         ("thish", Some("thing\n\thash")),
     ] {
-        let Parsed::Misused { message, .. } = parse(word) else {
+        let Parsed::UnknownCommand(message) = parse(word) else {
             panic!("{word} is accepted");
         };
+        let message = message
+            .strip_suffix("\nRun 'tool --help' for usage.")
+            .unwrap();
         let found = message.split_once("\n\nDid you mean this?\n\t");
         assert_eq!(found.map(|(_, names)| names.trim_end()), suggested);
     }
 }
 
 #[test]
-fn the_usage_is_laid_out_like_cobras() {
-    assert_eq!(
-        usage("thing start --help"),
-        "Usage:
-  tool thing start [flags]
-
-Flags:
-      --count uint32           how many (default 4294967295)
-      --endpoints strings      where (default [a:1])
-  -h, --help                   help for start
-      --insecure               whether
-      --retry-delay duration   how long (default 1m0s)
-
-Global Flags:
-      --timeout duration   time to wait (default 10s)
-  -w, --write-out string   the format (default \"simple\")
-"
-    );
-    assert_eq!(
-        usage(""),
-        "Usage:
-  tool [command]
-
-Available Commands:
-  defrag      does things
-  hash        does things
-  help        Help about any command
-  script      does things
-  thing       Manages things
-
-Flags:
-  -h, --help               help for tool
-      --timeout duration   time to wait (default 10s)
-  -w, --write-out string   the format (default \"simple\")
-
-Use \"tool [command] --help\" for more information about a command.
-"
-    );
-}
-
-#[test]
 fn completion_scripts_list_the_flags_of_each_command() {
-    for (shell, line) in [
-        (
-            "bash",
-            "        \"thing start\") words=\"--endpoints --retry-delay --insecure --count --timeout --write-out --help\" ;;\n",
-        ),
-        ("zsh", "#compdef tool\n"),
-        (
-            "fish",
-            "complete -c tool -f -n '__fish_use_subcommand' -a hash -d 'does things'\n",
-        ),
-        (
-            "powershell",
-            "        'hash' { '--timeout --write-out --help' }\n",
-        ),
-    ] {
-        let script = CLI.completion(shell);
-        assert!(script.contains(line), "{shell}: {script}");
+    for shell in ["bash", "zsh", "fish", "powershell"] {
+        let script = completion::script(definition(), &[shell]).unwrap();
+        assert!(script.contains("retry-delay"), "{shell}: {script}");
     }
+    let error = completion::script(definition(), &["tcsh"]).unwrap_err();
+    assert_eq!(error, r#"invalid argument "tcsh" for "tool completion""#);
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::GoParseError;
-pub use crate::compat::go_duration::*;
 
 const UNITS: [(&str, i128); 8] = [
     ("ns", 1),

@@ -5,7 +5,6 @@ pub mod duration;
 pub mod number;
 pub mod quote;
 
-pub use crate::compat::go::*;
 use std::fmt;
 
 /// A parse error. Its message matches that of the corresponding Go library function.

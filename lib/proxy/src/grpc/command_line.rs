@@ -204,20 +204,14 @@ pub(super) fn check(values: &Arguments) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_etcd_cli::cobra::{CliSpec, Command, Parsed};
+    use quorate_etcd_cli::cobra::{self, Parsed};
 
     use super::*;
 
-    static START: CliSpec<()> = CliSpec {
-        root: Command::new("start", "", "", ()).with_flags(FLAGS),
-        global: &[],
-        takes_beginnings: false,
-    };
-
     fn validation_error(line: &str) -> Option<String> {
-        let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-        match START.parse(&words) {
-            Parsed::Run((), values) => check(&values).err(),
+        let words = line.split_whitespace().map(Into::into).collect();
+        match cobra::parse(cobra::command_with_flags("start", "", FLAGS), words) {
+            Parsed::Run { matches, .. } => check(&Arguments::new(matches)).err(),
             other => panic!("{line}: {other:?}"),
         }
     }

@@ -25,7 +25,7 @@ use quorate_net::client::ClientError;
 use quorate_proto::etcdserverpb as pb;
 
 use super::{HiddenArgs, endpoint};
-use crate::cobra::NAME;
+use crate::NAME;
 use crate::failure::{Exit, Failure};
 use crate::globals::{CallTimeout, Context, Session};
 use crate::output::write;

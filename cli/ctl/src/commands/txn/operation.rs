@@ -8,6 +8,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
 use clap::{Parser, Subcommand};
+use quorate_etcd_cli::cobra;
 use quorate_etcd_cli::go::number::parse_int;
 use quorate_etcd_cli::go::quote::{quote, unquote_prefix};
 use quorate_proto::etcdserverpb as pb;
@@ -15,7 +16,6 @@ use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetU
 use quorate_proto::etcdserverpb::request_op::Request;
 
 use super::super::{del, get, put};
-use crate::cobra::as_cobra;
 use crate::failure::{Exit, Failure};
 use crate::words::split_words;
 
@@ -46,7 +46,7 @@ pub(super) fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
         return Err(Failure::new(Exit::Input, message));
     }
     let words = words.into_iter().map(OsString::from_vec);
-    let command = as_cobra(<Line as clap::CommandFactory>::command());
+    let command = cobra::adapt_flags(<Line as clap::CommandFactory>::command());
     let parsed = command
         .try_get_matches_from(words)
         .and_then(|matches| <Line as clap::FromArgMatches>::from_arg_matches(&matches));
