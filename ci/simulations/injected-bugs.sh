@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Injects every registered bug, one at a time, and fails unless the simulator finds each. TRAILS sets the number of
-# independent searches per bug. The default is one; TRAILS=20 measures how many seeds a bug needs.
+# Injects the registered bugs one at a time, and fails unless the simulator finds each. model.sh covers the few that are
+# left to the model. TRAILS sets the number of searches per bug: one by default, and 20 to measure the seeds needed.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 

@@ -97,6 +97,15 @@ bugs! {
 }
 
 impl Bug {
+    /// The bugs that `cargo model replay` must find, in place of the simulator.
+    pub const LEFT_TO_MODEL: &[Self] = &[
+        Self::UncommittedApply,
+        Self::EarlyCheckpoint,
+        Self::EarlyCommitRecord,
+        Self::EarlyRetry,
+        Self::RetryAfterSnapshot,
+    ];
+
     /// Looks up a bug by ID (`B07`) or name (`VoteByLengthFirst`), ignoring case.
     pub fn find(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|bug| {

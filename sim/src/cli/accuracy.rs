@@ -14,6 +14,7 @@ use quorate_sim::internal::museum::{
     BugTarget, Detection, Diagnosis, Grouping, Runs, SEARCH_SEED_STRIDE, Verdict,
     parallel_for_each, site,
 };
+use quorate_sim::internal::options::Suite;
 use quorate_sim::parallel::parallel_map;
 
 use super::case_source::CaseSource;
@@ -82,6 +83,7 @@ fn write_reports(out: &Path, target: &BugTarget, detection: &Detection, diagnosi
     let source = match &target.runs {
         Runs::Scenario(scenario) => CaseSource::Scenario(scenario.clone()),
         Runs::Suite(suite) => CaseSource::Suite(*suite),
+        Runs::RandomFrom(_) => CaseSource::Suite(Suite::Random),
     };
     let directory = out.join(target.bug.id());
     let (minimized, cause) = (&diagnosis.small, &diagnosis.cause);

@@ -13,7 +13,7 @@ use super::{CommandResult, accuracy, emit, exit_code};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct InjectedBugs {
-    /// Bugs to inject, such as B07 or old-id [default: all].
+    /// Bugs to inject, such as B07 or old-id [default: all that are not left to the model].
     #[arg(value_name = "BUG", value_parser = parse_bug)]
     bugs: Vec<Bug>,
     /// Give up on a bug after this many seeds.
@@ -92,20 +92,30 @@ impl InjectedBugs {
         Ok(exit_code(rows.iter().all(Row::is_found)))
     }
 
-    /// Returns the selected bugs. The tests of failure analysis need a bug's known cause, so they
-    /// take only B01 to B40.
     fn selected(&self) -> Result<Vec<Bug>, String> {
-        let tests_analysis = self.causes || self.modules || self.groups.is_some();
-        let is_usable = |bug: &Bug| !tests_analysis || site(*bug).is_some();
-        if let Some(bug) = self.bugs.iter().find(|bug| !is_usable(bug)) {
+        self.bugs.iter().try_for_each(|bug| self.check(*bug))?;
+        let is_selected = |bug: &Bug| match self.bugs.is_empty() {
+            true => self.check(*bug).is_ok(),
+            false => self.bugs.contains(bug),
+        };
+        Ok(Bug::ALL.iter().copied().filter(is_selected).collect())
+    }
+
+    /// Fails if this command cannot test `bug`.
+    fn check(&self, bug: Bug) -> Result<(), String> {
+        let id = bug.id();
+        if Bug::LEFT_TO_MODEL.contains(&bug) {
             return Err(format!(
-                "the cause of {} is not recorded; --causes, --modules and --groups take B01 to B40",
-                bug.id()
+                "{id} is left to the model; run `cargo model replay`"
             ));
         }
-        let is_selected = |bug: &Bug| self.bugs.is_empty() || self.bugs.contains(bug);
-        let usable = Bug::ALL.iter().copied().filter(is_usable);
-        Ok(usable.filter(is_selected).collect())
+        let needs_known_cause = self.causes || self.modules || self.groups.is_some();
+        if needs_known_cause && site(bug).is_none() {
+            return Err(format!(
+                "the cause of {id} is not recorded; --causes, --modules and --groups take B01 to B40"
+            ));
+        }
+        Ok(())
     }
 
     fn print(&self, rows: &[Row<'_>]) {

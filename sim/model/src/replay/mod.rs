@@ -31,6 +31,14 @@ const STEPS_PER_PATH: usize = 100;
 const RANDOM_BOUNDS: &str = "writes=2 reads=1 campaigns=3 crashes=3 checkpoints=3";
 
 pub(crate) fn run(random_paths: u64) -> Result<(), String> {
+    for bug in Bug::LEFT_TO_MODEL {
+        if !SAFEGUARDS.iter().any(|row| bug_without(row.0) == *bug) {
+            return Err(format!(
+                "no safeguard replays the injected bug {}",
+                bug.id()
+            ));
+        }
+    }
     for row @ (safeguard, _, bounds) in SAFEGUARDS {
         let (spec, path) = (search::spec(bounds)?, search::counterexample(row)?);
         let (start, actions) = (path.clone().into_states().remove(0), path.into_actions());

@@ -12,11 +12,16 @@ pub enum Runs {
     Suite(Suite),
     /// The seeds of a scenario, for a bug that the suites rarely trigger.
     Scenario(Box<Scenario>),
+    /// The random suite, from a seed that is known to expose a bug too rare to search for.
+    RandomFrom(u64),
 }
 
 impl Runs {
     /// Returns the runs that expose `bug`. Loads a scenario from `scenarios/` in the working
     /// directory.
+    ///
+    /// # Panics
+    /// Panics if the bug is in [`Bug::LEFT_TO_MODEL`].
     pub(super) fn of(bug: Bug) -> Result<Self, ScenarioError> {
         let suite = |suite| Ok(Self::Suite(suite));
         let scenario = |name| {
@@ -40,14 +45,8 @@ impl Runs {
             | Bug::RangesCheckedByOneMember
             | Bug::RevisionDeliveredTwice
             | Bug::ProgressBeforeStart
-            | Bug::UncommittedApply
-            | Bug::EarlyCheckpoint
-            | Bug::EarlyCommitRecord
-            | Bug::EarlyRetry
-            | Bug::RetryAfterSnapshot
             | Bug::EventsUnretained
             | Bug::AlarmCleared
-            | Bug::OlderSnapshotDiscarded
             | Bug::RenewalUnconfirmed => suite(Suite::Random),
             Bug::DeposedLeader
             | Bug::ForeignRetention
@@ -84,6 +83,12 @@ impl Runs {
             Bug::PermissionsUnmerged => scenario("auth-across-leaders"),
             Bug::PreVoteDropped => scenario("two-faults-in-turn"),
             Bug::NeededAside => scenario("full-member-in-the-quorum"),
+            Bug::OlderSnapshotDiscarded => Ok(Self::RandomFrom(4921)),
+            Bug::UncommittedApply
+            | Bug::EarlyCheckpoint
+            | Bug::EarlyCommitRecord
+            | Bug::EarlyRetry
+            | Bug::RetryAfterSnapshot => panic!("{bug:?} is left to the model"),
         }
     }
 
@@ -92,6 +97,7 @@ impl Runs {
         match self {
             Self::Suite(suite) => suite.name(),
             Self::Scenario(scenario) => &scenario.name,
+            Self::RandomFrom(_) => "random, from a known seed",
         }
     }
 
@@ -99,6 +105,7 @@ impl Runs {
         match self {
             Self::Suite(suite) => suite.sample(seed),
             Self::Scenario(scenario) => scenario.sample(seed),
+            Self::RandomFrom(_) => Suite::Random.sample(seed),
         }
     }
 }

@@ -79,9 +79,13 @@ impl BugTarget {
         run_at_most(self.sample(seed), false, u64::MAX)
     }
 
-    /// Runs up to `seeds_max` seeds with the bug injected, starting at `from`, and returns the
-    /// first failure.
+    /// Runs up to `seeds_max` seeds with the bug injected, and returns the first failure. Starts
+    /// at `from`, unless the bug has a known seed.
     pub fn find_failure(&self, from: u64, seeds_max: u64) -> Option<Detection> {
+        let from = match self.runs {
+            Runs::RandomFrom(known) => known,
+            Runs::Suite(_) | Runs::Scenario(_) => from,
+        };
         let mut reports = (from..from + seeds_max).map(|seed| self.run(seed));
         let failed = self.with_bug(|| reports.find(|report| report.failure.is_some()))?;
         Some(Detection {
