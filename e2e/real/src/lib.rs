@@ -1,12 +1,11 @@
-//! Clusters of real server processes, the faults that they can suffer, and the simulator's scenarios
-//! on them.
+//! Clusters of real server processes with fault injection, and the simulator's scenarios on them.
 //!
-//! [`cluster`] starts Quorate or etcd processes, each in its own namespace of a virtual [`network`]
-//! or all on loopback. It injects and undoes every [`fault`], for scenarios and for `quorate-bench`.
+//! [`cluster`] starts Quorate or etcd processes, on loopback or each in its own namespace of a
+//! virtual [`network`]. It injects and undoes every [`fault`], also for `quorate-bench`.
 //!
-//! [`world`] executes a scenario: it injects the scenario's faults on schedule, while the
-//! clients of `sim/clients` send requests. Afterward, their history is checked against the members'
-//! WALs, and an HTML report is written. A run can also take its faults from a random seed
+//! [`world`] executes a scenario. It injects the scenario's faults on schedule, while the clients
+//! of `sim/clients` send requests. Afterward, their history is checked against the members' WALs,
+//! and an HTML report is written. A run can also take its faults from a random seed
 //! ([`world::resolve_case`]), or upgrade the cluster and roll it back ([`world::run_upgrade`]).
 //!
 //! A run starts by deriving a list of faults from a scenario and a seed. This step needs no

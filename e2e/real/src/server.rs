@@ -18,13 +18,15 @@ pub struct Server {
 }
 
 impl Server {
-    /// Describes the server at `binary`. Fails if that file does not exist.
+    /// Describes the server at `binary`, which may be a command on `PATH`. Fails if there is none.
     pub fn new(binary: &Path, flags: &[String]) -> Result<Self, String> {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let commands = std::env::split_paths(&path).map(|it| it.join(binary));
+        let mut candidates = std::iter::once(binary.to_owned()).chain(commands);
+        let found = candidates.find(|it| it.is_file());
+        let found = found.ok_or(format!("server binary not found: {}", binary.display()))?;
         // Use an absolute path, because members may run in another working directory or namespace.
-        let binary = std::path::absolute(binary).map_err(|error| error.to_string())?;
-        if !binary.is_file() {
-            return Err(format!("server binary not found: {}", binary.display()));
-        }
+        let binary = std::path::absolute(found).map_err(|error| error.to_string())?;
         let name = binary.file_name().unwrap_or_default();
         Ok(Self {
             name: name.to_string_lossy().into_owned(),

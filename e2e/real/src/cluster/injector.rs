@@ -160,3 +160,55 @@ impl Cluster {
         link
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use quorate_sim::internal::plan::Direction;
+
+    use super::*;
+    use crate::cluster::State;
+    use crate::fault::{LinkFault, Links};
+    use crate::server::Server;
+
+    /// Starts two members on loopback, with a shell script in place of the server.
+    fn start_cluster(directory: &Path) -> Cluster {
+        let server = Server::new(Path::new("sh"), &[]).unwrap();
+        let mut cluster = Cluster::new(&server, directory, 2, &[]);
+        cluster.configure(|_, member| member.with_shell_setup("exec sleep 600"));
+        cluster.launch();
+        cluster
+    }
+
+    #[test]
+    fn undo_resumes_a_paused_process_and_replaces_a_stopped_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut cluster = start_cluster(directory.path());
+        for kind in [
+            MemberFault::Pause,
+            MemberFault::Kill,
+            MemberFault::Terminate,
+        ] {
+            let (fault, before) = (Fault::Member(1, kind), cluster[1].process_id());
+            cluster.inject(&fault).unwrap();
+            cluster.undo(&fault).unwrap();
+            assert_eq!(cluster.state(1), State::Up, "{kind:?}");
+            let is_same_process = cluster[1].process_id() == before;
+            assert_eq!(is_same_process, kind == MemberFault::Pause, "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn fault_that_would_have_no_effect_is_an_error() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut cluster = start_cluster(directory.path());
+        for fault in [
+            Fault::Links(Links::around(0, 2, Direction::In), LinkFault::Cut),
+            Fault::Member(0, MemberFault::PowerOff),
+            Fault::Member(0, MemberFault::FullDisk(0)),
+        ] {
+            assert!(cluster.inject(&fault).is_err(), "{fault:?}");
+        }
+    }
+}

@@ -208,7 +208,7 @@ impl Cluster {
         member.try_launch()
     }
 
-    /// Kills a member, deletes its data and discards its machine. The later members' indexes change.
+    /// Kills a member, deletes its data and discards its machine. Later members' indexes change.
     pub fn remove(&mut self, index: usize) -> Result<(), String> {
         assert!(self.link_faults.is_empty(), "link faults hold indexes");
         self.machines.remove(index);
@@ -244,13 +244,8 @@ impl Cluster {
 
     /// Returns a member's network namespace. Fails if the member runs on loopback.
     pub fn host(&self, index: usize) -> Result<&Host, String> {
-        let host = self.machines[index].host.as_ref();
-        host.ok_or_else(|| {
-            format!(
-                "the fault needs a network namespace for {}",
-                self[index].name
-            )
-        })
+        let (host, name) = (self.machines[index].host.as_ref(), &self[index].name);
+        host.ok_or_else(|| format!("the fault needs a network namespace for {name}"))
     }
 
     /// Returns the state of a member's process.

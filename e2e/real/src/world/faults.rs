@@ -43,8 +43,8 @@ pub(super) struct FaultInjector {
     plan: FaultSchedule,
     rng: Stream,
     scheduled: Vec<(Duration, ScheduledAction)>,
-    /// The faults that the cluster must undo, by plan index. Stopped members are not listed, because
-    /// [`Self::start`] restarts them.
+    /// The faults that the cluster must undo, by plan index. Stopped members are not listed,
+    /// because [`Self::start`] restarts them.
     active: BTreeMap<usize, Fault>,
     flaps: Vec<Flap>,
     /// The members that have received SIGTERM, and have not been restarted.

@@ -343,7 +343,7 @@ async fn converge_and_check(
         look: Duration::from_millis(100),
         rest: QUIET_PERIOD,
     };
-    let connect = |index| {
+    let connect = |index: usize| {
         let cluster = cluster.borrow();
         MemberClient {
             name: cluster[index].name.clone(),

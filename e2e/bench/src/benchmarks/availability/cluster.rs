@@ -65,7 +65,7 @@ impl Setup<'_> {
         // The Go client logs in for every stream, so the default cost would dominate CPU time.
         let flags = ["--bcrypt-cost=4"].iter().chain(self.fault.flags());
         let flags = Vec::from_iter(flags.map(|it| it.to_string()));
-        let server = Server::new(self.binary, &[&flags, self.flags].concat())?;
+        let server = Server::new(self.binary, &[&flags[..], self.flags].concat())?;
         let size = self.options.members(self.fault).into();
         let mut cluster = Cluster::new(&server, directory, size, self.hosts);
         cluster.configure(|index, mut member| {

@@ -1,4 +1,4 @@
-//! The benchmark's named faults. Each is a preset: a list of the cluster's faults, and their timing.
+//! The benchmark's named faults. Each is a preset: a list of the cluster's faults, with a timing.
 
 use std::time::Duration;
 

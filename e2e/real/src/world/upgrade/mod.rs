@@ -138,7 +138,7 @@ impl Upgrade {
         let (members, is_mixed) = {
             let cluster = self.cluster.borrow();
             let next = (index + 1) % cluster.len();
-            let connect = |index| MemberClient {
+            let connect = |index: usize| MemberClient {
                 name: format!(
                     "{} ({} binary)",
                     cluster[index].name,
