@@ -22,6 +22,8 @@ const REPAIRED: &str = "repaired a damaged file";
 const REJOINED: &str = "finished rejoining";
 
 const FAILURES_LISTED: usize = 10;
+/// After an election, the former leader might never read its damaged data, so the step starts over.
+const ATTEMPTS: usize = 3;
 
 /// This many MiB of entries push older ones out of the leader's log cache.
 const LOG_CACHE_MIB: usize = 20;
@@ -53,11 +55,16 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
     let mut runner = StepRunner::start(&options.load, &server, 3, Placement::Loopback).await?;
     let mut random = SmallRng::seed_from_u64(1);
     runner
-        .step("running leader, damaged checkpoint", leader_checkpoint)
+        .step("running leader, damaged checkpoint", async |it| {
+            damage_leader(it, leader_checkpoint).await
+        })
         .await?;
     runner
         .step("running leader, damaged WAL entry", async |it| {
-            leader_wal(it, &mut random).await
+            damage_leader(it, async |it, leader| {
+                leader_wal(it, leader, &mut random).await
+            })
+            .await
         })
         .await?;
     runner
@@ -93,14 +100,40 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
     runner.finish().await
 }
 
-async fn leader_checkpoint(runner: &mut StepRunner) -> Result<(), String> {
-    let follower = api::follower_name(&runner.cluster).await?;
-    runner.cluster.stop_member(&follower).await?;
-    let leader = api::leader_name(&runner.cluster).await?;
-    let url = runner.cluster.member(&leader).client_url.clone();
+/// Stops a follower, and calls `damage` to corrupt data that this follower needs from the leader.
+/// When the follower starts again, the leader must find the damage and repair itself.
+async fn damage_leader(
+    runner: &mut StepRunner,
+    mut damage: impl AsyncFnMut(&mut StepRunner, &str) -> Result<(), String>,
+) -> Result<(), String> {
+    for _ in 0..ATTEMPTS {
+        let follower = api::follower_name(&runner.cluster).await?;
+        runner.cluster.stop_member(&follower).await?;
+        let leader = api::leader_name(&runner.cluster).await?;
+        damage(runner, &leader).await?;
+        let cluster = &mut runner.cluster;
+        let repairs = cluster.member(&leader).times_logged(REPAIRED);
+        cluster.start_member(&follower).await?;
+        if api::leader_name(cluster).await? == leader {
+            return wait_for_log(cluster, &leader, REPAIRED, repairs).await;
+        }
+        if cluster.member(&leader).times_logged(REPAIRED) > repairs {
+            return Ok(());
+        }
+        println!("  {leader} lost its leadership before it repaired the damage; trying again");
+        // A new checkpoint makes the damaged data obsolete.
+        api::defragment(&cluster.member(&leader).client_url).await?;
+    }
+    Err(format!(
+        "no leader repaired its damaged data in {ATTEMPTS} attempts"
+    ))
+}
+
+async fn leader_checkpoint(runner: &mut StepRunner, leader: &str) -> Result<(), String> {
+    let url = runner.cluster.member(leader).client_url.clone();
     let index = api::status(&url).await?.raft_index;
     let is_purged =
-        async |cluster: &Cluster| Ok(wal::first_index(&cluster.member(&leader).data_dir)? > index);
+        async |cluster: &Cluster| Ok(wal::first_index(&cluster.member(leader).data_dir)? > index);
     fill_until(
         &runner.cluster,
         &mut runner.write_log,
@@ -109,31 +142,19 @@ async fn leader_checkpoint(runner: &mut StepRunner) -> Result<(), String> {
     )
     .await?;
     api::defragment(&url).await?;
-    flip_checkpoint(&runner.cluster, &leader)?;
-    catch_up(&mut runner.cluster, &follower, &leader).await
+    flip_checkpoint(&runner.cluster, leader)
 }
 
-async fn leader_wal(runner: &mut StepRunner, random: &mut SmallRng) -> Result<(), String> {
-    let cluster = &mut runner.cluster;
-    let follower = api::follower_name(cluster).await?;
-    cluster.stop_member(&follower).await?;
-    let leader = api::leader_name(cluster).await?;
+async fn leader_wal(
+    runner: &StepRunner,
+    leader: &str,
+    random: &mut SmallRng,
+) -> Result<(), String> {
+    let cluster = &runner.cluster;
     // A fresh checkpoint keeps the next one from purging the entry.
-    api::defragment(&cluster.member(&leader).client_url).await?;
+    api::defragment(&cluster.member(leader).client_url).await?;
     let needle = put_random(cluster, LOG_CACHE_MIB, random).await?;
-    flip_value(cluster, &leader, "member/wal", &needle)?;
-    catch_up(cluster, &follower, &leader).await
-}
-
-/// Starts a follower that needs the damaged data of `leader`, which must then repair itself.
-async fn catch_up(cluster: &mut Cluster, follower: &str, leader: &str) -> Result<(), String> {
-    let repairs = cluster.member(leader).times_logged(REPAIRED);
-    cluster.start_member(follower).await?;
-    if api::leader_name(cluster).await? != leader {
-        println!("  the leader changed, so nothing may have read the damaged data");
-        return Ok(());
-    }
-    wait_for_log(cluster, leader, REPAIRED, repairs).await
+    flip_value(cluster, leader, "member/wal", &needle)
 }
 
 async fn covered_entry(runner: &mut StepRunner, random: &mut SmallRng) -> Result<(), String> {
