@@ -28,7 +28,6 @@ pub(crate) enum Pace {
 pub(crate) struct Call {
     /// The scheduled send time.
     pub(crate) due: Instant,
-    pub(crate) sent: Instant,
     pub(crate) completed: Instant,
     /// The last response message, or `None` if the server rejected the request.
     pub(crate) response: Option<Bytes>,
@@ -107,7 +106,6 @@ impl Connection {
                 }
                 let call = Call {
                     due,
-                    sent: now,
                     completed: now,
                     response: None,
                 };

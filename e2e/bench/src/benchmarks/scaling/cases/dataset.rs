@@ -40,12 +40,16 @@ pub(crate) struct Dataset {
 }
 
 impl Dataset {
-    pub(crate) fn small(keys: usize) -> Self {
+    pub(crate) fn new(keys: usize, value_bytes: usize) -> Self {
         Self {
             keys,
             key_padding: 0,
-            value_bytes: 16,
+            value_bytes,
         }
+    }
+
+    pub(crate) fn small(keys: usize) -> Self {
+        Self::new(keys, 16)
     }
 
     pub(super) fn key(&self, index: usize) -> String {
