@@ -337,8 +337,4 @@ fn at_least_zero(bytes: i64) -> u64 {
 }
 
 #[cfg(test)]
-mod differential;
-#[cfg(test)]
-mod old;
-#[cfg(test)]
 mod tests;
